@@ -1,8 +1,6 @@
 //! Who takes part in a network, who does not and why, and when a first start is over.
 
-mod common;
-
-use common::*;
+use crate::common::*;
 use raft_once::testing::SimNet;
 use raft_once::{Claim, Error, Network, Once, Role};
 use tokio::time::Instant;

@@ -1,8 +1,6 @@
 //! What a leader costs that is killed or cut off.
 
-mod common;
-
-use common::*;
+use crate::common::*;
 use raft_once::Once;
 
 #[tokio::test(start_paused = true)]

@@ -1,12 +1,10 @@
 //! What is promised while some nodes cannot see others.
 
-mod common;
-
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
-use common::*;
+use crate::common::*;
 use futures::future::join_all;
 use raft_once::testing::SimNet;
 use raft_once::{Error, Network, OnceWriter, ReadError};

@@ -1,10 +1,8 @@
 //! What a node learns of all tasks of a namespace: lists, and streams of changes.
 
-mod common;
-
 use std::time::Duration;
 
-use common::*;
+use crate::common::*;
 use raft_once::Network;
 use raft_once::task::{Claimed, Failure, Outcome, State, TaskChange, TaskError, Tasks, Watch};
 

@@ -1,12 +1,10 @@
 //! Tasks: of all who run one, one starts it, and everybody else learns how it ended.
 
-mod common;
-
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use common::*;
+use crate::common::*;
 use futures::future::join_all;
 use raft_once::Network;
 use raft_once::task::{

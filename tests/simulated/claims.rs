@@ -1,8 +1,6 @@
 //! Exactly one claimant wins, and everyone is told the truth, whatever gets lost.
 
-mod common;
-
-use common::*;
+use crate::common::*;
 use futures::future::join_all;
 use raft_once::testing::SimNet;
 use raft_once::{Claim, ClaimError, Network, Once, OnceWriter, Pending, Version};

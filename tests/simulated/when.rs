@@ -1,11 +1,9 @@
 //! Waiting for what happens to a cell: online, offline, updated, reaches.
 
-mod common;
-
 use std::future::Future;
 use std::time::Duration;
 
-use common::*;
+use crate::common::*;
 use futures::FutureExt;
 use futures::future::join_all;
 use raft_once::{Network, Observed, Once, OnceWriter, Version};

@@ -1,11 +1,9 @@
 //! A map of write-once slots: every slot is decided once, and all nodes see the same value. A node
 //! that follows the map misses none.
 
-mod common;
-
 use std::collections::BTreeMap;
 
-use common::*;
+use crate::common::*;
 use futures::future::join_all;
 use futures::{StreamExt, TryStreamExt};
 use raft_once::testing::SimNet;

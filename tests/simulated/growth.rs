@@ -1,8 +1,6 @@
 //! What is used often, or for long, stays as fast and as small as at first.
 
-mod common;
-
-use common::*;
+use crate::common::*;
 use raft_once::{Claim, Network, Once, OnceReader};
 use tokio::time::Instant;
 

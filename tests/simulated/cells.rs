@@ -1,8 +1,6 @@
 //! What a write-once cell is, on voters and observers.
 
-mod common;
-
-use common::*;
+use crate::common::*;
 use futures::future::join_all;
 use futures::{FutureExt, StreamExt};
 use raft_once::{Claim, DecidedCells, Network, Once, OnceConfig, OnceReader, OnceWriter, Version};

@@ -1,12 +1,10 @@
 //! Leases: one holder at a time, who is replaced when it dies, and slots that are shared evenly.
 
-mod common;
-
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use common::*;
+use crate::common::*;
 use raft_once::lease::{Change, Holder, Lease, LeaseError, Leases, Share};
 use raft_once::testing::SimNet;
 use raft_once::{Network, TicketScope};

@@ -1,10 +1,8 @@
 //! `Task::ensure`: a program goes on only if the task has succeeded.
 
-mod common;
-
 use std::time::{Duration, SystemTime};
 
-use common::*;
+use crate::common::*;
 use raft_once::task::{EnsureError, State, Task, TaskError, Tasks};
 use raft_once::testing::SimNet;
 use raft_once::{Network, TicketScope};

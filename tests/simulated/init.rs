@@ -1,11 +1,9 @@
 //! Initialising a cell with a closure.
 
-mod common;
-
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use common::*;
+use crate::common::*;
 use futures::future::join_all;
 use raft_once::{ClaimError, InitError, Once, Version};
 

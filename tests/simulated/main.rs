@@ -1,0 +1,20 @@
+//! The library as programs see it, on a simulated network in paused time. One program has all
+//! subjects, because each program compiles the generic code of the library again.
+
+#[path = "../common/mod.rs"]
+mod common;
+
+mod cells;
+mod claims;
+mod ensure;
+mod failover;
+mod growth;
+mod init;
+mod leases;
+mod maps;
+mod partitions;
+mod quiet;
+mod task_lists;
+mod tasks;
+mod voter_lists;
+mod when;
