@@ -345,7 +345,7 @@ impl fmt::Display for Version {
 /// It never outlives its process.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
 pub(crate) struct ProposalId {
-    random: [u8; 16],
+    pub(crate) random: [u8; 16],
     node: NodeId,
     boot: [u8; 16],
     value_hash: [u8; 32],
@@ -365,26 +365,10 @@ impl ProposalId {
         self.node
     }
 
-    /// That of a program that has no node. It chooses `id`, and a retry by way of any node is the same
-    /// proposal.
-    pub(crate) fn of_program(id: &str, node: NodeId, value: &[u8]) -> Self {
-        Self::new(random_of(id), node, [0; 16], value)
-    }
-
-    /// A program that chose this id has made it, for any value.
-    pub(crate) fn is_of_program(&self, id: &str) -> bool {
-        self.random == random_of(id)
-    }
-
     /// It was made for exactly this value.
     pub(crate) fn is_of(&self, value: &[u8]) -> bool {
         self.value_hash == *blake3::hash(value).as_bytes()
     }
-}
-
-fn random_of(program: &str) -> [u8; 16] {
-    let hash = blake3::derive_key("raft-once proposal of a program v1", program.as_bytes());
-    *hash.first_chunk().expect("it has 32 bytes")
 }
 
 impl fmt::Debug for ProposalId {

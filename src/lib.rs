@@ -275,11 +275,6 @@
 
 // Steps of a test may take over the name of the step before.
 #![cfg_attr(not(test), warn(clippy::shadow_unrelated))]
-// The command uses more than the public API. With all features, nothing is unused.
-#![cfg_attr(
-    not(feature = "cli"),
-    allow(dead_code, unused_imports, reason = "only the command uses it")
-)]
 
 /// Compiles the samples of these pages.
 #[cfg(doctest)]
@@ -341,8 +336,8 @@ pub use network::{
 };
 pub use node::{
     CellStatus, MemberRole, MemberStatus, MembersError, MembersRefused, Network, NetworkBuilder,
-    NetworkError, NetworkStatus, Role, TicketStatus, TicketsError, UpgradeError, UpgradeStatus,
-    VoterStatus,
+    NetworkError, NetworkStatus, Role, TicketRefused, TicketStatus, TicketsError, UpgradeError,
+    UpgradeStatus, VoterStatus,
 };
 pub use once::{
     Claim, ClaimError, DecidedCell, DecidedCells, Decision, Error, InitError, Observed, Once,

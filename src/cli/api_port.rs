@@ -18,8 +18,8 @@ use super::http::{self, Api, Authority, Certificate, FrontProxy, Port, Token};
 use super::kubernetes::ApiServer;
 use super::owner::OwnersFolder;
 use super::problem::{ExitResult, FAILED, Problem};
+use super::trusted_dir;
 use super::{say, secret_file};
-use crate::storage::private;
 
 /// In the state directory: the data of a voter that has no other folder.
 const DATA: &str = "serve";
@@ -65,7 +65,7 @@ impl ApiPort {
         behind: Option<(ApiServer, Authority)>,
     ) -> Result<Self, Problem> {
         // As the voter makes it, before the port has its files there.
-        private::create_dir_all(data_dir)
+        trusted_dir::create_dir_all(data_dir)
             .map_err(|error| Problem::io("cannot make the folder", data_dir, &error))?;
         let (token, token_file) = match token_file {
             Some(file) => (Token::read(file)?, file.to_owned()),

@@ -106,6 +106,8 @@ pub(super) enum Verb {
     Resolve(Resolve),
     Watch(WatchArgs),
     /// Show who changed tasks and jobs, and with which ticket: the last 256 changes of each.
+    ///
+    /// Without a ticket, it shows only the tasks of this machine, and no jobs.
     #[command(
         alias = "deeds",
         after_help = "Examples:\n  once history\n  once history --json"

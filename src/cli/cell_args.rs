@@ -9,7 +9,7 @@ use crate::job::duration::parse as duration;
 
 /// Write a value once, or read it.
 ///
-/// The first value stays for good, and `once` prints it: byte by byte, with no line break behind it.
+/// The first value stays for good, and `once` prints it: byte by byte, with no line break after it.
 ///
 /// Cells belong to no namespace. A Rust program reads the same cell as `Once::<String>`.
 #[derive(Debug, Args)]

@@ -8,12 +8,13 @@ use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::dial_turn::DialTurn;
-use super::embedded::new_id;
 use super::problem::{Problem, UNAVAILABLE};
 use super::say;
+use super::task_steps::new_id;
 use crate::network::Ticket;
 use crate::node::Network;
-use crate::task::{ClaimId, Steps, TaskClaim, TaskError, Tasks};
+use crate::task::steps::{Steps, TaskClaim};
+use crate::task::{ClaimId, TaskError, Tasks};
 
 /// The pause before something that failed is tried again.
 pub(super) const AGAIN: Duration = Duration::from_millis(200);
@@ -37,7 +38,7 @@ const CONFIRM_WITHIN: Duration = Duration::from_millis(50);
 /// Joins the cluster of a ticket. A ticket that the voters refuse is an error at once.
 pub(super) async fn join(ticket: Ticket, within: Duration) -> Result<Network, Problem> {
     let turn = DialTurn::take().await;
-    let network = Network::join_within(ticket, within).await?;
+    let network = Network::join_briefly(&ticket, within).await?;
     // If the voters do not say so soon, the first question has time to wait for them.
     let answer = timeout(SAY_AFTER, network.refusal()).await;
     turn.end(answer.is_ok());

@@ -334,8 +334,8 @@ Example, after all voters of the old cluster have stopped for good:
   once restore /backup/once --voter a --data-dir /var/lib/once
   once serve --voter a --voters a=10.0.0.1:7400,b=10.0.0.2:7400,c=10.0.0.3:7400 \\
     --secret-file /etc/once/secret --data-dir /var/lib/once
-  # make a new secret first, and a new ticket. When `once status` shows a as the leader, start b and c with empty data
-  # directories, then
+  # make a new secret first, and a new ticket. When `once status` shows a as the leader,
+  # start b and c with empty data directories, then
   once --ticket-file ticket members set a=10.0.0.1:7400,b=10.0.0.2:7400,c=10.0.0.3:7400")]
 pub(super) struct Restore {
     /// The file with the backup.

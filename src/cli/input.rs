@@ -6,6 +6,9 @@ use std::path::{Path, PathBuf};
 
 use super::problem::Problem;
 
+/// The longest document of a job, in bytes.
+pub(super) const DOCUMENT_BYTES_MAX: usize = 64 * 1024;
+
 /// The files that are named, and those of folders that end so, by name.
 pub(super) fn files_of(paths: &[PathBuf], endings: &[&str]) -> Result<Vec<PathBuf>, Problem> {
     let mut files = Vec::new();

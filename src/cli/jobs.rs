@@ -7,12 +7,14 @@ use serde_json::Value;
 
 use super::args::Common;
 use super::cluster::{ask_again, join, leave};
-use super::input::{files_of, is_input, read_input};
+use super::input::{DOCUMENT_BYTES_MAX, files_of, is_input, read_input};
 use super::job_args::JobsVerb;
 use super::problem::{ExitResult, FAILED, Problem, USAGE};
 use super::task_store::{ticket, who};
 use super::{say, serve};
-use crate::job::{self, Applied, Execution, JobId, JobView, JobsError, Status};
+use crate::job::explain::called;
+use crate::job::view::JobView;
+use crate::job::{self, Applied, Execution, JobId, JobsError, Status};
 
 /// A document, and the name of its job, or that which its file gives.
 struct Document {
@@ -105,7 +107,7 @@ async fn create(jobs: &job::Jobs, common: &Common, document: &Document) -> ExitR
         }
     };
     if !is_new {
-        let text = format!("{} exists already, and is unchanged", job::called(&made));
+        let text = format!("{} exists already, and is unchanged", called(&made));
         say::note(common.json, &text);
     }
     tell_runs(common, &made);
@@ -138,7 +140,7 @@ async fn apply(jobs: &job::Jobs, common: &Common, documents: &[Document]) -> Exi
             Applied::Unchanged => "unchanged",
         };
         if !common.json {
-            let line = format!("{} {word}\n", say::plain(&job::called(&job)));
+            let line = format!("{} {word}\n", say::plain(&called(&job)));
             if let Err(unread) = say::print(&line) {
                 // The other jobs are applied, also if nobody reads this.
                 say::problem(false, &unread);
@@ -174,7 +176,7 @@ async fn prune(
     }
     for job in others {
         ask(common, || jobs.delete(job.id())).await?;
-        let text = format!("{} deleted", job::called(&job));
+        let text = format!("{} deleted", called(&job));
         if common.json {
             say::note(true, &text);
         } else {
@@ -321,7 +323,7 @@ fn list(common: &Common, mut all: Vec<Status>) -> ExitResult {
     say::print(&say::plain_table(head, rows))?;
     for job in &all {
         if let Some(note) = job.note() {
-            say::note(false, &format!("{}: {note}", job::called(job)));
+            say::note(false, &format!("{}: {note}", called(job)));
         }
     }
     Ok(0)
@@ -393,7 +395,7 @@ fn read_all(common: &Common, paths: &[PathBuf]) -> Result<(Vec<Document>, u8), P
 }
 
 fn read(path: &Path) -> Result<Document, Problem> {
-    let text = read_input(path, job::DOCUMENT_BYTES_MAX as u64)?;
+    let text = read_input(path, DOCUMENT_BYTES_MAX as u64)?;
     let too_long = || {
         let path = path.display();
         Problem::usage(format!("{path}: a job is no longer than 64 KiB"))

@@ -37,6 +37,7 @@ mod say;
 mod secret_file;
 mod serve;
 mod task_args;
+mod task_steps;
 mod task_store;
 mod tick;
 mod tickets;

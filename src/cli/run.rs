@@ -14,7 +14,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::args::Common;
 use super::child::{self, Signals};
-use super::embedded::{Keeper, new_id, note};
+use super::embedded::{Keeper, note};
 use super::inside;
 use super::problem::{
     ExitResult, FAILED, IN_DOUBT, NOT_EXECUTABLE, Problem, RUNNING, UNAVAILABLE, code_elsewhere,
@@ -23,12 +23,14 @@ use super::problem::{
 use super::program::Program;
 use super::say;
 use super::task_args::Run;
+use super::task_steps::new_id;
 use super::task_store::{Held, TaskStore};
 use super::tick::{self, Every};
 use crate::job::duration;
 use crate::server::Process;
 use crate::state_machine::task::{AttemptRow, TaskSpec};
-use crate::task::{ClaimId, Failure, Outcome, Policy, State, Status, TaskClaim};
+use crate::task::steps::TaskClaim;
+use crate::task::{ClaimId, Failure, Outcome, Policy, State, Status};
 
 use result::{RunResult, write_report};
 pub(super) use result::{abandoned, elsewhere, pid_of};
@@ -307,7 +309,9 @@ impl Running<'_> {
         }
         let lock = held.lock.as_ref();
         let child = child::start(&self.program, &environment, gets_ticket, lock)?;
-        let process = Process::new(child.pid(), self.program.line());
+        let (pid, mut command) = (child.pid(), self.program.line());
+        command.truncate(command.floor_char_boundary(Process::COMMAND_BYTES_MAX));
+        let process = Process { pid, command };
         if let Some(lock) = lock {
             note(lock, &process);
         }

@@ -182,7 +182,7 @@ pub(super) async fn serve(args: &Serve, common: &Common) -> ExitResult {
     };
     // Its address may be another one now.
     let known = own_ticket().ok().flatten();
-    if is_own || known.is_some_and(|known| known.fingerprint() == network.ticket().fingerprint()) {
+    if is_own || known.is_some_and(|known| known.cluster == network.ticket().cluster) {
         write_own_ticket(&network)?;
     }
     let (cluster, addr, others) = (
@@ -436,13 +436,14 @@ fn job_rules(args: &Serve, common: &Common) -> Result<JobRules, Problem> {
     if let Some(folder) = &args.job_secrets {
         rules = rules.secrets(folder);
     }
-    if rules.reveal_the_secret() {
+    let has_commands = args.allow_commands.is_some();
+    if has_commands && rules.user.is_none() {
         let text = "jobs run commands as this user, so a command can read the secret of the cluster: name \
          another user with --command-user";
         say::note(common.json, text);
     }
     #[cfg(target_os = "linux")]
-    if rules.allow_commands() {
+    if has_commands {
         // Or a command could read the environment and the memory of this process.
         nix::sys::prctl::set_dumpable(false).map_err(|error| {
             Problem::new(UNAVAILABLE, format!("cannot hide from jobs: {error}"))

@@ -25,7 +25,7 @@ pub(super) struct PeriodArgs {
 }
 
 impl PeriodArgs {
-    /// The name of a task, with the period behind it.
+    /// The name of a task, with the period after it.
     pub(super) fn full(&self, name: &str) -> Result<String, Problem> {
         match self.every {
             None => Ok(name.into()),

@@ -12,8 +12,9 @@ use tokio_util::sync::CancellationToken;
 
 use super::args::Common;
 use super::cluster::{AGAIN, Cluster, join, leave};
-use super::embedded::{Keeper, LocalTasks, new_id, state_dir};
+use super::embedded::{Keeper, LocalTasks, state_dir};
 use super::problem::{FAILED, IN_DOUBT, NO_TASK, Problem, UNAVAILABLE};
+use super::task_steps::{new_id, release};
 use super::undelivered::{KEEP_AFTER, deliver, deliver_or_save};
 use super::wanted::{AppliedTask, WantedTask};
 use super::{say, secret_file};
@@ -22,9 +23,9 @@ use crate::job::{Jobs, JobsError};
 use crate::network::Ticket;
 use crate::server::{Process, RENEW_MS, Response, TasksAnswer, TasksQuery};
 use crate::state_machine::task::{AttemptRow, TaskCommand, TaskSpec};
+use crate::task::steps::{Steps, TaskClaim};
 use crate::task::{
-    ClaimId, HistoryEntry, Outcome, State, Status, Steps, TaskClaim, TaskError, TaskLink, Tasks,
-    history, page_at,
+    ClaimId, HistoryEntry, Outcome, State, Status, TaskError, TaskLink, Tasks, history, page_at,
 };
 
 /// Holds a ticket, in place of a file.
@@ -116,7 +117,7 @@ impl TaskStore {
             let tasks = LocalTasks::open(&state_dir()?, common.namespace(), &who)?;
             return Ok(Self::Local(tasks));
         };
-        let cluster_id = ticket.fingerprint();
+        let cluster_id = data_encoding::HEXLOWER.encode(&ticket.cluster);
         let network = join(ticket, common.answer_within).await?;
         let tasks = Tasks::new(&network, common.namespace()).identity(who);
         deliver(&network, &cluster_id).await;
@@ -205,15 +206,11 @@ impl TaskStore {
                     problem
                 });
                 let lock = tasks.take_lock();
-                Ok(claim?.map(|attempt| Held { attempt, lock }))
+                Ok(held(claim?, lock))
             }
             Self::Cluster(cluster) => {
                 let task = Steps::new(cluster.tasks.clone(), name.into(), spec);
-                let claim = cluster.claim(&task, id, stop).await?;
-                Ok(claim.map(|attempt| Held {
-                    attempt,
-                    lock: None,
-                }))
+                Ok(held(cluster.claim(&task, id, stop).await?, None))
             }
         }
     }
@@ -245,7 +242,7 @@ impl TaskStore {
             Duration::MAX
         };
         let task = self.task(name);
-        if let Ok(Ok(is_free)) = timeout(patience, task.release(claim, outcome.clone())).await {
+        if let Ok(Ok(is_free)) = timeout(patience, release(&task, claim, outcome.clone())).await {
             return Ok(is_free);
         }
         // Voters of the first release do not know the question. A second signal is not waited for.
@@ -461,5 +458,13 @@ impl TaskStore {
 
     pub(super) fn is_cluster(&self) -> bool {
         matches!(self, Self::Cluster(_))
+    }
+}
+
+fn held(claim: TaskClaim, lock: Option<File>) -> TaskClaim<Held> {
+    match claim {
+        TaskClaim::Here(attempt) => TaskClaim::Here(Held { attempt, lock }),
+        TaskClaim::Elsewhere(status) => TaskClaim::Elsewhere(status),
+        TaskClaim::RetryAfter(pause) => TaskClaim::RetryAfter(pause),
     }
 }

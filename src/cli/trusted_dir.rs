@@ -2,13 +2,14 @@
 //! promised, and take its place.
 
 use std::fs;
-use std::io::ErrorKind;
+use std::io::{self, ErrorKind};
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::Path;
 
 use nix::unistd::{User, geteuid};
 
 use super::problem::Problem;
+use crate::storage::private;
 
 /// Refuses a folder that belongs to another user, or that all users can write to.
 ///
@@ -92,4 +93,15 @@ mod tests {
         chown(path, Some(4_242), None).unwrap();
         assert_eq!(check(path), Ok(()));
     }
+}
+
+/// Makes a folder and its missing parents, for this user alone.
+pub(super) fn create_dir_all(dir: &Path) -> io::Result<()> {
+    if let Some(parent) = dir.parent()
+        && !parent.as_os_str().is_empty()
+        && !parent.is_dir()
+    {
+        create_dir_all(parent)?;
+    }
+    private::create_dir(dir)
 }

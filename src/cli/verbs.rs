@@ -8,7 +8,7 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 use super::args::Common;
-use super::embedded::{Keeper, new_id};
+use super::embedded::Keeper;
 use super::format::Output;
 use super::manifest::Manifest;
 use super::problem::{
@@ -18,13 +18,13 @@ use super::resource::Resource;
 use super::task_args::{
     Apply, Check, ClaimArgs, Create, Finish, Get, List, Shown, SpecArgs, Wait, WatchArgs,
 };
+use super::task_steps::new_id;
 use super::task_store::{LOOK_AGAIN, TaskStore};
 use super::wanted::WantedTask;
 use super::{output, run, say};
 use crate::state_machine::task::{TaskSpec, TaskStep};
-use crate::task::{
-    HistoryAction, HistoryEntry, State, Status, Steps, TaskChange, TaskClaim, TaskError,
-};
+use crate::task::steps::{Steps, TaskClaim};
+use crate::task::{HistoryAction, HistoryEntry, State, Status, TaskChange, TaskError};
 
 fn spec_of(args: &SpecArgs) -> TaskSpec {
     TaskSpec {

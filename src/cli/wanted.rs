@@ -4,8 +4,10 @@ use std::fmt;
 
 use super::problem::{FAILED, Problem};
 use super::say;
-use crate::state_machine::task::{TaskMetadata, TaskSpec, TaskStep};
-use crate::task::{Status, Steps, TaskError, TaskLink};
+use super::task_steps::{create, set_metadata, spec_of};
+use crate::state_machine::task::{TaskMetadata, TaskSpec};
+use crate::task::steps::Steps;
+use crate::task::{Status, TaskError, TaskLink};
 
 pub(super) struct WantedTask {
     pub(super) namespace: String,
@@ -54,17 +56,14 @@ impl WantedTask {
             let status = task.status().await?;
             let applied = self.compare(status.as_ref())?;
             match status {
-                None => {
-                    let create = TaskStep::create(self.spec, self.metadata.clone());
-                    match task.create(create).await {
-                        Ok(_) => return Ok(applied),
-                        Err(TaskError::Exists(_)) => {}
-                        Err(error) => return Err(error.into()),
-                    }
-                }
+                None => match create(&task, self.spec, self.metadata.clone()).await {
+                    Ok(_) => return Ok(applied),
+                    Err(TaskError::Exists(_)) => {}
+                    Err(error) => return Err(error.into()),
+                },
                 Some(status) if applied == AppliedTask::Configured => {
-                    let merged = self.merged(&status);
-                    if task.set_metadata(merged, status.version).await?.is_some() {
+                    let updated = set_metadata(&task, self.merged(&status), status.version);
+                    if updated.await?.is_some() {
                         return Ok(applied);
                     }
                 }
@@ -83,7 +82,7 @@ impl WantedTask {
 
     /// A task keeps its spec until it is deleted.
     fn has_spec(&self, status: &Status) -> Result<(), Problem> {
-        if status.spec() == self.spec {
+        if spec_of(status) == self.spec {
             return Ok(());
         }
         let (name, once) = (&self.name, say::once_in(&self.namespace));

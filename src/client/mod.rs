@@ -129,7 +129,22 @@ impl Client {
             command = level::known_form(command, self.oldest_voter());
         }
         tracing::debug!(?group, %command, "proposed");
-        let answer = self.commit(&command, deadline).await;
+        let bytes = command.encode();
+        // The short way of most writes: this voter leads, or reaches the leader, and need not look at
+        // them.
+        let is_plain = matches!(command.op, Op::Set { .. } | Op::Touch { .. });
+        let short_way = async {
+            let server = self.server.as_ref().filter(|_| is_plain)?;
+            match server.write_here(Payload(bytes.clone())).await {
+                Some(answer) => Some(answer),
+                None => Box::pin(server.write_at_leader(&bytes, deadline)).await,
+            }
+        };
+        let answer = match timeout_at(deadline, short_way).await {
+            Ok(Some(answer)) => Ok(answer),
+            Ok(None) => self.ask(Ask::Commit(bytes), deadline).await,
+            Err(_) => Err(NoAnswer::Offline),
+        };
         match &answer {
             Ok(answer) => {
                 self.counts.proposals_committed.one();
@@ -148,29 +163,6 @@ impl Client {
         let voters = self.links.linked_voters().into_iter();
         let levels = voters.filter_map(|voter| Some(self.links.peer(voter)?.level));
         levels.min().unwrap_or(level::LEVEL)
-    }
-
-    async fn commit(&self, command: &Command, deadline: Instant) -> Result<Response, NoAnswer> {
-        let bytes = command.encode();
-        // The short way of most writes: this voter leads, or reaches the leader, and need not look at
-        // them.
-        if let Some(server) = &self.server
-            && matches!(command.op, Op::Set { .. } | Op::Touch { .. })
-        {
-            let written = async {
-                let here = server.write_here(Payload(bytes.clone())).await;
-                match here {
-                    Some(answer) => Some(answer),
-                    None => Box::pin(server.write_at_leader(&bytes, deadline)).await,
-                }
-            };
-            match timeout_at(deadline, written).await {
-                Ok(Some(answer)) => return Ok(answer),
-                Ok(None) => {}
-                Err(_) => return Err(NoAnswer::Offline),
-            }
-        }
-        self.ask(Ask::Commit(bytes), deadline).await
     }
 
     /// Reads the state, as new as `as_of` says.

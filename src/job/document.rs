@@ -20,9 +20,6 @@ use crate::state_machine::job::{
 };
 use crate::state_machine::task::Policy;
 
-/// The longest document, in bytes.
-pub(crate) const DOCUMENT_BYTES_MAX: usize = 64 * 1024;
-
 /// What `type` may be.
 pub(crate) const AT_MOST_ONCE: &str = "AT_MOST_ONCE";
 pub(crate) const AT_LEAST_ONCE: &str = "AT_LEAST_ONCE";
@@ -124,9 +121,21 @@ pub(super) fn made_at(spec: &JobSpec, now: Timestamp) -> Result<JobSpec> {
     Ok(spec)
 }
 
-/// Reads a job to learn whether it makes sense, and returns its name. `name` is for one that has
-/// none.
-pub(crate) fn check(text: &str, name: Option<&str>) -> Result<String> {
+/// Checks the document of a job without a network, and returns the name of the job. `name` is for a
+/// document that has none. So a test can check your files before they are deployed.
+///
+/// ```
+/// let report = r#"{"schedule": "0 0 12 * * *", "type": "AT_MOST_ONCE", "command": ["report"]}"#;
+/// assert_eq!(raft_once::job::check(report, Some("report")).unwrap(), "report");
+///
+/// let typo = report.replace("12", "25");
+/// assert_eq!(raft_once::job::check(&typo, None).unwrap_err().field, "schedule");
+/// ```
+///
+/// # Errors
+///
+/// The first field that is wrong.
+pub fn check(text: &str, name: Option<&str>) -> Result<String> {
     let job = JobDocument::read(text, Timestamp::now(), name);
     job.map(|job| job.spec.more.name)
 }

@@ -78,7 +78,7 @@ impl JobsError {
                 field: "command".into(),
                 message: format!(
                     "the voters do not allow jobs to run {programs}: add it to the list of each voter, as \
-                     in `once serve --allow-commands={programs}`, or use an api{}",
+                     in `once serve --allow-commands={programs},..`, or use an api{}",
                     if programs.starts_with('/') {
                         ""
                     } else {

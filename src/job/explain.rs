@@ -3,7 +3,7 @@
 use jiff::Timestamp;
 
 use super::view::time;
-use super::{JobView, NextRun, Status};
+use super::{NextRun, Status};
 
 /// How many of the next runs are told.
 const RUNS_TOLD: usize = 5;
@@ -15,8 +15,9 @@ pub(crate) fn called(job: &Status) -> String {
     }
 }
 
-/// When a job runs, and what people may not expect of it.
-pub(crate) fn explain(job: &Status) -> Vec<String> {
+/// When a job runs, and what people may not expect of it: sentences for a page or a log. Their words
+/// may change with each release.
+pub fn explain(job: &Status) -> Vec<String> {
     let (zone, name) = (job.zone(), called(job));
     // The weekday shows at a glance whether days were meant as another tool reads them.
     let shown = |run: &NextRun| {
@@ -43,12 +44,4 @@ pub(crate) fn explain(job: &Status) -> Vec<String> {
     all.extend(job.hint());
     all.extend(job.note());
     all
-}
-
-/// A job with the sentences that explain it.
-pub(crate) fn explained_view(job: &Status) -> JobView {
-    JobView {
-        explained: explain(job),
-        ..job.view()
-    }
 }

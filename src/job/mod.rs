@@ -43,13 +43,13 @@ pub(crate) mod duration;
 mod ended;
 mod error;
 mod executor;
-mod explain;
+pub(crate) mod explain;
 mod failure_report;
 mod handle;
 mod headers;
 mod json;
 mod leader;
-mod new_job;
+pub(crate) mod new_job;
 mod plan;
 mod presence;
 mod schedule;
@@ -59,18 +59,16 @@ mod teller;
 #[cfg(test)]
 mod tests;
 mod tick;
-mod view;
+pub(crate) mod view;
 mod worker;
 
-pub(crate) use document::{DOCUMENT_BYTES_MAX, check};
+pub use document::check;
 pub use error::JobsError;
-pub(crate) use explain::{called, explain, explained_view};
+pub use explain::explain;
 pub use handle::{Applied, Jobs};
 pub use new_job::JobError;
-pub(crate) use new_job::NewJob;
 pub use status::{Execution, NextRun, State, Status};
 #[cfg(test)]
 pub(crate) use tick::ClaimedTick;
-pub(crate) use view::{ExecutionView, JobView};
 
 pub use crate::state_machine::job::{JobId, Slot, Tick, TickError};

@@ -323,7 +323,7 @@ impl Status {
 
     /// What is wrong: the last run that has ended or failed counts. While a job runs again, its
     /// trouble stays.
-    pub(crate) fn trouble(&self) -> Option<State> {
+    pub fn trouble(&self) -> Option<State> {
         let history = self.history();
         let mut latest = history.iter().rev().take(RECENT_MAX);
         let is_tried = |run: &&Execution| run.state != State::Running || run.retries > 0;

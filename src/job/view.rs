@@ -19,18 +19,18 @@ use crate::state_machine::job::Why;
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub(crate) struct JobView {
     /// No other job of the namespace ever has this number.
-    pub(super) id: u64,
+    pub(crate) id: u64,
     /// No other job of the namespace has this name.
-    pub(super) name: Option<String>,
-    pub(super) description: String,
-    pub(super) schedule: String,
+    pub(crate) name: Option<String>,
+    pub(crate) description: String,
+    pub(crate) schedule: String,
     /// A name of the IANA database.
     pub(super) timezone: String,
     /// The URL that is called.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) api: Option<String>,
+    pub(crate) api: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) method: Option<String>,
+    pub(crate) method: Option<String>,
     /// A value may be a credential. It is shown as `***`, or as the file that it is in.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) headers: Option<BTreeMap<String, HeaderValue>>,
@@ -38,7 +38,7 @@ pub(crate) struct JobView {
     pub(super) body: Option<String>,
     /// In place of `api`: a program and its arguments.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) command: Option<Vec<String>>,
+    pub(crate) command: Option<Vec<String>>,
     /// `AT_MOST_ONCE` or `AT_LEAST_ONCE`.
     #[serde(rename = "type")]
     pub(super) kind: &'static str,
@@ -62,13 +62,13 @@ pub(crate) struct JobView {
     /// In UTC.
     pub(super) created_at: Option<String>,
     /// `SCHEDULED`, `PAUSED`, or `OVER`: it was to run once.
-    pub(super) state: &'static str,
+    pub(crate) state: &'static str,
     /// Why nothing happens though it is scheduled.
     pub(super) note: Option<String>,
     /// When it runs, with the days of the week, and what people may not expect of its schedule: as
     /// `once jobs apply` says it. Lists do not say it.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub(super) explained: Vec<String>,
+    pub(crate) explained: Vec<String>,
     /// When it runs next.
     pub(super) next: Option<RunView>,
     /// How many executions have failed since the last success.
@@ -112,21 +112,6 @@ pub(crate) struct ExecutionView {
     pub(super) duration_ms: Option<u64>,
     /// Where in the log it was claimed: a fencing token.
     pub(super) version: u64,
-}
-
-impl JobView {
-    /// Whether it has all these words, in small letters.
-    pub(crate) fn has_words(&self, words: &[&str]) -> bool {
-        let id = self.id.to_string();
-        let call = [&self.name, &self.api, &self.method].into_iter().flatten();
-        let texts = [&id, &self.description, &self.schedule]
-            .into_iter()
-            .chain(call);
-        let texts = texts.chain(self.command.iter().flatten());
-        let texts = texts.map(String::as_str).chain([self.state]);
-        let text = texts.collect::<Vec<_>>().join(" ").to_lowercase();
-        words.iter().all(|word| text.contains(word))
-    }
 }
 
 impl RunView {

@@ -133,7 +133,7 @@ pub use error::LeaseError;
 pub use held::Lease;
 pub(crate) use queue::LeaseQueue;
 pub use queue::Queue;
-pub(crate) use remote::{RemoteHolder, RemoteLease, holder_of, wait_while};
+pub use remote::{RemoteHolder, RemoteLease};
 pub use share::{Change, Share};
 pub use watch::{Holder, HolderWatch, Watch};
 
@@ -343,6 +343,30 @@ impl Leases {
     pub async fn holders(&self) -> Result<Vec<Holder>, LeaseError> {
         let (_, leases) = self.read(AsOf::Now, None).await?;
         Ok(watch::holders(leases))
+    }
+
+    /// Who holds this lease now. `None`: it is free. Cancel safe.
+    ///
+    /// # Errors
+    ///
+    /// As [`holders`](Self::holders).
+    pub async fn holder(&self, name: &str) -> Result<Option<Holder>, LeaseError> {
+        let (_, found) = self.read(AsOf::Now, Some(name)).await?;
+        Ok(watch::holders(found).pop())
+    }
+
+    /// Waits while the lease has the token `known`, or with `None` while it is free. Returns who
+    /// holds it then. The token may come from another node. Cancel safe.
+    ///
+    /// # Errors
+    ///
+    /// [`LeaseError::Denied`], [`LeaseError::NetworkDown`].
+    pub async fn next_holder(
+        &self,
+        name: &str,
+        known: Option<Version>,
+    ) -> Result<Option<Holder>, LeaseError> {
+        watch::next_holder(self, name, known).await
     }
 
     /// Who holds which lease now, by name, and who waits for it [in order](Self::in_order).

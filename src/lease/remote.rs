@@ -1,7 +1,7 @@
-//! Leases of programs without a node: they ask any voter, by HTTP.
+//! Leases of programs without a node: they ask any node, for example by HTTP.
 //!
 //! Such a program chooses an id. All that is known of it stands in the row of its lease. So it may
-//! ask another voter each time, and repeat each question. The session of a lease is made of the id:
+//! ask another node each time, and repeat each question. The session of a lease is made of the id:
 //!
 //! ```text
 //! node     hash of the id: whose lease it is
@@ -9,15 +9,11 @@
 //! random   new each time that the lease is acquired, since a silent session never comes back
 //! ```
 
-use std::ops::ControlFlow;
-
 use tokio::time::Instant;
 
 use super::error::invalid;
-use super::watch::holders;
-use super::{Holder, LeaseError, Leases, TRUSTED_FOR};
+use super::{Holder, LeaseError, Leases};
 use crate::id::{NodeId, Version};
-use crate::once::PlaceWatcher;
 use crate::server::{AsOf, Ask, LeasesAnswer, LeasesQuery, Response};
 use crate::state_machine::Op;
 use crate::state_machine::lease::{
@@ -26,40 +22,76 @@ use crate::state_machine::lease::{
 };
 use crate::state_machine::task::ClaimId;
 
-/// A program that holds leases of a namespace. [`Leases::identity`] is what others read, and
-/// [`Leases::ttl`] its ttl.
-pub(crate) struct RemoteHolder<'a> {
-    leases: &'a Leases,
+/// Holds leases for a client of your service, such as a browser that edits a document.
+///
+/// The client chooses an id that only it knows, and asks again each third of the ttl. Nothing is
+/// renewed in the background, and nothing is kept in this process. So the client may ask another
+/// replica each time. Dropping a future changes nothing that the next call cannot find out.
+///
+/// ```
+/// # use raft_once::Network;
+/// use raft_once::lease::{Leases, RemoteHolder};
+///
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # let network = Network::new("demo").await?;
+/// let leases = Leases::new(&network, "documents");
+/// let ann = RemoteHolder::new(&leases.identity("Ann"), "session 7f3a");
+/// let bob = RemoteHolder::new(&leases.identity("Bob"), "session 91c0");
+///
+/// assert!(ann.hold("budget").await?.is_mine);
+/// let refused = bob.hold("budget").await?;
+/// assert_eq!(refused.holder.unwrap().who, "Ann");
+///
+/// ann.release("budget").await?;
+/// assert!(bob.hold("budget").await?.is_mine);
+/// # network.shutdown().await;
+/// # Ok(())
+/// # }
+/// ```
+#[derive(Debug, Clone)]
+pub struct RemoteHolder {
+    leases: Leases,
     node: NodeId,
     boot: [u8; 16],
 }
 
-/// How a lease stands, and whether the program that asks holds it.
-pub(crate) struct RemoteLease {
-    pub(crate) holder: Option<Holder>,
-    pub(crate) is_mine: bool,
+/// How a lease stands for a [`RemoteHolder`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct RemoteLease {
+    /// Who holds the lease. `None`: it is free.
+    pub holder: Option<Holder>,
+    /// Whether the client that has asked is this holder.
+    pub is_mine: bool,
 }
 
-impl<'a> RemoteHolder<'a> {
-    pub(crate) fn new(leases: &'a Leases, id: &str) -> Self {
+impl RemoteHolder {
+    /// The client with this id. Others read the [identity](Leases::identity) of `leases`, and the
+    /// client has its [ttl](Leases::ttl).
+    pub fn new(leases: &Leases, id: &str) -> Self {
         let key = blake3::derive_key("raft-once holder of a lease v1", id.as_bytes());
         let about = (ttl_ms(leases), &*leases.shared.options.who);
         let ttl = about.0.to_le_bytes();
         let hash = blake3::keyed_hash(&key, &[&ttl, about.1.as_bytes()].concat());
         let boot = hash.as_bytes().first_chunk().expect("it has 32 bytes");
         Self {
-            leases,
+            leases: leases.clone(),
             node: NodeId::of_key(&key),
             boot: *boot,
         }
     }
 
-    /// Acquires a lease if it is free, and renews it if this program holds it.
+    /// Acquires a lease if it is free, and renews it if this client holds it.
     ///
-    /// The program counts the ttl from before it asked: no leader gives the lease away earlier.
-    pub(crate) async fn hold(&self, name: &str) -> Result<RemoteLease, LeaseError> {
+    /// The client may rely on the lease for four fifths of the ttl, counted from before it asked.
+    ///
+    /// # Errors
+    ///
+    /// As [`Leases::try_acquire`].
+    pub async fn hold(&self, name: &str) -> Result<RemoteLease, LeaseError> {
         check_lease_name(name).map_err(invalid)?;
-        check_ttl(ttl_ms(self.leases)).map_err(invalid)?;
+        check_ttl(ttl_ms(&self.leases)).map_err(invalid)?;
         check_holder(&self.leases.shared.options.who).map_err(invalid)?;
         let until = Instant::now() + self.leases.hold().network().write_timeout();
         // This voter knows most leases that are held. It may be behind, so only a yes counts.
@@ -98,8 +130,12 @@ impl<'a> RemoteHolder<'a> {
         Err(LeaseError::Offline)
     }
 
-    /// Releases a lease if this program holds it. Returns how the lease stands then.
-    pub(crate) async fn release(&self, name: &str) -> Result<RemoteLease, LeaseError> {
+    /// Releases a lease if this client holds it. Returns how the lease stands then.
+    ///
+    /// # Errors
+    ///
+    /// As [`Leases::holders`].
+    pub async fn release(&self, name: &str) -> Result<RemoteLease, LeaseError> {
         let (_, found) = self.look(AsOf::Now, name).await?;
         let holder = match found {
             Some((_, held)) if held.session.node == self.node => {
@@ -161,7 +197,7 @@ impl<'a> RemoteHolder<'a> {
             name: name.into(),
             claim: ClaimId(hold.network().random_id()),
             holder: self.leases.shared.options.who.clone(),
-            ttl_ms: ttl_ms(self.leases),
+            ttl_ms: ttl_ms(&self.leases),
             seen,
         });
         match hold
@@ -203,35 +239,4 @@ fn ttl_ms(leases: &Leases) -> u64 {
         .as_millis()
         .try_into()
         .unwrap_or(u64::MAX)
-}
-
-/// Who holds a lease now.
-pub(crate) async fn holder_of(leases: &Leases, name: &str) -> Result<Option<Holder>, LeaseError> {
-    let (_, found) = leases.read(AsOf::Now, Some(name)).await?;
-    Ok(holders(found).pop())
-}
-
-/// Waits while a lease has this token. Zero: while nobody holds it.
-pub(crate) async fn wait_while(
-    leases: &Leases,
-    name: &str,
-    token: Version,
-) -> Result<Option<Holder>, LeaseError> {
-    let mut watcher = PlaceWatcher::new(&**leases.hold(), TRUSTED_FOR);
-    loop {
-        // The client may have seen more at another voter.
-        let read = leases.read(AsOf::Now, Some(name)).await;
-        let read = read.map_err(LeaseError::from).map(|(version, found)| {
-            let holder = holders(found).pop();
-            let now = holder.as_ref().map_or(Version::ZERO, |holder| holder.token);
-            if now == token {
-                ControlFlow::Continue(version)
-            } else {
-                ControlFlow::Break(holder)
-            }
-        });
-        if let Some(holder) = watcher.found(read).await? {
-            return Ok(holder);
-        }
-    }
 }

@@ -9,6 +9,7 @@ use super::{LeaseError, Leases, TRUSTED_FOR};
 use crate::client::NoAnswer;
 use crate::id::Version;
 use crate::once::{PlaceHandle, PlaceWatcher, stream_of};
+use crate::server::AsOf;
 use crate::state_machine::lease::{INTERNAL, LeaseRow};
 
 /// Who holds a lease.
@@ -105,6 +106,27 @@ impl LeaseChanges {
                 self.told = Some((version, now.clone()));
                 return Ok(now);
             }
+        }
+    }
+}
+
+pub(super) async fn next_holder(
+    leases: &Leases,
+    name: &str,
+    known: Option<Version>,
+) -> Result<Option<Holder>, LeaseError> {
+    let mut watcher = PlaceWatcher::new(&**leases.hold(), TRUSTED_FOR);
+    loop {
+        // The caller may have seen more at another node.
+        let read = leases.read(AsOf::Now, Some(name)).await;
+        let read = read.map(|(version, found)| match holders(found).pop() {
+            now if now.as_ref().map(|holder| holder.token) == known => {
+                ControlFlow::Continue(version)
+            }
+            now => ControlFlow::Break(now),
+        });
+        if let Some(holder) = watcher.found(read).await? {
+            return Ok(holder);
         }
     }
 }

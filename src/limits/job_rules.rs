@@ -104,13 +104,4 @@ impl JobRules {
             Commands::All => vec!["*".into()],
         }
     }
-
-    /// A job can read what this process can read.
-    pub(crate) fn reveal_the_secret(&self) -> bool {
-        self.allow_commands() && self.user.is_none()
-    }
-
-    pub(crate) fn allow_commands(&self) -> bool {
-        self.commands != Commands::None
-    }
 }

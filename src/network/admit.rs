@@ -143,6 +143,7 @@ fn check_ticket(links: &Links, scope: &TicketScope) -> Result<(), Refusal> {
 
 /// Whether this voter accepts a ticket that a client shows without a link.
 pub(crate) fn check_shown_ticket(links: &Links, ticket: &Ticket) -> Result<(), Refusal> {
+    let handler = links.handler().ok_or(Refusal::NotReady)?;
     let scope = ticket.scope();
     let encoded = scope.encode();
     let mut keys = links.keys.iter();
@@ -150,7 +151,6 @@ pub(crate) fn check_shown_ticket(links: &Links, ticket: &Ticket) -> Result<(), R
         return Err(Refusal::WrongSecret);
     }
     check_ticket(links, scope)?;
-    let handler = links.handler().ok_or(Refusal::NotReady)?;
     handler.ticket_used(scope);
     Ok(())
 }

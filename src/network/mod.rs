@@ -64,6 +64,7 @@ pub(crate) use one_network::{
     close_to_observers, knows_members, until_astray, until_linked_or_refused, until_no_others,
     until_others, until_sure,
 };
+pub(crate) use refusal::Refusal;
 pub(crate) use stream::{FrameReceiver, FrameSender, FrameStream};
 
 use crate::clock::Clock;

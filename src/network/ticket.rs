@@ -97,12 +97,6 @@ pub struct Ticket {
 }
 
 impl Ticket {
-    /// The same for all tickets of a cluster, in hexadecimal digits.
-    #[cfg(feature = "jobs")]
-    pub(crate) fn fingerprint(&self) -> String {
-        data_encoding::HEXLOWER.encode(&self.cluster)
-    }
-
     /// A ticket for `network` and these voters, whose list was checked.
     pub(crate) fn new(
         network: &str,

@@ -49,13 +49,11 @@ pub use builder::NetworkBuilder;
 pub use error::NetworkError;
 pub use members::MembersError;
 pub use status::{CellStatus, NetworkStatus, Role, VoterStatus};
-pub use tickets::{TicketStatus, TicketsError};
+pub use tickets::{TicketRefused, TicketStatus, TicketsError};
 pub use upgrade::{UpgradeError, UpgradeStatus};
 
 pub use crate::raft::MembersRefused;
 pub use crate::server::{MemberRole, MemberStatus};
-
-pub(crate) use tickets::check_ticket;
 
 use start::Node;
 
@@ -159,14 +157,18 @@ impl Network {
         NetworkBuilder::join(ticket, base).await
     }
 
-    /// Joins for a program that gives up after so long: no single request takes much of that time.
-    pub(crate) async fn join_within(
-        ticket: Ticket,
-        within: Duration,
-    ) -> Result<Self, NetworkError> {
-        let request = (within / 4).clamp(Duration::from_millis(500), Duration::from_secs(5));
+    /// The same for a command that ends soon, of which hundreds may start at once. It waits longer
+    /// for a busy voter before it dials anew. `patience` is how long the command will try in all:
+    /// the write timeout is a quarter of that, from half a second to 5 seconds.
+    ///
+    /// # Errors
+    ///
+    /// As [`join`](Self::join). It is cancel safe in the same way.
+    pub async fn join_briefly(ticket: &Ticket, patience: Duration) -> Result<Self, NetworkError> {
+        let request = (patience / 4).clamp(Duration::from_millis(500), Duration::from_secs(5));
         let mut base = Self::builder(ticket.network()).write_timeout_ms(request.as_millis() as u64);
         base.link_config = LinkConfig::patient();
+        let ticket = ticket.clone();
         NetworkBuilder::join(ticket, base).await
     }
 
@@ -221,6 +223,16 @@ impl Network {
         let secret = self.node.links.access().secret();
         let secret = secret.ok_or(NetworkError::NoSecret)?;
         Ok(self.node.ticket().with_scope(secret, scope))
+    }
+
+    /// Whether this voter accepts a ticket, so that your own API can take tickets as tokens. Then
+    /// [`Ticket::scope`] says what its holder may do. The ticket counts as used.
+    ///
+    /// # Errors
+    ///
+    /// Why it is not accepted.
+    pub fn check_ticket(&self, ticket: &Ticket) -> Result<(), TicketRefused> {
+        tickets::check(&self.node.links, ticket)
     }
 
     /// The tickets that were used or revoked, by name.
@@ -405,9 +417,6 @@ impl Network {
     /// Resolves when this node has stopped: it was shut down, its disk failed, or the network has
     /// removed it. An observer also stops when its network was replaced: start a new node then.
     /// [`status`](Self::status) says why.
-    ///
-    /// # Cancel safety
-    ///
     /// Cancel safe: this only waits.
     pub async fn stopped(&self) {
         self.down().cancelled().await;

@@ -208,6 +208,10 @@ pub(super) async fn until_ready(network: &Network) -> bool {
     let mut said = String::new();
     loop {
         if let Ok(is_ready) = tokio::time::timeout(SAY_AFTER, &mut can_write).await {
+            // Else the last line of the log would tell of a problem that is over.
+            if is_ready && !said.is_empty() {
+                tracing::warn!("this node can write now");
+            }
             return is_ready;
         }
         let status = network.status();

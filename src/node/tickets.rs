@@ -6,7 +6,7 @@ use tokio::time::Instant;
 
 use super::Network;
 use crate::client::{NoAnswer, from_no_answer};
-use crate::network::{Denied, ScopeError, Ticket, TicketScope, check_shown_ticket};
+use crate::network::{Denied, Links, Refusal, ScopeError, Ticket, TicketScope, check_shown_ticket};
 use crate::server::{AsOf, Ask, Response, StateQuery, tickets};
 use crate::state_machine::{Op, Proposal, Range};
 
@@ -47,10 +47,33 @@ pub struct TicketStatus {
     pub revoked_at: Option<SystemTime>,
 }
 
-/// Whether this voter accepts a ticket that a client shows by HTTP. Otherwise the error says why not.
-pub(crate) fn check_ticket(network: &Network, ticket: &Ticket) -> Result<(), String> {
-    let checked = check_shown_ticket(&network.node.links, ticket);
-    checked.map_err(|refusal| refusal.to_string())
+/// Why a voter does not accept a ticket. See [`Network::check_ticket`].
+#[derive(Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum TicketRefused {
+    /// It was not made with the secret and the name of this network.
+    #[error("{}", Refusal::WrongSecret)]
+    WrongSecret,
+    /// Its time is over.
+    #[error("{}", Refusal::Expired)]
+    Expired,
+    /// An operator has revoked the tickets of this name.
+    #[error("the ticket {0} was revoked; make one with another name")]
+    Revoked(String),
+    /// This node is an observer, or a voter that has not started yet.
+    #[error("this node cannot judge tickets; ask a voter that runs")]
+    NotAVoter,
+}
+
+debug_is_display!(TicketRefused);
+
+pub(super) fn check(links: &Links, ticket: &Ticket) -> Result<(), TicketRefused> {
+    check_shown_ticket(links, ticket).map_err(|refusal| match refusal {
+        Refusal::WrongSecret => TicketRefused::WrongSecret,
+        Refusal::Expired => TicketRefused::Expired,
+        Refusal::Revoked { name } => TicketRefused::Revoked(name),
+        _ => TicketRefused::NotAVoter,
+    })
 }
 
 pub(super) async fn list(network: &Network) -> Result<Vec<TicketStatus>, TicketsError> {

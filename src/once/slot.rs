@@ -8,6 +8,7 @@ use serde::de::DeserializeOwned;
 use crate::client::NoAnswer;
 use crate::codec::{DecodeError, EncodeError, encode_readable_value};
 use crate::id::Version;
+use crate::server::Response;
 use crate::state_machine::{CellName, Op, Place, Proposal, Record, Reply, SlotKey};
 
 use super::claim::{Claim, Pending};
@@ -141,7 +142,9 @@ impl SlotWriter<'_> {
 
     /// Commits an operation. Reads on this node are no older than its effect from then on.
     async fn commit(&self, op: Op) -> Result<Reply, NoAnswer> {
-        let reply = self.hold.propose(op).await?;
+        let Response::Committed { reply, .. } = self.hold.commit(op).await? else {
+            return Err(NoAnswer::Offline);
+        };
         let record = reply.record.clone().filter(|_| self.is_followed());
         self.hold.observe_version(reply.version, record);
         Ok(reply)

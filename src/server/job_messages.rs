@@ -65,10 +65,12 @@ impl JobWorkers {
     pub(crate) const PROGRAMS_MAX: usize = 64;
 
     /// In place of a program: all of them.
+    #[cfg(feature = "jobs")]
     pub(crate) const ALL_PROGRAMS: &str = "*";
 
     /// What a worker tells of the programs that it allows. Of a long list it tells "all". This only
     /// decides whether a job shows that no worker runs it.
+    #[cfg(feature = "jobs")]
     pub(crate) fn told(programs: Vec<String>) -> Vec<String> {
         if Self::is_short(&programs) {
             programs
@@ -83,6 +85,7 @@ impl JobWorkers {
     }
 
     /// Some worker runs a job with this program, or without one, as far as is known.
+    #[cfg(feature = "jobs")]
     pub(crate) fn can_run(&self, program: Option<&str>) -> bool {
         let runs = |known: &String| known == Self::ALL_PROGRAMS || Some(known.as_str()) == program;
         let can = self.count > 0 && (program.is_none() || self.programs.iter().any(runs));

@@ -18,7 +18,7 @@ mod heard;
 mod incoming;
 mod job_messages;
 mod jobs;
-mod leader;
+pub(crate) mod leader;
 mod lease_leader;
 mod lease_messages;
 mod member_messages;
@@ -35,7 +35,7 @@ mod request_stream;
 mod route;
 mod session;
 mod task_messages;
-mod tasks;
+pub(crate) mod tasks;
 pub(crate) mod tickets;
 mod touch;
 mod watches;
@@ -48,8 +48,8 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 pub(crate) use backup::{BackupHead, BackupPages, BackupPiece};
 pub(crate) use heard::{RENEW_MS, SILENT_MS};
+#[cfg(feature = "jobs")]
 pub(crate) use job_messages::{JobMore, JobSeen, JobWorkers, JobsAnswer, JobsQuery};
-pub(crate) use leader::Failed;
 pub(crate) use lease_messages::{LeasesAnswer, LeasesQuery};
 pub(crate) use member_messages::MembersAsk;
 pub use member_messages::{MemberRole, MemberStatus};
@@ -62,7 +62,6 @@ pub(crate) use permissions::{check_ask, check_place};
 pub(crate) use request_queue::RequestQueue;
 pub(crate) use session::FollowerSession;
 pub(crate) use task_messages::{Process, Seen, TasksAnswer, TasksQuery};
-pub(crate) use tasks::{TaskBackend, TaskLeader};
 pub(crate) use touch::LeaderContact;
 
 use agreed_time::AgreedTime;

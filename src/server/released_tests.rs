@@ -171,7 +171,10 @@ fn of_questions_about_tasks() -> Vec<Line> {
     let report = TasksQuery::Report {
         task: task.clone(),
         claim,
-        process: Process::new(4_711, "migrate.sh --now".into()),
+        process: Process {
+            pid: 4_711,
+            command: "migrate.sh --now".into(),
+        },
     };
     vec![
         ask("Look", TasksQuery::Look { task: task.clone() }),
@@ -288,7 +291,10 @@ fn of_answers_about_tasks() -> Vec<Line> {
     let seen = Seen {
         task: task(),
         silent_ms: 3_000,
-        process: Some(Process::new(4_711, "migrate.sh".into())),
+        process: Some(Process {
+            pid: 4_711,
+            command: "migrate.sh".into(),
+        }),
     };
     let page = TasksAnswer::Page {
         tasks: vec![("a".into(), Seen::now(task()))],

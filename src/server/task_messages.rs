@@ -41,11 +41,6 @@ pub(crate) struct Process {
 impl Process {
     /// The longest command line that is told, in bytes.
     pub(crate) const COMMAND_BYTES_MAX: usize = 256;
-
-    pub(crate) fn new(pid: u32, mut command: String) -> Self {
-        command.truncate(command.floor_char_boundary(Self::COMMAND_BYTES_MAX));
-        Self { pid, command }
-    }
 }
 
 /// A task, and for how long the leader has not heard from its executor.

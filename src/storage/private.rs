@@ -37,17 +37,6 @@ pub(crate) fn create_dir(dir: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// The same, and creates missing parents, which are private too.
-pub(crate) fn create_dir_all(dir: &Path) -> io::Result<()> {
-    if let Some(parent) = dir.parent()
-        && !parent.as_os_str().is_empty()
-        && !parent.is_dir()
-    {
-        create_dir_all(parent)?;
-    }
-    create_dir(dir)
-}
-
 /// Whether other users can read or change this file. The group may read a file of root: so container
 /// engines mount secrets for a process that runs as another user.
 #[cfg(unix)]

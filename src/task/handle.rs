@@ -10,8 +10,6 @@ use super::run::run;
 use super::status::Status;
 use super::steps::Steps;
 use super::{ClaimId, Outcome, Policy, TaskError, Tasks};
-use crate::id::Version;
-use crate::state_machine::task::TaskMetadata;
 use crate::state_machine::task::{TaskSpec, TaskStep};
 
 /// A task by its name.
@@ -254,34 +252,6 @@ impl Task {
     /// that runs it. [`TaskError::Missing`].
     pub async fn resolve(&self, outcome: Outcome) -> Result<Status, TaskError> {
         self.steps.resolve(outcome, false).await
-    }
-}
-
-/// What only the command asks for.
-impl Task {
-    pub(crate) fn with_spec(mut self, spec: TaskSpec) -> Self {
-        self.steps.spec = spec;
-        self
-    }
-
-    /// As [`create`](Self::create).
-    pub(crate) async fn create_with(&self, metadata: TaskMetadata) -> Result<Status, TaskError> {
-        let create = TaskStep::create(self.steps.spec, metadata);
-        self.steps.create(create).await
-    }
-
-    /// Replaces the metadata, if the task has not changed since `seen`: else returns `None`.
-    pub(crate) async fn set_metadata(
-        &self,
-        metadata: TaskMetadata,
-        seen: Version,
-    ) -> Result<Option<Status>, TaskError> {
-        self.steps.set_metadata(metadata, seen).await
-    }
-
-    /// Deletes the task, if it has not changed since `seen`. Returns whether it is gone.
-    pub(crate) async fn delete_at(&self, seen: Version) -> Result<bool, TaskError> {
-        self.steps.delete_at(seen).await
     }
 }
 

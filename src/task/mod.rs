@@ -77,8 +77,8 @@ mod error;
 mod handle;
 mod run;
 mod status;
-mod steps;
-mod watch;
+pub(crate) mod steps;
+pub(crate) mod watch;
 
 use std::fmt;
 use std::sync::Arc;
@@ -100,8 +100,7 @@ pub use ensure::EnsureError;
 pub use error::TaskError;
 pub use handle::Task;
 pub use status::{Condition, State, Status};
-pub(crate) use steps::{Steps, TaskClaim, TaskLink, history, page_at};
-pub(crate) use watch::TaskChanges;
+pub(crate) use steps::{TaskLink, history, page_at};
 pub use watch::{TaskChange, Watch};
 
 /// The tasks of one namespace.
@@ -249,11 +248,6 @@ impl Tasks {
     /// as this node hears of it. See [`Watch`].
     pub fn watch(&self) -> Watch {
         Watch::new(self.clone())
-    }
-
-    /// As [`watch`](Self::watch).
-    pub(crate) fn changes(&self) -> TaskChanges {
-        TaskChanges::new(self.clone())
     }
 
     /// Futures for what happens to the namespace.

@@ -102,13 +102,6 @@ impl Status {
         }
     }
 
-    pub(crate) fn spec(&self) -> task::TaskSpec {
-        task::TaskSpec {
-            policy: self.policy,
-            ttl_ms: self.ttl.map(|ttl| ttl.as_millis() as u64),
-        }
-    }
-
     /// It was claimed in this generation: its action was started, or may have been.
     pub fn executed(&self) -> bool {
         self.attempt > 0

@@ -11,7 +11,6 @@ use super::{ClaimId, HistoryEntry, Outcome, Policy, TaskError, Tasks};
 use crate::client::NoAnswer;
 use crate::id::Version;
 use crate::server::{RENEW_MS, Response, SILENT_MS, Seen, TasksAnswer, TasksQuery};
-use crate::state_machine::task::TaskMetadata;
 use crate::state_machine::task::{
     self, REASON_BYTES_MAX, TaskCommand, TaskRefusal, TaskReply, TaskSpec, TaskStep, check_name,
     check_outcome, check_who,
@@ -87,16 +86,6 @@ pub(crate) enum TaskClaim<A = task::AttemptRow> {
     Here(A),
     Elsewhere(Box<Status>),
     RetryAfter(Duration),
-}
-
-impl<A> TaskClaim<A> {
-    pub(crate) fn map<B>(self, here: impl FnOnce(A) -> B) -> TaskClaim<B> {
-        match self {
-            Self::Here(attempt) => TaskClaim::Here(here(attempt)),
-            Self::Elsewhere(status) => TaskClaim::Elsewhere(status),
-            Self::RetryAfter(pause) => TaskClaim::RetryAfter(pause),
-        }
-    }
 }
 
 /// One task by its name.
@@ -198,11 +187,8 @@ impl<L: TaskLink> Steps<L> {
         claim: ClaimId,
         outcome: Outcome,
     ) -> Result<Status, TaskError> {
-        self.check()?;
         let step = TaskStep::Finish(outcome.shortened(REASON_BYTES_MAX));
-        let answer = self
-            .commit(self.command(claim, Version::ZERO, step))
-            .await?;
+        let answer = self.commit(claim, Version::ZERO, step).await?;
         match (answer.refused, answer.task) {
             (None, Some(task)) => Ok(self.status_now(task)),
             (Some(TaskRefusal::Ended), Some(task)) => {
@@ -266,12 +252,8 @@ impl<L: TaskLink> Steps<L> {
             return Err(TaskError::NotAbandoned(Box::new(status)));
         }
         // It is about this very attempt, so it is not tried again on a later one.
-        let resolve = self.command(
-            self.tasks.new_claim_id(),
-            version,
-            TaskStep::Resolve(outcome),
-        );
-        let answer = self.commit(resolve).await?;
+        let (id, step) = (self.tasks.new_claim_id(), TaskStep::Resolve(outcome));
+        let answer = self.commit(id, version, step).await?;
         match (answer.refused, answer.task) {
             (None, Some(task)) => Ok(self.status_now(task)),
             (_, Some(task)) => Err(TaskError::NotAbandoned(Box::new(self.status_now(task)))),
@@ -305,9 +287,16 @@ impl<L: TaskLink> Steps<L> {
         }
     }
 
-    /// Commits a step that no leader delays.
-    async fn commit(&self, command: TaskCommand) -> Result<TaskReply, NoAnswer> {
-        reply_of(self.tasks.commit(command).await?)
+    /// Commits a step that no leader delays. `seen`: the version at which the caller saw the task.
+    pub(crate) async fn commit(
+        &self,
+        id: ClaimId,
+        seen: Version,
+        step: TaskStep,
+    ) -> Result<TaskReply, TaskError> {
+        self.check()?;
+        let answer = self.tasks.commit(self.command(id, seen, step)).await?;
+        Ok(reply_of(answer)?)
     }
 
     /// Commits a step on the task as it is; again, if others change the task at the same time.
@@ -315,7 +304,7 @@ impl<L: TaskLink> Steps<L> {
         let id = self.tasks.new_claim_id();
         for _ in 0..TRIES_MAX {
             let (version, _) = self.look().await?;
-            let answer = self.commit(self.command(id, version, step.clone())).await?;
+            let answer = self.commit(id, version, step.clone()).await?;
             if answer.refused != Some(TaskRefusal::Changed) {
                 return Ok(answer);
             }
@@ -328,56 +317,8 @@ impl<L: TaskLink> Steps<L> {
     }
 
     /// The status of a task that was just changed.
-    fn status_now(&self, task: task::TaskRow) -> Status {
+    pub(crate) fn status_now(&self, task: task::TaskRow) -> Status {
         self.status_of(&Seen::now(task))
-    }
-}
-
-/// What only the command asks for.
-impl<L: TaskLink> Steps<L> {
-    /// Gives back a claim under which nothing was started. Returns whether the task is as if nobody
-    /// had claimed it. A network that an old release can still go back to has recorded `outcome`.
-    pub(crate) async fn release(
-        &self,
-        claim: ClaimId,
-        outcome: Outcome,
-    ) -> Result<bool, TaskError> {
-        self.check()?;
-        let step = TaskStep::Release(outcome.shortened(REASON_BYTES_MAX));
-        let answer = self
-            .commit(self.command(claim, Version::ZERO, step))
-            .await?;
-        let last = answer.task.and_then(|task| task.base.attempt);
-        let end = last
-            .filter(|last| last.claim == claim)
-            .and_then(|of_claim| of_claim.end);
-        Ok(!end.is_some_and(|end| matches!(end.how, task::AttemptResult::Ended(_))))
-    }
-
-    pub(crate) async fn set_metadata(
-        &self,
-        metadata: TaskMetadata,
-        seen: Version,
-    ) -> Result<Option<Status>, TaskError> {
-        self.check()?;
-        metadata.check().map_err(invalid)?;
-        let answer = self.act_at(seen, TaskStep::SetMetadata(metadata)).await?;
-        match (answer.refused, answer.task) {
-            (None, Some(task)) => Ok(Some(self.status_now(task))),
-            (Some(TaskRefusal::Changed), _) => Ok(None),
-            _ => Err(TaskError::Missing),
-        }
-    }
-
-    pub(crate) async fn delete_at(&self, seen: Version) -> Result<bool, TaskError> {
-        self.check()?;
-        let answer = self.act_at(seen, TaskStep::Delete).await?;
-        Ok(answer.refused.is_none())
-    }
-
-    async fn act_at(&self, seen: Version, step: TaskStep) -> Result<TaskReply, TaskError> {
-        let id = self.tasks.new_claim_id();
-        Ok(self.commit(self.command(id, seen, step)).await?)
     }
 }
 

@@ -40,12 +40,13 @@ stream_of!(Watch: Result<TaskChange, TaskError>);
 pub(crate) struct TaskChanges {
     tasks: Tasks,
     /// Everything up to here was read.
-    read: Version,
+    pub(crate) read: Version,
     /// The last removal that was looked into.
-    removed: Version,
+    pub(crate) removed: Version,
     /// All that the stream has told of and that is not removed.
     told: BTreeSet<String>,
-    next: VecDeque<TaskChange>,
+    /// What was read, and is not told yet.
+    pub(crate) untold: VecDeque<TaskChange>,
 }
 
 impl Watch {
@@ -59,53 +60,21 @@ impl Watch {
 }
 
 impl TaskChanges {
-    pub(super) fn new(tasks: Tasks) -> Self {
+    pub(crate) fn new(tasks: Tasks) -> Self {
         Self {
             tasks,
             read: Version::ZERO,
             removed: Version::ZERO,
             told: BTreeSet::new(),
-            next: VecDeque::new(),
+            untold: VecDeque::new(),
         }
-    }
-
-    /// Reads all tasks as they stand. [`next`](Self::next) then returns them without waiting.
-    pub(crate) async fn read_all(&mut self) -> Result<(), TaskError> {
-        while self.read().await?.is_break() {}
-        Ok(())
-    }
-
-    /// Drops tasks that have gone since they were read, and those whose ttl is over: for somebody
-    /// who knows no task yet. Returns how many are left to tell.
-    pub(crate) async fn skip_gone(&mut self) -> Result<usize, TaskError> {
-        let there = names(&self.tasks).await?;
-        self.next.retain(|change| match change {
-            TaskChange::Changed(status) => there.contains(&status.name),
-            TaskChange::Removed(_) => true,
-        });
-        Ok(self.next.len())
-    }
-
-    /// The last version at which a task was removed, as far as this has read.
-    pub(crate) fn removed(&self) -> Version {
-        self.removed
-    }
-
-    /// Up to which version everything was told.
-    pub(crate) fn version(&self) -> Version {
-        let next = match self.next.front() {
-            None => return self.read,
-            Some(TaskChange::Changed(status)) => status.version,
-            Some(TaskChange::Removed(_)) => self.removed,
-        };
-        Version::new(next.as_u64().saturating_sub(1))
     }
 
     pub(crate) async fn next(&mut self) -> Result<TaskChange, TaskError> {
         let tasks = self.tasks.clone();
         let mut watcher = PlaceWatcher::new(tasks.hold(), None);
         loop {
-            if let Some(change) = self.next.pop_front() {
+            if let Some(change) = self.untold.pop_front() {
                 match &change {
                     TaskChange::Changed(status) => self.told.insert(status.name.clone()),
                     TaskChange::Removed(name) => self.told.remove(name),
@@ -117,7 +86,7 @@ impl TaskChanges {
     }
 
     /// Reads what has changed. Continues with a version if nothing has changed up to there.
-    async fn read(&mut self) -> Result<ControlFlow<(), Version>, TaskError> {
+    pub(crate) async fn read(&mut self) -> Result<ControlFlow<(), Version>, TaskError> {
         let (group, after) = (self.tasks.hold().group(), self.read);
         let query = StateQuery::TaskChanges { group, after };
         match self.tasks.hold().read_seen(query).await? {
@@ -134,9 +103,10 @@ impl TaskChanges {
                 // last version that it has heard of.
                 let before = tasks.partition_point(|(_, task)| task.version() < removed);
                 let behind = tasks.split_off(before);
-                self.next.extend(tasks.into_iter().map(changed));
-                self.next.extend(gone.into_iter().map(TaskChange::Removed));
-                self.next.extend(behind.into_iter().map(changed));
+                self.untold.extend(tasks.into_iter().map(changed));
+                self.untold
+                    .extend(gone.into_iter().map(TaskChange::Removed));
+                self.untold.extend(behind.into_iter().map(changed));
                 Ok(ControlFlow::Break(()))
             }
             _ => Ok(ControlFlow::Continue(self.read)),
@@ -163,7 +133,7 @@ impl TaskChanges {
     }
 }
 
-async fn names(tasks: &Tasks) -> Result<BTreeSet<String>, TaskError> {
+pub(crate) async fn names(tasks: &Tasks) -> Result<BTreeSet<String>, TaskError> {
     let all = tasks.list().await?.into_iter();
     Ok(all.map(|status| status.name).collect())
 }

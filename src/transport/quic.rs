@@ -386,7 +386,10 @@ fn dial_error(peer: PeerKey, addr: SocketAddr, err: ConnectError) -> TransportEr
             // A node that stops refuses, too, and has the right key all the same.
             ConnectionError::ConnectionClosed(_)
             | ConnectionError::ApplicationClosed(_)
-            | ConnectionError::Reset => unreachable(addr, reason),
+            | ConnectionError::Reset => {
+                tracing::debug!(%addr, reason, "a dial is refused");
+                unreachable(addr, "it takes no link now, and may be stopping")
+            }
             _ => TransportError::Handshake { peer, addr, reason },
         },
         _ => TransportError::Handshake { peer, addr, reason },

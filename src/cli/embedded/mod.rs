@@ -31,9 +31,9 @@ pub(super) use locks::{Keeper, note};
 use place::Folder;
 pub(super) use place::{make, make_anywhere, state_dir};
 use tasks::Transaction;
-pub(super) use tasks::new_id;
 
 use super::problem::{IN_DOUBT, Problem};
+use super::task_steps::new_id;
 use super::wanted::{AppliedTask, WantedTask};
 use crate::client::NoAnswer;
 use crate::id::{GroupId, NodeId, Version};
@@ -287,7 +287,8 @@ fn at_once<T>(answer: impl Future<Output = Result<T, NoAnswer>>) -> Result<T, Pr
 mod tests {
     use super::*;
     use crate::state_machine::task::{AttemptRow, TaskSpec};
-    use crate::task::{Outcome, Policy, State, Steps, TaskClaim};
+    use crate::task::steps::{Steps, TaskClaim};
+    use crate::task::{Outcome, Policy, State};
 
     fn open(folder: &Path) -> LocalTasks {
         LocalTasks::open(folder, "default", "tests").unwrap()

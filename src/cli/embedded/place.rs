@@ -12,7 +12,7 @@ use nix::unistd::{Gid, Uid, geteuid};
 
 use crate::cli::owner::{ActsAsOwner, OwnersFolder, act_as};
 use crate::cli::problem::{Problem, UNAVAILABLE};
-use crate::storage::private;
+use crate::cli::trusted_dir;
 
 /// Names the folder of the store.
 const VARIABLE: &str = "ONCE_STATE_DIR";
@@ -99,7 +99,7 @@ pub(in crate::cli) fn state_dir() -> Result<PathBuf, Problem> {
 pub(in crate::cli) fn make_anywhere(folder: &Path) -> Result<(), Problem> {
     if !folder.is_dir() {
         let owners = OwnersFolder::of(folder)?;
-        private::create_dir_all(owners.path())
+        trusted_dir::create_dir_all(owners.path())
             .map_err(|error| Problem::io("cannot make the folder", folder, &error))?;
         sync_above(owners.path());
     }

@@ -10,12 +10,13 @@ use futures::FutureExt;
 use super::database::Table;
 use super::locks::{self, Keeper};
 use super::place::Folder;
+use crate::cli::task_steps::new_id;
 use crate::client::NoAnswer;
 use crate::clock::Clock;
 use crate::id::{GroupId, NodeId, Version};
-use crate::server::{
-    Failed, Process, Response, SILENT_MS, TaskBackend, TaskLeader, TasksAnswer, TasksQuery,
-};
+use crate::server::leader::Failed;
+use crate::server::tasks::{TaskBackend, TaskLeader};
+use crate::server::{Process, Response, SILENT_MS, TasksAnswer, TasksQuery};
 use crate::state_machine::task::{self, TaskCommand, TaskRow};
 use crate::state_machine::{self, Command, Op, Reply, Rows};
 use crate::storage::StorageFailed;
@@ -167,8 +168,4 @@ impl TaskLink for &Transaction<'_> {
                 .map_err(|failed| self.no_answer(failed)),
         )
     }
-}
-
-pub(in crate::cli) fn new_id() -> ClaimId {
-    ClaimId(rand::random())
 }

@@ -127,7 +127,7 @@ impl NamedSlot {
             None => self.offer(network, &encoded, id).await?,
         };
         let is_won = match id {
-            Some(id) => record.proposal.id.is_of_program(id),
+            Some(id) => record.proposal.id.random == random_of(id),
             None => *record.proposal.value == encoded,
         };
         let headers = [(WON, if is_won { "true" } else { "false" })];
@@ -141,7 +141,7 @@ impl NamedSlot {
         id: Option<&str>,
     ) -> Result<Arc<Record>, ApiError> {
         let new = || network.proposal_id(encoded);
-        let of_program = |own| ProposalId::of_program(own, network.node_id(), encoded);
+        let of_program = |own| ProposalId::new(random_of(own), network.node_id(), [0; 16], encoded);
         let op = Op::Set {
             slot: self.place.slot.clone(),
             proposal: Proposal {
@@ -158,6 +158,12 @@ impl NamedSlot {
             _ => Err(offline()),
         }
     }
+}
+
+/// A program without a node chooses an id. So its retry at any voter is the same proposal.
+fn random_of(program: &str) -> [u8; 16] {
+    let hash = blake3::derive_key("raft-once proposal of a program v1", program.as_bytes());
+    *hash.first_chunk().expect("it has 32 bytes")
 }
 
 fn offline() -> ApiError {

@@ -16,12 +16,12 @@ use utoipa::{IntoParams, IntoResponses, ToSchema};
 use super::answer::{self, Always, ApiError, ErrorView, Offline};
 use super::api::{Api, ApiResult, ok};
 use super::query::{OfNamespace, Query};
+use crate::cli::input::DOCUMENT_BYTES_MAX;
 use crate::cli::input::decode;
 use crate::id::Version;
-use crate::job::{
-    Applied, DOCUMENT_BYTES_MAX, Execution, ExecutionView, JobId, JobView, Jobs, JobsError, NewJob,
-    Status, explain, explained_view,
-};
+use crate::job::new_job::NewJob;
+use crate::job::view::{ExecutionView, JobView};
+use crate::job::{Applied, Execution, JobId, Jobs, JobsError, Status, explain};
 
 /// How much of a body that is too long is read, in bytes: a client that still sends would not hear
 /// why it is refused.
@@ -387,4 +387,11 @@ impl From<JobsError> for ApiError {
         };
         Self::new(status, error.to_string())
     }
+}
+
+/// A job with the sentences that explain it.
+fn explained_view(job: &Status) -> JobView {
+    let mut view = job.view();
+    view.explained = explain(job);
+    view
 }

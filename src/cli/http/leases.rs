@@ -20,7 +20,7 @@ use super::place::RequestPlace;
 use super::query::OfNamespace;
 use super::rights::Rights;
 use crate::id::Version;
-use crate::lease::{Holder, LeaseError, Leases, RemoteHolder, RemoteLease, holder_of, wait_while};
+use crate::lease::{Holder, LeaseError, Leases, RemoteHolder, RemoteLease};
 use crate::network::Permission;
 use crate::state_machine::lease::{check_holder, check_lease_name};
 
@@ -158,12 +158,13 @@ pub(super) async fn show(
     let token = token.map_err(|_| ApiError::bad("token", "this is the number in an answer"))?;
     let mut holder = None;
     if let Some(within) = lease.asked.wait()? {
-        let other = wait_while(&lease.leases, &lease.name, Version::new(token));
+        let known = (token != 0).then(|| Version::new(token));
+        let other = lease.leases.next_holder(&lease.name, known);
         holder = place.wait(&api.waits, within, other).await?.transpose()?;
     }
     let holder = match holder {
         Some(holder) => holder,
-        None => holder_of(&lease.leases, &lease.name).await?,
+        None => lease.leases.holder(&lease.name).await?,
     };
     ok(&LeaseHolderView::of(lease.name, holder, None))
 }

@@ -15,7 +15,8 @@ use utoipa::ToSchema;
 use super::answer::{Always, ApiError, Offline};
 use super::api::{Api, ApiResult, ok, resource};
 use super::query::{OfNamespace, Query};
-use crate::job::{self, JobView, Jobs};
+use crate::job::view::JobView;
+use crate::job::{self, Jobs};
 use crate::task::{self, Tasks};
 
 /// How many jobs are looked at in a row. Other requests are answered in between.
@@ -161,7 +162,7 @@ fn of_jobs(mut jobs: Vec<SeenJob>, find: &str, limit: usize) -> JobsOverview {
 
     let words = find.to_lowercase();
     let words: Vec<&str> = words.split_whitespace().collect();
-    let is_found = |job: &&SeenJob| words.is_empty() || view(job).has_words(&words);
+    let is_found = |job: &&SeenJob| words.is_empty() || has_words(&view(job), &words);
     let found: Vec<_> = jobs.iter().filter(is_found).collect();
     let runs = |job: &&SeenJob| job.next.is_some() && job.note.is_none();
     JobsOverview {
@@ -201,4 +202,17 @@ fn of_tasks(namespace: &str, mut tasks: Vec<task::Status>, limit: usize) -> Task
         failed: failed.into_iter().take(limit).map(view).collect(),
         trouble,
     }
+}
+
+/// Whether a job has all these words, in small letters.
+fn has_words(job: &JobView, words: &[&str]) -> bool {
+    let id = job.id.to_string();
+    let call = [&job.name, &job.api, &job.method].into_iter().flatten();
+    let texts = [&id, &job.description, &job.schedule]
+        .into_iter()
+        .chain(call);
+    let texts = texts.chain(job.command.iter().flatten());
+    let texts = texts.map(String::as_str).chain([job.state]);
+    let text = texts.collect::<Vec<_>>().join(" ").to_lowercase();
+    words.iter().all(|word| text.contains(word))
 }

@@ -8,7 +8,7 @@ use hyper::StatusCode;
 use super::answer::ApiError;
 use crate::id::GroupId;
 use crate::network::{Denied, Permission, Ticket, TicketScope};
-use crate::node::{Network, check_ticket};
+use crate::node::Network;
 
 /// In a request that was let in. `None`: its client has the token of this voter.
 #[derive(Clone)]
@@ -20,8 +20,7 @@ impl Rights {
     /// Of the holder of a ticket. `None`: the text is no ticket.
     pub(super) fn of_ticket(text: &str, network: &Network) -> Option<Result<Self, ApiError>> {
         let ticket: Ticket = text.parse().ok()?;
-        let checked = check_ticket(network, &ticket);
-        Some(match checked {
+        Some(match network.check_ticket(&ticket) {
             Ok(()) => Ok(Self(Some(ticket.scope().clone()))),
             Err(why) => {
                 let message = format!("the voter refuses this ticket: {why}");

@@ -30,19 +30,26 @@ use super::task::{ClaimId, Failure, HistoryAction, HistoryRow, Outcome, check_wh
 use crate::codec::{Decode, Encode, Unused};
 use crate::id::{GroupId, Version};
 
-pub(crate) use on_failure::{ALL_JOBS, TOLD_PAUSE_MS, may_tell, on_failure};
+pub(crate) use on_failure::{ALL_JOBS, may_tell, on_failure};
 pub(crate) use past::{OutputRow, outputs, past};
 pub(crate) use record::{
     ERROR_BYTES_MAX, ExecutionEnd, ExecutionPhase, ExecutionResult, ExecutionRow, JobOrigin,
     JobRow, OPERATIONS_MAX, RequestedRun, Retry, Why, check_error,
 };
 pub use record::{JobId, Slot};
-pub(crate) use spec::{
-    ARGUMENTS_MAX, Action, Call, FirstSpec, JobOptions, JobSpec, NO_TIMEOUT_MS, Overlap,
-    SPEC_BYTES_MAX, TIMEOUT_MS_MAX, TIMEOUT_MS_MIN, check_name,
-};
+pub(crate) use spec::{Action, JobSpec, SPEC_BYTES_MAX};
 pub(crate) use table::{ChangedJobs, changes, created_by, get, named, page};
-pub use tick::{Tick, TickError};
+pub use tick::Tick;
+
+#[cfg(feature = "jobs")]
+pub(crate) use on_failure::TOLD_PAUSE_MS;
+#[cfg(any(test, feature = "jobs"))]
+pub(crate) use spec::{
+    ARGUMENTS_MAX, Call, FirstSpec, JobOptions, NO_TIMEOUT_MS, Overlap, TIMEOUT_MS_MAX,
+    TIMEOUT_MS_MIN, check_name,
+};
+#[cfg(feature = "jobs")]
+pub use tick::TickError;
 
 use steps::JobTransition;
 
@@ -264,10 +271,11 @@ impl fmt::Display for JobCommand {
             JobStep::KeepFailures => f.write_str("keep the failures of")?,
             JobStep::Unused2(never) | JobStep::Unused8(never) => match *never {},
         }
-        f.write_str(" job")?;
-        // One that is created has no number yet.
-        if !matches!(self.step, JobStep::Create(_) | JobStep::CreateWith(..)) {
-            write!(f, " {}", self.job)?;
+        match self.step {
+            // It has no number yet.
+            JobStep::Create(_) | JobStep::CreateWith(..) => f.write_str(" job")?,
+            JobStep::SetOnFailure(_) if self.job == ALL_JOBS => f.write_str(" all jobs")?,
+            _ => write!(f, " job {}", self.job)?,
         }
         if let Some(name) = self.step.spec().and_then(JobSpec::name) {
             write!(f, " {name:?}")?;

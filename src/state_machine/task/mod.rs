@@ -22,10 +22,12 @@ use super::rows::{Rows, RowsMut};
 use crate::codec::{Decode, Encode};
 use crate::id::{GroupId, Version};
 
+#[cfg(feature = "jobs")]
+pub(crate) use record::WHO_BYTES_MAX;
 pub(crate) use record::{
     AttemptEnd, AttemptResult, AttemptRow, FirstTask, HistoryRow, Notes, REASON_BYTES_MAX,
-    TaskMetadata, TaskName, TaskOrigin, TaskPhase, TaskRow, TaskSpec, WHO_BYTES_MAX, check_name,
-    check_outcome, check_who,
+    TaskMetadata, TaskName, TaskOrigin, TaskPhase, TaskRow, TaskSpec, check_name, check_outcome,
+    check_who,
 };
 pub use record::{ClaimId, ClaimIdError, Failure, HistoryAction, Outcome, Policy};
 pub(crate) use table::{ChangedTasks, changes, get, history, note_history, page};
@@ -77,14 +79,6 @@ pub(crate) enum TaskStep {
 }
 
 impl TaskStep {
-    pub(crate) fn create(spec: TaskSpec, metadata: TaskMetadata) -> Self {
-        if metadata.is_empty() {
-            Self::Create(spec)
-        } else {
-            Self::CreateWith(spec, metadata)
-        }
-    }
-
     /// Operators do it, and executors do not.
     pub(crate) fn needs_admin(&self) -> bool {
         matches!(

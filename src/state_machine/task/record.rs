@@ -275,10 +275,6 @@ pub(crate) struct TaskMetadata {
 }
 
 impl TaskMetadata {
-    pub(super) fn is_empty(&self) -> bool {
-        self.labels.is_empty() && self.annotations.is_empty()
-    }
-
     pub(crate) fn check(&self) -> Result<(), &'static str> {
         let all = self.labels.iter().chain(&self.annotations);
         let bytes: usize = all.map(|(name, value)| name.len() + value.len()).sum();

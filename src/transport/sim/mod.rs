@@ -17,7 +17,6 @@ mod stream;
 mod tests;
 mod weather;
 
-#[allow(unused_imports, reason = "re-exported by the crate root")]
 pub use net::SimNet;
 pub(crate) use node::SimIncoming;
 #[cfg(test)]

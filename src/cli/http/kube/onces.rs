@@ -15,7 +15,10 @@ use super::table::{Form, row};
 use super::{GROUP, RESOURCE, tasks, watch};
 use crate::cli::http::api::OfUser;
 use crate::cli::http::{Api, answer};
+use crate::cli::task_steps;
 use crate::id::Version;
+use crate::state_machine::task::TaskSpec;
+use crate::task::steps::Steps;
 use crate::task::{State as TaskState, Status, Task, Tasks};
 
 type KubeResult = Result<Response, KubeFailure>;
@@ -125,8 +128,9 @@ pub(super) async fn create(
             None => serde_json::to_value(&sent.resource).expect("texts and numbers are JSON"),
         }
     } else {
-        let task = tasks.task(name).with_spec(sent.spec()?);
-        let created = task.create_with(sent.resource.metadata.kept()).await;
+        let spec = sent.spec()?;
+        let task = Steps::new(tasks, name.clone(), spec);
+        let created = task_steps::create(&task, spec, sent.resource.metadata.kept()).await;
         let created = created.map_err(|error| KubeFailure::task(error, name))?;
         object(&namespace, &created)
     };
@@ -190,7 +194,7 @@ async fn update(
         if sent.seen.is_some_and(|seen| seen != status.version) {
             return Err(KubeFailure::conflict(name));
         }
-        if sent.spec()? != status.spec() {
+        if sent.spec()? != task_steps::spec_of(&status) {
             let why = "Forbidden: field is immutable; delete the task first to change it";
             return Err(KubeFailure::invalid(name, "spec", why));
         }
@@ -198,8 +202,8 @@ async fn update(
         let updated = if metadata == status.metadata || is_dry_run {
             Some(Status { metadata, ..status })
         } else {
-            let task = tasks.task(name);
-            let updated = task.set_metadata(metadata, status.version).await;
+            let task = Steps::new(tasks.clone(), name.into(), TaskSpec::default());
+            let updated = task_steps::set_metadata(&task, metadata, status.version).await;
             updated.map_err(|error| KubeFailure::task(error, name))?
         };
         if let Some(updated) = updated {
@@ -231,7 +235,8 @@ pub(super) async fn delete(
             return Err(KubeFailure::conflict(&name));
         }
         let deleted = is_dry_run || {
-            let deleted = tasks.task(&name).delete_at(status.version).await;
+            let task = Steps::new(tasks.clone(), name.clone(), TaskSpec::default());
+            let deleted = task_steps::delete_at(&task, status.version).await;
             deleted.map_err(|error| KubeFailure::task(error, &name))?
         };
         if !deleted {

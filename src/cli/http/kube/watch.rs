@@ -21,7 +21,8 @@ use super::tasks;
 use crate::cli::http::{Api, LongAnswer, WATCH_S_MAX};
 use crate::cli::resource::{API_VERSION, KIND};
 use crate::id::Version;
-use crate::task::{Status, TaskChange, TaskChanges};
+use crate::task::watch::{TaskChanges, names};
+use crate::task::{Status, TaskChange, TaskError, Tasks};
 
 /// How often a client learns that nothing has changed.
 const BOOKMARK: Duration = Duration::from_secs(30);
@@ -59,15 +60,15 @@ pub(super) async fn start(
         .filter(|seconds| *seconds > 0)
         .unwrap_or(WATCH_S_MAX);
     let failed = |error| KubeFailure::task(error, "");
-    let mut changes = tasks(api, &namespace).changes();
-    changes.read_all().await.map_err(failed)?;
-    if since.is_some_and(|since| changes.removed() > since) {
+    let tasks = tasks(api, &namespace);
+    let mut changes = read_all(&tasks).await.map_err(failed)?;
+    if since.is_some_and(|since| changes.removed > since) {
         return Err(KubeFailure::too_old());
     }
     let wants_all = options.is_set("sendInitialEvents");
     let since = since.filter(|_| !wants_all);
     let first = match since {
-        None => changes.skip_gone().await.map_err(failed)?,
+        None => skip_gone(&mut changes, &tasks).await.map_err(failed)?,
         // The client may know tasks whose ttl is over: it hears of it when they are removed.
         Some(_) => 0,
     };
@@ -94,7 +95,34 @@ pub(super) async fn start(
     Ok(response)
 }
 
+/// Reads all tasks as they stand. The changes then tell them without waiting.
+async fn read_all(tasks: &Tasks) -> Result<TaskChanges, TaskError> {
+    let mut changes = TaskChanges::new(tasks.clone());
+    while changes.read().await?.is_break() {}
+    Ok(changes)
+}
+
+/// Drops tasks that have gone since they were read, and those whose ttl is over: for a client that
+/// knows no task yet. Returns how many are left to tell.
+async fn skip_gone(changes: &mut TaskChanges, tasks: &Tasks) -> Result<usize, TaskError> {
+    let there = names(tasks).await?;
+    changes.untold.retain(|change| match change {
+        TaskChange::Changed(status) => there.contains(&status.name),
+        TaskChange::Removed(_) => true,
+    });
+    Ok(changes.untold.len())
+}
+
 impl KubeWatch {
+    fn told_up_to(&self) -> Version {
+        let next = match self.changes.untold.front() {
+            None => return self.changes.read,
+            Some(TaskChange::Changed(status)) => status.version,
+            Some(TaskChange::Removed(_)) => self.changes.removed,
+        };
+        Version::new(next.as_u64().saturating_sub(1))
+    }
+
     async fn next(&mut self) -> Option<Value> {
         loop {
             if let Some(line) = self.lines.pop_front() {
@@ -116,9 +144,9 @@ impl KubeWatch {
                 TaskChange::Removed(name) => {
                     // The client may have listed the tasks after that.
                     if let Some(Some(generation)) = self.known.remove(&name)
-                        && self.changes.removed() > self.since
+                        && self.changes.removed > self.since
                     {
-                        self.tell_removed(&name, generation, self.changes.version());
+                        self.tell_removed(&name, generation, self.told_up_to());
                     }
                 }
             }
@@ -163,7 +191,7 @@ impl KubeWatch {
     }
 
     fn bookmark(&self, annotations: Value) -> Value {
-        let version = self.changes.version().max(self.since);
+        let version = self.told_up_to().max(self.since);
         json!({
             "type": "BOOKMARK",
             "object": {
@@ -183,8 +211,10 @@ mod tests {
     use hyper::Request;
 
     use super::*;
+    use crate::cli::task_steps::{create, set_metadata};
     use crate::node::Network;
-    use crate::state_machine::task::TaskMetadata;
+    use crate::state_machine::task::{TaskMetadata, TaskSpec};
+    use crate::task::steps::Steps;
     use crate::transport::sim::SimNet;
 
     async fn api() -> Api {
@@ -255,9 +285,10 @@ mod tests {
             labels,
             ..TaskMetadata::default()
         };
-        let task = tasks.task("a");
-        let seen = task.create_with(labels).await.unwrap().version;
-        let changed = task.set_metadata(TaskMetadata::default(), seen).await;
+        let spec = TaskSpec::default();
+        let task = Steps::new(tasks.clone(), "a".into(), spec);
+        let seen = create(&task, spec, labels).await.unwrap().version;
+        let changed = set_metadata(&task, TaskMetadata::default(), seen).await;
         assert!(changed.unwrap().is_some());
         let query = |selector: &str| format!("{selector}&resourceVersion={seen}");
         let mut events = watch(&api, &query("labelSelector=app=web")).await;
@@ -287,10 +318,9 @@ mod tests {
         let tasks = tasks(&api, "shop");
         let task = tasks.task("a");
         task.create().await.unwrap();
-        let mut changes = tasks.changes();
-        changes.read_all().await.unwrap();
+        let mut changes = read_all(&tasks).await.unwrap();
         task.delete().await.unwrap();
-        assert_eq!(changes.skip_gone().await, Ok(0));
+        assert_eq!(skip_gone(&mut changes, &tasks).await, Ok(0));
 
         let over = tasks.task("b").ttl(Duration::ZERO);
         over.run(|_| async { Ok::<_, Infallible>(()) })
