@@ -12,7 +12,7 @@ use super::embedded::Keeper;
 use super::format::Output;
 use super::manifest::Manifest;
 use super::problem::{
-    ExitResult, FAILED, HAS_FAILED, IN_DOUBT, Problem, RUNNING, code_elsewhere, words,
+    ExitResult, FAILED, HAS_FAILED, IN_DOUBT, PERIOD_HINT, Problem, RUNNING, code_elsewhere, words,
 };
 use super::resource::Resource;
 use super::task_args::{
@@ -34,10 +34,11 @@ fn spec_of(args: &SpecArgs) -> TaskSpec {
 }
 
 fn missing(name: &str) -> Problem {
-    Problem::new(
-        FAILED,
-        format!("there is no task {name}: it was never created, or was deleted or forgotten since"),
-    )
+    let text = format!(
+        "there is no task {name}: it was never created, or was deleted or forgotten since. Or \
+         {PERIOD_HINT}"
+    );
+    Problem::new(FAILED, text)
 }
 
 pub(super) async fn claim(store: &TaskStore, common: &Common, args: &ClaimArgs) -> ExitResult {

@@ -85,3 +85,14 @@ fn names_with_invisible_letters_are_shown_and_found() {
         assert_eq!(lab.once("list -o name").expect(0), "");
     }
 }
+
+#[test]
+fn task_of_a_period_is_not_found_without_it_and_the_error_says_why() {
+    let lab = Lab::new();
+    lab.once("run mail --every day -- true").expect(0);
+    for verb in ["get", "reset"] {
+        let went = lab.once(&format!("{verb} mail"));
+        assert!(went.err.contains("has its period in its name"), "{went:?}");
+        went.expect(1);
+    }
+}
