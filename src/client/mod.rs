@@ -165,6 +165,11 @@ impl Client {
         levels.min().unwrap_or(level::LEVEL)
     }
 
+    /// Whether this node has the secret, and not only a ticket.
+    pub(crate) fn has_secret(&self) -> bool {
+        self.links.access().secret().is_some()
+    }
+
     /// Reads the state, as new as `as_of` says.
     pub(crate) async fn read(
         &self,

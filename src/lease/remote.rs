@@ -28,6 +28,8 @@ use crate::state_machine::task::ClaimId;
 /// renewed in the background, and nothing is kept in this process. So the client may ask another
 /// replica each time. Dropping a future changes nothing that the next call cannot find out.
 ///
+/// Your service needs the secret of the network: a ticket allows only leases of its own node.
+///
 /// ```
 /// # use raft_once::Network;
 /// use raft_once::lease::{Leases, RemoteHolder};
@@ -88,8 +90,9 @@ impl RemoteHolder {
     ///
     /// # Errors
     ///
-    /// As [`Leases::try_acquire`].
+    /// As [`Leases::try_acquire`]. [`LeaseError::Invalid`] if this node has joined by a ticket.
     pub async fn hold(&self, name: &str) -> Result<RemoteLease, LeaseError> {
+        self.check_secret()?;
         check_lease_name(name).map_err(invalid)?;
         check_ttl(ttl_ms(&self.leases)).map_err(invalid)?;
         check_holder(&self.leases.shared.options.who).map_err(invalid)?;
@@ -134,8 +137,9 @@ impl RemoteHolder {
     ///
     /// # Errors
     ///
-    /// As [`Leases::holders`].
+    /// As [`hold`](Self::hold).
     pub async fn release(&self, name: &str) -> Result<RemoteLease, LeaseError> {
+        self.check_secret()?;
         let (_, found) = self.look(AsOf::Now, name).await?;
         let holder = match found {
             Some((_, held)) if held.session.node == self.node => {
@@ -149,6 +153,16 @@ impl RemoteHolder {
             holder,
             is_mine: false,
         })
+    }
+
+    /// The voters would refuse without a reason that the caller can read.
+    fn check_secret(&self) -> Result<(), LeaseError> {
+        if self.leases.hold().network().client().has_secret() {
+            return Ok(());
+        }
+        Err(invalid(
+            "a ticket does not allow leases for others: start this node with the secret",
+        ))
     }
 
     /// It holds the lease with the same ttl, and others read the same.
