@@ -8,6 +8,7 @@ mod cells;
 mod claims;
 mod ensure;
 mod failover;
+mod gateways;
 mod growth;
 mod init;
 mod leases;
