@@ -15,7 +15,7 @@ fn example(name: &str) -> PathBuf {
 }
 
 /// Whether this machine can run them.
-fn has(program: &str, args: &[&str]) -> bool {
+pub(super) fn has(program: &str, args: &[&str]) -> bool {
     let mut tried = Command::new(program);
     tried.args(args).stdout(Stdio::null()).stderr(Stdio::null());
     let has = tried.status();

@@ -16,7 +16,7 @@ use super::web::{JSON, Node, TOKEN, ask};
 const NAME_OF_ELEMENTS: &str = "element-6066-11e4-a52e-4f735466cecf";
 
 /// A browser with one window.
-struct Browser {
+pub(super) struct Browser {
     driver: Child,
     addr: SocketAddr,
     session: String,
@@ -34,7 +34,7 @@ impl Drop for Browser {
 
 impl Browser {
     /// `None` where there is no driver. That is said, also where the test passes.
-    fn start(node: &Node, fragment: &str) -> Option<Self> {
+    pub(super) fn start(node: &Node, fragment: &str) -> Option<Self> {
         let log = node.lab.path("chromedriver.log");
         let driver = Command::new("chromedriver")
             .args(["--port=0", &format!("--log-path={}", log.display())])
@@ -116,7 +116,7 @@ impl Browser {
         shown.as_str().unwrap().into()
     }
 
-    fn until_shows(&self, selector: &str, what: &str) {
+    pub(super) fn until_shows(&self, selector: &str, what: &str) {
         until(&format!("{selector} shows {what}"), || {
             self.text(selector).contains(what).then_some(())
         });
@@ -149,11 +149,11 @@ impl Browser {
     }
 
     /// A command of Chromium itself.
-    fn chromium(&self, command: &str, params: Value) {
+    pub(super) fn chromium(&self, command: &str, params: Value) -> Value {
         self.act(
             "goog/cdp/execute",
             json!({"cmd": command, "params": params}),
-        );
+        )
     }
 }
 
