@@ -2,13 +2,16 @@
 //!
 //! `cargo bench --features cli --bench crowds [-- COUNT ..]`. Each must end with 0. In the first crowd
 //! all have one name, so one of them starts its command; in the second each has a name of its own.
+//!
+//! With `-- --in-a-row COUNT` they come one after the other, and it shows the memory of the voters.
+//! They find their task done and write nothing. So only what a voter keeps of each process can grow.
 
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::process::Stdio;
+use std::process::{Child, Stdio};
 use std::time::{Duration, Instant};
 
-use common::{Servers, once, start_once};
+use common::{Servers, once, run, start_once};
 use tempfile::TempDir;
 
 mod common;
@@ -47,6 +50,29 @@ fn crowd(folder: &Path, ticket: &Path, names: Vec<String>) -> (BTreeMap<i32, usi
     (codes, started.elapsed())
 }
 
+/// Resident memory of each voter, in MiB.
+fn memory(voters: &Servers) -> Vec<f64> {
+    let of_voter = |voter: &Child| {
+        let status = std::fs::read_to_string(format!("/proc/{}/status", voter.id())).ok()?;
+        let kib = status.split_once("VmRSS:")?.1.split_whitespace().next()?;
+        Some(kib.parse::<f64>().ok()? / 1024.0)
+    };
+    let all = voters.0.iter().map(of_voter);
+    all.collect::<Option<_>>().expect("the voters run")
+}
+
+fn in_a_row(folder: &Path, ticket: &Path, voters: &Servers, count: usize) {
+    for done in 1..=count {
+        let mut command = once(folder);
+        command.arg("--ticket-file").arg(ticket);
+        command.args(["run", "done", "--quiet", "--", "true"]);
+        run(command);
+        if done == 100 || done % count.div_ceil(20) == 0 {
+            println!("after {done}: {:.1?} MiB", memory(voters));
+        }
+    }
+}
+
 fn main() {
     let asked: Vec<usize> = std::env::args()
         .filter_map(|arg| arg.parse().ok())
@@ -58,6 +84,9 @@ fn main() {
     };
     let folder = TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).expect("a temporary folder");
     let (voters, ticket) = start_once(folder.path(), &[]);
+    if std::env::args().any(|arg| arg == "--in-a-row") {
+        return in_a_row(folder.path(), &ticket, &voters, counts[0]);
+    }
     for count in counts {
         for is_one_name in [true, false] {
             let name = |n| format!("{count}-{}", if is_one_name { 0 } else { n + 1 });
