@@ -1,4 +1,4 @@
-//! The file of a backup: eight bytes that say what it is, and then pieces, each behind its length
+//! The file of a backup: eight bytes that say what it is, and then pieces, each after its length
 //! and its checksum.
 //!
 //! ```text

@@ -117,7 +117,7 @@ fn name(text: &str) -> (Option<PathStep>, &str) {
     (step, &text[at..])
 }
 
-/// What stands in brackets, and what behind them.
+/// What stands in brackets, and what after them.
 fn bracket(text: &str) -> Result<(Option<PathStep>, &str), String> {
     let unknown = || {
         let known = "a number, *, 'a name' or ?(@.type==\"Ready\")";

@@ -109,7 +109,7 @@ fn own_ticket() -> Result<Option<Ticket>, Problem> {
     Ok(Some(text.trim().parse()?))
 }
 
-/// The same for a command that may come right behind the first `once serve &`.
+/// The same for a command that may come right after the first `once serve &`.
 pub(super) fn own_ticket_soon(within: Duration) -> Result<Option<Ticket>, Problem> {
     let state = state_dir()?;
     is_written(&state.join(OWN_TICKET), &state.join(MADE_SECRET), within);

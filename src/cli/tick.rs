@@ -25,7 +25,7 @@ pub(crate) enum Every {
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 
 impl Every {
-    /// What stands behind the schedule's name.
+    /// What stands after the schedule's name.
     fn tick(self, now: &ZonedDateTime) -> String {
         match self {
             Self::Hour if is_repeated(now) => now.strftime("%Y-%m-%dT%H%:z").to_string(),

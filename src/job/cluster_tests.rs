@@ -18,7 +18,7 @@ pub(super) fn jobs(node: &Network) -> Jobs {
     Jobs::new(node, "tests")
 }
 
-/// A time of day so many seconds behind the one at which a cluster is made.
+/// A time of day so many seconds after the one at which a cluster is made.
 pub(super) fn tick(n: u64) -> Slot {
     Slot::Tick(Tick::of_utc(START_MS + (60 + n) * 1_000).expect("it is one"))
 }

@@ -54,7 +54,7 @@ impl About {
 }
 
 /// The dialer's opening. On the wire: the kind (1 byte), the proof (32 bytes), the length of the
-/// encoded scope (2 bytes) and the scope, the same in all versions, and behind them the versioned
+/// encoded scope (2 bytes) and the scope, the same in all versions, and after them the versioned
 /// body. The last byte says that this is a hello: if the hello arrives twice, nobody may take it
 /// for a request on the link that it has made.
 #[derive(Debug, Clone)]
@@ -93,7 +93,7 @@ impl Hello {
     }
 
     /// What the acceptor makes of the first frame of a connection, and the keys with which it goes
-    /// on. The proof is verified before anything behind it is decoded.
+    /// on. The proof is verified before anything after it is decoded.
     pub(crate) fn admit(
         bytes: &[u8],
         keys: &AdmissionKeys,

@@ -117,7 +117,7 @@ pub(crate) fn ticket_key(observer_key: &[u8; 32], scope: &[u8]) -> [u8; 32] {
     blake3::derive_key("raft-once ticket key v1", &parts)
 }
 
-/// The parts one after another, each behind its length, so that no two lists give the same bytes.
+/// The parts one after another, each after its length, so that no two lists give the same bytes.
 pub(crate) fn length_prefixed(parts: &[&[u8]]) -> Vec<u8> {
     let mut bytes = Vec::new();
     for part in parts {

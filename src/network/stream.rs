@@ -13,7 +13,7 @@ use crate::codec::FRAME_BYTES_MAX;
 use crate::id::NodeId;
 use crate::transport::{self, Budget, Charge, TransportError};
 
-/// What is told behind each frame, in bytes.
+/// What is told after each frame, in bytes.
 pub(super) const SYNCED_BYTES: usize = 8;
 
 /// What this node and one peer tell each other about their logs.

@@ -236,7 +236,7 @@ impl NewVoter {
         Ok(at)
     }
 
-    /// An empty log that goes on behind `at`, in a later term.
+    /// An empty log that goes on after `at`, in a later term.
     async fn begin_log(&self, at: LogPosition, id: NodeId) -> Result<(), NetworkError> {
         let log = Log::open(self.disk.clone(), LogConfig::default(), LogWriter::Thread);
         let log = log.map_err(|error| NetworkError::of_storage(&self.dir, error))?;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use openraft::{Config, SnapshotPolicy};
 
-/// The log entries that a voter keeps behind its last snapshot, so that a follower that was away
+/// The log entries that a voter keeps before its last snapshot, so that a follower that was away
 /// for a moment gets entries, not rows. A snapshot is due after as many new ones.
 pub(crate) const LOG_ENTRIES_KEPT: u64 = 50_000;
 

@@ -57,7 +57,7 @@ impl LogStore {
     }
 }
 
-/// The first index of a range, and the one behind the last.
+/// The first index of a range, and the one after the last.
 fn bounds(range: &impl RangeBounds<u64>) -> (u64, u64) {
     let from = match range.start_bound() {
         Bound::Included(from) => *from,

@@ -25,7 +25,7 @@ impl SpooledFrames {
         Ok(Self { reader, blocking })
     }
 
-    /// Frame `n`, as soon as it is written; `None` behind the last one.
+    /// Frame `n`, as soon as it is written; `None` after the last one.
     pub(crate) async fn frame(&mut self, n: usize) -> Result<Option<Vec<u8>>, SpoolError> {
         let Some(frame) = self.reader.frame(n).await? else {
             return Ok(None);

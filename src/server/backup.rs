@@ -83,7 +83,7 @@ impl BackupPages {
         }))
     }
 
-    /// The next piece; `None` behind the end.
+    /// The next piece; `None` after the end.
     pub(crate) fn next(&mut self) -> Result<Option<BackupPiece>, StorageFailed> {
         if self.has_ended {
             return Ok(None);

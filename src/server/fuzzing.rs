@@ -9,7 +9,7 @@ use crate::codec::{FRAME_BYTES_MAX, MalformedError};
 use crate::id::{NodeId, Version};
 use crate::state_machine::{self, Command};
 
-/// Requests, each behind its length in two bytes. A voter that has nothing yet does what they ask.
+/// Requests, each after its length in two bytes. A voter that has nothing yet does what they ask.
 pub(crate) fn requests(mut bytes: &[u8]) {
     let (mut rows, mut version) = (BTreeMap::new(), Version::ZERO);
     while let Some((length, rest)) = bytes.split_first_chunk() {

@@ -125,7 +125,7 @@ pub(crate) enum JobsAnswer {
     NotYet {
         wait_ms: u64,
     },
-    /// The jobs that have changed behind a version.
+    /// The jobs that have changed after a version.
     Changes(job::ChangedJobs),
     History(Vec<HistoryRow>),
     Executions(Vec<ExecutionRow>),

@@ -86,7 +86,7 @@ pub(crate) enum TasksAnswer {
     Renewed(bool),
     /// A claim comes too soon after an attempt that failed.
     NotYet { wait_ms: u64 },
-    /// The tasks that have changed behind a version.
+    /// The tasks that have changed after a version.
     Changes(task::ChangedTasks),
 }
 

@@ -16,7 +16,7 @@ pub(super) struct Followed {
 }
 
 /// Follows the map until the process dies. Now and then the stream is dropped, and another one goes
-/// on behind what was seen.
+/// on after what was seen.
 pub(super) async fn follow(board: Board, life: u64, network: Network, again_after: usize) {
     let map = open_map(&network);
     let client = on(&board).next_client();

@@ -125,7 +125,7 @@ impl SpoolWriter {
 }
 
 impl SpoolReader {
-    /// Resolves when frame `n` is on the disk; `None` behind the last one.
+    /// Resolves when frame `n` is on the disk; `None` after the last one.
     pub(crate) async fn frame(&mut self, n: usize) -> Result<Option<SpooledFrame>, SpoolError> {
         let is_there = |written: &Written| written.ends.len() > n || written.end.is_some();
         let Ok(written) = self.written.wait_for(is_there).await else {

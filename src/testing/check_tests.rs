@@ -432,7 +432,7 @@ fn a_cell_is_decided_behind_what_was_committed_while_it_was_empty() {
     let empty = "3..4 client 3 cell 0 read_linearizable: saw nothing at 6";
     refused!(Versions, [early, known, empty]);
     assert!(check(&[early, known]).is_ok());
-    // A write behind it leaves no room for the winner.
+    // A write after it leaves no room for the winner.
     refused!(
         Versions,
         [

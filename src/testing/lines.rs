@@ -35,7 +35,7 @@ impl History {
     /// [`line`](Self::line)s.
     ///
     /// A finished operation takes the place of the line that was written when it was invoked. What
-    /// stands behind the last end of line was being written when the recorder died, and is left
+    /// stands after the last end of line was being written when the recorder died, and is left
     /// out: the call was not made yet, or its invocation is in a line before.
     ///
     /// # Errors

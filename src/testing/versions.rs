@@ -2,7 +2,7 @@
 //!
 //! * Each write and claim is a command of its own, so that no two have one version.
 //! * A version that was told is that of a committed command. What is invoked after that is appended
-//!   behind it, and has a greater version, on any node.
+//!   after it, and has a greater version, on any node.
 //! * A handle's version never runs backwards.
 //! * The cell is decided by its first command. So the version at which it was won is the smallest
 //!   of all acknowledged commands, no handle that knows the value has a smaller one, and it is
@@ -54,7 +54,7 @@ fn one_command_each(cell: &Cell) -> Result<(), Violation> {
     Ok(())
 }
 
-/// Commands are committed behind what was told before; handles never run backwards.
+/// Commands are committed after what was told before; handles never run backwards.
 fn in_order_of_time(cell: &Cell) -> Result<(), Violation> {
     // At one time invocations come before returns: they order nothing.
     let mut events = Vec::with_capacity(2 * cell.operations.len());

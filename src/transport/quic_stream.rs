@@ -51,7 +51,7 @@ impl QuicSender {
         Ok(())
     }
 
-    /// The peer gets the end of the stream behind all that was sent, unless this is dropped before
+    /// The peer gets the end of the stream after all that was sent, unless this is dropped before
     /// it has: then it may get a reset.
     pub(super) fn end(&mut self) {
         if let Some(send) = &mut self.0 {

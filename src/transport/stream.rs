@@ -114,7 +114,7 @@ impl Incoming {
         }
     }
 
-    /// It is a long stream, which goes on behind the first frame.
+    /// It is a long stream, which goes on after the first frame.
     pub(crate) fn into_stream(self) -> Result<WireStream, TransportError> {
         match self {
             Self::Quic(incoming) => Ok(WireStream {

@@ -1,4 +1,4 @@
-//! What programs name: in a path, and behind the question mark.
+//! What programs name: in a path, and after the question mark.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

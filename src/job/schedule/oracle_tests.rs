@@ -119,7 +119,7 @@ fn slow(
     ticks
 }
 
-/// The same of fixed hours: what is skipped is run behind it.
+/// The same of fixed hours: what is skipped is run after it.
 fn slow_fixed(shown: &[(Timestamp, DateTime)], shape: &Shape) -> Vec<(Tick, Timestamp)> {
     let mut ticks: Vec<(Tick, Timestamp)> = Vec::new();
     let mut next = shown[0].1;

@@ -15,7 +15,7 @@ pub(super) async fn write_80_mb(node: &Network) {
         let cell = Once::<String>::writer(node, n.to_string());
         cell.write("x".repeat(1_000_000)).await.unwrap();
     }
-    // The log is cut off behind the next snapshot.
+    // The log is cut off after the next snapshot.
     sleep(Duration::from_secs(4)).await;
 }
 

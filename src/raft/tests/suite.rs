@@ -15,7 +15,7 @@ use crate::id::NodeId;
 use crate::network::Member;
 use crate::transport::PeerKey;
 
-/// The suite begins some logs behind index 0, as if what was before had been purged.
+/// The suite begins some logs after index 0, as if what was before had been purged.
 struct AnyBegin(LogStore);
 
 impl RaftLogStorage<Types> for AnyBegin {

@@ -79,7 +79,7 @@ impl LogEntries {
         self.bytes
     }
 
-    /// The index up to which entries can go, so that those behind it take `bytes` or less.
+    /// The index up to which entries can go, so that those after it take `bytes` or less.
     pub(super) fn index_before_last(&self, bytes: u64) -> u64 {
         let (mut index, mut sum) = (self.next, 0);
         for slot in self.slots.iter().rev() {

@@ -125,7 +125,7 @@ impl Log {
         self.0.shared.contents(|contents| contents.entries.bytes())
     }
 
-    /// The index up to which entries can go, so that those behind it take `bytes` or less.
+    /// The index up to which entries can go, so that those after it take `bytes` or less.
     pub(crate) fn index_before_last(&self, bytes: u64) -> u64 {
         let shared = &self.0.shared;
         shared.contents(|contents| contents.entries.index_before_last(bytes))

@@ -149,7 +149,7 @@ pub(super) struct Header {
 }
 
 impl Header {
-    /// Reads the header that starts at `bytes[0]`; says nothing about the payload behind it.
+    /// Reads the header that starts at `bytes[0]`; says nothing about the payload after it.
     pub(super) fn decode(segment_id: u64, bytes: &[u8]) -> Option<Self> {
         let mut rest = bytes.get(..HEADER_BYTES)?;
         if !rest.starts_with(&MAGIC) {

@@ -40,7 +40,7 @@ impl<'a> Window<'a> {
         Ok(&self.bytes[(at - self.start) as usize..])
     }
 
-    /// Where the last byte behind `from` ends that is not zero; `from` if there is none.
+    /// Where the last byte after `from` ends that is not zero; `from` if there is none.
     pub(super) fn end_of_data(&mut self, from: u64) -> io::Result<u64> {
         const ZEROS: [u8; 4096] = [0; 4096];
         let (mut at, mut end) = (from, from);

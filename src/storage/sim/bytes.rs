@@ -7,7 +7,7 @@ const CHUNK_BYTES: usize = 4096;
 
 type Chunk = [u8; CHUNK_BYTES];
 
-/// What lies behind `len` in the last chunk is zero.
+/// What lies after `len` in the last chunk is zero.
 #[derive(Clone, Default)]
 pub(super) struct Bytes {
     chunks: Vec<Arc<Chunk>>,

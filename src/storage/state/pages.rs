@@ -44,7 +44,7 @@ impl WantedPage {
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub(super) struct Transfer {
     pub(super) of: Moment,
-    /// Where the next page begins; `None` behind the last.
+    /// Where the next page begins; `None` after the last.
     pub(super) next: Option<PagePosition>,
 }
 
@@ -53,7 +53,7 @@ pub(super) struct Moment {
     /// Whose state it is: a number for each start of each voter.
     pub(super) source: u64,
     pub(super) at: LogPosition,
-    /// All rows are sent, not only those that changed behind what the follower has.
+    /// All rows are sent, not only those that changed after what the follower has.
     pub(super) is_whole: bool,
 }
 

@@ -21,7 +21,7 @@ impl StateWriter {
     }
 
     /// Makes the changes readable, but not durable. They are the effect of the log up to `at`,
-    /// which is behind all that was committed before.
+    /// which is after all that was committed before.
     pub(crate) fn commit(
         self,
         at: LogPosition,

@@ -141,7 +141,7 @@ impl RawStream {
     }
 }
 
-/// The frame behind its length.
+/// The frame after its length.
 pub(crate) fn framed(frame: &[u8]) -> Vec<u8> {
     let length = u32::try_from(frame.len()).unwrap().to_le_bytes();
     [&length[..], frame].concat()

@@ -241,7 +241,7 @@ mod tests {
         events.boxed()
     }
 
-    /// What the next event says, and the version from which a client goes on behind it.
+    /// What the next event says, and the version from which a client goes on after it.
     async fn next(events: &mut Events) -> (String, String) {
         let event = events.next().await.expect("the watch goes on");
         let metadata = &event["object"]["metadata"];

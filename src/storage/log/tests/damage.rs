@@ -68,7 +68,7 @@ async fn a_flipped_byte_in_a_synced_record_is_refused() {
     }
 }
 
-/// Schedule 11: taken for the torn end, it would cost all entries behind it.
+/// Schedule 11: taken for the torn end, it would cost all entries after it.
 #[tokio::test]
 async fn a_lost_or_unreadable_sector_in_the_middle_is_refused() {
     let (sound, entries) = many_segments().await;
@@ -279,7 +279,7 @@ async fn an_entry_that_rots_while_the_log_runs_stops_it() {
     assert_eq!(append(&log, vec![]).await, Err(failure));
 }
 
-/// The zeros behind the end were written by a start whose sync failed: they are in the cache only.
+/// The zeros after the end were written by a start whose sync failed: they are in the cache only.
 #[tokio::test]
 async fn a_torn_end_does_not_come_back_after_a_failed_sync() {
     for seed in 0..30 {

@@ -94,7 +94,7 @@ impl History {
         history
     }
 
-    /// Applies the entries behind the state up to `upto`, in batches.
+    /// Applies the entries after the state up to `upto`, in batches.
     fn apply(
         &self,
         chance: &mut StdRng,
