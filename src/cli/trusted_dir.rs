@@ -52,6 +52,17 @@ fn is_mounted(dir: &Path, about: &fs::Metadata) -> bool {
     parent.is_ok_and(|parent| parent.dev() != about.dev())
 }
 
+/// Makes a folder and its missing parents, for this user alone.
+pub(super) fn create_dir_all(dir: &Path) -> io::Result<()> {
+    if let Some(parent) = dir.parent()
+        && !parent.as_os_str().is_empty()
+        && !parent.is_dir()
+    {
+        create_dir_all(parent)?;
+    }
+    private::create_dir(dir)
+}
+
 #[cfg(test)]
 mod tests {
     use std::io::Write;
@@ -93,15 +104,4 @@ mod tests {
         chown(path, Some(4_242), None).unwrap();
         assert_eq!(check(path), Ok(()));
     }
-}
-
-/// Makes a folder and its missing parents, for this user alone.
-pub(super) fn create_dir_all(dir: &Path) -> io::Result<()> {
-    if let Some(parent) = dir.parent()
-        && !parent.as_os_str().is_empty()
-        && !parent.is_dir()
-    {
-        create_dir_all(parent)?;
-    }
-    private::create_dir(dir)
 }
