@@ -12,13 +12,14 @@
 use std::collections::BTreeMap;
 use std::error::Error;
 use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
 
 use axum::Router;
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::routing::get;
 use raft_once::lease::{Change, Leases};
-use raft_once::task::Tasks;
+use raft_once::task::{EnsureError, Tasks};
 use raft_once::{Network, Version};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
@@ -74,8 +75,15 @@ pub async fn main() -> Result<(), Box<dyn Error + Send + Sync>> {
 
 /// Migrates once for all replicas, then works on a fair part of the shards.
 async fn work(service: &Service) -> Result<(), Box<dyn Error + Send + Sync>> {
-    let tasks = Tasks::new(&service.network, "orders");
-    tasks.task("migrate to 7").ensure(|_| migrate()).await?;
+    let task = Tasks::new(&service.network, "orders").task("migrate to 7");
+    while let Err(error) = task.ensure(|_| migrate()).await {
+        if let EnsureError::Task(error) = error {
+            return Err(error.into());
+        }
+        // Do not exit: this replica may be a voter, and `once reset` needs a majority of them.
+        println!("not ready: {error}");
+        tokio::time::sleep(Duration::from_secs(2)).await;
+    }
     service.is_ready.send_replace(true);
     let leases = Leases::new(&service.network, "orders");
     let mut share = leases.share(0..SHARDS).await?;

@@ -75,26 +75,21 @@ fn are_divided(replicas: &[&Running]) -> bool {
     all.len() == 64 && shards.iter().all(is_fair)
 }
 
-/// The command `once` sees the tasks inside the service, as the README says.
-fn once_lists_the_tasks(folder: &Path, voters: &str) {
-    // Without the feature `cli` there is no command.
-    let Some(once) = option_env!("CARGO_BIN_EXE_once") else {
-        return;
-    };
-    let script = "umask 077
-        \"$ONCE\" ticket --voters \"$VOTERS\" --secret-file secret > ticket
-        \"$ONCE\" --ticket-file ticket -n orders list -o name";
-    let shell = Command::new("sh")
-        .args(["-c", script])
-        .envs([("ONCE", once), ("VOTERS", voters)])
-        .current_dir(folder)
-        .output()
-        .unwrap();
-    assert_eq!(
-        String::from_utf8_lossy(&shell.stdout),
-        "once/migrate to 7\n",
-        "{shell:?}"
+/// What a script prints that uses the command, with a ticket for these voters. `None` without the
+/// feature `cli`.
+fn with_once(folder: &Path, voters: &str, script: &str) -> Option<String> {
+    let once = option_env!("CARGO_BIN_EXE_once")?;
+    let script = format!(
+        "umask 077; export ONCE_VOTERS={voters} ONCE_SECRET_FILE=secret ONCE_STATE_DIR=state
+        \"$ONCE\" ticket --may admin > ticket
+        once() {{ \"$ONCE\" --ticket-file ticket -n orders \"$@\"; }}
+        {script}"
     );
+    let mut shell = Command::new("sh");
+    let shell = shell.args(["-c", &script]).env("ONCE", once);
+    let ended = shell.current_dir(folder).output().unwrap();
+    assert!(ended.status.success(), "{ended:?}");
+    Some(String::from_utf8_lossy(&ended.stdout).into())
 }
 
 #[test]
@@ -120,7 +115,9 @@ fn three_replicas_migrate_once_and_share_the_shards() {
             .count()
     };
     assert_eq!([&a, &b, &c].map(migrated).iter().sum::<usize>(), 1);
-    once_lists_the_tasks(folder.path(), &voters);
+    if let Some(listed) = with_once(folder.path(), &voters, "once list -o name") {
+        assert_eq!(listed, "once/migrate to 7\n");
+    }
     until("the shards are divided", || are_divided(&[&a, &b, &c]));
 
     // One dies, and the others go on with its shards.
@@ -133,4 +130,24 @@ fn three_replicas_migrate_once_and_share_the_shards() {
         are_divided(&[&a, &b, &c])
     });
     assert_eq!([&a, &b, &c].map(migrated), [0, 0, 0]);
+}
+
+#[test]
+fn replica_stays_a_voter_after_a_failed_migration_and_serves_after_the_reset() {
+    let (folder, voters) = (replica::folder(), voters(&["a"]));
+    // As docs/library.md says, `once serve` can stand in for the service.
+    let fail = "\"$ONCE\" serve --voter a --data-dir a &
+        once run 'migrate to 7' --answer-within 2m -- false
+        kill $!; wait";
+    if with_once(folder.path(), &voters, fail).is_none() {
+        return;
+    }
+    let a = Running::new(Replica::start(TEST, "a", &voters, folder.path()));
+    for _ in 0..2 {
+        a.replica.says("not ready: migrate to 7 has failed");
+    }
+    assert_eq!(a.get("/readyz").unwrap().0, 503);
+    with_once(folder.path(), &voters, "once reset 'migrate to 7'");
+    a.replica.says("migrating");
+    until("it is ready", || a.get("/readyz").unwrap().0 == 200);
 }
