@@ -16,7 +16,10 @@ fn client(node: &Network, id: &str) -> RemoteHolder {
 #[tokio::test(start_paused = true)]
 async fn client_keeps_its_lease_at_any_node_until_it_falls_silent() {
     let cluster = Cluster::start(1, 3).await;
-    let observer = voter(&cluster.net, "z").voters(voter_list(3)).start().await;
+    let with_secret = Network::builder("test")
+        .secret(SECRET)
+        .voters(voter_list(3));
+    let observer = with_secret.simulated(&cluster.net).start().await;
     let nodes = [&cluster.voters[..], &[observer.unwrap()]].concat();
     let first = client(&nodes[0], "ann").hold("a").await.unwrap();
     assert!(first.is_mine);
