@@ -4,7 +4,7 @@
 //! which lease.
 //!
 //! ```text
-//! RAFT_ONCE_FAULT_ROUNDS=200 cargo test --all-features --test faults -- --nocapture
+//! RAFT_ONCE_FAULT_ROUNDS=200 cargo test --all-features --test faults processes_die -- --nocapture
 //! ```
 //!
 //! `RAFT_ONCE_FAULT_SEED` draws other faults. What the processes make of them depends on the
@@ -21,6 +21,7 @@ mod leases;
 mod process;
 mod run;
 
+use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 
 use fault::{DECK, Deck, Kind};
@@ -32,6 +33,8 @@ use run::Run;
 const ROUNDS_A_LIFE: usize = 8;
 
 const OBSERVERS: usize = 1;
+
+const ROUNDS: &str = "RAFT_ONCE_FAULT_ROUNDS";
 
 #[test]
 fn child_entry() {
@@ -45,7 +48,7 @@ fn variable(name: &str, default: usize) -> usize {
     })
 }
 
-fn run(rounds: usize, kinds: &[Kind], in_spaces: bool) {
+fn run(rounds: usize, kinds: &[Kind], in_spaces: bool, old: Option<PathBuf>) {
     // One at a time: they would take the processors from each other.
     static ALONE: Mutex<()> = Mutex::new(());
     let _alone = ALONE
@@ -55,7 +58,7 @@ fn run(rounds: usize, kinds: &[Kind], in_spaces: bool) {
     let seed = variable("RAFT_ONCE_FAULT_SEED", 1) as u64;
     let mut deck = Deck::new(seed, kinds);
     let (mut checked, mut processes, mut played) = (Checked::default(), 0, 0);
-    let (mut cells, mut holders) = (0, 0);
+    let (mut cells, mut holders, mut mixed) = (0, 0, 0);
     for life in 0..rounds.div_ceil(ROUNDS_A_LIFE) {
         let lab = Lab::new(3 + life % 2 * 2, OBSERVERS, in_spaces);
         deck.keep(|kind| match kind {
@@ -63,9 +66,10 @@ fn run(rounds: usize, kinds: &[Kind], in_spaces: bool) {
             Kind::FillDisk => lab.has_disks(),
             _ => true,
         });
-        let mut run = Run::start(format!("life-{life}"), lab, &mut deck);
+        let mut run = Run::start(format!("life-{life}"), lab, old.clone(), &mut deck);
         for _ in 0..ROUNDS_A_LIFE.min(rounds - played) {
             played += 1;
+            mixed += usize::from(run.is_mixed());
             run.round(played, &mut deck);
         }
         processes += run.processes;
@@ -79,6 +83,10 @@ fn run(rounds: usize, kinds: &[Kind], in_spaces: bool) {
         deck.dealt
     );
     println!("{checked}; {cells} cells judged twice, {holders} holders of leases");
+    if old.is_some() {
+        println!("{mixed} rounds began with voters of both releases");
+        assert!(mixed > 0);
+    }
     // Holders keep a lease for seconds: in a few short rounds there are hardly any.
     assert!(
         holders > rounds || rounds < DECK.len(),
@@ -98,11 +106,21 @@ fn run(rounds: usize, kinds: &[Kind], in_spaces: bool) {
 
 #[test]
 fn promises_hold_while_processes_die_pause_move_and_lose_links_and_space() {
-    run(variable("RAFT_ONCE_FAULT_ROUNDS", DECK.len()), &DECK, true);
+    run(variable(ROUNDS, DECK.len()), &DECK, true, None);
+}
+
+#[test]
+fn promises_hold_while_each_restart_changes_the_release() {
+    let target = Path::new(env!("CARGO_TARGET_TMPDIR")).with_file_name("released");
+    let old = target.join("0.1.0/faults");
+    if !old.exists() {
+        return process::left_out("faults with nodes of 0.1.0 (build them with .ci/old-once)");
+    }
+    run(variable(ROUNDS, ROUNDS_A_LIFE), &DECK, true, Some(old));
 }
 
 #[test]
 fn promises_hold_while_the_transport_refuses_links() {
     use Kind::{Cut, CutOneWay, Isolate, Kill, Split};
-    run(5, &[Cut, CutOneWay, Isolate, Split, Kill], false);
+    run(5, &[Cut, CutOneWay, Isolate, Split, Kill], false, None);
 }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::os::unix::process::ExitStatusExt;
+use std::path::PathBuf;
 use std::sync::mpsc::Receiver;
 use std::time::{Duration, Instant};
 
@@ -38,9 +39,13 @@ pub struct Run {
     nodes: Vec<Node>,
     lab: Lab,
     network: String,
+    /// The nodes of an earlier release, if they take part.
+    old: Option<PathBuf>,
     began_ns: u64,
     /// Processes that were started.
     pub processes: u32,
+    /// Whether the process of each node is of the earlier release.
+    is_old: Vec<bool>,
     /// Nodes that were started and are not ready yet.
     started: BTreeSet<usize>,
     /// How often all nodes were checked.
@@ -51,11 +56,13 @@ pub struct Run {
 
 impl Run {
     /// Starts a network. Each voter dies once in the middle of its first start.
-    pub fn start(network: String, lab: Lab, deck: &mut Deck) -> Self {
+    pub fn start(network: String, lab: Lab, old: Option<PathBuf>, deck: &mut Deck) -> Self {
         let mut run = Self {
             nodes: Vec::new(),
+            is_old: vec![false; lab.nodes],
             lab,
             network,
+            old,
             began_ns: now_ns(),
             processes: 0,
             started: BTreeSet::new(),
@@ -72,7 +79,17 @@ impl Run {
             run.restart(node);
         }
         run.check_progress();
+        if run.old.is_some() {
+            run.restart(0);
+            run.check_progress();
+        }
         run
+    }
+
+    /// Whether there are voters of both releases.
+    pub fn is_mixed(&self) -> bool {
+        let voters = &self.is_old[..self.lab.voters];
+        voters.contains(&true) && voters.contains(&false)
     }
 
     /// `changes`: the process aborts after so many changes of the disk.
@@ -81,6 +98,12 @@ impl Run {
         self.started.insert(node);
         let mut spec = self.lab.spec(&self.network, node);
         spec.abort_after_changes = changes;
+        // Only a network that began with the earlier release lets its voters in. Then each new
+        // process goes forward, or back.
+        if self.old.is_some() {
+            self.is_old[node] = self.checks == 0 || !self.is_old[node];
+        }
+        spec.program = self.old.clone().filter(|_| self.is_old[node]);
         let process = Node::spawn(&spec);
         // The node does this as soon as it has started.
         process.begin(&[

@@ -62,6 +62,8 @@ pub struct Spec {
     pub segment_bytes: Option<u64>,
     /// The child aborts after so many changes of its disk; needs the feature `testing`.
     pub abort_after_changes: Option<u64>,
+    /// The same test binary of another release, in place of this one.
+    pub program: Option<PathBuf>,
     /// More of the child's environment.
     pub env: Vec<(String, String)>,
     /// The network namespace to run in.

@@ -49,7 +49,8 @@ pub struct Status {
 impl Node {
     /// Starts the process; [`ready`](Self::ready) waits for the node in it.
     pub fn spawn(spec: &Spec) -> Self {
-        let exe = std::env::current_exe().expect("a test binary has a path");
+        let own = || std::env::current_exe().expect("a test binary has a path");
+        let exe = spec.program.clone().unwrap_or_else(own);
         let mut command = match &spec.netns {
             Some(netns) => {
                 let mut ip = Command::new("ip");
