@@ -73,14 +73,15 @@ impl Default for Timing {
 impl Timing {
     /// The timings for voters whose messages take up to `round_trip_ms` there and back.
     ///
-    /// A follower misses 4 heartbeats before it asks for votes. More heartbeats would only cost
-    /// more: a network at rest does little else.
+    /// A follower misses 3 or 4 heartbeats before it asks for votes. More heartbeats would only
+    /// cost more: a network at rest does little else. Followers of 0.1.0 refuse candidates for
+    /// 6 × `two_trips_ms`: the two timeouts together must stay longer than that.
     pub(crate) fn for_round_trip_ms(round_trip_ms: u64) -> Self {
         let two_trips_ms = (2 * round_trip_ms).max(30);
         Self {
             heartbeat_ms: 2 * two_trips_ms,
-            election_timeout_min_ms: 3 * two_trips_ms,
-            election_timeout_max_ms: 6 * two_trips_ms,
+            election_timeout_min_ms: 5 * two_trips_ms / 2,
+            election_timeout_max_ms: 5 * two_trips_ms,
         }
     }
 
