@@ -73,7 +73,14 @@ impl Problem {
 
     /// A file of the store could not be used; nothing was claimed.
     pub(super) fn io(what: &str, path: &Path, error: &io::Error) -> Self {
-        Self::new(UNAVAILABLE, format!("{what} {}: {error}", path.display()))
+        let remedy = match error.kind() {
+            io::ErrorKind::PermissionDenied => ". Give this user access, or run as the owner",
+            io::ErrorKind::ReadOnlyFilesystem => ". Mount a volume there that can be written",
+            io::ErrorKind::StorageFull => ". Make room on this disk",
+            _ => "",
+        };
+        let message = format!("{what} {}: {error}{remedy}", path.display());
+        Self::new(UNAVAILABLE, message)
     }
 
     pub(super) fn in_doubt(claim: ClaimId, why: &str) -> Self {

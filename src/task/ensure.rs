@@ -16,12 +16,15 @@ use crate::server::{Response, StateQuery, TasksAnswer};
 /// How long the leader may take to say how the task stands, before this node looks at its own disk.
 const ANSWER_WITHIN: Duration = Duration::from_secs(1);
 
+/// What to do about a task that has failed.
+const REMEDY: &str = "repair the cause, then reset the task";
+
 /// Why [`Task::ensure`](super::Task::ensure) cannot say that the task has succeeded.
 #[derive(thiserror::Error)]
 pub enum EnsureError<E> {
     /// The action failed here. This is recorded: [`reset`](super::Task::reset) the task to run it
     /// again.
-    #[error("the action failed: {0}")]
+    #[error("the action failed ({0}): {REMEDY}")]
     Failed(E),
     /// The task has failed on another node, nobody knows how it ended, or it still runs and the
     /// wait is over.
@@ -36,7 +39,7 @@ pub enum EnsureError<E> {
 impl<E: fmt::Debug> fmt::Debug for EnsureError<E> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Failed(error) => write!(f, "the action failed: {error:?}"),
+            Self::Failed(error) => write!(f, "the action failed ({error:?}): {REMEDY}"),
             Self::Elsewhere(status) => f.write_str(&in_words(status)),
             Self::Task(error) => fmt::Display::fmt(error, f),
         }
@@ -48,7 +51,7 @@ fn in_words(status: &Status) -> String {
     let who = status.executor.as_deref().unwrap_or("another node");
     match (status.state, &status.outcome) {
         (State::Failed, Some(Outcome::Failed(failure))) => {
-            format!("{name} has failed on {who} ({failure}): repair the cause, then reset the task")
+            format!("{name} has failed on {who} ({failure}): {REMEDY}")
         }
         (State::Abandoned, _) => format!(
             "{who} started {name} and has stopped reporting: find out how it ended, then resolve or \

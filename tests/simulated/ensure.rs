@@ -30,7 +30,10 @@ async fn all_nodes_learn_whether_the_task_has_succeeded() {
     let nodes = cluster.and_observer().await;
     assert_eq!(ensure(&nodes[0], "good", Ok(())).await, Ok(()));
     let error = ensure(&nodes[0], "bad", Err("no disk")).await.unwrap_err();
-    assert_eq!(error, "the action failed: no disk");
+    assert_eq!(
+        error,
+        "the action failed (no disk): repair the cause, then reset the task"
+    );
     for node in &nodes[1..] {
         ensure_without_start(node, "good").await.unwrap();
         match ensure_without_start(node, "bad").await {

@@ -91,7 +91,8 @@ impl Database {
         }
         let database = Self::open(path)?;
         database.wait_until_filled()?;
-        // One file less to make and to remove for each change.
+        // One file less to make and to remove for each change. PERSIST would be faster still, but
+        // then a user who may not read the journal takes it for that of a dead process.
         let pragmas =
             "PRAGMA journal_mode = TRUNCATE; PRAGMA synchronous = FULL; PRAGMA fullfsync = 1;";
         database.patiently(&CancellationToken::new(), || {
