@@ -182,13 +182,15 @@ impl Node {
         self.transport.local_addr()
     }
 
-    /// The name of a voter that is a member, or linked.
+    /// The name of a voter that is a member, or linked, or this one.
     pub(super) fn name_of(&self, id: NodeId) -> Option<String> {
         let raft = self.server.as_ref().and_then(|server| server.raft());
         let members = raft.map(|raft| raft.status().borrow().members.clone());
         let member = members.and_then(|members| members.nodes.get(&id).cloned());
         let peer = || self.links.peer(id);
-        let member = member.or_else(|| peer()?.voter.clone());
+        // Programs open their tasks and leases right after the start, before there are members.
+        let own = || self.links.own_member().filter(|own| own.id == id);
+        let member = member.or_else(|| peer()?.voter.clone()).or_else(own);
         member.map(|member| member.name)
     }
 

@@ -211,3 +211,23 @@ async fn error_of_the_action_is_returned_when_the_wait_for_a_retry_is_over() {
         "{ensured:?}"
     );
 }
+
+/// As a service does: it opens its tasks while the first start still waits for the other voters.
+#[tokio::test(start_paused = true)]
+async fn task_that_is_opened_at_the_start_runs_in_the_name_of_the_voter() {
+    let net = SimNet::new(1);
+    let start = async |name| {
+        voter(&net, name)
+            .voters(voter_list(3))
+            .start()
+            .await
+            .unwrap()
+    };
+    let first = start("a").await;
+    let early = task(&first, "early");
+    let _others = [start("b").await, start("c").await];
+    let ensured = early.ensure(|_| async { Ok::<_, String>(()) });
+    within("the call ends", PATIENCE, ensured).await.unwrap();
+    let status = early.status().await.unwrap().unwrap();
+    assert_eq!(status.executor.as_deref(), Some("a"));
+}
