@@ -77,6 +77,7 @@ pub async fn main() -> Result<(), Box<dyn Error + Send + Sync>> {
 async fn work(service: &Service) -> Result<(), Box<dyn Error + Send + Sync>> {
     let task = Tasks::new(&service.network, "orders").task("migrate to 7");
     while let Err(error) = task.ensure(|_| migrate()).await {
+        // Not a failed migration: the node is shut down, or its ticket or the name is refused.
         if let EnsureError::Task(error) = error {
             return Err(error.into());
         }

@@ -26,6 +26,10 @@ services:
     profiles: [jobs] # `up` does not start it.
     entrypoint: ["once", "run", "archiver", "--every", "day", "--"]
     command: ["python", "-m", "archiver.main", "--config", "/app/config.yaml"]
+  once: # docker compose run --rm once list
+    <<: *once
+    profiles: [jobs]
+    entrypoint: ["once"]
 
 volumes:
   state:

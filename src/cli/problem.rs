@@ -103,14 +103,14 @@ impl<E: ExitCode> From<E> for Problem {
     }
 }
 
-/// Another reason why a task is not found.
-pub(super) const PERIOD_HINT: &str =
-    "a task of `--every` has its period in its name: see `once list`";
+/// Other reasons why a task is not found.
+pub(super) const NAME_HINT: &str = "it is in another namespace (`-n`). And a task of `--every` has its \
+    period in its name: see `once list`";
 
 impl From<TaskError> for Problem {
     fn from(error: TaskError) -> Self {
         let code = match &error {
-            TaskError::Missing => return Self::new(FAILED, format!("{error}. Or {PERIOD_HINT}")),
+            TaskError::Missing => return Self::new(FAILED, format!("{error}. Or {NAME_HINT}")),
             TaskError::Invalid(_) => USAGE,
             TaskError::Offline | TaskError::NetworkDown | TaskError::Full | TaskError::Busy => {
                 UNAVAILABLE

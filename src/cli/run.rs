@@ -25,7 +25,7 @@ use super::say;
 use super::task_args::Run;
 use super::task_steps::new_id;
 use super::task_store::{Held, TaskStore};
-use super::tick::{self, Every};
+use super::tick::Every;
 use crate::job::duration;
 use crate::server::Process;
 use crate::state_machine::task::{AttemptRow, TaskSpec};
@@ -84,10 +84,7 @@ pub(super) async fn run(args: &Run, common: &Common) -> ExitResult {
 
 async fn prepare(args: &Run, common: &Common) -> Result<RunResult, Problem> {
     let program = Program::find(&args.command)?;
-    let name = match args.every {
-        None => args.name.clone(),
-        Some(every) => tick::name(&args.name, every, &args.timezone).map_err(Problem::usage)?,
-    };
+    let name = args.task_name(common.json)?;
     let ttl = args.spec.ttl.or(args.every.map(Every::ttl));
     let spec = TaskSpec {
         policy: args.spec.policy(),

@@ -1,6 +1,7 @@
 //! The command line of what is about tasks.
 
 use std::ffi::OsString;
+use std::io::{self, IsTerminal};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -8,6 +9,7 @@ use clap::Args;
 
 use super::format::Output;
 use super::problem::Problem;
+use super::say;
 use super::tick::{self, Every};
 use crate::job::duration::parse as duration;
 use crate::state_machine::task::REASON_BYTES_MAX;
@@ -186,6 +188,23 @@ pub(super) struct Run {
     /// The command and its arguments.
     #[arg(last = true, required = true, value_name = "COMMAND")]
     pub(super) command: Vec<OsString>,
+}
+
+impl Run {
+    /// The name of the task, with the period after it.
+    pub(super) fn task_name(&self, json: bool) -> Result<String, Problem> {
+        let Some(every) = self.every else {
+            return Ok(self.name.clone());
+        };
+        let (given, zone) = (&self.name, &self.timezone);
+        let name = tick::name(given, every, zone).map_err(Problem::usage)?;
+        // Cron would mail it each time.
+        if tick::has_period(given) && (!self.quiet || io::stderr().is_terminal()) {
+            let text = format!("this is the new task {name}. To run {given}, leave out --every");
+            say::note(json, &text);
+        }
+        Ok(name)
+    }
 }
 
 /// Claim a task for a script. The script does the work, and then calls `once finish`.

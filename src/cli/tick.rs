@@ -69,6 +69,13 @@ pub(super) fn name(schedule: &str, every: Every, zone: &str) -> Result<String, S
     ))
 }
 
+/// Whether a name looks like one that [`name`] has made.
+pub(super) fn has_period(name: &str) -> bool {
+    let tick = name.rsplit_once('@').map_or("", |(_, tick)| tick);
+    let year = tick.split_once('-').map_or("", |(year, _)| year);
+    year.len() == 4 && year.bytes().all(|byte| byte.is_ascii_digit())
+}
+
 fn zone_of(name: &str) -> Result<TimeZone, String> {
     TimeZone::get(name).map_err(|_| {
         format!(

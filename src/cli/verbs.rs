@@ -12,7 +12,7 @@ use super::embedded::Keeper;
 use super::format::Output;
 use super::manifest::Manifest;
 use super::problem::{
-    ExitResult, FAILED, HAS_FAILED, IN_DOUBT, PERIOD_HINT, Problem, RUNNING, code_elsewhere, words,
+    ExitResult, FAILED, HAS_FAILED, IN_DOUBT, NAME_HINT, Problem, RUNNING, code_elsewhere, words,
 };
 use super::resource::Resource;
 use super::task_args::{
@@ -36,7 +36,7 @@ fn spec_of(args: &SpecArgs) -> TaskSpec {
 fn missing(name: &str) -> Problem {
     let text = format!(
         "there is no task {name}: it was never created, or was deleted or forgotten since. Or \
-         {PERIOD_HINT}"
+         {NAME_HINT}"
     );
     Problem::new(FAILED, text)
 }

@@ -215,8 +215,8 @@ impl fmt::Display for TicketScope {
 pub enum Denied {
     /// It needs a ticket that allows more.
     #[error(
-        "the ticket does not allow this: make one with `once ticket --may {0}`, where the \
-             secret of the voters is"
+        "the ticket does not allow this: use one that `once ticket --may {0}` has made, where \
+             the secret of the voters is"
     )]
     Permission(Permission),
     /// The ticket is for one namespace, and this is outside of it.

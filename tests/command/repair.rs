@@ -96,3 +96,15 @@ fn task_of_a_period_is_not_found_without_it_and_the_error_says_why() {
         went.expect(1);
     }
 }
+
+#[test]
+fn full_name_of_a_period_with_every_is_said_to_be_another_task() {
+    let lab = Lab::new();
+    let again = lab.once("run mail@2026-12-24 --every day -- true");
+    assert!(again.err.contains("leave out --every"), "{again:?}");
+    again.expect(0);
+    for name in ["mail", "mail@shop-eu", "ann@example.com"] {
+        let went = lab.once(&format!("run {name} --every day -- true"));
+        assert!(!went.err.contains("--every"), "{went:?}");
+    }
+}

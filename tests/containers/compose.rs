@@ -77,7 +77,7 @@ impl<'a> Project<'a> {
 /// The file for one host, with the images of this test.
 fn one_host<'a>(engine: &'a Engine, name: &str) -> Option<Project<'a>> {
     let app = Images::new(engine).app;
-    let images = ["migrate", "app", "archiver"].map(|service| (service, app.as_str()));
+    let images = ["migrate", "app", "archiver", "once"].map(|service| (service, app.as_str()));
     Project::new(engine, name, "compose.yaml", &images)
 }
 
@@ -147,7 +147,7 @@ fn app_waits_when_the_migration_was_killed() {
     assert!(!project.log("app").contains("the app serves"));
 
     // The way out, when somebody has looked.
-    let lines = page::block("migrate reset migrate-v42\n");
+    let lines = page::block("once reset migrate-v42\n");
     project.sh(&format!("set -e; {lines}")).expect(0);
     assert!(project.log("migrate").contains("migrations are done"));
 }
