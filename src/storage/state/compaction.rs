@@ -1,5 +1,5 @@
 //! redb's file never shrinks by itself, however many rows go. So a voter that runs looks how much of
-//! it is free, and the next start makes the file smaller if that is more than half.
+//! it is free, and the next start makes the file smaller if that is nearly all.
 
 use redb::{
     CompactionMode, Database, Error, ReadableDatabase, ReadableTable, ReadableTableMetadata,
@@ -16,7 +16,11 @@ pub(super) const FILE_BYTES_MIN: u64 = 64 * 1024 * 1024;
 const ROWS_MAX: u64 = 1_000_000;
 const ROW_BYTES_MAX: u64 = 1024 * 1024 * 1024;
 
-/// Whether rows take less than half of a file of this size. This reads all of them.
+/// So many times its rows a file may take. Up to four times is ordinary: a snapshot may write each
+/// page anew beside the old one, and redb doubles a file that is full.
+const FILE_TO_ROWS_MAX: u64 = 8;
+
+/// Whether rows take little of a file of this size. This reads all of them.
 pub(super) fn is_mostly_free(stored: &StoredRows, file_bytes: u64) -> Result<bool, Error> {
     if stored.rows.len()? > ROWS_MAX {
         return Ok(false);
@@ -26,11 +30,15 @@ pub(super) fn is_mostly_free(stored: &StoredRows, file_bytes: u64) -> Result<boo
         .iter()
         .map(|table| table.stored_bytes() + table.metadata_bytes() + table.fragmented_bytes())
         .sum::<u64>();
-    Ok(used <= ROW_BYTES_MAX && used < file_bytes / 2)
+    Ok(used <= ROW_BYTES_MAX && used < file_bytes / FILE_TO_ROWS_MAX)
 }
 
-/// Makes the file smaller if it was found to be mostly free. A crash leaves all rows, as ever.
-pub(super) fn compact_if_mostly_free(database: &mut Database) -> Result<(), Error> {
+/// Makes the file smaller if it was found to be mostly free, and still is. A crash leaves all rows,
+/// as ever.
+pub(super) fn compact_if_mostly_free(
+    database: &mut Database,
+    file_bytes: u64,
+) -> Result<(), Error> {
     let meta = database.begin_read()?.open_table(META)?;
     if meta.get(MOSTLY_FREE)?.is_none() {
         return Ok(());
@@ -41,6 +49,10 @@ pub(super) fn compact_if_mostly_free(database: &mut Database) -> Result<(), Erro
     transaction.set_quick_repair(true);
     transaction.open_table(META)?.remove(MOSTLY_FREE)?;
     transaction.commit()?;
-    database.compact(CompactionMode::Balanced)?;
+    // The voter may have run for months since it looked.
+    let is_still_free = is_mostly_free(&*StoredRows::open(database)?, file_bytes)?;
+    if is_still_free {
+        database.compact(CompactionMode::Balanced)?;
+    }
     Ok(())
 }

@@ -71,7 +71,7 @@ impl StateDatabase {
                 create_tables(&database)?;
                 file.save()?;
             } else {
-                compact_if_mostly_free(&mut database)?;
+                compact_if_mostly_free(&mut database, file.bytes())?;
             }
             let meta = database.begin_read()?.open_table(META)?;
             let format = meta.get(FORMAT)?.map(|format| format.value().to_vec());

@@ -206,7 +206,7 @@ impl VoterState {
         self.shared.file.bytes() >= (2 * looked_at).max(self.shared.config.compact_from)
     }
 
-    /// Looks how much of the file is free, which reads all rows. If that is more than half, the next
+    /// Looks how much of the file is free, which reads all rows. If that is nearly all, the next
     /// start makes the file smaller. Await [`before_sync`](Self::before_sync) first.
     pub(crate) fn look_for_free_space(&self) -> Result<(), StorageFailed> {
         let bytes = self.shared.file.bytes();

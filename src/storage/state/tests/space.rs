@@ -53,10 +53,8 @@ fn space_of_changed_rows_is_used_again_while_a_slow_receiver_takes_the_pages() {
     assert!(spooled <= 2 * alone, "{spooled}, {alone}");
 }
 
-/// A disk with a state whose file is mostly free, and has been looked at.
-fn mostly_free() -> (SimDisk, Model) {
-    let disk = SimDisk::new(1);
-    let state = open_small(&disk).unwrap();
+fn looked_at_when_mostly_free(disk: &SimDisk) -> VoterState {
+    let state = open_small(disk).unwrap();
     change_all(&state);
     let held = state.read_stored().unwrap();
     (0..30).for_each(|_| change_all(&state));
@@ -64,6 +62,13 @@ fn mostly_free() -> (SimDisk, Model) {
     assert!(state.has_grown());
     state.look_for_free_space().unwrap();
     assert!(!state.has_grown());
+    state
+}
+
+/// A disk with a state whose file is mostly free, and has been looked at.
+fn mostly_free() -> (SimDisk, Model) {
+    let disk = SimDisk::new(1);
+    let state = looked_at_when_mostly_free(&disk);
     let rows = all(&state.read().unwrap()).unwrap();
     drop(state);
     (disk.kill(), rows)
@@ -79,8 +84,55 @@ fn next_start_shrinks_a_file_that_is_mostly_free() {
     assert_eq!(all(&state.read().unwrap()).unwrap(), rows);
     // It is not to be done again.
     state.look_for_free_space().unwrap();
+    assert!(!is_marked(&state));
+}
+
+fn is_marked(state: &VoterState) -> bool {
     let meta = state.shared.database.begin_read().unwrap().open_table(META);
-    assert!(meta.unwrap().get(tables::MOSTLY_FREE).unwrap().is_none());
+    meta.unwrap().get(tables::MOSTLY_FREE).unwrap().is_some()
+}
+
+/// Adds 1,000 rows of 1 KiB all over the tree, as cells are, and makes them durable.
+fn add_rows(state: &VoterState) {
+    let index = state.applied().unwrap().at.map_or(0, |at| at.index) + 1;
+    let mut writer = state.write().unwrap();
+    for n in 0..1_000 {
+        let key = blake3::hash(&(index * 1_000 + n).to_be_bytes());
+        writer.put(key.as_bytes().to_vec(), vec![7; 1_024]);
+    }
+    writer.commit(at(index), None).unwrap();
+    state.persist().unwrap();
+}
+
+/// A voter looks when the file has just doubled. To shrink it would take its next start seconds.
+#[test]
+fn file_that_only_grows_is_not_found_to_be_mostly_free() {
+    let state = open_small(&SimDisk::new(1)).unwrap();
+    let mut looks = 0;
+    for _ in 0..12 {
+        add_rows(&state);
+        if state.has_grown() {
+            state.look_for_free_space().unwrap();
+            looks += 1;
+        }
+        assert!(!is_marked(&state), "{} bytes", state.shared.file.bytes());
+    }
+    assert!(looks >= 3, "{looks}");
+}
+
+#[test]
+fn start_does_not_shrink_a_file_that_has_filled_since_the_look() {
+    let disk = SimDisk::new(1);
+    let state = looked_at_when_mostly_free(&disk);
+    (0..12).for_each(|_| add_rows(&state));
+    assert!(is_marked(&state));
+    drop(state);
+    let disk = disk.kill();
+    let changes = disk.changes();
+    let state = open_small(&disk).unwrap();
+    let changes = disk.changes() - changes;
+    assert!(changes < 100, "the start changed the disk {changes} times");
+    assert!(!is_marked(&state));
 }
 
 #[test]
