@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use tokio::runtime::{Builder, Handle};
+use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::oneshot;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tracing::dispatcher;
@@ -22,6 +22,7 @@ const KEEP_ALIVE: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 #[derive(Clone)]
 pub(super) struct NodeThread {
     runtime: Handle,
+    blocking: Blocking,
     /// `None`: the node runs on the runtime of its caller.
     ends: Option<Arc<ThreadEnd>>,
 }
@@ -33,6 +34,31 @@ struct ThreadEnd {
     thread: Mutex<Option<JoinHandle<()>>>,
 }
 
+struct Runtimes {
+    node: Runtime,
+    /// It runs no task, and only has the one thread that writes the state.
+    writer: Runtime,
+}
+
+impl Runtimes {
+    fn new() -> io::Result<Self> {
+        let builder = || {
+            let mut builder = Builder::new_current_thread();
+            builder.thread_keep_alive(KEEP_ALIVE);
+            builder
+        };
+        Ok(Self {
+            node: builder().enable_all().build()?,
+            writer: builder().max_blocking_threads(1).build()?,
+        })
+    }
+
+    fn handles(&self) -> (Handle, Blocking) {
+        let (node, writer) = (self.node.handle(), self.writer.handle());
+        (node.clone(), Blocking::on(node.clone(), writer.clone()))
+    }
+}
+
 impl NodeThread {
     pub(super) async fn start() -> io::Result<Self> {
         let (ends, has_ended) = (CancellationToken::new(), CancellationToken::new());
@@ -42,17 +68,14 @@ impl NodeThread {
         let run = move || {
             let _ended = ended;
             // Made here: a runtime must not be dropped by a task, not even if there is no thread.
-            let runtime = Builder::new_current_thread()
-                .enable_all()
-                .thread_keep_alive(KEEP_ALIVE)
-                .build();
-            let handle = runtime.as_ref().map(|runtime| runtime.handle().clone());
-            let is_wanted = tell.send(handle.map_err(|error| error.kind())).is_ok();
-            if let Ok(runtime) = runtime
+            let runtimes = Runtimes::new();
+            let handles = runtimes.as_ref().map(Runtimes::handles);
+            let is_wanted = tell.send(handles.map_err(|error| error.kind())).is_ok();
+            if let Ok(runtimes) = runtimes
                 && is_wanted
             {
                 // What is under way at the disk holds up its end.
-                runtime.block_on(until_end.cancelled());
+                runtimes.node.block_on(until_end.cancelled());
             }
         };
         let thread = std::thread::Builder::new().name("once-node".into());
@@ -64,15 +87,17 @@ impl NodeThread {
                 dispatcher::with_default(&log, run);
             }
         })?;
-        let runtime = told.await.map_err(io::Error::other)?;
+        let handles = told.await.map_err(io::Error::other)?;
         let ends = ThreadEnd {
             _end_when_dropped: ends.clone().drop_guard(),
             ends,
             has_ended,
             thread: Mutex::new(Some(thread)),
         };
+        let (runtime, blocking) = handles?;
         Ok(Self {
-            runtime: runtime?,
+            runtime,
+            blocking,
             ends: Some(Arc::new(ends)),
         })
     }
@@ -81,6 +106,7 @@ impl NodeThread {
     pub(super) fn here() -> Self {
         Self {
             runtime: Handle::current(),
+            blocking: Blocking::inline(),
             ends: None,
         }
     }
@@ -88,10 +114,7 @@ impl NodeThread {
     /// Where work runs that may wait for the disk. The program can fill the threads of its own
     /// runtime: the heartbeats would go on, and nothing would be applied.
     pub(super) fn blocking(&self) -> Blocking {
-        match self.ends {
-            Some(_) => Blocking::on(self.runtime.clone()),
-            None => Blocking::inline(),
-        }
+        self.blocking.clone()
     }
 
     /// Runs `work` there. On a thread of the node it goes on if this is dropped. `None`: the thread
@@ -127,5 +150,29 @@ impl NodeThread {
             // would be logged.
             let _ = last.map(JoinHandle::join);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::HashSet;
+    use std::sync::Barrier;
+
+    use futures::future::join_all;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn one_thread_writes_the_state_however_many_have_read_it() {
+        let node = NodeThread::start().await.unwrap();
+        let (blocking, together) = (node.blocking(), Arc::new(Barrier::new(4)));
+        for _ in 0..4 {
+            let together = together.clone();
+            blocking.spawn(move || _ = together.wait());
+        }
+        let writes = (0..50).map(|_| blocking.write(|| std::thread::current().id()));
+        let threads = join_all(writes).await.into_iter().map(Result::unwrap);
+        assert_eq!(threads.collect::<HashSet<_>>().len(), 1);
+        node.close().await;
     }
 }

@@ -2,14 +2,22 @@
 
 use std::io;
 
-/// A handle on the threads of a tokio runtime, or none: then the caller does the work itself.
+use tokio::runtime::Handle;
+
+/// Handles on the threads of a node, or none: then the caller does the work itself.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Blocking(Option<tokio::runtime::Handle>);
+pub(crate) struct Blocking(Option<Threads>);
+
+#[derive(Debug, Clone)]
+struct Threads {
+    any: Handle,
+    writer: Handle,
+}
 
 impl Blocking {
-    /// The work runs on threads of this runtime.
-    pub(crate) fn on(runtime: tokio::runtime::Handle) -> Self {
-        Self(Some(runtime))
+    /// The work runs on threads of these runtimes. `writer` has only one.
+    pub(crate) fn on(any: Handle, writer: Handle) -> Self {
+        Self(Some(Threads { any, writer }))
     }
 
     /// The caller does the work: for simulated time, in which no thread may wait for another.
@@ -20,7 +28,7 @@ impl Blocking {
     /// Nobody waits for this work. It is dropped if the runtime has ended.
     pub(crate) fn spawn(&self, work: impl FnOnce() + Send + 'static) {
         match &self.0 {
-            Some(runtime) => drop(runtime.spawn_blocking(work)),
+            Some(threads) => drop(threads.any.spawn_blocking(work)),
             None => work(),
         }
     }
@@ -32,9 +40,25 @@ impl Blocking {
         &self,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> io::Result<T> {
-        match &self.0 {
-            Some(runtime) => runtime.spawn_blocking(work).await.map_err(io::Error::other),
-            None => Ok(work()),
-        }
+        run_on(self.0.as_ref().map(|threads| &threads.any), work).await
+    }
+
+    /// As [`run`](Self::run), for work that gives redb many rows. It is always the same thread:
+    /// glibc keeps for each thread the most memory that it ever needed, 20 MiB and more for this.
+    pub(crate) async fn write<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> io::Result<T> {
+        run_on(self.0.as_ref().map(|threads| &threads.writer), work).await
+    }
+}
+
+async fn run_on<T: Send + 'static>(
+    runtime: Option<&Handle>,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> io::Result<T> {
+    match runtime {
+        Some(runtime) => runtime.spawn_blocking(work).await.map_err(io::Error::other),
+        None => Ok(work()),
     }
 }

@@ -172,7 +172,7 @@ pub(super) async fn answer(raft: &Raft, request: RaftRequest) -> RaftResponse {
                 let _until_it_is_done = catching_up;
                 state.put_page(&page)
             };
-            raft.blocking.run(put).await
+            raft.blocking.write(put).await
         }
         RaftRequest::Install {
             vote,

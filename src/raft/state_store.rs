@@ -69,7 +69,7 @@ impl StateStore {
     async fn apply_batch(&self, batch: Vec<EntryResponder<Types>>) -> io::Result<()> {
         if self.state.is_full() {
             let state = self.state.clone();
-            let flushed = self.blocking.run(move || state.flush()).await?;
+            let flushed = self.blocking.write(move || state.flush()).await?;
             flushed.map_err(io::Error::other)?;
         }
         let here = Some(APPLY_HERE_MAX);
@@ -213,7 +213,7 @@ impl RaftStateMachine<Types> for StateStore {
         state.before_sync().await;
         let install = move || state.install(at, &members.encode());
         self.blocking
-            .run(install)
+            .write(install)
             .await?
             .map_err(io::Error::other)?;
         self.applied.send_replace(at.index);
@@ -257,7 +257,7 @@ impl RaftSnapshotBuilder<Types> for SnapshotBuilder {
 pub(super) async fn persist(state: &VoterState, blocking: &Blocking) -> io::Result<AppliedTo> {
     state.before_sync().await;
     let state = state.clone();
-    let persisted = blocking.run(move || state.persist()).await?;
+    let persisted = blocking.write(move || state.persist()).await?;
     persisted.map_err(io::Error::other)
 }
 
