@@ -65,7 +65,7 @@ impl JobWorkers {
     pub(crate) const PROGRAMS_MAX: usize = 64;
 
     /// In place of a program: all of them.
-    #[cfg(feature = "jobs")]
+    #[cfg(any(test, feature = "jobs"))]
     pub(crate) const ALL_PROGRAMS: &str = "*";
 
     /// What a worker tells of the programs that it allows. Of a long list it tells "all". This only
@@ -85,7 +85,7 @@ impl JobWorkers {
     }
 
     /// Some worker runs a job with this program, or without one, as far as is known.
-    #[cfg(feature = "jobs")]
+    #[cfg(any(test, feature = "jobs"))]
     pub(crate) fn can_run(&self, program: Option<&str>) -> bool {
         let runs = |known: &String| known == Self::ALL_PROGRAMS || Some(known.as_str()) == program;
         let can = self.count > 0 && (program.is_none() || self.programs.iter().any(runs));

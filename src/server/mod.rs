@@ -48,8 +48,10 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 pub(crate) use backup::{BackupHead, BackupPages, BackupPiece};
 pub(crate) use heard::{RENEW_MS, SILENT_MS};
+#[cfg(any(test, feature = "jobs"))]
+pub(crate) use job_messages::JobsQuery;
 #[cfg(feature = "jobs")]
-pub(crate) use job_messages::{JobMore, JobSeen, JobWorkers, JobsAnswer, JobsQuery};
+pub(crate) use job_messages::{JobMore, JobSeen, JobWorkers, JobsAnswer};
 pub(crate) use lease_messages::{LeasesAnswer, LeasesQuery};
 pub(crate) use member_messages::MembersAsk;
 pub use member_messages::{MemberRole, MemberStatus};

@@ -43,11 +43,10 @@ pub use tick::Tick;
 
 #[cfg(feature = "jobs")]
 pub(crate) use on_failure::TOLD_PAUSE_MS;
+#[cfg(feature = "jobs")]
+pub(crate) use spec::{ARGUMENTS_MAX, NO_TIMEOUT_MS, TIMEOUT_MS_MAX, TIMEOUT_MS_MIN, check_name};
 #[cfg(any(test, feature = "jobs"))]
-pub(crate) use spec::{
-    ARGUMENTS_MAX, Call, FirstSpec, JobOptions, NO_TIMEOUT_MS, Overlap, TIMEOUT_MS_MAX,
-    TIMEOUT_MS_MIN, check_name,
-};
+pub(crate) use spec::{Call, FirstSpec, JobOptions, Overlap};
 #[cfg(feature = "jobs")]
 pub use tick::TickError;
 
