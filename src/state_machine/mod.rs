@@ -15,6 +15,8 @@
 
 pub(crate) mod cells;
 #[cfg(test)]
+mod command_tests;
+#[cfg(test)]
 pub(crate) mod generate;
 mod groups;
 #[cfg(test)]

@@ -97,3 +97,27 @@ pub(super) fn put<R: RowsMut>(rows: &mut R, group: GroupId, name: &CellName) {
         rows.put(name.key(), Vec::new());
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn store_id_is_named_as_it_was_written_unless_it_is_long_or_no_text() {
+        let name = CellName::new("orders/7", "u64").unwrap();
+        assert_eq!((name.store(), name.type_name()), ("orders/7", "u64"));
+        for store in ["a\nb", &"x".repeat(STORE_BYTES_MAX + 1)] {
+            let digits = StoreId::from(store).unique_id().to_string();
+            assert_eq!(CellName::new(store, "u64").unwrap().store(), digits);
+        }
+    }
+
+    #[test]
+    fn name_from_a_peer_with_a_control_character_is_that_of_no_cell() {
+        for (store, type_name) in [("a\0b", "u64"), ("a", "u\n64")] {
+            let (store, type_name) = (store.into(), type_name.into());
+            let name = CellName { store, type_name };
+            assert!(!name.is_of(name.group()), "{name:?}");
+        }
+    }
+}

@@ -1,6 +1,7 @@
 //! Cells and maps against a naive model, and commands of all kinds in any order.
 
 use std::collections::BTreeMap;
+use std::ops::{Bound, RangeBounds};
 
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
@@ -220,6 +221,41 @@ fn a_map_reads_as_the_naive_model_does() {
             assert!(found.iter().map(|(s, r)| (s, r)).eq(expected));
         }
     }
+}
+
+#[test]
+fn a_range_has_the_slots_that_its_bounds_have() {
+    let bounds = |slot: &[u8]| {
+        let (included, excluded) = (
+            Bound::Included(slot.to_vec()),
+            Bound::Excluded(slot.to_vec()),
+        );
+        [included, excluded, Bound::Unbounded]
+    };
+    let slots = ["a", "b", "b\0", "c", "d", "d\0", "e"].map(|slot| slot.as_bytes().to_vec());
+    for from in bounds(b"b") {
+        for to in bounds(b"d") {
+            let range = Range::of_bounds(from.clone(), to.clone());
+            let both = (from.clone(), to);
+            for slot in &slots {
+                assert_eq!(
+                    range.contains(slot),
+                    both.contains(slot),
+                    "{both:?} {slot:?}"
+                );
+            }
+        }
+    }
+}
+
+#[test]
+fn small_changes_with_long_names_come_in_one_page() {
+    let (mut state, map) = (State::new(), generate::map());
+    for n in 1..=50 {
+        put(&mut state, n, &set(map, &[n as u8; SLOT_BYTES_MAX], b"v"));
+    }
+    let (changes, upto) = slots::changes(&state, map, Version::ZERO, &Range::default()).unwrap();
+    assert_eq!((changes.len(), upto), (50, Version::new(50)));
 }
 
 #[test]

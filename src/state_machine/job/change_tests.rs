@@ -161,3 +161,23 @@ fn skipped_ticks_are_refused_if_one_of_them_has_run() {
     assert_eq!(story.claim(4, slot(9), 1), Some(JobRefusal::Ended));
     assert_eq!(story.claim(4, slot(10), 1), None);
 }
+
+#[test]
+fn copy_of_a_change_is_done_even_if_another_job_has_the_name_by_now() {
+    let mut story = Story::with(named("first"));
+    let change = story.command(1, JobStep::Change(named("second").into()));
+    story.put(&change);
+    story.ask(2, JobStep::Change(named("third").into()));
+    story.ask(3, JobStep::Create(named("second").into()));
+    assert_eq!(story.put(&change).refused, None);
+    assert_eq!(id_of(&story, "third"), Some(story.job));
+}
+
+#[test]
+fn job_is_not_deleted_by_an_operator_who_has_not_seen_its_last_change() {
+    let mut story = Story::with(named("report"));
+    let delete = story.command(1, JobStep::Delete);
+    story.ask(2, JobStep::Change(named("summary").into()));
+    assert_eq!(story.put(&delete).refused, Some(JobRefusal::Changed));
+    assert_eq!(id_of(&story, "summary"), Some(story.job));
+}

@@ -9,6 +9,10 @@
 #[cfg(test)]
 mod change_tests;
 #[cfg(test)]
+mod check_tests;
+#[cfg(test)]
+mod history_tests;
+#[cfg(test)]
 mod model_tests;
 #[cfg(test)]
 mod naive_model_tests;

@@ -268,6 +268,31 @@ fn nothing_is_started_of_a_paused_job_and_it_goes_on_with_later_ticks() {
 }
 
 #[test]
+fn a_paused_job_tries_no_tick_again_but_what_was_asked_for() {
+    let mut story = Story::with(spec(at_least_once(1), true));
+    story.claim(1, slot(1), 1);
+    story.finish(1, slot(1), false);
+    story.ask(90, JobStep::Pause);
+    assert_eq!(story.claim(2, slot(1), 2), Some(JobRefusal::Paused));
+    let mut story = Story::with(spec(at_least_once(1), true));
+    story.ask(90, JobStep::Pause);
+    story.ask(91, JobStep::RunNow);
+    let now = Slot::Now(Version::new(story.version));
+    story.claim(1, now, 1);
+    story.finish(1, now, false);
+    assert_eq!(story.claim(2, now, 2), None);
+}
+
+#[test]
+fn a_tick_begins_with_its_first_attempt() {
+    let mut story = Story::with(spec(at_least_once(3), true));
+    for attempt in [0, 2] {
+        assert_eq!(story.claim(1, slot(1), attempt), Some(JobRefusal::Ended));
+    }
+    assert_eq!(story.claim(1, slot(1), 1), None);
+}
+
+#[test]
 fn what_is_asked_for_is_run_once_and_belongs_to_no_tick() {
     let mut story = Story::with(spec(Policy::AtMostOnce, false));
     story.ask(90, JobStep::Pause);
@@ -326,6 +351,8 @@ fn a_job_is_made_by_a_clock_that_is_near_the_leaders() {
         (at_ms, None),
         (at_ms + 14 * hour, None),
         (at_ms - 12 * hour, None),
+        (at_ms + AHEAD_MS_MAX, None),
+        (at_ms - BEHIND_MS_MAX, None),
         (at_ms + 15 * hour, Some(JobRefusal::Early)),
         (at_ms - 13 * hour, Some(JobRefusal::Early)),
         (0, Some(JobRefusal::Early)),

@@ -4,10 +4,10 @@ use super::model_tests::{
     START_MS, State, at_least_once, check_state, id, namespace, outcome, slot, spec,
 };
 use super::record::{ENDED_KEPT_MS, FRAME_BYTES_MAX, HISTORY_BYTES_MAX};
-use super::table::{JOBS_MAX, REMOVED_AT_ONCE};
+use super::table::{JOBS_BYTES_MAX, JOBS_MAX, REMOVED_AT_ONCE};
 use super::*;
 use crate::codec;
-use crate::state_machine::rows::{self, JOB};
+use crate::state_machine::rows::{self, JOB, JOB_TOTALS};
 use crate::state_machine::task::Policy;
 
 fn command(at_ms: u64, version: u64, job: u64, claim: u64, step: JobStep) -> JobCommand {
@@ -123,6 +123,43 @@ fn jobs_that_are_to_be_tried_again_or_were_asked_for_make_no_room() {
     );
     let mut state = state;
     assert_eq!(create(&mut state, last + 1, later_ms), Ok(vec![3]));
+}
+
+/// Job 1, which has ended at `START_MS`. Others are said to take all bytes but these.
+fn nearly_full(free_bytes: u64) -> State {
+    let mut state = State::new();
+    let job = claimed(spec(Policy::AtMostOnce, false), Some(true));
+    table::put(&mut state, namespace(), None, &job).unwrap();
+    let mut totals = table::totals(&state, namespace()).unwrap();
+    totals.bytes = JOBS_BYTES_MAX - free_bytes;
+    state.insert(rows::key(JOB_TOTALS, namespace(), &[]), rows::pack(&totals));
+    state
+}
+
+/// So much larger than job 1.
+fn larger(bytes: usize) -> Arc<JobSpec> {
+    let mut spec = spec(Policy::AtMostOnce, false);
+    spec.base.description = "d".repeat(bytes);
+    spec.into()
+}
+
+#[test]
+fn a_job_grows_only_into_bytes_that_are_free() {
+    for (bytes, refused) in [(10, None), (11, Some(JobRefusal::Full))] {
+        let change = command(START_MS, 4, 1, 2, JobStep::Change(larger(bytes)));
+        assert_eq!(put(&mut nearly_full(10), 4, &change).refused, refused);
+    }
+}
+
+#[test]
+fn an_ended_job_is_removed_only_if_that_frees_enough_bytes() {
+    for (bytes, refused) in [(10, None), (11, Some(JobRefusal::Full))] {
+        let (mut state, step) = (nearly_full(10), JobStep::Create(larger(bytes)));
+        let create = command(START_MS + ENDED_KEPT_MS, 4, 0, 2, step);
+        assert_eq!(put(&mut state, 4, &create).refused, refused);
+        let ended = get(&state, namespace(), JobId::of(Version::new(1))).unwrap();
+        assert_eq!(ended.is_some(), refused.is_some());
+    }
 }
 
 #[test]

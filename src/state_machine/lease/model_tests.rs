@@ -114,6 +114,36 @@ fn lease_has_one_holder_until_it_is_released_and_tokens_grow() {
 }
 
 #[test]
+fn only_the_claim_of_the_holding_session_is_told_that_it_has_the_lease() {
+    let (mut story, a, b) = (Story::default(), session(1, 1), session(2, 1));
+    story.put(&story.acquire(a, "x", 1));
+    let lease = get(&story.state, namespace(), "x").unwrap();
+    let standing = |session, n| match story.acquire(session, "x", n).step {
+        LeaseStep::Acquire(ask) => lease.standing(&session, &ask),
+        other => panic!("{other:?}"),
+    };
+    assert_eq!(standing(a, 1), LeaseStanding::Acquired(Version::new(1)));
+    assert_eq!(standing(a, 2), LeaseStanding::Held);
+    assert_eq!(standing(b, 1), LeaseStanding::Held);
+}
+
+#[test]
+fn name_of_a_lease_has_no_control_character_but_the_internal_mark() {
+    let (story, session) = (Story::default(), session(1, 1));
+    for (name, is_good) in [
+        ("x".into(), true),
+        (format!("{INTERNAL}x"), true),
+        (format!("x{INTERNAL}"), false),
+        (String::new(), false),
+    ] {
+        assert_eq!(story.acquire(session, &name, 1).check().is_ok(), is_good);
+        let claim = claim(1);
+        let step = LeaseStep::Release { name, claim };
+        assert_eq!(LeaseCommand { session, step }.check().is_ok(), is_good);
+    }
+}
+
+#[test]
 fn late_copy_of_an_acquisition_acquires_nothing() {
     let (mut story, a, b) = (Story::default(), session(1, 1), session(2, 1));
     let first = story.acquire(a, "x", 1);

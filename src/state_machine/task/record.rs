@@ -427,6 +427,8 @@ mod tests {
             unreachable!("it failed")
         };
         assert!(reason.len() <= REASON_BYTES_MAX && reason.ends_with("é [..]"));
+        let cut = Outcome::failed("no such file: a.txt").shortened(12);
+        assert_eq!(cut, Outcome::failed("no such [..]"), "all that fits");
     }
 
     #[test]
@@ -459,6 +461,7 @@ mod tests {
     #[test]
     fn names_have_bounds() {
         assert!(check_name("backup@2024-01-15 / Zürich").is_ok());
+        assert!(check_name(&"x".repeat(NAME_BYTES_MAX)).is_ok());
         for name in ["", "a\nb", &"x".repeat(NAME_BYTES_MAX + 1)] {
             assert!(check_name(name).is_err(), "{name}");
         }

@@ -1,9 +1,10 @@
 //! What single steps do to a task.
 
-use super::record::METADATA_BYTES_MAX;
+use super::record::{BACKOFF_MS_MAX, METADATA_BYTES_MAX, RETRIES_MAX};
 use super::story::*;
 use super::table::HISTORY_MAX;
 use super::*;
+use crate::state_machine::rows::TASK_HISTORY;
 
 #[test]
 fn of_two_claims_one_starts_and_a_retry_gets_the_same_answer() {
@@ -90,6 +91,59 @@ fn a_resolved_task_keeps_what_the_operator_said() {
     assert_eq!(story.finish(1, true).refused, Some(TaskRefusal::Ended));
     let history = story.history();
     assert_eq!((history.len(), history[0].by.as_str()), (1, "host-9"));
+}
+
+#[test]
+fn only_the_running_attempt_that_the_operator_has_seen_is_resolved() {
+    let mut story = Story::default();
+    let resolve = || TaskStep::Resolve(outcome(true));
+    story.claim(1, policy(1));
+    let late = story.command(7, resolve());
+    story.finish(1, false);
+    assert_eq!(
+        story.ask(8, resolve()).refused,
+        Some(TaskRefusal::NotRunning)
+    );
+    story.claim(2, policy(1));
+    assert_eq!(story.put(&late).refused, Some(TaskRefusal::Changed));
+    assert_eq!(story.ask(8, resolve()).refused, None);
+    assert_eq!(
+        story.ask(9, resolve()).refused,
+        Some(TaskRefusal::NotRunning)
+    );
+}
+
+#[test]
+fn a_claim_whose_attempt_has_failed_starts_no_other() {
+    let mut story = Story::default();
+    story.claim(1, policy(1));
+    story.finish(1, false);
+    assert_eq!(
+        story.claim(1, policy(1)).refused,
+        Some(TaskRefusal::Superseded)
+    );
+}
+
+#[test]
+fn a_copy_of_a_creation_gets_the_same_answer_and_another_creation_is_refused() {
+    let mut story = Story::default();
+    let create = || TaskStep::Create(TaskSpec::default());
+    let created = story.ask(1, create());
+    assert_eq!(story.ask(1, create()), created);
+    assert_eq!(story.ask(2, create()).refused, Some(TaskRefusal::Exists));
+}
+
+#[test]
+fn a_copy_of_what_an_operator_did_is_known_when_the_history_has_forgotten_it() {
+    for step in [TaskStep::Reset, TaskStep::Resolve(outcome(true))] {
+        let mut story = Story::default();
+        story.claim(1, Policy::AtMostOnce);
+        let command = story.command(9, step);
+        let done = story.put(&command);
+        assert_eq!(done.refused, None);
+        story.state.retain(|key, _| key[0] != TASK_HISTORY);
+        assert_eq!(story.put(&command), done);
+    }
 }
 
 #[test]
@@ -274,6 +328,28 @@ fn metadata_have_a_bound() {
             .refused,
         Some(TaskRefusal::Missing)
     );
+}
+
+#[test]
+fn retries_pauses_and_reasons_have_bounds() {
+    let is_taken = |step| Story::default().command(1, step).check().is_ok();
+    let claim = |retries_max, backoff_max_ms| {
+        let policy = Policy::AtLeastOnce {
+            retries_max,
+            backoff_first_ms: 1,
+            backoff_max_ms,
+        };
+        TaskStep::Claim(TaskSpec {
+            policy,
+            ttl_ms: None,
+        })
+    };
+    assert!(is_taken(claim(RETRIES_MAX, BACKOFF_MS_MAX)));
+    assert!(!is_taken(claim(RETRIES_MAX + 1, BACKOFF_MS_MAX)));
+    assert!(!is_taken(claim(RETRIES_MAX, BACKOFF_MS_MAX + 1)));
+    let fail = |bytes| TaskStep::Finish(Outcome::failed("x".repeat(bytes)));
+    assert!(is_taken(fail(REASON_BYTES_MAX)));
+    assert!(!is_taken(fail(REASON_BYTES_MAX + 1)));
 }
 
 #[test]
