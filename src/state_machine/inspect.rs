@@ -4,11 +4,7 @@ use super::job::{JobId, JobRow};
 use super::lease::LeaseRow;
 use super::level;
 use super::names::CellName;
-use super::rows::{
-    CHANGE, HEAD, JOB, JOB_CREATION, JOB_EXPIRY, JOB_NAME, JOB_PAST, JOB_TOTALS, LEASE,
-    LEASE_TOTALS, LEVEL, NAME, RECORD, SESSION, SESSION_LEASE, TASK, TASK_EXPIRY, TASK_HISTORY,
-    TASK_TOTALS, unpack,
-};
+use super::rows::{JOB, LEASE, LEVEL, NAME, RECORD, TABLES, TASK, unpack};
 use super::slots::Record;
 use super::task::TaskRow;
 use crate::codec::MalformedError;
@@ -62,10 +58,7 @@ pub(crate) fn inspect(key: &[u8], value: &[u8]) -> Result<InspectedRow, Malforme
         }
         Some(&LEASE) => unpack::<LeaseRow>(value).map(|_| InspectedRow::Other),
         Some(&LEVEL) => level::of_row(value).map(|_| InspectedRow::Other),
-        Some(
-            &(HEAD | CHANGE | TASK_TOTALS | TASK_EXPIRY | TASK_HISTORY | JOB_TOTALS | JOB_EXPIRY
-            | JOB_CREATION | JOB_NAME | JOB_PAST | LEASE_TOTALS | SESSION | SESSION_LEASE),
-        ) => Ok(InspectedRow::Other),
+        Some(table) if TABLES.contains(table) => Ok(InspectedRow::Other),
         _ => broken("a row that this build does not know"),
     }
 }

@@ -8,50 +8,61 @@ use std::ops::Range;
 use crate::codec::{self, Decode, Encode, MalformedError};
 use crate::id::GroupId;
 
-/// Slot -> record. The slot of a cell is empty.
-pub(super) const RECORD: u8 = b'r';
-/// Store id, 0, type name -> nothing: the names of decided cells.
-pub(super) const NAME: u8 = b'n';
-/// Nothing -> version and size of the group.
-pub(super) const HEAD: u8 = b'h';
-/// Version -> the slot, task or job that changed there.
-pub(super) const CHANGE: u8 = b'c';
-/// Name -> task.
-pub(super) const TASK: u8 = b't';
-/// Nothing -> how many tasks there are.
-pub(super) const TASK_TOTALS: u8 = b's';
-/// Time, name -> nothing: when tasks may be forgotten.
-pub(super) const TASK_EXPIRY: u8 = b'e';
-/// Version -> what an operator did to a task.
-pub(super) const TASK_HISTORY: u8 = b'd';
-/// Id -> job.
-pub(super) const JOB: u8 = b'j';
-/// Nothing -> how many jobs there are.
-pub(super) const JOB_TOTALS: u8 = b'k';
-/// Time, id -> nothing: when jobs that were to run once may make room.
-pub(super) const JOB_EXPIRY: u8 = b'f';
-/// Id of the creating command -> id of the job.
-pub(super) const JOB_CREATION: u8 = b'm';
-/// Name -> id of the job.
-pub(super) const JOB_NAME: u8 = b'a';
-/// Id, number of a row -> executions that the job itself has no room for.
-pub(super) const JOB_PAST: u8 = b'p';
-/// Id, or 0 for all -> what is done when a job fails.
-pub(super) const JOB_ON_FAILURE: u8 = b'q';
-/// Id -> the last failure of which somebody was told.
-pub(super) const JOB_TOLD: u8 = b'w';
-/// Id, number of a row -> the end of the output of an execution that has succeeded.
-pub(super) const JOB_OUTPUT: u8 = b'o';
-/// Name -> lease.
-pub(super) const LEASE: u8 = b'L';
-/// Nothing -> how many leases there are.
-pub(super) const LEASE_TOTALS: u8 = b'N';
-/// Session -> its time to live.
-pub(super) const SESSION: u8 = b'S';
-/// Session, name -> nothing: the leases of a session.
-pub(super) const SESSION_LEASE: u8 = b'T';
-/// Nothing -> the level of the network.
-pub(super) const LEVEL: u8 = b'V';
+/// One list makes the constants and [`TABLES`], so a new table cannot be missing there.
+macro_rules! tables {
+    ($($(#[$doc:meta])* $table:ident = $byte:literal;)*) => {
+        $($(#[$doc])* pub(super) const $table: u8 = $byte;)*
+        /// All tables that this build knows.
+        pub(super) const TABLES: &[u8] = &[$($table),*];
+    };
+}
+
+tables! {
+    /// Slot -> record. The slot of a cell is empty.
+    RECORD = b'r';
+    /// Store id, 0, type name -> nothing: the names of decided cells.
+    NAME = b'n';
+    /// Nothing -> version and size of the group.
+    HEAD = b'h';
+    /// Version -> the slot, task or job that changed there.
+    CHANGE = b'c';
+    /// Name -> task.
+    TASK = b't';
+    /// Nothing -> how many tasks there are.
+    TASK_TOTALS = b's';
+    /// Time, name -> nothing: when tasks may be forgotten.
+    TASK_EXPIRY = b'e';
+    /// Version -> what an operator did to a task.
+    TASK_HISTORY = b'd';
+    /// Id -> job.
+    JOB = b'j';
+    /// Nothing -> how many jobs there are.
+    JOB_TOTALS = b'k';
+    /// Time, id -> nothing: when jobs that were to run once may make room.
+    JOB_EXPIRY = b'f';
+    /// Id of the creating command -> id of the job.
+    JOB_CREATION = b'm';
+    /// Name -> id of the job.
+    JOB_NAME = b'a';
+    /// Id, number of a row -> executions that the job itself has no room for.
+    JOB_PAST = b'p';
+    /// Id, or 0 for all -> what is done when a job fails.
+    JOB_ON_FAILURE = b'q';
+    /// Id -> the last failure of which somebody was told.
+    JOB_TOLD = b'w';
+    /// Id, number of a row -> the end of the output of an execution that has succeeded.
+    JOB_OUTPUT = b'o';
+    /// Name -> lease.
+    LEASE = b'L';
+    /// Nothing -> how many leases there are.
+    LEASE_TOTALS = b'N';
+    /// Session -> its time to live.
+    SESSION = b'S';
+    /// Session, name -> nothing: the leases of a session.
+    SESSION_LEASE = b'T';
+    /// Nothing -> the level of the network.
+    LEVEL = b'V';
+}
 
 /// The format of the values.
 const VALUE_VERSION: u8 = 1;

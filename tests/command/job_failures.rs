@@ -121,6 +121,31 @@ fn output_of_a_success_is_shown() {
 }
 
 #[test]
+fn backup_keeps_outputs_and_who_is_told() {
+    let mut voter = Voter::start(":", "--jobs default --allow-commands");
+    let lab = &voter.lab;
+    let own = format!(r#", "onFailure": {}"#, teller("told.txt"));
+    apply(lab, "good", "echo 7 files", "");
+    apply(lab, "bad", "exit 3", &own);
+    run(lab, "good");
+    run(lab, "bad");
+    until("somebody is told", || lab.lines("told.txt").pop());
+    lab.once("backup saved").expect(0);
+
+    voter.process.kill().unwrap();
+    voter.process.wait().unwrap();
+    std::fs::remove_dir_all(voter.lab.path("data")).unwrap();
+    voter.lab.once("restore saved --data-dir data").expect(0);
+    voter.restart_with_new_ticket();
+    let (good, bad) = (
+        voter.lab.json("jobs get good"),
+        voter.lab.json("jobs get bad"),
+    );
+    assert_eq!(good["last"]["output"], "7 files", "{good}");
+    assert_eq!(bad["onFailure"]["command"][0], "sh", "{bad}");
+}
+
+#[test]
 fn api_explains_a_schedule_as_the_command_does() {
     let node = Node::start(1, "--jobs default");
     let job = r#"{"schedule": "0 0 9 13 * FRI", "api": "http://192.0.2.1/", "type": "AT_MOST_ONCE", "isRecurring": true}"#;
