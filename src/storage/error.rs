@@ -83,3 +83,20 @@ impl OpenError {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_kind_of_failure_has_its_own_remedy() {
+        for (kind, remedy) in [
+            (io::ErrorKind::NotFound, "put it back"),
+            (io::ErrorKind::PermissionDenied, "chown"),
+            (io::ErrorKind::StorageFull, "make room"),
+        ] {
+            let error = OpenError::io("the log cannot be read")(kind.into());
+            assert!(error.to_string().contains(remedy), "{error}");
+        }
+    }
+}

@@ -320,4 +320,37 @@ mod tests {
             assert_eq!(mode(), expected, "{other}");
         }
     }
+
+    #[test]
+    fn random_ids_of_a_folder_differ() {
+        let dir = tempfile::tempdir().unwrap();
+        let folder = DiskFolder::open(dir.path()).unwrap();
+        assert_ne!(folder.random_id(), folder.random_id());
+    }
+
+    #[cfg(unix)]
+    #[test]
+    fn a_folder_knows_that_it_has_room() {
+        let dir = tempfile::tempdir().unwrap();
+        let free = DiskFolder::open(dir.path()).unwrap().free_bytes();
+        assert!(free > Some(4_096), "{free:?}");
+    }
+
+    #[cfg(unix)]
+    #[test]
+    fn names_in_a_folder_that_is_gone_are_not_said_to_be_durable() {
+        let dir = tempfile::tempdir().unwrap();
+        let folder = DiskFolder::open(dir.path()).unwrap();
+        fs::remove_dir(dir.path().join(LOG_DIR)).unwrap();
+        assert!(folder.sync_names().is_err());
+    }
+
+    /// The system refuses to sync a pipe. So this shows that it is asked.
+    #[cfg(target_os = "linux")]
+    #[test]
+    fn a_sync_that_the_system_refuses_is_an_error() {
+        let (_reader, writer) = io::pipe().unwrap();
+        let file = OpenFile(std::os::fd::OwnedFd::from(writer).into());
+        assert!(file.sync().is_err());
+    }
 }

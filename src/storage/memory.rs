@@ -97,3 +97,29 @@ impl DiskFile for MemoryFile {
         Ok(())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn files_in_memory_are_renamed_and_removed() {
+        let disk = MemoryDisk::default();
+        for name in ["a", "bb", "ccc"] {
+            disk.open(name)
+                .unwrap()
+                .write_at(0, name.as_bytes())
+                .unwrap();
+        }
+        disk.rename("bb", "a").unwrap();
+        disk.remove("ccc").unwrap();
+        assert_eq!(disk.list().unwrap(), ["a"]);
+        assert_eq!(disk.open("a").unwrap().len().unwrap(), 2);
+    }
+
+    #[test]
+    fn random_ids_in_memory_differ() {
+        let disk = MemoryDisk::default();
+        assert_ne!(disk.random_id(), disk.random_id());
+    }
+}

@@ -67,3 +67,43 @@ fn restrict(
         );
     }
 }
+
+#[cfg(test)]
+#[cfg(unix)]
+mod tests {
+    use std::os::unix::fs::{MetadataExt, PermissionsExt};
+
+    use super::*;
+
+    fn file_with_mode(mode: u32) -> File {
+        let file = tempfile::tempfile().unwrap();
+        file.set_permissions(fs::Permissions::from_mode(mode))
+            .unwrap();
+        file
+    }
+
+    #[test]
+    fn a_file_is_not_taken_for_a_folder() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let error = create_dir(file.path()).unwrap_err();
+        assert_eq!(error.kind(), io::ErrorKind::AlreadyExists);
+    }
+
+    #[test]
+    fn the_group_may_read_only_a_file_of_root() {
+        let about = |mode| file_with_mode(mode).metadata().unwrap();
+        assert!(!is_open_to_others(&about(0o600)));
+        assert!(is_open_to_others(&about(0o604)));
+        let of_group = about(0o640);
+        assert_eq!(is_open_to_others(&of_group), of_group.uid() != 0);
+    }
+
+    /// Where the system refuses the change, there would be a warning for nothing.
+    #[test]
+    fn what_is_private_already_is_not_changed() {
+        let about = file_with_mode(0o600).metadata().unwrap();
+        restrict(Path::new("file"), &about, 0o600, |_| {
+            panic!("it is changed")
+        });
+    }
+}

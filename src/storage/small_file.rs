@@ -163,4 +163,11 @@ mod tests {
             "{error}"
         );
     }
+
+    #[test]
+    fn the_largest_contents_are_read_back() {
+        let (file, largest) = (open(&SimDisk::new(1)), vec![7; CONTENTS_BYTES_MAX]);
+        file.replace(&largest).unwrap();
+        assert_eq!(file.read().unwrap(), Some(largest));
+    }
 }

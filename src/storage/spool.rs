@@ -170,8 +170,10 @@ fn to_spool_error(disk: &dyn Disk, error: &io::Error) -> SpoolError {
 
 #[cfg(test)]
 mod tests {
+    use futures::FutureExt;
+
     use super::*;
-    use crate::storage::SimDisk;
+    use crate::storage::{MemoryDisk, SimDisk};
 
     fn spool(disk: &SimDisk) -> (SpoolWriter, SpoolReader) {
         open(&(Arc::new(disk.clone()) as Arc<dyn Disk>)).unwrap()
@@ -221,5 +223,47 @@ mod tests {
         disk.open("state.pages").unwrap();
         remove_left(&disk).unwrap();
         assert_eq!(disk.files(), ["state.pages"]);
+    }
+
+    #[test]
+    fn frame_is_there_as_soon_as_it_is_written() {
+        let (writer, mut reader) = spool(&SimDisk::new(1));
+        assert!(reader.frame(0).now_or_never().is_none());
+        writer.write(0, b"first").unwrap();
+        assert!(matches!(reader.frame(0).now_or_never(), Some(Ok(Some(_)))));
+        assert!(reader.frame(2).now_or_never().is_none());
+    }
+
+    #[test]
+    fn small_spool_leaves_as_much_room_as_it_takes() {
+        const MIB: u64 = 1024 * 1024;
+        let disk = SimDisk::new(1);
+        let (writer, _reader) = spool(&disk);
+        let frame = vec![7; MIB as usize];
+        disk.set_free_bytes(2 * MIB - 1);
+        assert_eq!(
+            writer.write(0, &frame),
+            Err(SpoolError::Full { free_mib: 1 })
+        );
+        disk.set_free_bytes(2 * MIB);
+        assert_eq!(writer.write(0, &frame), Ok(MIB));
+    }
+
+    #[test]
+    fn disk_that_fills_without_warning_is_said_to_be_full() {
+        let disk = SimDisk::new(1);
+        let (writer, _reader) = spool(&disk);
+        disk.run_out_of_space(3, 1);
+        assert_eq!(
+            writer.write(0, b"frame"),
+            Err(SpoolError::Full { free_mib: 0 })
+        );
+    }
+
+    #[test]
+    fn disk_that_does_not_know_its_room_takes_frames() {
+        let disk: Arc<dyn Disk> = Arc::new(MemoryDisk::default());
+        let (writer, _reader) = open(&disk).unwrap();
+        assert_eq!(writer.write(0, b"frame"), Ok(5));
     }
 }

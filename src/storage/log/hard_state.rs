@@ -115,4 +115,20 @@ mod tests {
                 .contains_key(&NodeId::from_u64(PEERS_MAX as u64 + 1))
         );
     }
+
+    #[test]
+    fn only_another_vote_is_a_change() {
+        let vote = |term| {
+            LogRecord::Vote(Vote {
+                term,
+                node: NodeId::from_u64(1),
+                committed: false,
+            })
+        };
+        let mut state = HardState::default();
+        assert_eq!(
+            [1, 1, 2].map(|term| state.apply(&vote(term))),
+            [true, false, true]
+        );
+    }
 }

@@ -140,9 +140,10 @@ impl Batch {
 
 #[cfg(test)]
 mod tests {
+    use super::super::record::HEADER_BYTES;
     use super::*;
     use crate::id::NodeId;
-    use crate::storage::LogPosition;
+    use crate::storage::{LogEntry, LogPosition};
 
     fn committed(index: u64) -> LogRecord {
         LogRecord::Committed(LogPosition { term: 1, index })
@@ -192,5 +193,26 @@ mod tests {
         let (answer, answered) = std::sync::mpsc::channel();
         drop(Completion::new(move |result| answer.send(result).unwrap()));
         assert_eq!(answered.recv(), Ok(Err(StorageFailed::Closed)));
+    }
+
+    #[test]
+    fn a_write_that_is_full_takes_no_further_record() {
+        let mut queue = BatchQueue::default();
+        for index in 0..5 {
+            queue.push_record(LogRecord::Entry(LogEntry {
+                at: LogPosition { term: 1, index },
+                payload: vec![0; WRITE_BYTES_MAX / 4 - HEADER_BYTES].into(),
+            }));
+        }
+        assert_eq!(queue.take().records.len(), 4);
+        assert_eq!(queue.take().records.len(), 1);
+    }
+
+    #[test]
+    fn one_callback_that_panics_among_others_is_told() {
+        let mut queue = BatchQueue::default();
+        queue.push_done(Completion::new(|_| panic!("on purpose")));
+        queue.push_done(Completion::new(|_| ()));
+        assert!(!queue.take().answer(&Ok(())));
     }
 }

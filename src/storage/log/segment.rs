@@ -215,4 +215,11 @@ mod tests {
             assert_eq!(SegmentHead::decode(&head.encode()).unwrap(), None);
         }
     }
+
+    #[test]
+    fn a_head_whose_next_entry_is_purged_is_none() {
+        let mut head = full_head();
+        head.state.next_index = head.state.purged.unwrap().index;
+        assert_eq!(SegmentHead::decode(&head.encode()).unwrap(), None);
+    }
 }

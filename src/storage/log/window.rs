@@ -58,3 +58,51 @@ impl<'a> Window<'a> {
         Ok(end)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::storage::{Disk, SimDisk};
+
+    fn file(disk: &SimDisk, bytes: u64, parts: &[(u64, &str)]) -> Box<dyn DiskFile> {
+        let file = disk.open("file").unwrap();
+        file.set_len(bytes).unwrap();
+        for (at, part) in parts {
+            file.write_at(*at, part.as_bytes()).unwrap();
+        }
+        file
+    }
+
+    #[test]
+    fn a_window_moves_forth_and_back() {
+        let parts = [(0, "front"), (READ_BYTES - 2, "across"), (9, "back")];
+        let file = file(&SimDisk::new(1), READ_BYTES + 100, &parts);
+        let mut window = Window::new(&*file).unwrap();
+        for (at, part) in parts {
+            let bytes = window.read(at, part.len()).unwrap();
+            assert!(bytes.starts_with(part.as_bytes()), "{part}");
+        }
+    }
+
+    /// Else a start would read megabytes for each record.
+    #[test]
+    fn what_is_in_the_window_is_not_read_again() {
+        for start in [0, 10] {
+            let disk = SimDisk::new(1);
+            let file = file(&disk, 100, &[]);
+            let mut window = Window::new(&*file).unwrap();
+            disk.fail_reads(1, 1);
+            for at in [start, start, 50, 99] {
+                assert_eq!(window.read(at, 5).unwrap().len() as u64, 100 - at);
+            }
+        }
+    }
+
+    #[test]
+    fn data_ends_behind_the_last_byte_that_is_not_zero() {
+        let file = file(&SimDisk::new(1), 20_000, &[(10, "a"), (9_000, "bc")]);
+        let mut window = Window::new(&*file).unwrap();
+        let ends = [5, 9_001, 9_002, 15_000].map(|from| window.end_of_data(from).unwrap());
+        assert_eq!(ends, [9_002, 9_002, 9_002, 15_000]);
+    }
+}

@@ -122,3 +122,50 @@ pub(super) fn write_zeros(file: &dyn DiskFile, from: u64, to: u64) -> io::Result
     }
     Ok(())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::super::LogConfig;
+    use super::super::recovery::recover;
+    use super::super::segment::SEGMENT_BYTES_MAX;
+    use super::*;
+    use crate::storage::SimDisk;
+
+    #[test]
+    fn a_segment_grows_in_steps_and_only_when_it_is_full() {
+        let disk = SimDisk::new(1);
+        let (_, mut writer) = recover(Arc::new(disk), &LogConfig::default()).unwrap();
+        let mut length_after = |bytes: u64| {
+            writer.append(&vec![7; bytes as usize]).unwrap();
+            writer.current.segment.file.len().unwrap()
+        };
+        let length = length_after(10);
+        assert_eq!(length, HEAD_BYTES as u64 + 10 + GROW_BYTES);
+        assert_eq!(length_after(10), length);
+        assert_eq!(length_after(GROW_BYTES - 10), length);
+        assert_eq!(length_after(1), length + 1 + GROW_BYTES);
+    }
+
+    #[test]
+    fn no_setting_lets_a_segment_grow_until_a_start_refuses_it() {
+        let config = LogConfig {
+            segment_bytes_max: u64::MAX,
+            ..LogConfig::default()
+        };
+        let (_, writer) = recover(Arc::new(SimDisk::new(1)), &config).unwrap();
+        assert!(writer.segment_bytes_max < SEGMENT_BYTES_MAX);
+    }
+
+    #[test]
+    fn zeros_cover_their_range_and_no_more_in_few_writes() {
+        let disk = SimDisk::new(1);
+        let (file, to) = (disk.open("file").unwrap(), GROW_BYTES as usize + 10);
+        let mut expected = vec![7; to + 5];
+        file.write_at(0, &expected).unwrap();
+        let changes = disk.changes();
+        write_zeros(&*file, 3, to as u64).unwrap();
+        expected[3..to].fill(0);
+        assert!(disk.bytes("file") == expected);
+        assert_eq!(disk.changes(), changes + 2);
+    }
+}

@@ -268,3 +268,24 @@ fn to_open_error(error: Error) -> OpenError {
         error => OpenError::corrupt(format!("{what}: {error}")),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::storage::SimDisk;
+
+    #[tokio::test(start_paused = true)]
+    async fn the_oldest_sent_version_matters_until_its_follower_is_silent_for_long() {
+        let disk: Arc<dyn Disk> = Arc::new(SimDisk::new(1));
+        let database = StateDatabase::open(&disk, StateConfig::default()).unwrap();
+        database.note_sent(5);
+        tokio::time::advance(SENT_MATTERS / 2).await;
+        database.note_sent(9);
+        for oldest in [Some(5), Some(9), None] {
+            assert_eq!(database.sent(), oldest);
+            tokio::time::advance(SENT_MATTERS / 2).await;
+        }
+        database.note_sent(12);
+        assert_eq!(lock(&database.sent).len(), 1, "old versions pile up");
+    }
+}

@@ -222,3 +222,48 @@ impl StorageBackend for Backend {
         Ok(())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::storage::SimDisk;
+
+    fn open(disk: &SimDisk) -> Backend {
+        let disk: Arc<dyn Disk> = Arc::new(disk.clone());
+        Backend(PageFile::open(&disk).unwrap().0)
+    }
+
+    #[test]
+    fn pages_of_several_blocks_keep_their_checksums_over_a_start() {
+        let disk = SimDisk::new(1);
+        let pages =
+            [1, BLOCK_SUMS + 2].map(|page| ((page * PAGE_BYTES) as u64, [page as u8; PAGE_BYTES]));
+        let file = open(&disk);
+        for (offset, page) in &pages {
+            file.write(*offset, page).unwrap();
+        }
+        file.0.save().unwrap();
+        let file = open(&disk.cut_power());
+        assert_eq!(file.0.bytes(), pages[1].0 + PAGE_BYTES as u64);
+        for (offset, page) in pages {
+            let mut found = [0; PAGE_BYTES];
+            file.read(offset, &mut found).unwrap();
+            assert!(found == page);
+        }
+    }
+
+    #[test]
+    fn syncs_count_from_the_moment_at_which_a_new_file_is_saved() {
+        let mut disk = SimDisk::new(1);
+        let is_found_after_a_sync = |disk: &mut SimDisk, head: u8| {
+            let file = open(disk);
+            file.write(0, &[head]).unwrap();
+            file.sync_data().unwrap();
+            *disk = disk.cut_power();
+            open(disk).0.known().head == [head]
+        };
+        assert!(!is_found_after_a_sync(&mut disk, 1));
+        open(&disk).0.save().unwrap();
+        assert!(is_found_after_a_sync(&mut disk, 2));
+    }
+}

@@ -318,3 +318,37 @@ async fn an_unfinished_segment_that_was_removed_does_not_come_back() {
         assert_eq!(found, entries(0..found.len() as u64));
     }
 }
+
+#[test]
+fn the_segment_that_is_missing_is_named() {
+    let disk = SimDisk::new(1);
+    disk.open(&segment_name(5)).unwrap();
+    assert_refused(&disk, &format!("{} is missing", segment_name(4)));
+}
+
+/// No entry is missing: only the numbers of the records tell.
+#[tokio::test]
+async fn a_lost_vote_is_refused() {
+    let disk = SimDisk::new(1);
+    let log = open(&disk).unwrap();
+    answer_of(|done| log.save_vote(vote(1), done))
+        .await
+        .unwrap();
+    append(&log, entries(0..1)).await.unwrap();
+    let disk = disk.kill();
+    disk.damage(&segment_name(1), |bytes| {
+        bytes.drain(HEAD_BYTES..HEAD_BYTES + HEADER_BYTES);
+    });
+    assert_refused(&disk, "lacks a record at byte 4096");
+}
+
+/// As after a write that the disk has put in the wrong place. Its checksums are right.
+#[tokio::test]
+async fn an_entry_in_the_place_of_another_is_not_read() {
+    let (disk, _) = many_segments().await;
+    let log = open(&disk).unwrap();
+    disk.damage(&segment_name(1), |bytes| {
+        bytes[HEAD_BYTES..].copy_within(RECORD_BYTES..2 * RECORD_BYTES, 0);
+    });
+    assert!(log.read(0, 1, usize::MAX).is_err());
+}

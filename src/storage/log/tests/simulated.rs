@@ -165,3 +165,51 @@ async fn after_a_failed_read_a_close_writes_nothing() {
     log.close().await;
     assert_eq!(disk.changes(), changes);
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_last_handle_takes_the_writer_along_and_the_notes_are_written() {
+    let disk = Arc::new(SimDisk::new(1));
+    let log = Log::open(disk.clone(), tiny(), LogWriter::Task).unwrap();
+    log.save_committed(at(1, 0));
+    drop(log);
+    sleep(Duration::from_secs(1)).await;
+    assert_eq!(Arc::strong_count(&disk), 1);
+    assert_eq!(open(&disk.cut_power()).unwrap().committed(), Some(at(1, 0)));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_segment_that_cannot_be_made_stops_the_log_after_the_answers() {
+    let disk = SimDisk::new(1);
+    let log = open(&disk).unwrap();
+    disk.fail_after_syncs(1);
+    append(&log, vec![entry(1, 0, [7; 5_000])]).await.unwrap();
+    let failure = flush(&log).await.unwrap_err();
+    assert!(failure.to_string().contains("new segment"), "{failure}");
+}
+
+/// The records are in the system's cache only, and another sync alone would not write them.
+#[tokio::test(start_paused = true)]
+async fn a_start_makes_all_records_of_a_failed_sync_durable() {
+    for seed in 0..10 {
+        let disk = SimDisk::new(seed);
+        let log = open(&disk).unwrap();
+        let entries: Vec<_> = (0..3).map(|n| entry(1, n, [7; 2_000])).collect();
+        disk.fail_after_syncs(0);
+        append(&log, entries.clone()).await.unwrap_err();
+        let disk = disk.kill();
+        assert!(all(&open(&disk).unwrap()) == entries);
+        assert!(all(&open(&disk.cut_power()).unwrap()) == entries, "{seed}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_log_says_which_entries_are_before_its_last_bytes() {
+    let log = open(&SimDisk::new(1)).unwrap();
+    // With its header an entry takes 100 bytes.
+    let entries = (0..10).map(|n| entry(1, n, [7; 56])).collect();
+    append(&log, entries).await.unwrap();
+    assert_eq!(
+        [0, 299, 300].map(|bytes| log.index_before_last(bytes)),
+        [9, 7, 6]
+    );
+}

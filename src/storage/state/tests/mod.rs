@@ -1,6 +1,8 @@
 //! The state on a disk that lies, against maps in memory.
 
 mod crash;
+mod life;
+mod memory;
 mod rot;
 mod space;
 mod transfer;
@@ -56,6 +58,13 @@ fn at(index: u64) -> LogPosition {
         term: 1 + index / 10,
         index,
     }
+}
+
+/// Commits entry `n`, which makes the row `n`.
+fn put(state: &VoterState, n: u8, value: &[u8]) {
+    let mut writer = state.write().unwrap();
+    writer.put(vec![n], value.to_vec());
+    writer.commit(at(n.into()), None).unwrap();
 }
 
 /// A key, and its new value or none.

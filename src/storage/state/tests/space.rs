@@ -154,3 +154,27 @@ fn crash_while_the_file_shrinks_loses_nothing() {
     }
     assert!(crashes > 20, "{crashes}");
 }
+
+#[test]
+fn file_is_looked_at_again_when_it_has_doubled() {
+    let disk = SimDisk::new(1);
+    let state = open_small(&disk).unwrap();
+    let pages = disk.open("state.pages").unwrap();
+    pages.set_len(2 * MIB).unwrap();
+    state.look_for_free_space().unwrap();
+    for (bytes, has_grown) in [(4 * MIB - 1, false), (4 * MIB, true)] {
+        pages.set_len(bytes).unwrap();
+        assert_eq!(state.has_grown(), has_grown, "{bytes}");
+    }
+}
+
+#[test]
+fn file_is_mostly_free_if_the_pages_in_use_take_less_than_an_eighth() {
+    let state = open_small(&SimDisk::new(1)).unwrap();
+    put(&state, 1, b"value");
+    let reader = state.read_stored().unwrap();
+    // One page for the row, and one for its batch.
+    let used = 2 * 4_096;
+    assert_eq!(reader.is_mostly_free(8 * used), Ok(false));
+    assert_eq!(reader.is_mostly_free(8 * (used + 1)), Ok(true));
+}

@@ -283,3 +283,86 @@ fn whatever_breaks_the_follower_has_its_old_state_or_the_leaders() {
     println!("{resumed} pages of a transfer that had begun, {installed} states taken over");
     assert!(resumed > 500 && installed > 40);
 }
+
+/// Its entry `n` has made the row `n`, which takes 20 bytes in a page.
+fn with_rows(count: u8, changes_kept_max: u64) -> VoterState {
+    let state = start(&SimDisk::new(count.into()), changes_kept_max);
+    for n in 1..=count {
+        put(&state, n, &[n; 11]);
+        state.flush().unwrap();
+    }
+    state
+}
+
+#[test]
+fn a_page_ends_with_the_row_that_fills_it() {
+    let leader = with_rows(9, 100);
+    // The first follower gets all rows, the second one what has changed.
+    for (has, expected) in [(0, [3, 3, 3]), (2, [3, 3, 1])] {
+        let pages = send(&leader, &with_rows(has, 100), 60);
+        let rows: Vec<_> = pages.iter().map(|page| page.rows.len()).collect();
+        assert_eq!(rows, expected);
+    }
+}
+
+#[test]
+fn a_follower_has_all_of_one_moment_after_its_last_page() {
+    let pages = send(&with_rows(4, 100), &with_rows(0, 100), 40);
+    let [half, whole] = [0, 1].map(|n| pages[n].following());
+    assert!(whole.has_all_of(at(4)));
+    assert!(!whole.has_all_of(at(5)));
+    assert!(!half.has_all_of(at(4)));
+}
+
+#[test]
+fn a_page_suits_a_follower_that_has_gone_on_but_none_that_has_gone_back() {
+    let [behind, ahead] = [1, 2].map(|has| with_rows(has, 100).wanted().unwrap());
+    assert!(behind.takes_page_for(&behind) && ahead.takes_page_for(&behind));
+    assert!(!behind.takes_page_for(&ahead));
+    let pages = send(&with_rows(4, 100), &with_rows(0, 100), 40);
+    assert!(!pages[1].following().takes_page_for(&pages[0].following()));
+}
+
+#[test]
+fn a_page_behind_a_lost_one_is_refused() {
+    let pages = send(&with_rows(3, 100), &with_rows(0, 100), 20);
+    let follower = with_rows(0, 100);
+    let wanted = follower.put_page(&pages[0]).unwrap();
+    assert_eq!(follower.put_page(&pages[2]).unwrap(), wanted);
+}
+
+#[test]
+fn a_transfer_begins_anew_when_the_leader_has_forgotten_its_changes() {
+    let (leader, follower) = (with_rows(9, 2), with_rows(1, 2));
+    let page = leader
+        .read_stored()
+        .unwrap()
+        .next_page(&follower.wanted().unwrap(), 20);
+    let page = page.unwrap().unwrap();
+    assert!(!page.of.is_whole);
+    follower.put_page(&page).unwrap();
+    leader.persist().unwrap();
+    send(&leader, &follower, 20);
+    install(&leader, &follower).unwrap();
+    assert_eq!(all(&follower.read().unwrap()), all(&leader.read().unwrap()));
+}
+
+#[test]
+fn a_state_that_the_log_has_reached_meanwhile_is_not_installed() {
+    let (leader, follower) = (with_rows(2, 100), with_rows(1, 100));
+    send(&leader, &follower, 20);
+    put(&follower, 2, &[2; 11]);
+    assert!(install(&leader, &follower).is_err());
+}
+
+/// The keys that a start learns are those of its own rows only.
+#[test]
+fn rows_of_pages_that_came_before_a_start_are_found() {
+    let (leader, disk) = (with_rows(1, 100), SimDisk::new(2));
+    let follower = open(&disk).unwrap();
+    send(&leader, &follower, 20);
+    follower.persist().unwrap();
+    let follower = open(&disk.kill()).unwrap();
+    install(&leader, &follower).unwrap();
+    assert_eq!(follower.read().unwrap().get(&[1]), Ok(Some(vec![1; 11])));
+}
