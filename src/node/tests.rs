@@ -12,6 +12,7 @@ mod requests;
 mod secrets;
 mod slow;
 mod tickets;
+pub(crate) mod tuned;
 mod upgrade;
 
 use std::time::Duration;

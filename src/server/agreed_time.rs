@@ -210,6 +210,7 @@ mod tests {
     use std::sync::atomic::{AtomicU64, Ordering};
 
     use super::*;
+    use crate::node::tests::tuned::{START_MS, Tuned, clock_from};
 
     const DAY: i64 = 24 * 3_600_000;
 
@@ -259,5 +260,47 @@ mod tests {
         // Both others say so, too: all were wrong before.
         assert_eq!(time.compare(vec![0, 1, 2]), 1);
         assert_eq!(time.now_ms(), Some(5_000_000 + 33 * DAY as u64));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn time_of_the_majority_goes_on_between_comparisons() {
+        let time = AgreedTime::new(clock_from(START_MS));
+        time.compare(vec![0, DAY, DAY]);
+        sleep(Duration::from_secs(100)).await;
+        assert_eq!(time.now_ms(), Some(START_MS + DAY as u64 + 100_000));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn of_two_clocks_the_one_counts_that_is_closer_to_the_last_majority() {
+        for (last, chosen) in [(DAY, DAY), (2, 0), (DAY / 2, 0)] {
+            let time = AgreedTime::new(clock_from(START_MS));
+            time.compare(vec![0, last, last]);
+            assert_eq!(time.compare(vec![0, DAY]), chosen, "after {last}");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn clock_that_is_off_by_just_what_is_allowed_is_used() {
+        let own = Arc::new(AtomicU64::new(START_MS));
+        let clock = own.clone();
+        let time = AgreedTime::new(Clock::new(move || clock.load(Ordering::Relaxed)));
+        time.compare(vec![0, WRONG_MS as i64]);
+        own.store(START_MS + WRONG_MS, Ordering::Relaxed);
+        assert_eq!(time.now_ms(), Some(START_MS + WRONG_MS));
+        assert_eq!(time.latest_ms(), time.now_ms());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn voter_learns_how_far_the_others_are_ahead_and_nothing_without_them() {
+        let behind = clock_from(START_MS - DAY as u64);
+        let right = clock_from(START_MS);
+        let clock = |name| if name == 'a' { &behind } else { &right };
+        let voters = Tuned::with("abc", |name, node| node.clock(clock(name).clone())).await;
+        // The way of the question is no difference of the clocks.
+        voters.set_delay(Duration::from_millis(20));
+        let ahead_ms = compare(voters.server('a')).await.unwrap();
+        assert!(ahead_ms.abs_diff(DAY) < 5, "{ahead_ms}");
+        voters.isolate('a');
+        assert_eq!(compare(voters.server('a')).await, None);
     }
 }

@@ -186,3 +186,36 @@ async fn session_without_room_is_never_called_silent_too_early() {
     assert_eq!(silent(&heard, 1), NONE);
     assert_eq!(count(), 2, "those that are gone make room");
 }
+
+#[tokio::test(start_paused = true)]
+async fn leader_that_learns_of_a_later_term_calls_nobody_silent() {
+    let heard = Heard::default();
+    assert_eq!(silent(&heard, 1), NONE);
+    pass(TTL_MS).await;
+    heard.begin(2);
+    assert_eq!(silent(&heard, 1), NONE);
+}
+
+#[tokio::test(start_paused = true)]
+async fn ended_session_is_forgotten_when_no_lease_can_have_lasted_so_long() {
+    let heard = Heard::default();
+    silent(&heard, 1);
+    pass(TTL_MS).await;
+    assert_eq!(silent(&heard, 1), [1, 2]);
+    for (ms, known) in [(TTL_MS_MAX - 1, 2), (1, 0)] {
+        pass(ms).await;
+        heard.silent_sessions(1, Vec::new());
+        assert_eq!(lock(&heard.0).sessions.len(), known);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn number_of_sessions_is_bounded_with_those_that_have_ended() {
+    let heard = Heard::default();
+    silent(&heard, 1);
+    pass(TTL_MS).await;
+    assert_eq!(silent(&heard, 1), [1, 2]);
+    let others = (0..=SESSIONS_MAX as u64).map(|n| (GROUP, session(n + 10), TTL_MS));
+    heard.silent_sessions(1, others.collect());
+    assert_eq!(lock(&heard.0).sessions.len(), SESSIONS_MAX);
+}

@@ -160,3 +160,59 @@ pub(super) fn check_proposed(command: &job::JobCommand) -> Result<(), &'static s
         _ => command.check(),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn attend(worker: &str, programs: Vec<String>) -> Result<(), &'static str> {
+        let worker = worker.into();
+        JobsQuery::Attend { worker, programs }.check(GroupId::of_jobs("shop"))
+    }
+
+    fn programs(count: usize, bytes: usize) -> Vec<String> {
+        vec!["x".repeat(bytes); count]
+    }
+
+    #[test]
+    fn a_query_needs_a_group_of_jobs() {
+        assert!(JobsQuery::History.check(GroupId::of_jobs("shop")).is_ok());
+        assert!(JobsQuery::History.check(GroupId::of_tasks("shop")).is_err());
+    }
+
+    #[test]
+    fn a_worker_needs_a_valid_name_and_a_short_list_of_programs() {
+        assert!(attend("host", programs(JobWorkers::PROGRAMS_MAX, 1)).is_ok());
+        assert!(attend("host", programs(JobWorkers::PROGRAMS_MAX + 1, 1)).is_err());
+        assert!(attend("host", programs(1, SPEC_BYTES_MAX)).is_ok());
+        assert!(attend("host", programs(1, SPEC_BYTES_MAX + 1)).is_err());
+        assert!(attend("host\n", Vec::new()).is_err());
+    }
+
+    #[cfg(feature = "jobs")]
+    #[test]
+    fn a_worker_with_a_long_list_tells_that_it_runs_all_programs() {
+        assert_eq!(JobWorkers::told(programs(2, 1)), programs(2, 1));
+        let long = programs(JobWorkers::PROGRAMS_MAX + 1, 1);
+        assert_eq!(JobWorkers::told(long), [JobWorkers::ALL_PROGRAMS]);
+    }
+
+    #[test]
+    fn a_step_that_judges_is_refused_from_other_nodes() {
+        let check = |by: &str, step| {
+            check_proposed(&job::JobCommand {
+                job: JobId::NONE,
+                id: ClaimId([1; 16]),
+                by: by.into(),
+                seen: Version::ZERO,
+                at_ms: 0,
+                step,
+            })
+        };
+        let slot = Slot::Now(Version::ZERO);
+        assert!(check("host", JobStep::Expire { slot }).is_err());
+        assert!(check("host", JobStep::Abandon { slot }).is_err());
+        assert!(check("host", JobStep::Pause).is_ok());
+        assert!(check("host\n", JobStep::Pause).is_err());
+    }
+}

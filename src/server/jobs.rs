@@ -373,3 +373,7 @@ fn holding(group: GroupId, job: &JobRow, execution: &ExecutionRow) -> Holding {
         ),
     }
 }
+
+#[cfg(test)]
+#[path = "jobs_tests.rs"]
+mod tests;

@@ -163,3 +163,7 @@ pub(super) async fn keep(server: Weak<Server>) {
         }
     }
 }
+
+#[cfg(test)]
+#[path = "lease_leader_tests.rs"]
+mod tests;

@@ -122,3 +122,7 @@ fn permission_of(op: &Op) -> Permission {
         Op::Unused3(never) | Op::Unused4(never) => match *never {},
     }
 }
+
+#[cfg(test)]
+#[path = "permissions_tests.rs"]
+mod tests;

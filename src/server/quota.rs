@@ -56,3 +56,53 @@ pub(super) async fn keep(server: Weak<Server>) {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::node::tests::tuned::Tuned;
+    use crate::once::Once;
+
+    const QUEUE_BYTES: usize = 1 << 20;
+
+    /// Three voters and their leader, whose disk hangs with a full queue.
+    async fn hanging() -> (Tuned, char) {
+        let limits = Limits::default().disk_queue_bytes_max(QUEUE_BYTES);
+        let voters = Tuned::with("abc", |_, node| node.limits(limits)).await;
+        let (leader, _) = voters.roles().await;
+        voters.disk(leader).hold_syncs();
+        for cell in ["one", "two"] {
+            let cell = Once::<String>::writer(voters.node(leader), cell);
+            assert!(cell.write("x".repeat(QUEUE_BYTES / 2)).await.is_ok());
+        }
+        (voters, leader)
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn leader_is_full_while_more_waits_for_its_disk_than_may() {
+        let (voters, leader) = hanging().await;
+        let raft = voters.server(leader).raft().unwrap();
+        let is_full = |bytes| is_full(raft, &Limits::default().disk_queue_bytes_max(bytes));
+        assert!(is_full(raft.queued_bytes() - 1));
+        assert!(!is_full(raft.queued_bytes()));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn leader_gives_way_when_its_full_queue_has_stood_still_for_a_while() {
+        let (voters, leader) = hanging().await;
+        let others = || "abc".chars().filter(|name| *name != leader);
+        let leads = |name| voters.server(name).raft().unwrap().leads();
+        sleep(STUCK / 2).await;
+        assert!(!others().any(leads), "the disk may only be slow");
+        sleep(STUCK).await;
+        assert!(others().any(leads));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn leader_with_nothing_to_write_stays() {
+        let voters = Tuned::voters("abc").await;
+        let term = voters.node('a').status().term;
+        sleep(2 * STUCK).await;
+        assert_eq!(voters.node('a').status().term, term);
+    }
+}

@@ -158,4 +158,24 @@ mod tests {
         let map = GroupId::of_map("t", "u64");
         assert!(TasksQuery::History.check(map).is_err());
     }
+
+    #[test]
+    fn a_command_line_and_the_start_of_a_page_are_bounded() {
+        let is_ok = |query: TasksQuery| query.check(GroupId::of_tasks("t")).is_ok();
+        let report = |bytes| TasksQuery::Report {
+            task: "t".into(),
+            claim: ClaimId([1; 16]),
+            process: Process {
+                pid: 1,
+                command: "x".repeat(bytes),
+            },
+        };
+        assert!(is_ok(report(Process::COMMAND_BYTES_MAX)));
+        assert!(!is_ok(report(Process::COMMAND_BYTES_MAX + 1)));
+        let page = |bytes| TasksQuery::Page {
+            from: "x".repeat(bytes),
+        };
+        assert!(is_ok(page(FROM_BYTES_MAX)));
+        assert!(!is_ok(page(FROM_BYTES_MAX + 1)));
+    }
 }

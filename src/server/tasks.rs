@@ -275,3 +275,7 @@ fn holding(group: GroupId, name: &str, task: &TaskRow) -> Holding {
         is_open: matches!(task.phase(), TaskPhase::Running | TaskPhase::Waiting),
     }
 }
+
+#[cfg(test)]
+#[path = "tasks_tests.rs"]
+mod tests;

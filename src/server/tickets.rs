@@ -105,3 +105,39 @@ async fn record_use(server: &Server, scope: &TicketScope) -> bool {
     let answer = server.ask(ask, Instant::now() + ATTEMPT).await;
     matches!(answer, Response::Committed { .. })
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::node::tests::tuned::Tuned;
+
+    const ALL_HAVE_LOOKED: Duration = CHECK_AGAIN.saturating_mul(2 * LEADER_CHECKS);
+
+    async fn listed(voters: &Tuned) -> Vec<String> {
+        let tickets = voters.node('a').tickets().await.unwrap();
+        tickets.into_iter().map(|ticket| ticket.name).collect()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn ticket_that_all_voters_see_is_recorded_at_once_and_by_one_entry() {
+        let voters = Tuned::voters("abc").await;
+        let before = voters.committed('a').await;
+        for name in "abc".chars() {
+            note_use(voters.server(name), &TicketScope::run().name("web"));
+        }
+        sleep(CHECK_AGAIN / 2).await;
+        assert_eq!(listed(&voters).await, ["web"]);
+        sleep(ALL_HAVE_LOOKED).await;
+        assert_eq!(voters.committed('a').await, before + 1);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn ticket_that_the_leader_does_not_see_is_recorded_by_another_voter() {
+        let voters = Tuned::voters("abc").await;
+        let (_, others) = voters.roles().await;
+        voters.set_delay(Duration::from_millis(5));
+        note_use(voters.server(others[0]), &TicketScope::run().name("web"));
+        sleep(ALL_HAVE_LOOKED).await;
+        assert_eq!(listed(&voters).await, ["web"]);
+    }
+}

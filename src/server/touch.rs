@@ -55,3 +55,36 @@ pub(super) async fn keep(
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use tokio::time::sleep;
+
+    use crate::node::tests::tuned::Tuned;
+
+    /// The first members have index 0, and observers are told the voters when this number changes.
+    #[tokio::test(start_paused = true)]
+    async fn first_members_differ_from_no_members() {
+        let voters = Tuned::voters("a").await;
+        assert_ne!(voters.server('a').touch().borrow().members_at, 0);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn lost_link_is_news_only_if_the_majority_goes_with_it() {
+        let voters = Tuned::voters("abc").await;
+        let (leader, others) = voters.roles().await;
+        let touch = voters.server(leader).touch();
+        let leaders = || voters.node(leader).status().metrics.leader_changes;
+        let before = leaders();
+        assert!(before > 0);
+        for (other, is_news) in others.into_iter().zip([false, true]) {
+            voters.node(other).shutdown().await;
+            sleep(Duration::from_millis(100)).await;
+            assert_eq!(touch.has_changed().unwrap(), is_news);
+            assert_eq!(leaders(), before);
+        }
+        assert!(!touch.borrow().is_connected);
+    }
+}
