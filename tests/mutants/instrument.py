@@ -92,11 +92,11 @@ def switched(node, mutants, code):
         ends = str(operator == "||").lower()
         # `true &&` drops the temporaries of a side, as the real operator does.
         return (f"(match switch::left({n}, {ends}, true && ({left})) {{ Some(result) => result, "
-                f"None => switch::right({n}, {ends}, {right}) }})")
-    is_assignment = node.type == "compound_assignment_expr"
-    sides, first = (f"(_right, _left) in ({right}, &mut ({left}))", "*_left") if is_assignment else (
-        f"(_left, _right) in ({left}, {right})", "_left")
-    names, values = sides.split(" in ", 1)
+                f"None => true && ({right}) }})")
+    if node.type == "compound_assignment_expr":
+        names, values, first = "(_right, _left)", f"({right}, &mut ({left}))", "*_left"
+    else:
+        names, values, first = "(_left, _right)", f"({left}, {right})", "_left"
     # The real operator comes first, so it gives the type.
     return (f"(match {values} {{ {names} if {each('!switch::is_on({n}) && ')}true => {first} {operator} _right,"
             + each(f"{names} if switch::is_on({{n}}) => /*(={{n}}*/{first} {{new}} _right/*)*/,")

@@ -52,20 +52,7 @@ pub fn compare(found: Option<Ordering>, right: [bool; 3], mutants: &[(usize, [bo
 /// that ends the real operator: `false` for `&&`.
 #[inline(never)]
 pub fn left(mutant: usize, ends: bool, left: bool) -> Option<bool> {
-    let is_end = if left == ends {
-        !is_on(mutant)
-    } else {
-        *CHOSEN == Some(mutant)
-    };
-    is_end.then_some(left)
-}
-
-#[inline(never)]
-pub fn right(mutant: usize, ends: bool, right: bool) -> bool {
-    if right == ends {
-        reach(mutant);
-    }
-    right
+    ((left == ends) != is_on(mutant)).then_some(left)
 }
 
 pub fn not(mutant: usize, value: impl std::borrow::Borrow<bool>) -> bool {
