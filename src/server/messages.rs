@@ -254,3 +254,65 @@ pub(crate) struct PlaceNews {
 }
 
 versioned!(FRAME: Request, Response, Follow, News);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::state_machine::job::{JobCommand, JobId, JobStep, Slot};
+    use crate::state_machine::lease::SessionId;
+    use crate::state_machine::task::ClaimId;
+
+    #[test]
+    fn questions_that_no_honest_node_asks_are_refused() {
+        let commit = |group, op| Ask::Commit(Command { group, op }.encode());
+        let zeros = |bytes| Ask::Commit(vec![0; bytes].into());
+        let raise = Op::Level(level::Raise(level::LEVEL));
+        let slot = Slot::Now(Version::ZERO);
+        let expire = Op::JobStep(JobCommand {
+            job: JobId::of(Version::new(1)),
+            id: ClaimId([1; 16]),
+            by: "host".into(),
+            seen: Version::ZERO,
+            at_ms: 0,
+            step: JobStep::Expire { slot },
+        });
+        let query = LeasesQuery::Renew(SessionId {
+            node: NodeId::from_u64(1),
+            boot: [1; 16],
+            random: [1; 16],
+        });
+        let group = GroupId::of_jobs("jobs");
+        let nobody = Ask::Members(MembersAsk::Set(AtMost::new(Vec::new())));
+        for (ask, reason) in [
+            (zeros(ENTRY_BYTES_MAX), "the command is malformed"),
+            (zeros(ENTRY_BYTES_MAX + 1), "the command is too large"),
+            (
+                commit(GroupId::NETWORK, raise),
+                "only a leader raises the level",
+            ),
+            (commit(group, expire), "only a leader judges jobs"),
+            (
+                Ask::Leases { group, query },
+                "there are no leases in this group",
+            ),
+            (nobody, "the list of voters makes no sense"),
+        ] {
+            assert_eq!(ask.check(), Err(reason));
+        }
+    }
+
+    #[test]
+    fn questions_that_came_after_the_first_release_need_a_higher_level() {
+        let (group, job) = (GroupId::of_jobs("jobs"), JobId::NONE);
+        let jobs = |query| Ask::Jobs { group, query };
+        for (ask, is_new) in [
+            (Ask::Members(MembersAsk::List), false),
+            (Ask::Members(MembersAsk::Levels), true),
+            (Ask::Members(MembersAsk::RaiseLevel), true),
+            (jobs(JobsQuery::Look { job }), false),
+            (jobs(JobsQuery::More { job }), true),
+        ] {
+            assert_eq!(ask.level() > level::FIRST, is_new, "{ask:?}");
+        }
+    }
+}

@@ -38,6 +38,8 @@ mod task_messages;
 pub(crate) mod tasks;
 pub(crate) mod tickets;
 mod touch;
+#[cfg(test)]
+mod voter_tests;
 mod watches;
 
 use std::sync::{Arc, OnceLock};

@@ -278,4 +278,35 @@ mod tests {
         // The largest value, and what stands around it.
         assert!(is_kept(&Room::default(), ANSWERS_BYTES_MAX + 100));
     }
+
+    /// Queues requests of so many bytes. Their askers wait until they are dropped.
+    fn queue(
+        requests: &mut QueuedRequests,
+        count: usize,
+        bytes: usize,
+    ) -> Vec<oneshot::Receiver<Vec<u8>>> {
+        let ask = |_| {
+            let (answer, answered) = oneshot::channel();
+            requests.waiting.push_back((vec![0; bytes], answer));
+            answered
+        };
+        (0..count).map(ask).collect()
+    }
+
+    #[test]
+    fn full_frame_takes_no_further_request() {
+        let mut requests = QueuedRequests::default();
+        let _askers = queue(&mut requests, 6, FRAME_BYTES / 4);
+        assert_eq!([(); 3].map(|()| requests.take().len()), [4, 2, 0]);
+    }
+
+    #[test]
+    fn only_askers_that_gave_up_make_room_for_others() {
+        let mut requests = QueuedRequests::default();
+        let mut askers = queue(&mut requests, ANSWERED_AT_ONCE + 9, 1);
+        assert_eq!(requests.take().len(), ANSWERED_AT_ONCE);
+        assert_eq!(requests.take().len(), 0);
+        askers.drain(..2);
+        assert_eq!(requests.take().len(), 2);
+    }
 }

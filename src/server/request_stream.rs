@@ -168,7 +168,12 @@ fn next_frame(ready: &mut VecDeque<(u64, Response)>) -> Vec<u8> {
 
 #[cfg(test)]
 mod tests {
+    use rand::SeedableRng;
+    use rand::rngs::StdRng;
+
     use super::*;
+    use crate::id::{NodeId, Version};
+    use crate::state_machine::{Record, Reply, generate};
 
     #[test]
     fn answers_that_do_not_fit_into_one_frame_come_in_the_next_ones() {
@@ -200,5 +205,42 @@ mod tests {
         let mut ready: VecDeque<_> = answers.collect();
         let first = NumberedFrames::decode(&next_frame(&mut ready)).unwrap();
         assert_eq!((first.0.len(), ready.len()), (ITEMS_MAX, 3_000 - ITEMS_MAX));
+    }
+
+    #[test]
+    fn answers_that_just_fit_come_whole_in_one_frame() {
+        let answer_of = |bytes: usize| {
+            let around = Response::refused("x".repeat(bytes)).encode().len() - bytes;
+            Response::refused("x".repeat(bytes - around))
+        };
+        for sizes in [vec![ANSWER_BYTES_MAX], vec![ANSWERS_BYTES / 2; 2]] {
+            let mut ready = sizes.iter().map(|bytes| (0, answer_of(*bytes))).collect();
+            let NumberedFrames(answers) = NumberedFrames::decode(&next_frame(&mut ready)).unwrap();
+            let sent: Vec<_> = answers.iter().map(|(_, answer)| answer.len()).collect();
+            assert_eq!(sent, sizes);
+        }
+    }
+
+    #[test]
+    fn only_the_winner_does_not_get_the_value_back() {
+        let record = Arc::new(Record {
+            proposal: generate::proposal(&mut StdRng::seed_from_u64(1)),
+            version: Version::new(7),
+        });
+        let (version, leader) = (record.version, NodeId::from_u64(1));
+        let committed = |at| {
+            let record = Some(record.clone());
+            let reply = Reply {
+                record,
+                ..Reply::at(at)
+            };
+            Response::Committed { reply, leader }
+        };
+        assert_eq!(
+            shortened(committed(version)),
+            Response::Won { version, leader }
+        );
+        let late = committed(Version::new(8));
+        assert_eq!(shortened(late.clone()), late);
     }
 }

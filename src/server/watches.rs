@@ -237,4 +237,38 @@ mod tests {
         watches.remove_all(&first);
         assert_eq!(watches.add(&second, places(2)), 0);
     }
+
+    fn slot(bytes: usize) -> Place {
+        Place::new(GroupId::from_bytes([0; 32]), vec![7; bytes])
+    }
+
+    #[test]
+    fn long_name_counts_as_several_places() {
+        let (watches, feed) = (Watches::new(9, Arc::default()), Feed::new(Some(2)));
+        assert_eq!(watches.add(&feed, vec![slot(USUAL_NAME_BYTES + 1)]), 0);
+        assert_eq!(watches.add(&feed, vec![slot(1)]), 1);
+    }
+
+    #[test]
+    fn change_reaches_the_follower_that_stays_and_not_the_one_that_left() {
+        let watches = Watches::new(9, Arc::default());
+        let [stays, left] = [Feed::new(None), Feed::new(None)];
+        for feed in [&stays, &left] {
+            watches.add(feed, vec![slot(1)]);
+        }
+        watches.remove_all(&left);
+        let (group, decided) = (slot(1).group, Some(slot(1).slot));
+        watches.applied(&[AppliedChange { group, decided }]);
+        assert_eq!((stays.take(9), left.take(9)), (vec![slot(1)], vec![]));
+    }
+
+    #[test]
+    fn confirmation_that_began_before_a_doubt_counts_for_nothing() {
+        let (watches, feed) = (Watches::new(9, Arc::default()), Feed::new(None));
+        watches.add(&feed, vec![slot(1)]);
+        let (places, doubts) = feed.doubtful(9);
+        feed.doubt();
+        feed.confirm(&places, doubts);
+        assert_eq!(feed.doubtful(9).0, places);
+    }
 }
