@@ -223,3 +223,7 @@ async fn is_flushed(log: &Log) -> bool {
     log.flush(|result| drop(done.send(result)));
     matches!(flushed.await, Ok(Ok(())))
 }
+
+#[cfg(test)]
+#[path = "catch_up_tests.rs"]
+mod tests;

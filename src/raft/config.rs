@@ -129,4 +129,17 @@ mod tests {
             assert!(timing.openraft().validate().is_ok(), "{timing:?}");
         }
     }
+
+    #[test]
+    fn follower_misses_three_or_four_heartbeats_before_it_asks_for_votes() {
+        for round_trip_ms in [0, 25, 150, 1_000] {
+            let config = Timing::for_round_trip_ms(round_trip_ms).openraft();
+            // The lease, then the shortest timeout.
+            let waits_ms = config.election_timeout_max + config.election_timeout_min;
+            let missed = waits_ms / config.heartbeat_interval;
+            assert!((3..=4).contains(&missed), "{missed} at {round_trip_ms} ms");
+            let refused_by_0_1_0_ms = 12 * round_trip_ms;
+            assert!(waits_ms > refused_by_0_1_0_ms, "at {round_trip_ms} ms");
+        }
+    }
 }

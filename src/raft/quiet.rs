@@ -116,6 +116,7 @@ mod tests {
     use std::sync::Mutex;
 
     use tracing_subscriber::fmt::MakeWriter;
+    use tracing_subscriber::fmt::format::FmtSpan;
 
     use super::*;
 
@@ -173,5 +174,30 @@ mod tests {
         assert!(!at_info.contains("an error at the end"), "{at_info}");
         assert!(at_info.contains("our report at the end"), "{at_info}");
         assert!(logged(Level::DEBUG).contains("an error at the end"));
+    }
+
+    #[test]
+    fn spans_pass_with_their_fields_until_they_close() {
+        let lines = Lines::default();
+        let subscriber = tracing_subscriber::fmt()
+            .with_ansi(false)
+            .with_level(false)
+            .with_target(false)
+            .without_time()
+            .with_span_events(FmtSpan::CLOSE)
+            .with_writer(lines.clone())
+            .finish();
+        let work = async {
+            let span = tracing::info_span!("work", n = tracing::field::Empty);
+            span.record("n", 7);
+            span.in_scope(|| tracing::info!("inside"));
+            tracing::info!("outside");
+        };
+        tracing::subscriber::with_default(subscriber, || {
+            futures::executor::block_on(LogFilter::new().run(work));
+        });
+        let logged = String::from_utf8(lines.0.lock().unwrap().clone()).unwrap();
+        let logged: Vec<_> = logged.lines().map(str::trim).collect();
+        assert_eq!(logged, ["work{n=7}: inside", "outside", "work{n=7}: close"]);
     }
 }

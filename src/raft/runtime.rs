@@ -93,3 +93,18 @@ impl AsyncRuntime for Runtime {
         self.0.block_on(future)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn election_timeouts_follow_from_the_seed() {
+        let draw = |seed| {
+            seed_elections(seed);
+            Runtime::thread_rng().random::<u64>()
+        };
+        assert_eq!(draw(1), draw(1));
+        assert_ne!(draw(1), draw(2));
+    }
+}

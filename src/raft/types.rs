@@ -213,3 +213,25 @@ pub(super) fn meta_of(applied: &AppliedTo) -> Result<SnapshotMeta, MalformedErro
         last_membership: (&members).into(),
     })
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn majority_is_more_than_half_of_the_old_voters_and_of_the_new_ones() {
+        let is_majority = |sets: &[&[u64]], up: &[u64]| {
+            let set = |ids: &&[u64]| ids.iter().map(|id| NodeId::from_u64(*id)).collect();
+            let members = Members {
+                voters: sets.iter().map(set).collect(),
+                ..Members::default()
+            };
+            members.is_majority(|id| up.contains(&id.as_u64()))
+        };
+        assert!(is_majority(&[&[1, 2, 3, 4]], &[1, 2, 3]));
+        assert!(!is_majority(&[&[1, 2, 3, 4]], &[1, 2, 5]));
+        assert!(is_majority(&[&[1, 2, 3], &[3, 4, 5]], &[2, 3, 4]));
+        assert!(!is_majority(&[&[1, 2, 3], &[3, 4, 5]], &[1, 2, 3]));
+        assert!(!is_majority(&[], &[1]));
+    }
+}

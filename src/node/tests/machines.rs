@@ -14,13 +14,13 @@ use crate::transport::sim::SimNet;
 
 /// Voters are called by a letter.
 pub(crate) struct Machines {
-    pub(super) net: SimNet,
+    pub(crate) net: SimNet,
     seed: u64,
-    pub(super) disks: BTreeMap<char, SimDisk>,
+    pub(crate) disks: BTreeMap<char, SimDisk>,
     pub(crate) nodes: BTreeMap<char, Network>,
 }
 
-pub(super) fn addr_of(name: char) -> SocketAddr {
+pub(crate) fn addr_of(name: char) -> SocketAddr {
     SocketAddr::from(([127, 0, 0, 1], name as u16))
 }
 
@@ -72,7 +72,7 @@ impl Machines {
         Ok(node)
     }
 
-    pub(super) async fn ready(&self, name: char) {
+    pub(crate) async fn ready(&self, name: char) {
         let ready = timeout(Duration::from_secs(30), self.nodes[&name].ready()).await;
         assert_eq!(ready, Ok(true), "{:#?}", self.nodes[&name].status());
     }
@@ -84,7 +84,7 @@ impl Machines {
         }
     }
 
-    pub(super) fn kill(&mut self, name: char) {
+    pub(crate) fn kill(&mut self, name: char) {
         self.end(name);
         let disk = self.disks[&name].kill();
         self.disks.insert(name, disk);
@@ -125,7 +125,7 @@ impl Machines {
         changed.expect("the change ends").map(drop)
     }
 
-    pub(super) async fn write(&self, at: char, cell: &str, value: u64) -> u64 {
+    pub(crate) async fn write(&self, at: char, cell: &str, value: u64) -> u64 {
         let cell = Once::<u64>::writer(&self.nodes[&at], cell);
         let written = timeout(Duration::from_secs(30), cell.write(value)).await;
         written.unwrap().unwrap();

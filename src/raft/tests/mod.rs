@@ -1,9 +1,13 @@
-//! The log and the state as openraft uses them, on disks that fail.
+//! The log and the state as openraft uses them, on disks that fail. And voters that run.
 
+mod alone;
 mod apply;
 mod crash;
+mod leading;
 mod reads;
+mod starts;
 mod suite;
+pub(super) mod voters;
 
 use std::sync::{Arc, Weak};
 
