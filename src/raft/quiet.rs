@@ -159,21 +159,21 @@ mod tests {
         String::from_utf8(bytes).unwrap()
     }
 
+    /// One test for both levels: the most verbose level is one for the whole process.
     #[test]
-    fn routine_reports_of_openraft_pass_only_at_debug() {
-        let at_info = logged(Level::INFO);
-        assert!(!at_info.contains("a routine report"), "{at_info}");
-        assert!(at_info.contains("an error at work"), "{at_info}");
-        assert!(at_info.contains("our report at work"), "{at_info}");
-        assert!(logged(Level::DEBUG).contains("a routine report"));
-    }
-
-    #[test]
-    fn errors_of_openraft_at_the_end_pass_only_at_debug() {
-        let at_info = logged(Level::INFO);
-        assert!(!at_info.contains("an error at the end"), "{at_info}");
-        assert!(at_info.contains("our report at the end"), "{at_info}");
-        assert!(logged(Level::DEBUG).contains("an error at the end"));
+    fn routine_reports_of_openraft_and_its_errors_at_the_end_pass_only_at_debug() {
+        let (at_info, at_debug) = (logged(Level::INFO), logged(Level::DEBUG));
+        for quiet in ["a routine report", "an error at the end"] {
+            assert!(!at_info.contains(quiet), "{at_info}");
+            assert!(at_debug.contains(quiet), "{at_debug}");
+        }
+        for said in [
+            "an error at work",
+            "our report at work",
+            "our report at the end",
+        ] {
+            assert!(at_info.contains(said), "{at_info}");
+        }
     }
 
     #[test]
