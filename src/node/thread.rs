@@ -155,10 +155,7 @@ impl NodeThread {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::HashSet;
     use std::sync::Barrier;
-
-    use futures::future::join_all;
 
     use super::*;
 
@@ -170,9 +167,18 @@ mod tests {
             let together = together.clone();
             blocking.spawn(move || _ = together.wait());
         }
-        let writes = (0..50).map(|_| blocking.write(|| std::thread::current().id()));
-        let threads = join_all(writes).await.into_iter().map(Result::unwrap);
-        assert_eq!(threads.collect::<HashSet<_>>().len(), 1);
+        // The first write lasts until the second one has run, if another thread takes that.
+        let (tell, told) = std::sync::mpsc::channel();
+        let first = blocking.write(move || {
+            let _ = told.recv_timeout(Duration::from_millis(300));
+            std::thread::current().id()
+        });
+        let second = blocking.write(move || {
+            let _ = tell.send(());
+            std::thread::current().id()
+        });
+        let (first, second) = tokio::join!(biased; first, second);
+        assert_eq!(first.unwrap(), second.unwrap());
         node.close().await;
     }
 }

@@ -120,6 +120,19 @@ async fn pass_reached(heard: &Heard, ms: u64) {
 }
 
 #[tokio::test(start_paused = true)]
+async fn time_without_a_majority_is_no_silence_of_an_executor() {
+    let heard = Heard::default();
+    let silence = || heard.silence(1, holding("t", 1)).0.as_secs();
+    heard.renew(1, holding("t", 1), None);
+    pass_reached(&heard, 3_000).await;
+    assert_eq!(silence(), 3);
+    pass(30_000).await;
+    assert_eq!(silence(), 0, "nobody could reach this leader");
+    pass_reached(&heard, 2_000).await;
+    assert_eq!(silence(), 2);
+}
+
+#[tokio::test(start_paused = true)]
 async fn absence_of_workers_is_known_once_all_had_time_to_tell() {
     let heard = Heard::default();
     let workers = |term, group| heard.workers(term, group, 0);
