@@ -288,7 +288,7 @@ impl Raft {
     /// The state as other voters and backups get it.
     pub(crate) async fn read_stored(&self) -> Option<StateReader> {
         let state = self.state.clone();
-        let reader = self.blocking.run(move || state.read_stored()).await;
+        let reader = self.blocking.write(move || state.read_stored()).await;
         reader.ok()?.ok()
     }
 

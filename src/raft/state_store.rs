@@ -226,7 +226,7 @@ impl RaftStateMachine<Types> for StateStore {
     /// The state as it is now: every row of it is committed, wherever it is durable.
     async fn get_current_snapshot(&mut self) -> io::Result<Option<Snapshot>> {
         let state = self.state.clone();
-        let reader = self.blocking.run(move || state.read_stored()).await?;
+        let reader = self.blocking.write(move || state.read_stored()).await?;
         let reader = reader.map_err(io::Error::other)?;
         let meta = decoded(&reader.applied())?;
         Ok(meta.last_log_id.is_some().then(|| Snapshot {

@@ -110,7 +110,8 @@ impl VoterState {
         StateReader::new(&self.shared)
     }
 
-    /// The same for [`StateReader::next_page`], which sees only what redb has.
+    /// The same for [`StateReader::next_page`], which sees only what redb has. So this first gives
+    /// redb all rows that wait.
     pub(crate) fn read_stored(&self) -> Result<StateReader, StorageFailed> {
         self.shared.flush()?;
         StateReader::of_stored(&self.shared)
