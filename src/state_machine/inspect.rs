@@ -101,4 +101,11 @@ mod tests {
         changed[at.unwrap()] ^= 1;
         assert!(inspect(key, &changed).is_err());
     }
+
+    #[test]
+    fn empty_row_is_refused_where_a_restore_relies_on_it() {
+        for table in [RECORD, NAME, TASK, JOB, LEASE, LEVEL] {
+            assert!(inspect(&[table], b"").is_err(), "{}", table as char);
+        }
+    }
 }
