@@ -3,8 +3,10 @@
 //! `MUTANT` names the one that is switched on. Without it the code does what it always does, and
 //! the file `MUTANTS_REACHED` gets the number of each mutant that could have changed something.
 
+use std::borrow::Borrow;
 use std::cmp::Ordering;
 use std::io::Write;
+use std::ops::Not;
 use std::sync::LazyLock;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
@@ -55,6 +57,10 @@ pub fn left(mutant: usize, ends: bool, left: bool) -> Option<bool> {
     ((left == ends) != is_on(mutant)).then_some(left)
 }
 
-pub fn not(mutant: usize, value: impl std::borrow::Borrow<bool>) -> bool {
-    is_on(mutant) == *value.borrow()
+pub fn not<T: Not<Output = U> + Borrow<U>, U: Copy>(mutant: usize, value: T) -> U {
+    if is_on(mutant) {
+        *value.borrow()
+    } else {
+        !value
+    }
 }
