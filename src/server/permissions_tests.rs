@@ -83,12 +83,16 @@ fn log_says_who_revokes_a_ticket_or_changes_the_voters() {
     let folder = tempfile::tempdir().unwrap();
     let log = folder.path().join("log");
     let subscriber = tracing_subscriber::fmt().with_writer(File::create(&log).unwrap());
-    tracing::subscriber::with_default(subscriber.finish(), || {
+    let ask = || {
         limited(set(tickets::group(), tickets::revoked("web")));
         // A key of another map may look the same.
         limited(set(GroupId::of_map("m", "u64"), tickets::revoked("key")));
         limited(Ask::Members(MembersAsk::Replace("a".into())));
-    });
+    };
+    // tracing keeps what it learns at the first use of a line. Another test must not be the first
+    // while this one listens: the line would stay silent.
+    ask();
+    tracing::subscriber::with_default(subscriber.finish(), ask);
     let said = fs::read_to_string(&log).unwrap();
     assert_eq!(said.matches(r#"by "maria""#).count(), 2, "{said}");
     assert!(said.contains(r#"revoke ticket "web" by "maria""#), "{said}");
