@@ -1,8 +1,9 @@
-//! Values and frames as bytes. The only file that names bincode.
+//! Values and frames as bytes. The only module that names bincode.
 //!
 //! Values of users go through serde; structs of our own (wire and disk) through bincode's own
 //! traits, with a version byte in front and no byte allowed after.
 
+mod grown;
 #[cfg(test)]
 pub(crate) mod released;
 
@@ -10,6 +11,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use bincode::config::{Configuration, Limit, LittleEndian, Varint};
 pub(crate) use bincode::{Decode, Encode};
+pub(crate) use grown::Grown;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -298,100 +300,9 @@ impl<'de, C, T: Decode<C>, const MAX: usize> bincode::BorrowDecode<'de, C> for A
     }
 }
 
-/// A `T` that an old build may have encoded, with `more` that only newer builds know.
-///
-/// `more` is encoded in front, after a zero, and only if it says anything. So the encoding of a
-/// `T` must not begin with a zero.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Grown<T, More> {
-    pub(crate) base: T,
-    pub(crate) more: More,
-}
-
-impl<T, More: Default> From<T> for Grown<T, More> {
-    fn from(base: T) -> Self {
-        let more = More::default();
-        Self { base, more }
-    }
-}
-
-impl<T, More> std::ops::Deref for Grown<T, More> {
-    type Target = T;
-
-    fn deref(&self) -> &T {
-        &self.base
-    }
-}
-
-impl<T, More> std::ops::DerefMut for Grown<T, More> {
-    fn deref_mut(&mut self) -> &mut T {
-        &mut self.base
-    }
-}
-
-impl<T: Encode, More: Encode + Default + PartialEq> Encode for Grown<T, More> {
-    fn encode<E: bincode::enc::Encoder>(
-        &self,
-        encoder: &mut E,
-    ) -> Result<(), bincode::error::EncodeError> {
-        if self.more != More::default() {
-            0_u8.encode(encoder)?;
-            self.more.encode(encoder)?;
-        }
-        self.base.encode(encoder)
-    }
-}
-
-impl<C, T: Decode<C>, More: Decode<C> + Default> Decode<C> for Grown<T, More> {
-    fn decode<D: bincode::de::Decoder<Context = C>>(
-        decoder: &mut D,
-    ) -> Result<Self, bincode::error::DecodeError> {
-        use bincode::de::read::Reader;
-        // All that is decoded here lies in memory: there is always something to peek at.
-        let begins_with_zero = |left: &mut D| left.reader().peek_read(1) == Some(&[0]);
-        let more = if begins_with_zero(decoder) {
-            u8::decode(decoder)?;
-            More::decode(decoder)?
-        } else {
-            More::default()
-        };
-        if begins_with_zero(decoder) {
-            let what = "two zeros in front of a message that may have one";
-            return Err(bincode::error::DecodeError::Other(what));
-        }
-        let base = T::decode(decoder)?;
-        Ok(Self { base, more })
-    }
-}
-
-impl<'de, C, T: Decode<C>, More: Decode<C> + Default> bincode::BorrowDecode<'de, C>
-    for Grown<T, More>
-{
-    fn borrow_decode<D: bincode::de::BorrowDecoder<'de, Context = C>>(
-        decoder: &mut D,
-    ) -> Result<Self, bincode::error::DecodeError> {
-        Self::decode(decoder)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn old_encoding_is_read_and_nothing_new_is_written_that_says_nothing() {
-        type Now = Grown<(String, u8), Option<u64>>;
-        let old = ("text".to_string(), 7);
-        let plain = Now::from(old.clone());
-        assert_eq!(encode(1, &plain), encode(1, &old));
-        let mut grown = plain.clone();
-        grown.more = Some(300);
-        for value in [plain, grown] {
-            assert_eq!(decode::<Now>(1, &encode(1, &value)), Ok(value));
-        }
-        let nameless = encode(1, &(0_u8, None::<u64>, String::new(), 7_u8));
-        assert!(decode::<Now>(1, &nameless).is_err());
-    }
 
     #[test]
     fn a_list_is_read_as_any_other_unless_it_says_that_it_is_too_long() {

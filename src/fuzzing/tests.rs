@@ -137,3 +137,16 @@ fn small_value_that_claims_to_be_a_long_text_takes_little_memory() {
     let value = TARGETS.iter().find(|target| target.name == "value");
     run(value.unwrap(), &[&[1, 253], &claimed[..]].concat());
 }
+
+/// The length of its schedule is a zero in three bytes. Written back, the page could not be read.
+#[test]
+fn job_with_an_empty_schedule_is_not_read() {
+    let page = b"020801010101fb0000000101010101010101010101000101010101010101\
+        010128010101010000000000000101010001014242424242010101000101\
+        0103010101010100000101010101010101010101010101010101";
+    let answers = TARGETS.iter().find(|target| target.name == "answers");
+    run(
+        answers.unwrap(),
+        &data_encoding::HEXLOWER.decode(page).unwrap(),
+    );
+}
