@@ -43,7 +43,7 @@ impl Blocking {
         run_on(self.0.as_ref().map(|threads| &threads.any), work).await
     }
 
-    /// As [`run`](Self::run), for work that gives redb many rows. It is always the same thread:
+    /// As [`run`](Self::run), for work that moves many rows of redb. It is always one thread:
     /// glibc keeps for each thread the most memory that it ever needed, 20 MiB and more for this.
     pub(crate) async fn write<T: Send + 'static>(
         &self,

@@ -163,7 +163,7 @@ pub(super) async fn answer(raft: &Raft, request: RaftRequest) -> RaftResponse {
     // The leader may have given up on a request that still works.
     let catching_up = raft.catching_up.clone().lock_owned().await;
     let wanted = match request {
-        RaftRequest::Wanted => raft.blocking.run(move || state.wanted()).await,
+        RaftRequest::Wanted => raft.blocking.write(move || state.wanted()).await,
         RaftRequest::Page(bytes) => {
             let Ok(page) = StatePage::decode(&bytes) else {
                 return RaftResponse::Unavailable;
@@ -183,7 +183,7 @@ pub(super) async fn answer(raft: &Raft, request: RaftRequest) -> RaftResponse {
                 return RaftResponse::Unavailable;
             };
             // openraft stops this voter if it cannot take the state over.
-            match raft.blocking.run(move || state.wanted()).await {
+            match raft.blocking.write(move || state.wanted()).await {
                 Ok(Ok(wanted)) if wanted.has_all_of(at) => {}
                 _ => return RaftResponse::Unavailable,
             }

@@ -29,7 +29,7 @@ pub(super) async fn keep(raft: Weak<Raft>, sending: Sending) {
     loop {
         let state = state.clone();
         // An error says that the state is closed, or has failed.
-        match blocking.run(move || state.learn_keys(learnt)).await {
+        match blocking.write(move || state.learn_keys(learnt)).await {
             Ok(Ok(Some(last))) => learnt = Some(last),
             _ => break,
         }

@@ -85,28 +85,38 @@ pub(super) fn remove_left(disk: &dyn Disk) -> io::Result<()> {
 }
 
 impl SpoolWriter {
-    /// Writes all frames that `next` makes, unless the reader is gone. It blocks its thread.
-    pub(crate) fn write_all<E: ToString>(
+    /// Writes the frame that `next` makes. It blocks its thread. Gives both back if there may be
+    /// more frames, and somebody wants them.
+    pub(crate) fn write_next<E: ToString, N: FnMut() -> Result<Option<Vec<u8>>, E>>(
         self,
-        mut next: impl FnMut() -> Result<Option<Vec<u8>>, E>,
-    ) {
-        let mut from = 0;
-        let end = loop {
-            if self.written.is_closed() {
-                return;
-            }
-            match next() {
-                Ok(None) => break Ok(()),
-                Err(error) => break Err(SpoolError::Failed(error.to_string())),
-                Ok(Some(frame)) => match self.write(from, &frame) {
-                    Ok(end) => from = end,
-                    Err(error) => break Err(error),
-                },
+        mut next: N,
+    ) -> Option<(Self, N)> {
+        if self.written.is_closed() {
+            return None;
+        }
+        let end = match next() {
+            Ok(None) => Ok(()),
+            Err(error) => Err(SpoolError::Failed(error.to_string())),
+            Ok(Some(frame)) => {
+                let from = self.written.borrow().ends.last().copied().unwrap_or(0);
+                match self.write(from, &frame) {
+                    Ok(_) => return Some((self, next)),
+                    Err(error) => Err(error),
+                }
             }
         };
         // First of all, what the frames are made of goes.
         drop(next);
         self.written.send_modify(|written| written.end = Some(end));
+        None
+    }
+
+    #[cfg(test)]
+    pub(crate) fn write_all<E: ToString>(self, next: impl FnMut() -> Result<Option<Vec<u8>>, E>) {
+        let mut rest = Some((self, next));
+        while let Some((writer, next)) = rest {
+            rest = writer.write_next(next);
+        }
     }
 
     /// Returns where the frame ends.
