@@ -22,8 +22,8 @@ impl SpooledFrames {
             // On the thread that writes the state, since this fills the cache of redb anew. One frame
             // at a time, since the voter may wait for that thread.
             let mut rest = Some((writer, next));
-            while let Some((writer, next)) = rest {
-                let written = writing.write(move || writer.write_next(next)).await;
+            while let Some((spool, make)) = rest {
+                let written = writing.write(move || spool.write_next(make)).await;
                 // If it panics, the reader notices.
                 rest = written.ok().flatten();
             }
