@@ -39,8 +39,8 @@ use crate::network::{FrameStream, Permission};
 use crate::raft::Payload;
 use crate::raft::StreamKind;
 use crate::server::{
-    ATTEMPT, AsOf, Ask, BackupPages, HOPS_MAX, Request, RequestQueue, Response, Server, StateQuery,
-    check_ask, check_place,
+    ATTEMPT, AsOf, Ask, BackupPages, HOPS_MAX, MembersAsk, Request, RequestQueue, Response, Server,
+    StateQuery, check_ask, check_place,
 };
 use crate::state_machine::{CellName, Command, Op, Place, level};
 use crate::sync::lock;
@@ -209,6 +209,9 @@ impl Client {
             let until_next = async {
                 match next {
                     Some(voter) => self.until_silent(voter, ask).await,
+                    // For this the leader dials voters. If those links ended the pause, two
+                    // operators would make each other ask without rest.
+                    None if matches!(ask, Ask::Members(MembersAsk::Set(_))) => sleep(pause).await,
                     None => {
                         let mut links = self.links.changes();
                         let _ = timeout(pause, links.changed()).await;

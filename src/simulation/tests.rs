@@ -104,6 +104,13 @@ fn one_seed_gives_one_history() {
     }
 }
 
+/// Two operators name voters that were removed and still run, while the leader hands over.
+#[test]
+fn operators_who_ask_again_do_not_wake_each_other_in_seed_47381() {
+    let report = run(&Plan::of(47_381));
+    assert!(report.wrong.is_empty(), "{}", describe(&report));
+}
+
 #[test]
 fn no_mix_of_faults_breaks_a_promise() {
     say();
