@@ -166,7 +166,7 @@ impl World {
             _ => false,
         };
         if happened {
-            tracing::info!(target: "simulation", at = ?self.began.elapsed(), n, fault);
+            tracing::info!(target: "simulation", n, fault);
             self.count(fault);
         }
         Ok(())
@@ -277,7 +277,7 @@ impl World {
             else {
                 continue;
             };
-            tracing::info!(target: "simulation", at = ?self.began.elapsed(), n, failure);
+            tracing::info!(target: "simulation", n, failure);
             if is_removed {
                 self.crash(n, false);
                 self.empty_disk(n);

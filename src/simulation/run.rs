@@ -1,10 +1,11 @@
 //! One seed from its beginning to its verdict.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use rand::RngExt;
+use tokio::time::Instant;
 
 use super::client::{Board, on};
 use super::handle::{Handle, is_slot, open};
@@ -29,6 +30,13 @@ const END: Duration = Duration::from_secs(30);
 thread_local! {
     /// The panics of this thread's run: a panic in a task ends the task alone.
     static PANICS: RefCell<Vec<String>> = const { RefCell::new(Vec::new()) };
+    /// When this thread's run began.
+    static BEGAN: Cell<Option<Instant>> = const { Cell::new(None) };
+}
+
+/// How long this thread's run has lasted, by its own clock.
+pub(super) fn simulated_time() -> Duration {
+    BEGAN.get().map_or(Duration::ZERO, |began| began.elapsed())
 }
 
 /// What a run has played and found.
@@ -77,6 +85,7 @@ fn note_panics() {
 
 async fn play(plan: &Plan) -> Report {
     let mut world = World::new(plan);
+    BEGAN.set(Some(world.began));
     let played = act(&mut world).await;
     let history = std::mem::take(&mut on(&world.board).history);
     let judged = history.check();
@@ -86,7 +95,7 @@ async fn play(plan: &Plan) -> Report {
     wrong.append(&mut world.wrong);
     wrong.extend(played.err());
     for wrong in &wrong {
-        tracing::error!(target: "simulation", at = ?world.began.elapsed(), wrong);
+        tracing::error!(target: "simulation", wrong);
     }
     let mut counts = std::mem::take(&mut world.counts);
     let net = world.net.counts();
@@ -172,7 +181,7 @@ async fn act(world: &mut World) -> Result<(), String> {
     if has_panicked() || !world.wrong.is_empty() {
         return Ok(());
     }
-    tracing::info!(target: "simulation", at = ?world.began.elapsed(), "healed");
+    tracing::info!(target: "simulation", "healed");
     world.heal().await?;
     settle(world).await
 }
@@ -196,12 +205,12 @@ async fn settle(world: &mut World) -> Result<(), String> {
         let found = world.describe();
         return Err(format!("not all nodes found each other in time: {found}"));
     }
-    tracing::info!(target: "simulation", at = ?world.began.elapsed(), "met");
+    tracing::info!(target: "simulation", "met");
     leases::check(world).await?;
     // Before any call that would bring it about.
     let decided = on(&world.board).history.decided();
     all_told(world, &decided).await?;
-    tracing::info!(target: "simulation", at = ?world.began.elapsed(), "told");
+    tracing::info!(target: "simulation", "told");
     let networks = world.networks();
     let cells = on(&world.board).cells;
     // A write to each cell, from one node after another: a majority is up, so it is acknowledged.
@@ -211,7 +220,7 @@ async fn settle(world: &mut World) -> Result<(), String> {
     });
     let written = futures::future::join_all(writes).await;
     written.into_iter().collect::<Result<(), String>>()?;
-    tracing::info!(target: "simulation", at = ?world.began.elapsed(), "written");
+    tracing::info!(target: "simulation", "written");
     all_told(world, &(0..cells).collect()).await?;
     if tokio::time::timeout(END, world.clients_end())
         .await
@@ -219,7 +228,7 @@ async fn settle(world: &mut World) -> Result<(), String> {
     {
         return Err("a call does not end although all is well".into());
     }
-    tracing::info!(target: "simulation", at = ?world.began.elapsed(), "ended");
+    tracing::info!(target: "simulation", "ended");
     for network in &networks {
         let reads = (0..cells).map(|cell| read(&world.board, open(network, cell), cell));
         let read = futures::future::join_all(reads).await;

@@ -2,14 +2,17 @@
 //!
 //! `RAFT_ONCE_SIM_SEEDS=100000` plays more seeds, `RAFT_ONCE_SIM_FIRST=17` begins with another one,
 //! `RAFT_ONCE_SIM_STEPS=2000` makes runs shorter or longer.
-//! `RUST_LOG=simulation=info,raft_once=debug` tells all that happens.
+//! `RUST_LOG=simulation=info,raft_once=debug` tells all that happens, and at which simulated second.
 
 use std::collections::BTreeMap;
+use std::fmt;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use tracing_subscriber::fmt::format::Writer;
+
 use super::plan::Plan;
-use super::run::{Report, run};
+use super::run::{Report, run, simulated_time};
 
 /// How many seeds are played unless it is said otherwise: without optimisation a few.
 const SEEDS: u64 = if cfg!(debug_assertions) { 16 } else { 500 };
@@ -62,9 +65,13 @@ fn say() {
         let _ = tracing_subscriber::fmt()
             .with_env_filter(tracing_subscriber::EnvFilter::from_default_env())
             .with_writer(std::io::stderr)
-            .without_time()
+            .with_timer(write_time as fn(&mut Writer<'_>) -> fmt::Result)
             .try_init();
     }
+}
+
+fn write_time(line: &mut Writer<'_>) -> fmt::Result {
+    write!(line, "{:.3}", simulated_time().as_secs_f64())
 }
 
 fn plan(seed: u64) -> Plan {
