@@ -12,7 +12,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::sync::watch;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep_until};
 
 use super::contacts::Trouble;
 use super::dial::until_voter_linked;
@@ -95,7 +95,7 @@ pub(crate) fn knows_members(links: &Links) -> bool {
 ///
 /// # Cancel safety
 ///
-/// Cancel safe. The time begins again if nobody else waits.
+/// Cancel safe. The time goes on when a caller gives up.
 pub(crate) async fn until_sure(links: &Links) {
     let is_sure = &links.outages.is_one_network;
     is_sure.get_or_init(|| others_answer(links)).await;
@@ -104,7 +104,10 @@ pub(crate) async fn until_sure(links: &Links) {
 async fn others_answer(links: &Links) {
     until_voter_linked(links).await;
     let (mut changes, mut members) = (links.changes(), links.contacts.members.subscribe());
-    let mut late = pin!(sleep(OTHERS_WITHIN));
+    // The cell begins this anew for the next caller. If the time began anew, too, impatient callers
+    // would hold up all who wait behind them.
+    let since = links.outages.awaits_others_since.get_or_init(Instant::now);
+    let mut late = pin!(sleep_until(*since + OTHERS_WITHIN));
     let listed = links.listed();
     loop {
         changes.mark_unchanged();

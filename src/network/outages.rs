@@ -2,6 +2,7 @@
 //! themselves within a few seconds.
 
 use std::collections::BTreeMap;
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
@@ -27,6 +28,8 @@ pub(super) struct Outages {
     pub(super) is_closed_to_observers: AtomicBool,
     /// An observer knows of no network but the one that it has met.
     pub(super) is_one_network: OnceCell<()>,
+    /// Since when it waits for the other voters of its list, to know that.
+    pub(super) awaits_others_since: OnceLock<Instant>,
 }
 
 pub(super) struct Outage {

@@ -118,6 +118,13 @@ fn operators_who_ask_again_do_not_wake_each_other_in_seed_47381() {
     assert!(report.wrong.is_empty(), "{}", describe(&report));
 }
 
+/// An observer meets a network of one voter, and its calls give up one after the other.
+#[test]
+fn calls_that_give_up_do_not_hold_up_an_observer_in_seed_72756() {
+    let report = run(&Plan::of(72_756));
+    assert!(report.wrong.is_empty(), "{}", describe(&report));
+}
+
 #[test]
 fn no_mix_of_faults_breaks_a_promise() {
     say();

@@ -99,6 +99,22 @@ async fn observer_of_one_voter_works_while_others_of_its_ticket_are_down_or_new(
     assert!(began.elapsed() < Duration::from_secs(1));
 }
 
+#[tokio::test(start_paused = true)]
+async fn call_that_gives_up_does_not_prolong_the_wait_for_others_of_the_ticket() {
+    let machines = began_alone(1, "a").await;
+    // So the calls wait first, before the node has news to wait with.
+    let delay = Duration::from_millis(5);
+    machines.net.set_delay(delay, delay);
+    let observer = join(&machines, "abc").await;
+    let write_within = async |seconds: u64| {
+        let cell = Once::<u64>::writer(&observer, "cell");
+        let written = timeout(Duration::from_secs(seconds), cell.write(seconds)).await;
+        written.is_ok_and(|written| written.is_ok())
+    };
+    let written = tokio::join!(biased; write_within(2), write_within(4));
+    assert_eq!(written, (false, true));
+}
+
 /// A backup was restored on each machine, say.
 #[tokio::test(start_paused = true)]
 async fn voters_of_several_networks_do_not_lead_until_one_network_is_left() {
