@@ -12,7 +12,7 @@ use crate::id::GroupId;
 
 /// The newest level that this build understands. Raise it by one in a release that logs, stores or
 /// sends anything that older builds cannot read.
-pub(crate) const LEVEL: u32 = 2;
+pub(crate) const LEVEL: u32 = 3;
 
 /// The level of release 0.1.0, and of each network without a row that says another.
 pub(crate) const FIRST: u32 = 1;

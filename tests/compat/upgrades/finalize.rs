@@ -9,8 +9,8 @@ use crate::support::once::{Cluster, NAMES, ended};
 use crate::support::output::Finished;
 use crate::support::wait::until;
 
-/// The latest release whose feature level is below that of the current build.
-const OLD: Build = Build::Release("0.1.0");
+/// The release of feature level 1, which cannot release a claim.
+const FIRST: Build = Build::Release("0.1.0");
 
 /// Runs a program that the system refuses to start, since somebody writes to its file.
 fn run_busy_program(cluster: &Cluster, task: &str) -> Finished {
@@ -36,7 +36,11 @@ fn state(cluster: &Cluster, task: &str) -> Option<String> {
 #[apply(test_case!)]
 #[requires(RELEASES)]
 fn upgrade_is_ended_when_all_voters_have_the_new_release_and_then_an_old_one_is_out() {
-    let mut cluster = Cluster::of([OLD, OLD, OLD]);
+    Build::releases().for_each(finalize_upgrade_from);
+}
+
+fn finalize_upgrade_from(old: Build) {
+    let mut cluster = Cluster::of([old, old, old]);
     for at in 0..3 {
         let refused = cluster.lab.once("upgrade --finalize");
         assert_eq!(refused.code, Some(1), "{refused:?}");
@@ -45,13 +49,14 @@ fn upgrade_is_ended_when_all_voters_have_the_new_release_and_then_an_old_one_is_
     }
     // All could still go back, so the voters log what the old release knows.
     let status = upgrade(&cluster);
-    assert_eq!(
-        (&status["level"], &status["canFinalize"]),
-        (&1.into(), &true.into())
-    );
+    assert_eq!(status["level"], if old == FIRST { 1 } else { 2 });
+    assert_eq!(status["canFinalize"], true);
     let not_started = run_busy_program(&cluster, "early");
     assert_eq!(not_started.code, Some(126), "{not_started:?}");
-    assert_eq!(state(&cluster, "early").as_deref(), Some("failed"));
+    assert_eq!(
+        state(&cluster, "early").as_deref(),
+        (old == FIRST).then_some("failed")
+    );
 
     // The leader dies while it is asked. The command repeats until it has an answer.
     let leader = cluster.leader();
@@ -59,19 +64,19 @@ fn upgrade_is_ended_when_all_voters_have_the_new_release_and_then_an_old_one_is_
     let finalize = std::thread::spawn(move || lab.once("upgrade --finalize"));
     cluster.kill_and_change(leader, Current);
     finalize.join().expect("no panic").expect(0);
-    assert_eq!(upgrade(&cluster)["level"], 2);
+    assert_eq!(upgrade(&cluster)["level"], 3);
 
     let not_started = run_busy_program(&cluster, "late");
     assert_eq!(not_started.code, Some(126), "{not_started:?}");
     assert_eq!(state(&cluster, "late"), None);
-    cluster.lab.using(OLD).once("run late -- true").expect(0);
+    cluster.lab.using(old).once("run late -- true").expect(0);
 
     // The old release refuses the new data, and the others refuse an old voter.
     let out = cluster.follower();
     cluster.lab.once("backup after").expect(0);
     let restored = cluster
         .lab
-        .using(OLD)
+        .using(old)
         .once("restore after --data-dir other --voter a");
     assert_ne!(restored.code, Some(0), "{restored:?}");
     cluster.stop(out);
@@ -79,14 +84,14 @@ fn upgrade_is_ended_when_all_voters_have_the_new_release_and_then_an_old_one_is_
     let serve = format!(
         "serve --voter {name} --voters {voters} --secret-file secret --data-dir data-{name}"
     );
-    let refused = cluster.lab.using(OLD).once(&serve);
+    let refused = cluster.lab.using(old).once(&serve);
     assert_eq!(refused.code, Some(69), "{refused:?}");
     // It meets the end of the upgrade in the log, or in the format of the state.
-    let reasons = ["that this build does not know", "format version 2"];
+    let reasons = ["that this build does not know", "format version 3"];
     let is_told = reasons.iter().any(|reason| refused.err.contains(reason));
     assert!(is_told, "{refused:?}");
     fs::remove_dir_all(cluster.lab.path(&format!("data-{name}"))).expect("our folder");
-    cluster.serve_build(out, OLD);
+    cluster.serve_build(out, old);
     let refused = || {
         cluster
             .lab
@@ -97,7 +102,7 @@ fn upgrade_is_ended_when_all_voters_have_the_new_release_and_then_an_old_one_is_
     until("the old voter is refused", || refused().then_some(()));
     cluster
         .lab
-        .using(OLD)
+        .using(old)
         .once("run with-two -- true")
         .expect(0);
 }
