@@ -173,6 +173,11 @@ impl std::fmt::Debug for Backend {
     }
 }
 
+/// Divides before the cast, because offsets beyond 4 GiB do not fit a 32-bit `usize`.
+fn page_at(offset: u64) -> usize {
+    (offset / PAGE_BYTES as u64) as usize
+}
+
 impl StorageBackend for Backend {
     fn len(&self) -> Result<u64, BackendError> {
         Ok(self.0.files()?.pages.len()?)
@@ -186,7 +191,7 @@ impl StorageBackend for Backend {
             return Ok(());
         }
         self.0.files()?.pages.read_at(offset, out)?;
-        for (page, sum) in (offset as usize / PAGE_BYTES..).zip(sums_of(out)) {
+        for (page, sum) in (page_at(offset)..).zip(sums_of(out)) {
             if self.0.known().sums.get(page) != Some(&sum) {
                 let what = format!("page {page} of {PAGES} is damaged");
                 return Err(io::Error::new(ErrorKind::InvalidData, what).into());
@@ -210,7 +215,7 @@ impl StorageBackend for Backend {
             return Ok(());
         }
         pages.write_at(offset, data)?;
-        let first = offset as usize / PAGE_BYTES;
+        let first = page_at(offset);
         let mut known = self.0.known();
         for (page, sum) in (first..).zip(sums_of(data)) {
             if known.sums.len() <= page {
