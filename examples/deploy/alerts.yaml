@@ -32,6 +32,12 @@ groups:
       unless raft_once_executions_by_job_total{outcome="missed"} offset 15m)
     annotations:
       summary: "Job {{ $labels.id }} did not run: no voter was there, or it was still running."
+  - alert: OnceNotificationFailed
+    expr: >-
+      increase(raft_once_job_notifications_total{outcome="failed"}[15m]) > 0
+      or increase(raft_once_job_notifications_total{outcome="retried"}[15m]) > 2
+    annotations:
+      summary: "{{ $labels.node }} cannot deliver failure notifications. Run `once jobs list --failed`."
   - alert: OnceDiskCopied
     expr: increase(raft_once_refusals_total{reason="old_disk"}[15m]) > 0
     annotations:

@@ -94,15 +94,23 @@ fn retry(status: StatusCode, pause: &str, now: Timestamp) -> Option<Retry> {
     if (status.is_client_error() || status.is_redirection()) && !is_for_now {
         return Some(Retry::Never);
     }
-    let seconds = pause.parse::<u64>().ok();
-    let pause_ms = seconds
-        .map(|seconds| seconds.saturating_mul(1_000))
-        .or_else(|| {
-            let until = date(pause)?;
-            u64::try_from(until.as_millisecond() - now.as_millisecond()).ok()
-        })?;
-    let pause_ms = pause_ms.min(PAUSE_MS_MAX);
+    let pause_ms = pause_ms(pause, now)?;
     Some(Retry::After { pause_ms })
+}
+
+/// Returns the pause that a response asks for in `Retry-After`, or zero.
+pub(super) fn retry_after(response: &Response) -> Duration {
+    let header = response.headers().get(RETRY_AFTER);
+    let pause = header.and_then(|value| pause_ms(value.to_str().ok()?, Timestamp::now()));
+    Duration::from_millis(pause.unwrap_or(0))
+}
+
+fn pause_ms(retry_after: &str, now: Timestamp) -> Option<u64> {
+    let pause_ms = match retry_after.parse::<u64>() {
+        Ok(seconds) => seconds.saturating_mul(1_000),
+        Err(_) => u64::try_from(date(retry_after)?.as_millisecond() - now.as_millisecond()).ok()?,
+    };
+    Some(pause_ms.min(PAUSE_MS_MAX))
 }
 
 /// The three forms of RFC 9110, section 5.6.7.

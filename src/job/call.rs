@@ -7,26 +7,32 @@ use std::time::Duration;
 
 use reqwest::header::{ACCEPT_ENCODING, CONTENT_LENGTH, HeaderName, LOCATION};
 use reqwest::redirect::Policy as Redirects;
-use reqwest::{Client, Method, Response, StatusCode};
+use reqwest::{Client, Method, RequestBuilder, Response, StatusCode};
 use rustls::{ClientConfig, RootCertStore};
 use rustls_platform_verifier::BuilderVerifierExt;
 use tokio::time::{Instant, timeout, timeout_at};
 use url::Url;
 
 use super::command::command;
+use super::delivery::DeliveryError;
 use super::ended::{EndedExecution, Tail};
 use super::failure_report::FailureReport;
 use super::targets::Targets;
-use super::{answer, crypto, duration, headers};
+use super::{answer, crypto, duration, headers, webhook};
 use crate::limits::JobRules;
 use crate::state_machine::job::{Action, Call, JobSpec};
-use crate::state_machine::task::Outcome;
+use crate::state_machine::task::{Failure, Outcome};
 
 /// How many redirects are followed.
 const REDIRECTS_MAX: usize = 5;
 
 /// How long a call or a command about a failure may take.
-const TOLD_WITHIN: Duration = Duration::from_secs(30);
+const NOTIFY_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// A notification whose connection times out was certainly not delivered, so it can be retried.
+const NOTIFY_CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+
+const NOT_ALLOWED: &str = "this worker does not allow this command: allow it on all voters";
 
 /// The header that says which tick a call is for.
 const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
@@ -34,11 +40,21 @@ const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
 /// Names and values, as they are sent.
 type Headers = Vec<(String, String)>;
 
+/// Why a call did not succeed.
+enum RequestFailure {
+    /// The request was not sent.
+    NotSent(String),
+    /// The request may have arrived.
+    NoResponse(String),
+    Rejected(String, Box<Response>),
+}
+
 /// What runs the actions of jobs. Calls use the proxies that `HTTP_PROXY`, `HTTPS_PROXY` and
 /// `NO_PROXY` name.
 #[derive(Clone)]
 pub(crate) struct Caller {
     client: Result<Client, String>,
+    notification_client: Result<Client, String>,
     rules: JobRules,
     targets: Targets,
     /// Why no call by https can be made here, if none can.
@@ -70,23 +86,25 @@ impl Caller {
         let targets = Targets {
             allow_local: rules.local_calls,
         };
-        let client = config
-            .map_err(|error| error.to_string())
-            .and_then(|config| {
-                let client = Client::builder()
-                    .tls_backend_preconfigured(config)
-                    .retry(reqwest::retry::never())
-                    // They are followed here, where the method is known.
-                    .redirect(Redirects::none())
-                    // A connection that is used again may turn out to be closed, and the call be
-                    // made again.
-                    .pool_max_idle_per_host(0)
-                    .dns_resolver(Arc::new(targets))
-                    .user_agent(concat!("raft-once/", env!("CARGO_PKG_VERSION")));
-                client.build().map_err(|error| reason(&error))
-            });
+        let client = |connect_timeout: Option<Duration>| {
+            let mut client = Client::builder()
+                .tls_backend_preconfigured(config.clone().map_err(|error| error.to_string())?)
+                .retry(reqwest::retry::never())
+                // They are followed here, where the method is known.
+                .redirect(Redirects::none())
+                // A connection that is used again may turn out to be closed, and the call be
+                // made again.
+                .pool_max_idle_per_host(0)
+                .dns_resolver(Arc::new(targets))
+                .user_agent(concat!("raft-once/", env!("CARGO_PKG_VERSION")));
+            if let Some(within) = connect_timeout {
+                client = client.connect_timeout(within);
+            }
+            client.build().map_err(|error| reason(&error))
+        };
         Self {
-            client,
+            client: client(None),
+            notification_client: client(Some(NOTIFY_CONNECT_TIMEOUT)),
             rules: rules.clone(),
             targets,
             trusts_nobody: None,
@@ -116,19 +134,21 @@ impl Caller {
         match &spec.action {
             Action::Call(call) => {
                 let until = Instant::now() + within;
-                match timeout_at(until, self.call(call, key)).await {
+                match timeout_at(until, self.call(&self.client, call, key)).await {
                     Ok(Ok(response)) => answer::succeeded(response, until).await,
                     // Its status counts, however long its body takes.
-                    Ok(Err((reason, Some(response)))) => answer::failed(response, reason).await,
-                    Ok(Err((reason, None))) => EndedExecution::failed(reason),
+                    Ok(Err(RequestFailure::Rejected(reason, response))) => {
+                        answer::failed(*response, reason).await
+                    }
+                    Ok(Err(
+                        RequestFailure::NotSent(reason) | RequestFailure::NoResponse(reason),
+                    )) => EndedExecution::failed(reason),
                     Err(elapsed) => timed_out(elapsed),
                 }
             }
             // The job may have changed since this worker asked for it.
             Action::Command(argv) if !argv.first().is_some_and(|name| self.rules.allows(name)) => {
-                EndedExecution::failed(
-                    "this worker does not allow this command: allow it on all voters",
-                )
+                EndedExecution::failed(NOT_ALLOWED)
             }
             Action::Command(argv) => {
                 let mut tail = Tail::default();
@@ -141,14 +161,25 @@ impl Caller {
         }
     }
 
-    /// The answer, if it is one of success. Otherwise why not, and the answer if there is one.
-    async fn call(&self, call: &Call, key: &str) -> Result<Response, (String, Option<Response>)> {
-        let without_answer = |reason| (reason, None);
-        let (method, mut url, headers) = self.prepare(call).map_err(without_answer)?;
+    /// Makes a call, follows its redirects, and returns the successful response.
+    async fn call(
+        &self,
+        client: &Result<Client, String>,
+        call: &Call,
+        key: &str,
+    ) -> Result<Response, RequestFailure> {
+        let client = client.clone().map_err(RequestFailure::NotSent)?;
+        let (method, mut url, headers) = self.prepare(call).map_err(RequestFailure::NotSent)?;
         let mut redirects = 0;
         loop {
-            let response = self.send(call, &method, &url, &headers, key).await;
-            let response = response.map_err(without_answer)?;
+            let request = self.request(&client, call, &method, &url, &headers);
+            let request = request.map_err(RequestFailure::NotSent)?;
+            let response = request.header(IDEMPOTENCY_KEY, key).send().await;
+            // The URL may be a credential.
+            let response = response.map_err(|error| match error.without_url() {
+                cause if cause.is_connect() => RequestFailure::NotSent(reason(&cause)),
+                cause => RequestFailure::NoResponse(reason(&cause)),
+            })?;
             if is_done(&method, response.status()) {
                 return Ok(response);
             }
@@ -157,105 +188,113 @@ impl Caller {
             match redirect(&method, &url, response.status(), location) {
                 Ok(_) if redirects == REDIRECTS_MAX => {
                     let reason = format!("more than {REDIRECTS_MAX} redirects");
-                    return Err((reason, Some(response)));
+                    return Err(RequestFailure::Rejected(reason, response.into()));
                 }
                 Ok(to) => url = to,
-                Err(reason) => return Err((reason, Some(response))),
+                Err(reason) => return Err(RequestFailure::Rejected(reason, response.into())),
             }
             redirects += 1;
         }
     }
 
-    /// Who is to be told of failures.
-    pub(super) fn failure_url(&self) -> Option<&str> {
-        self.rules.failure_url.as_deref()
+    /// Returns this worker's destination for jobs and namespaces without `onFailure`.
+    pub(super) fn fallback(&self) -> Option<Action> {
+        Some(Action::Call(Call {
+            method: Method::POST.to_string(),
+            url: self.rules.failure_url.clone()?,
+            headers: Vec::new(),
+            body: String::new(),
+        }))
     }
 
-    /// Does what a job wants to be done when it has failed. A call gets the report as its body, and a
-    /// command gets it in two variables.
-    pub(super) async fn report(
+    /// Sends a failure notification once. A call gets the report as its body, and a command gets it
+    /// in two environment variables.
+    pub(super) async fn notify(
         &self,
         action: &Action,
-        key: &str,
         report: &FailureReport,
-    ) -> Result<(), String> {
-        match action {
-            Action::Call(call) => {
-                let mut call = call.clone();
-                call.body.clone_from(&report.json);
-                let is_type = |(name, _): &(String, String)| {
-                    name.to_ascii_lowercase().starts_with("content-type")
-                };
-                if !call.headers.iter().any(is_type) {
-                    let json = ("Content-Type".into(), "application/json".into());
-                    call.headers.push(json);
-                }
-                let called = timeout(TOLD_WITHIN, self.call(&call, key)).await;
-                let called = called.map_err(|_| "no answer in time".to_string())?;
-                called.map(drop).map_err(|(reason, _)| reason)
+    ) -> Result<(), DeliveryError> {
+        let sending = async {
+            match action {
+                Action::Call(call) => self.notify_webhook(call.clone(), report).await,
+                Action::Command(argv) => self.notify_command(argv, report).await,
             }
-            Action::Command(argv) if !argv.first().is_some_and(|name| self.rules.allows(name)) => {
-                Err("this worker does not allow this command: allow it on all voters".into())
-            }
-            Action::Command(argv) => {
-                let (mut tail, user) = (Tail::default(), self.rules.user.as_deref());
-                let variables = [
-                    ("ONCE_FAILURE", report.json.as_str()),
-                    ("ONCE_FAILURE_TEXT", report.text.as_str()),
-                ];
-                let running = command(argv, key, &variables, user, &mut tail);
-                match timeout(TOLD_WITHIN, running).await {
-                    Ok(Outcome::Succeeded { .. }) => Ok(()),
-                    Ok(failed) => Err(EndedExecution::from(failed)
-                        .saying(tail.as_bytes())
-                        .reason()),
-                    Err(_) => Err("the command did not end in time".into()),
-                }
-            }
-        }
+        };
+        timeout(NOTIFY_TIMEOUT, sending).await.unwrap_or_else(|_| {
+            let reason = format!("timed out after {}", duration::format(NOTIFY_TIMEOUT));
+            Err(DeliveryError::Unconfirmed(reason))
+        })
     }
 
-    /// Sends a JSON to the operator's own server.
-    pub(super) async fn post(&self, url: &str, json: String) -> Result<(), String> {
-        let url = Url::parse(url).map_err(|error| error.to_string())?;
-        let call = Call {
-            method: Method::POST.to_string(),
-            url: url.to_string(),
-            headers: Vec::new(),
-            body: json,
-        };
-        let headers = vec![("Content-Type".into(), "application/json".into())];
-        let key = format!("{:032x}", rand::random::<u128>());
-        let sent = self.send(&call, &Method::POST, &url, &headers, &key);
-        let sent = timeout(TOLD_WITHIN, sent).await;
-        let response = sent.map_err(|_| "no answer in time".to_string())??;
-        if response.status().is_success() {
-            Ok(())
-        } else {
-            Err(format!("HTTP {}", response.status()))
+    async fn notify_webhook(
+        &self,
+        mut call: Call,
+        report: &FailureReport,
+    ) -> Result<(), DeliveryError> {
+        let url = webhook::resolve(&call.url, self.rules.secrets.as_deref());
+        call.url = url.map_err(DeliveryError::refused)?;
+        call.body.clone_from(&report.json);
+        let is_type =
+            |(name, _): &(String, String)| name.to_ascii_lowercase().starts_with("content-type");
+        if !call.headers.iter().any(is_type) {
+            let json = ("Content-Type".into(), "application/json".into());
+            call.headers.push(json);
+        }
+        let called = self.call(&self.notification_client, &call, &report.key);
+        called.await.map(drop).map_err(|error| match error {
+            RequestFailure::NotSent(reason) => DeliveryError::refused(reason),
+            RequestFailure::NoResponse(reason) => DeliveryError::Unconfirmed(reason),
+            // Without the body, which may quote the URL.
+            RequestFailure::Rejected(reason, response) => {
+                let retry_after = answer::retry_after(&response);
+                DeliveryError::of_response(response.status(), reason, retry_after)
+            }
+        })
+    }
+
+    async fn notify_command(
+        &self,
+        argv: &[String],
+        report: &FailureReport,
+    ) -> Result<(), DeliveryError> {
+        if !argv.first().is_some_and(|name| self.rules.allows(name)) {
+            return Err(DeliveryError::refused(NOT_ALLOWED));
+        }
+        let (mut tail, user) = (Tail::default(), self.rules.user.as_deref());
+        let variables = [
+            ("ONCE_FAILURE", report.json.as_str()),
+            ("ONCE_FAILURE_TEXT", report.text.as_str()),
+        ];
+        match command(argv, &report.key, &variables, user, &mut tail).await {
+            Outcome::Succeeded { .. } => Ok(()),
+            // A command that has started ends with an exit code or a signal.
+            Outcome::Failed(Failure::Error(reason)) => Err(DeliveryError::refused(reason)),
+            failed @ Outcome::Failed(_) => {
+                let ended = EndedExecution::from(failed).saying(tail.as_bytes());
+                Err(DeliveryError::Unconfirmed(ended.reason()))
+            }
         }
     }
 
     fn prepare(&self, call: &Call) -> Result<(Method, Url, Headers), String> {
         let method = Method::from_bytes(call.method.as_bytes());
-        let method = method.map_err(|_| format!("{:?} is no method", call.method))?;
+        let method = method.map_err(|_| format!("invalid method {:?}", call.method))?;
         let url = Url::parse(&call.url);
-        let url = url.map_err(|error| format!("{:?} is no URL: {error}", call.url))?;
+        let url = url.map_err(|error| format!("invalid URL: {error}"))?;
         let folder = self.rules.secrets.as_deref();
         let headers = call.headers.iter();
         let headers = headers.map(|header| headers::resolve(header, folder));
         Ok((method, url, headers.collect::<Result<_, _>>()?))
     }
 
-    async fn send(
+    fn request(
         &self,
+        client: &Client,
         call: &Call,
         method: &Method,
         url: &Url,
         headers: &Headers,
-        key: &str,
-    ) -> Result<Response, String> {
-        let client = self.client.as_ref().map_err(String::clone)?;
+    ) -> Result<RequestBuilder, String> {
         self.targets.check(url)?;
         if let Some(why) = &self.trusts_nobody
             && url.scheme() == "https"
@@ -266,7 +305,6 @@ impl Caller {
         for (name, value) in headers {
             request = request.header(name, value);
         }
-        request = request.header(IDEMPOTENCY_KEY, key);
         // What the answer says is shown to people. Without this header it may come compressed.
         let names = headers.iter().map(|(name, _)| name);
         if !names
@@ -281,7 +319,7 @@ impl Caller {
             // hyper sends no length for an empty body, and some servers answer 411 then.
             request = request.header(CONTENT_LENGTH, "0");
         }
-        request.send().await.map_err(|error| reason(&error))
+        Ok(request)
     }
 }
 

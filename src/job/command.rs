@@ -19,6 +19,10 @@ use crate::state_machine::task::{Failure, Outcome};
 /// Settings of the voter, its secrets among them: none is for commands.
 const SETTINGS: &str = "ONCE_";
 
+/// Set for a command that runs on behalf of a cluster, so that a `once` in it warns if it has no
+/// ticket.
+pub(crate) const OUTER_CLUSTER: &str = "ONCE_OUTER_CLUSTER";
+
 /// The first descriptor after the standard streams.
 const FIRST_FILE: i32 = 3;
 
@@ -81,6 +85,7 @@ fn prepared(program: &str, arguments: &[String], key: &str, variables: &[(&str, 
     command
         .args(arguments)
         .env("ONCE_IDEMPOTENCY_KEY", key)
+        .env(OUTER_CLUSTER, "1")
         .envs(variables.iter().copied())
         .stdin(Stdio::null())
         .kill_on_drop(true);

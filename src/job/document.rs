@@ -9,11 +9,11 @@ use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use serde_json::Value;
 
-use super::duration;
 use super::new_job::{
     self, HeaderValue, JobError, JobType, NewJob, OnFailure, OverlapType, Result, wrong,
 };
 use super::schedule::Schedule;
+use super::{duration, webhook};
 use crate::state_machine::job::{
     ARGUMENTS_MAX, Action, Call, FirstSpec, JobOptions, JobSpec, NO_TIMEOUT_MS, Overlap,
     TIMEOUT_MS_MAX, TIMEOUT_MS_MIN, check_name,
@@ -93,8 +93,9 @@ fn action_on_failure(given: OnFailure) -> Result<Action> {
         let what = "the call has a JSON about the failure: use POST, PUT or PATCH";
         return wrong("method", what);
     }
+    let api = given.api.map(|url| webhook::read(url, check_url));
     action(Target {
-        api: given.api,
+        api: api.transpose().or_else(|what| wrong("api", what))?,
         method: given.method,
         headers: given.headers,
         body: None,
@@ -144,7 +145,7 @@ fn spec(mut job: NewJob, now: Timestamp) -> Result<JobSpec> {
     let zone_name = job.timezone.take().unwrap_or_else(|| "UTC".into());
     let Ok(zone) = TimeZone::get(&zone_name) else {
         let what = format!(
-            "{zone_name:?} is no time zone: use a name of the IANA database, as UTC or Europe/Berlin"
+            "unknown time zone {zone_name:?}: use an IANA name such as UTC or Europe/Berlin"
         );
         return wrong("timezone", what);
     };
@@ -180,6 +181,9 @@ fn spec(mut job: NewJob, now: Timestamp) -> Result<JobSpec> {
     };
     let policy = policy(&mut job)?;
     let text = std::mem::take(&mut job.schedule);
+    if let Some(url) = &job.api {
+        check_url(url).or_else(|what| wrong("api", what))?;
+    }
     let action = action(Target {
         api: job.api,
         method: job.method,
@@ -241,7 +245,7 @@ fn overlap(job: &NewJob) -> Result<Overlap> {
     }
 }
 
-/// The fields that say what is done.
+/// The fields that say what is done. The URL has been checked.
 struct Target {
     api: Option<String>,
     method: Option<String>,
@@ -282,7 +286,7 @@ fn check_url(url: &str) -> std::result::Result<(), String> {
     if url.chars().any(|c| c.is_control() || c.is_whitespace()) {
         return Err("a URL has no spaces and no line breaks".into());
     }
-    let parsed = url::Url::parse(url).map_err(|error| format!("{url:?} is no URL: {error}"))?;
+    let parsed = url::Url::parse(url).map_err(|error| format!("invalid URL: {error}"))?;
     if !matches!(parsed.scheme(), "http" | "https") {
         let scheme = parsed.scheme();
         return Err(format!("cannot call {scheme:?}: use http or https"));
@@ -294,10 +298,9 @@ fn check_url(url: &str) -> std::result::Result<(), String> {
 }
 
 fn call(job: Target, url: String) -> Result<Call> {
-    check_url(&url).or_else(|what| wrong("api", what))?;
     let method = job.method.unwrap_or_else(|| "POST".into());
     if !METHODS.contains(&method.as_str()) {
-        let what = format!("{method:?} is none of {}", METHODS.join(", "));
+        let what = format!("{method:?} is not one of {}", METHODS.join(", "));
         return wrong("method", what);
     }
     let mut headers = headers(job.headers.unwrap_or_default())?;
@@ -335,7 +338,7 @@ fn headers(all: BTreeMap<String, HeaderValue>) -> Result<Vec<(String, String)>> 
     let header = |(name, value): (String, HeaderValue)| {
         let is_ours = |ours: &&str| name.eq_ignore_ascii_case(ours);
         let read = if name.is_empty() || !name.bytes().all(is_token) {
-            Err("this is no name of a header")
+            Err("invalid header name")
         } else if HEADERS_OURS.iter().any(is_ours) {
             Err("this header is set by the call itself")
         } else {

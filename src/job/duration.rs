@@ -19,7 +19,7 @@ const DAYS_MAX: f64 = 36_500.0;
 pub(crate) fn parse(text: &str) -> Result<Duration, String> {
     let bad = || {
         format!(
-            "{text:?} is no duration: write numbers with units, as in 90s, 1h30m or 7d (ms, s, m, h, d, w)"
+            "invalid duration {text:?}: write numbers with units, as in 90s, 1h30m or 7d (ms, s, m, h, d, w)"
         )
     };
     let mut rest = text;

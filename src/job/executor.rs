@@ -13,13 +13,14 @@ use super::Slot;
 use super::call::Caller;
 use super::document::{AT_LEAST_ONCE, AT_MOST_ONCE};
 use super::ended::EndedExecution;
+use super::failure_report::Incident;
 use super::leader::{JobsLeader, until_known};
+use super::notifier::Notifier;
 use super::presence::LeaderTime;
-use super::teller::{Teller, ToldFailures};
 use super::tick::{self, ClaimedTick, key};
 use crate::metrics::{Counter, Counts};
 use crate::server::{JobsQuery, RENEW_MS, SILENT_MS};
-use crate::state_machine::job::{ExecutionRow, JobRow, Retry, SkippedTicks};
+use crate::state_machine::job::{ExecutionRow, FailureKind, JobRow, Retry, SkippedTicks};
 use crate::state_machine::task::{ClaimId, Outcome};
 
 /// What the answer to a claim may take without being late, in milliseconds.
@@ -67,7 +68,9 @@ pub(super) enum Progress {
 pub(super) struct Executor {
     pub(super) leader: JobsLeader,
     pub(super) caller: Caller,
-    pub(super) told: ToldFailures,
+    pub(super) notifier: Arc<Notifier>,
+    /// The cluster queued notifications before this executor recorded anything.
+    pub(super) has_queue: bool,
     pub(super) job: Arc<JobRow>,
     pub(super) time: LeaderTime,
 }
@@ -104,7 +107,8 @@ impl Executor {
                         kind(&self.job)
                     );
                     let reason = format!("ticks missed: {ticks}");
-                    return Progress::NotRun(now, self.alert(Slot::Tick(last), "missed", reason));
+                    let incident = self.incident(FailureKind::Missed, Slot::Tick(last), reason);
+                    return Progress::NotRun(now, self.alert(incident));
                 }
                 Progress::Job(now)
             }
@@ -161,7 +165,8 @@ impl Executor {
             "Job {id} ({kind}) was claimed {late} s too late for {slot}, not run"
         );
         if matches!(slot, Slot::Tick(_)) {
-            return Progress::NotRun(Some(claimed), self.alert(slot, "failed", ended.reason()));
+            let incident = self.incident(FailureKind::Failed, slot, ended.reason());
+            return Progress::NotRun(Some(claimed), self.alert(incident));
         }
         Progress::Job(Some(claimed))
     }
@@ -191,28 +196,29 @@ impl Executor {
         let recorded = until_known(|| job.finish(id, slot, ended.clone())).await;
         let has_failed = matches!(ended.outcome, Outcome::Failed(_));
         if recorded == Ok(true) && has_failed && self.is_last(execution, &ended) {
-            self.teller().tell(slot, "failed", &ended.reason()).await;
+            let incident = self.incident(FailureKind::Failed, slot, ended.reason());
+            self.alert(incident).await;
         }
     }
 
-    fn teller(&self) -> Teller<'_> {
-        Teller {
-            leader: &self.leader,
-            caller: &self.caller,
-            told: &self.told,
-            job: &self.job,
+    fn incident(&self, kind: FailureKind, slot: Slot, reason: String) -> Incident {
+        Incident {
+            kind,
+            slot,
+            reason,
+            worker: self.leader.who.clone(),
         }
     }
 
-    /// Returns a future that reports a failure. The worker runs it beside the job's next steps.
-    pub(super) fn alert(
-        &self,
-        slot: Slot,
-        how: &'static str,
-        reason: String,
-    ) -> BoxFuture<'static, ()> {
-        let executor = self.clone();
-        Box::pin(async move { executor.teller().tell(slot, how, &reason).await })
+    /// Returns a future that reports a failure, unless the cluster has queued its notification.
+    pub(super) fn alert(&self, incident: Incident) -> BoxFuture<'static, ()> {
+        let notifier = (!self.has_queue).then(|| self.notifier.clone());
+        let job = self.job.clone();
+        Box::pin(async move {
+            if let Some(notifier) = notifier {
+                notifier.notify_directly(&job, &incident).await;
+            }
+        })
     }
 
     /// No retry follows.

@@ -1,34 +1,50 @@
-//! What is told of a failure: a small JSON, as Slack and Mattermost read it.
+//! The content of a failure notification: a small JSON object that Slack and Mattermost display.
 
 use serde_json::json;
 
 use super::Slot;
-use super::leader::JobsLeader;
-use crate::state_machine::job::JobRow;
+use super::tick::key;
+use crate::state_machine::job::{FailureKind, JobRow};
 
-/// What is told of an execution that has failed for good, was missed or was abandoned.
+/// An execution that failed after its retries, was missed or was abandoned.
+pub(super) struct Incident {
+    pub(super) kind: FailureKind,
+    pub(super) slot: Slot,
+    pub(super) reason: String,
+    pub(super) worker: String,
+}
+
 pub(super) struct FailureReport {
-    /// For people.
+    /// The idempotency key, which is the same in all attempts.
+    pub(super) key: String,
     pub(super) text: String,
-    /// With the text. Slack and Mattermost read it.
+    /// The request body, which contains the text.
     pub(super) json: String,
 }
 
 impl FailureReport {
-    pub(super) fn new(
-        leader: &JobsLeader,
-        job: &JobRow,
-        slot: Slot,
-        how: &str,
-        reason: &str,
-    ) -> Self {
+    pub(super) fn new(namespace: &str, job: &JobRow, incident: &Incident) -> Self {
+        let Incident {
+            kind,
+            slot,
+            reason,
+            worker,
+        } = incident;
+        let how = match kind {
+            FailureKind::Failed => "failed",
+            FailureKind::Missed => "missed",
+            FailureKind::Abandoned => "abandoned",
+        };
         let id = job.id.to_string();
         let name = job.spec.name().unwrap_or(&id);
-        let (who, namespace) = (&leader.who, &leader.namespace);
+        let when = match slot {
+            Slot::Tick(tick) => format!("{tick} {}", job.spec.zone),
+            Slot::Now(_) => slot.to_string(),
+        };
         // As code, and without brackets: a chat would call people whom a server names in its answer.
         let quoted = reason.replace('`', "'").replace('<', "(").replace('>', ")");
         let text =
-            format!("Job {name} {how}: `{quoted}` ({slot}, namespace {namespace}, on {who})");
+            format!("Job {name} {how}: `{quoted}` ({when}, namespace {namespace}, on {worker})");
         let message = json!({
             "text": text,
             "namespace": namespace,
@@ -37,9 +53,12 @@ impl FailureReport {
             "tick": slot.to_string(),
             "status": how.to_uppercase(),
             "error": reason,
-            "worker": who,
+            "worker": worker,
         });
-        let json = message.to_string();
-        Self { text, json }
+        Self {
+            key: format!("{}-{how}", key(job, *slot)),
+            text,
+            json: message.to_string(),
+        }
     }
 }

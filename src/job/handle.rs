@@ -11,7 +11,7 @@ use super::leader::{JobsLeader, TRIES_MAX};
 #[cfg(test)]
 use super::tick;
 use super::view::to_json;
-use super::{Execution, JobError, JobId, JobsError, Status, document, headers, worker};
+use super::{Execution, JobError, JobId, JobsError, Status, document, webhook, worker};
 use crate::id::{GroupId, Version};
 use crate::node::Network;
 use crate::once::{PlaceHandle, When};
@@ -258,6 +258,7 @@ impl Jobs {
             from = Some(beyond.id());
             page.truncate(at_most);
         }
+        self.leader().add_notifications(&mut page).await?;
         Ok((page, from))
     }
 
@@ -409,7 +410,7 @@ impl Jobs {
         &self.shared.leader
     }
 
-    /// What is done when a job fails that has no `onFailure` of its own, as JSON.
+    /// What is done when a job fails that has no `onFailure` of its own, as JSON with the URL masked.
     ///
     /// # Errors
     ///
@@ -419,7 +420,7 @@ impl Jobs {
         Ok(more
             .on_failure
             .as_ref()
-            .map(|action| to_json(&headers::show_action(action))))
+            .map(|action| to_json(&webhook::show(action))))
     }
 
     /// Sets what is done when a job fails that has no `onFailure` of its own: a JSON with an `api` or
@@ -432,9 +433,7 @@ impl Jobs {
     pub async fn set_on_failure(&self, json: Option<&str>) -> Result<(), JobsError> {
         let action = json.map(document::read_on_failure).transpose();
         let action = action.map_err(JobsError::Refused)?.map(Arc::new);
-        if self.leader().has_old_voters() {
-            return Err(JobsError::not_finalized());
-        }
+        self.leader().check_supported(action.as_deref())?;
         let (id, step) = (self.leader().new_claim_id(), JobStep::SetOnFailure(action));
         let set = self.leader().act(id, ALL_JOBS, |_, _| Ok(step.clone()));
         set.await.map(drop)

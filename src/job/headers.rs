@@ -3,15 +3,17 @@
 use std::io::Read;
 use std::path::Path;
 
-use super::new_job::{HeaderValue, OnFailure};
-use crate::state_machine::job::Action;
+use super::new_job::HeaderValue;
 
 /// Behind the name of a header whose value is in a file. No header has a colon in its name, so that
 /// a build that does not know this makes no call.
 const FROM_FILE: &str = ":file";
 
 /// What a value is shown as.
-const HIDDEN: &str = "***";
+pub(super) const HIDDEN: &str = "***";
+
+pub(super) const INVALID_FILE_NAME: &str =
+    "invalid file name: it must not contain a slash or begin with a dot";
 
 /// The longest value, in bytes.
 const VALUE_BYTES_MAX: u64 = 8 * 1024;
@@ -22,7 +24,7 @@ pub(super) fn read(name: &str, value: HeaderValue) -> Result<(String, String), &
         HeaderValue::File { file } if is_file_name(&file) => {
             Ok((format!("{name}{FROM_FILE}"), file))
         }
-        HeaderValue::File { .. } => Err("the name of a file has no / and no . at its begin"),
+        HeaderValue::File { .. } => Err(INVALID_FILE_NAME),
         HeaderValue::Text(text) if text == HIDDEN => {
             Err("this value was hidden: write the value itself")
         }
@@ -42,22 +44,6 @@ pub(super) fn show((name, value): &(String, String)) -> (String, HeaderValue) {
     }
 }
 
-/// What is done when a job fails, as it is shown.
-pub(super) fn show_action(action: &Action) -> OnFailure {
-    match action {
-        Action::Call(call) => OnFailure {
-            api: Some(call.url.clone()),
-            method: Some(call.method.clone()),
-            headers: Some(call.headers.iter().map(show).collect()),
-            command: None,
-        },
-        Action::Command(argv) => OnFailure {
-            command: Some(argv.clone()),
-            ..OnFailure::default()
-        },
-    }
-}
-
 /// As it is sent.
 pub(super) fn resolve(
     (name, value): &(String, String),
@@ -66,29 +52,35 @@ pub(super) fn resolve(
     let Some(name) = name.strip_suffix(FROM_FILE) else {
         return Ok((name.clone(), value.clone()));
     };
-    let failed = |why: String| format!("the header {name} is in the file {value:?}, and {why}");
+    let secret = read_secret(&format!("the header {name}"), value, folder)?;
+    Ok((name.into(), secret))
+}
+
+/// Reads the line in a file of the secrets directory. `what` names it in errors.
+pub(super) fn read_secret(what: &str, file: &str, folder: Option<&Path>) -> Result<String, String> {
+    let failed = |why: &str| format!("{what} is in the file {file:?}, and {why}");
     let folder = folder.ok_or_else(|| {
-        failed("this worker has no such files: start it with --job-secrets FOLDER".into())
+        failed("this worker has no such files: start it with --job-secrets FOLDER")
     })?;
     // The state has what another voter has checked, and a path would lead anywhere.
-    if !is_file_name(value) {
-        return Err(failed("this is no name of a file".into()));
+    if !is_file_name(file) {
+        return Err(failed("that name is invalid"));
     }
     let mut text = String::new();
-    let read = std::fs::File::open(folder.join(value));
-    let read = read.and_then(|file| file.take(VALUE_BYTES_MAX + 1).read_to_string(&mut text));
-    let length = read.map_err(|error| failed(format!("the worker cannot read it: {error}")))?;
+    let read = std::fs::File::open(folder.join(file));
+    let read = read.and_then(|open| open.take(VALUE_BYTES_MAX + 1).read_to_string(&mut text));
+    let length = read.map_err(|error| failed(&format!("the worker cannot read it: {error}")))?;
     let text = text.trim_end_matches(['\r', '\n']);
     if is_value(text) && length as u64 <= VALUE_BYTES_MAX {
-        Ok((name.into(), text.into()))
+        Ok(text.into())
     } else {
         Err(failed(
-            "it is no line of up to 8 KiB of printable ASCII".into(),
+            "it is not one line of up to 8 KiB of printable ASCII",
         ))
     }
 }
 
-fn is_file_name(name: &str) -> bool {
+pub(super) fn is_file_name(name: &str) -> bool {
     !name.is_empty() && !name.starts_with('.') && !name.contains(['/', '\\', '\0'])
 }
 

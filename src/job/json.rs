@@ -50,7 +50,7 @@ impl<'de> Visitor<'de> for ValueVisitor {
     }
 
     fn visit_f64<E: Error>(self, number: f64) -> Result<Value, E> {
-        let number = Number::from_f64(number).ok_or_else(|| E::custom("this is no number"))?;
+        let number = Number::from_f64(number).ok_or_else(|| E::custom("invalid number"))?;
         Ok(number.into())
     }
 
@@ -77,4 +77,29 @@ impl<'de> Visitor<'de> for ValueVisitor {
         }
         Ok(all.into())
     }
+}
+
+/// Rewords the end of a deserializer's message, which names the Rust type that it expected.
+pub(crate) fn without_rust_types(message: &str) -> String {
+    const ENDINGS: [(&str, &str); 9] = [
+        ("expected u32", "expected a non-negative integer"),
+        ("expected u64", "expected a non-negative integer"),
+        ("invalid u32", "expected a non-negative integer"),
+        ("expected a map", "expected an object"),
+        ("expected a sequence", "expected an array"),
+        ("expected string or map", "expected a string"),
+        ("expected unit", "expected a string"),
+        (
+            "cannot deserialize null into string; use Option<String>",
+            "expected a string, but found no value",
+        ),
+        ("variant identifier", "a string"),
+    ];
+    let reworded = ENDINGS
+        .iter()
+        .find_map(|(rust, usual)| Some(format!("{}{usual}", message.strip_suffix(rust)?)));
+    reworded.unwrap_or_else(|| match message.rsplit_once("expected struct ") {
+        Some((start, _)) => format!("{start}expected an object"),
+        None => message.into(),
+    })
 }

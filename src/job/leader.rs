@@ -1,5 +1,6 @@
 //! What a handle and a worker ask the leader of a namespace.
 
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,8 +13,10 @@ use super::{JobId, JobsError, Status};
 use crate::client::NoAnswer;
 use crate::id::{GroupId, Version};
 use crate::once::PlaceHandle;
-use crate::server::{Ask, JobMore, JobSeen, JobWorkers, JobsAnswer, JobsQuery, Response};
-use crate::state_machine::job::{JobCommand, JobRefusal, JobReply, JobStep};
+use crate::server::{
+    Ask, JobMore, JobSeen, JobWorkers, JobsAnswer, JobsQuery, NotificationPage, Response,
+};
+use crate::state_machine::job::{Action, JobCommand, JobRefusal, JobReply, JobStep, QUEUE_LEVEL};
 use crate::state_machine::task::ClaimId;
 use crate::state_machine::{Op, level};
 
@@ -126,6 +129,56 @@ impl JobsLeader {
         }
     }
 
+    /// Lists the undelivered notifications of these jobs, or returns `None` if the cluster's feature
+    /// level has no queue.
+    pub(super) async fn notifications(
+        &self,
+        jobs: RangeInclusive<JobId>,
+    ) -> Result<Option<NotificationPage>, NoAnswer> {
+        let is_unsupported = || self.hold.network().client().oldest_voter() < QUEUE_LEVEL;
+        let (mut from, to) = jobs.into_inner();
+        let mut queued = Vec::new();
+        while !is_unsupported() {
+            let page = match self.query(JobsQuery::Notifications { from, to }).await {
+                Ok(JobsAnswer::Notifications(Some(page))) => page,
+                Ok(JobsAnswer::Notifications(None)) => break,
+                Err(NoAnswer::Offline) if is_unsupported() => break,
+                Err(error) => return Err(error),
+                Ok(_) => return Err(NoAnswer::Offline),
+            };
+            queued.extend(page.queued);
+            match page.next {
+                Some(next) => from = next,
+                None => return Ok(Some(NotificationPage { queued, ..page })),
+            }
+        }
+        Ok(None)
+    }
+
+    /// Adds the errors of undelivered notifications to jobs that are sorted by ID.
+    pub(super) async fn add_notifications(&self, jobs: &mut [Status]) -> Result<(), NoAnswer> {
+        let Some((first, last)) = jobs.first().zip(jobs.last()) else {
+            return Ok(());
+        };
+        let page = self.notifications(first.id()..=last.id()).await?;
+        for queued in page.into_iter().flat_map(|page| page.queued) {
+            if let Ok(at) = jobs.binary_search_by_key(&queued.row.job, Status::id) {
+                jobs[at].add_notification(&queued.row);
+            }
+        }
+        Ok(())
+    }
+
+    /// Refuses an `onFailure` that a connected voter's release could not use.
+    pub(super) fn check_supported(&self, action: Option<&Action>) -> Result<(), JobsError> {
+        let oldest = self.hold.network().client().oldest_voter();
+        let needs_newer = action.is_some_and(Action::has_url_file) && oldest < QUEUE_LEVEL;
+        if needs_newer || self.has_old_voters() {
+            return Err(JobsError::not_finalized());
+        }
+        Ok(())
+    }
+
     pub(super) async fn query(&self, query: JobsQuery) -> Result<JobsAnswer, NoAnswer> {
         let group = self.group();
         let answer = match self.hold.ask(Ask::Jobs { group, query }).await? {
@@ -164,7 +217,10 @@ impl JobsLeader {
             return Ok(None);
         };
         let more = self.more(status.id()).await?;
-        Ok(Some(status.with_more(more)))
+        let mut status = status.with_more(more);
+        self.add_notifications(std::slice::from_mut(&mut status))
+            .await?;
+        Ok(Some(status))
     }
 
     pub(super) fn status(&self, looked: Looked) -> Option<Status> {
@@ -178,8 +234,8 @@ impl JobsLeader {
     pub(super) fn read(&self, json: &str, name: Option<&str>) -> Result<JobDocument, JobsError> {
         let document = JobDocument::read(json, self.now(), name);
         let document = document.map_err(JobsError::Refused)?;
-        if document.on_failure.is_some() && self.has_old_voters() {
-            return Err(JobsError::not_finalized());
+        if let Some(action) = &document.on_failure {
+            self.check_supported(Some(action))?;
         }
         Ok(document)
     }

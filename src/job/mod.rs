@@ -33,36 +33,43 @@ mod cluster;
 #[cfg_attr(not(unix), path = "no_command.rs")]
 mod command;
 pub(crate) mod crypto;
+mod delivery;
+mod dispatcher;
 mod document;
 pub(crate) mod duration;
 mod ended;
 mod error;
+mod execution;
 mod executor;
 pub(crate) mod explain;
 mod failure_report;
 mod handle;
 mod headers;
-mod json;
+pub(crate) mod json;
 mod leader;
 pub(crate) mod new_job;
+mod notifier;
 mod plan;
 mod presence;
 mod schedule;
 mod status;
 mod targets;
-mod teller;
 #[cfg(test)]
 mod tests;
 mod tick;
 pub(crate) mod view;
+mod webhook;
 mod worker;
 
+#[cfg(feature = "cli")]
+pub(crate) use command::OUTER_CLUSTER;
 pub use document::check;
 pub use error::JobsError;
+pub use execution::{Execution, State};
 pub use explain::explain;
 pub use handle::{Applied, Jobs};
 pub use new_job::JobError;
-pub use status::{Execution, NextRun, State, Status};
+pub use status::{NextRun, Status};
 #[cfg(test)]
 pub(crate) use tick::ClaimedTick;
 

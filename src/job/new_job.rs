@@ -9,7 +9,7 @@ use serde_json::Value;
 use serde_path_to_error::Segment;
 use utoipa::ToSchema;
 
-use super::json::UniqueNames;
+use super::json::{UniqueNames, without_rust_types};
 
 /// Why a job is refused: the field, and what is wrong with it.
 #[derive(Clone, PartialEq, Eq)]
@@ -46,6 +46,12 @@ pub(super) fn wrong<T>(field: &str, message: impl Into<String>) -> Result<T> {
 /// A job to be created. It has an `api` or a `command`.
 #[derive(Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
+#[schema(examples(json!({
+    "schedule": "0 0 12 * * MON-FRI",
+    "api": "https://example.com/daily-report",
+    "type": "AT_MOST_ONCE",
+    "isRecurring": true
+})))]
 pub(crate) struct NewJob {
     /// Unique in the namespace. With a name you can apply the same document again.
     #[schema(pattern = "^(?![0-9]+$)[A-Za-z0-9][A-Za-z0-9._-]{0,62}$")]
@@ -100,7 +106,7 @@ pub(crate) struct NewJob {
 pub(crate) struct OnFailure {
     /// The http or https URL that is called. Slack and Mattermost show the `text` of the JSON.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) api: Option<String>,
+    pub(super) api: Option<WebhookUrl>,
     #[schema(default = "POST", pattern = "^(POST|PUT|PATCH)$")]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) method: Option<String>,
@@ -146,6 +152,19 @@ pub(super) enum Duration {
     expecting = "a header is a text of printable ASCII, or {\"file\": \"name\"}"
 )]
 pub(super) enum HeaderValue {
+    Text(String),
+    File { file: String },
+}
+
+/// A URL, or the name of a file in the directory of --job-secrets that contains one. Responses mask
+/// the path of a URL.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[serde(
+    untagged,
+    deny_unknown_fields,
+    expecting = "expected a URL or {\"file\": \"name\"}"
+)]
+pub(super) enum WebhookUrl {
     Text(String),
     File { file: String },
 }
@@ -217,7 +236,7 @@ fn refused(error: &serde_path_to_error::Error<serde_json::Error>) -> JobError {
         _ => JobError {
             field,
             // The line is that of the whole value.
-            message: said.split(" at line ").next().unwrap_or(&said).into(),
+            message: without_rust_types(said.split(" at line ").next().unwrap_or(&said)),
         },
     }
 }

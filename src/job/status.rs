@@ -7,15 +7,16 @@ use jiff::tz::TimeZone;
 use serde_json::Value;
 
 use super::document::{self, AT_LEAST_ONCE, AT_MOST_ONCE, JobDocument};
+use super::execution::{Execution, State};
 use super::new_job::JobError;
 use super::schedule::{Schedule, timestamp};
-use super::view::{ExecutionView, JobView, RunView, reason_of_skip, time, to_json};
-use super::{duration, headers};
+use super::view::{JobView, RunView, reason_of_skip, time, to_json};
+use super::{duration, headers, webhook};
 use crate::id::Version;
 use crate::server::{JobMore, JobSeen, JobWorkers, SILENT_MS};
 use crate::state_machine::job::{
     self, Action, ExecutionEnd, ExecutionPhase, ExecutionResult, JobId, JobSpec, NO_TIMEOUT_MS,
-    Overlap, Slot, Tick, Why,
+    NotificationRow, Overlap, Slot, Tick, Why,
 };
 use crate::state_machine::task::{Outcome, Policy};
 
@@ -24,67 +25,6 @@ const RECENT_MAX: usize = 10;
 
 /// A tick that was taken so much before it was due was taken by a wrong clock, in milliseconds.
 const AHEAD_MS: i64 = 60_000;
-
-/// The state of an execution.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum State {
-    /// A worker runs it.
-    Running,
-    /// An attempt has failed, and another one follows.
-    Retrying,
-    /// It has succeeded.
-    Succeeded,
-    /// It has failed, and has no retries left.
-    Failed,
-    /// It did not run: no worker was there in time, or the job was still running.
-    Missed,
-    /// Its worker has stopped reporting, and nobody else may run it.
-    Abandoned,
-}
-
-impl State {
-    /// The name of the state in answers of the API.
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Running => "RUNNING",
-            Self::Retrying => "RETRYING",
-            Self::Succeeded => "SUCCESS",
-            Self::Failed => "FAILED",
-            Self::Missed => "MISSED",
-            Self::Abandoned => "ABANDONED",
-        }
-    }
-}
-
-/// One execution of a job, in its last attempt.
-#[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct Execution {
-    /// The job.
-    pub job: JobId,
-    /// The tick, or the request to run the job now.
-    pub slot: Slot,
-    /// The state of the execution.
-    pub state: State,
-    /// The number of retries.
-    pub retries: u32,
-    /// The worker that ran it, or that found it missed.
-    pub worker: String,
-    /// When the last attempt began, by the leader's clock.
-    pub at: SystemTime,
-    /// How long it took, once it has ended.
-    pub duration: Option<Duration>,
-    /// Why it failed.
-    pub error: Option<String>,
-    /// The end of what it has said, if it has succeeded.
-    pub output: Option<String>,
-    /// If this tick was missed: how many ticks in a row, this one included. 1,000 means 1,000 or
-    /// more.
-    pub missed: u32,
-    /// The fencing token of this execution.
-    pub version: Version,
-}
 
 /// A time at which a job runs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -102,6 +42,7 @@ pub struct Status {
     seen: JobSeen,
     /// What belongs to it beside its row. A list of jobs has nothing of it.
     more: JobMore,
+    notification_error: Option<String>,
     /// Why no worker runs it.
     no_worker: Option<String>,
     now: Timestamp,
@@ -123,6 +64,7 @@ impl Status {
         Self {
             seen,
             more: JobMore::default(),
+            notification_error: None,
             no_worker,
             now: timestamp(workers.now_ms),
         }
@@ -130,6 +72,24 @@ impl Status {
 
     pub(super) fn with_more(self, more: JobMore) -> Self {
         Self { more, ..self }
+    }
+
+    /// Takes the error of a queued notification. Of several, the most severe kind comes first.
+    pub(super) fn add_notification(&mut self, queued: &NotificationRow) {
+        let Some(error) = &queued.error else { return };
+        let next = match queued.retry {
+            Some(_) => "to be retried",
+            None => "given up",
+        };
+        self.notification_error
+            .get_or_insert_with(|| format!("notification failed, {next}: {error}"));
+    }
+
+    /// Returns why a failure notification of this job has not been delivered.
+    ///
+    /// It is `None` below feature level 3, and in the status that a change returns.
+    pub fn notification_error(&self) -> Option<&str> {
+        self.notification_error.as_deref()
     }
 
     /// It was just made of this document.
@@ -446,7 +406,7 @@ impl Status {
                 Overlap::Skip => "skip",
             },
             start_within: spec.more.start_within_ms.map(long),
-            on_failure: self.more.on_failure.as_ref().map(headers::show_action),
+            on_failure: self.more.on_failure.as_ref().map(webhook::show),
             created_by: job.made.by.clone(),
             created_at: time(at(job.made.at_ms)),
             state: match (job.is_over, job.is_paused) {
@@ -455,6 +415,7 @@ impl Status {
                 (false, false) => "SCHEDULED",
             },
             note: self.note(),
+            notification_error: self.notification_error.clone(),
             explained: Vec::new(),
             next: next.and_then(|next| {
                 let at = Timestamp::try_from(next.at).ok()?;
@@ -463,28 +424,6 @@ impl Status {
             failures: self.failures(),
             last: history.last().map(Execution::view),
             recent: recent.iter().map(Execution::view).collect(),
-        }
-    }
-}
-
-impl Execution {
-    /// As JSON.
-    pub fn to_json(&self) -> Value {
-        to_json(&self.view())
-    }
-
-    pub(crate) fn view(&self) -> ExecutionView {
-        ExecutionView {
-            id: self.job.as_u64(),
-            status: self.state.as_str(),
-            retry_count: self.retries,
-            execution_time: time(self.at),
-            error: self.error.clone(),
-            output: self.output.clone(),
-            worker: self.worker.clone(),
-            tick: self.slot.to_string(),
-            duration_ms: self.duration.map(|took| took.as_millis() as u64),
-            version: self.version.as_u64(),
         }
     }
 }

@@ -55,7 +55,7 @@ pub(crate) struct JobView {
     pub(super) overlap: &'static str,
     /// How late a tick may start.
     pub(super) start_within: Option<String>,
-    /// What is done when it fails. Lists do not say it.
+    /// The failure notification, with its URL masked. Lists omit it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) on_failure: Option<OnFailure>,
     pub(super) created_by: String,
@@ -65,6 +65,9 @@ pub(crate) struct JobView {
     pub(crate) state: &'static str,
     /// Why nothing happens though it is scheduled.
     pub(super) note: Option<String>,
+    /// Why a failure notification has not been delivered.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) notification_error: Option<String>,
     /// When it runs, with the days of the week, and what people may not expect of its schedule: as
     /// `once jobs apply` says it. Lists do not say it.
     #[serde(skip_serializing_if = "Vec::is_empty")]

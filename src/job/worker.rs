@@ -13,15 +13,17 @@ use std::time::Duration;
 use futures::FutureExt;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
+use tokio_util::sync::CancellationToken;
 
 use super::call::Caller;
 use super::changes::changes;
+use super::dispatcher::dispatch;
 use super::executor::{ExecutionClaim, Executor, Progress, Todo};
 use super::leader::JobsLeader;
+use super::notifier::{Notifier, abandoned};
 use super::plan::{LATE_MS_MAX, LeaderClock, Plan, plan, start_by_ms};
 use super::presence::LeaderTime;
 use super::schedule::Schedule;
-use super::teller::{ABANDONED, ToldFailures, abandoned};
 use super::{JobId, JobsError, Slot};
 use crate::client::NoAnswer;
 use crate::id::Version;
@@ -53,7 +55,7 @@ const KNOWN_MAX: usize = 20_000;
 struct Worker {
     leader: JobsLeader,
     caller: Caller,
-    told: ToldFailures,
+    notifier: Arc<Notifier>,
     known: BTreeMap<JobId, KnownJobs>,
     time: LeaderTime,
     /// When each is to be looked at, by the leader's time.
@@ -69,8 +71,8 @@ struct Worker {
     doing: JoinSet<StepDone>,
     running: JoinSet<JobId>,
     running_of: BTreeMap<JobId, u32>,
-    /// Alerts for ticks that this worker did not run. They take no room from executions, or a slow
-    /// webhook would cause more missed ticks. The quiet period limits them to one slow alert a job.
+    /// Direct notifications for ticks that this worker did not run. They take no room from executions,
+    /// or a slow webhook would cause more missed ticks. The quiet period bounds their number.
     alerts: JoinSet<()>,
 }
 
@@ -112,7 +114,11 @@ pub(super) async fn work(
         return Ok(());
     };
     let mut worker = Worker::new(leader.clone(), caller, time, since);
-    let worked = leader.hold.unless_down(worker.run(stop)).await;
+    let stopped = CancellationToken::new();
+    let dispatching = dispatch(worker.notifier.clone(), stopped.clone());
+    let running = worker.run(stop).inspect(|_| stopped.cancel());
+    let working = async { tokio::join!(running, dispatching).0 };
+    let worked = leader.hold.unless_down(working).await;
     // So that no command is left when this has returned.
     worker.running.shutdown().await;
     worker.alerts.shutdown().await;
@@ -122,9 +128,9 @@ pub(super) async fn work(
 impl Worker {
     fn new(leader: JobsLeader, caller: Caller, time: LeaderTime, since: Instant) -> Self {
         Self {
+            notifier: Arc::new(Notifier::new(leader.clone(), caller.clone())),
             leader,
             caller,
-            told: ToldFailures::default(),
             known: BTreeMap::new(),
             time,
             due: BTreeSet::new(),
@@ -154,6 +160,7 @@ impl Worker {
                 }
                 changed = &mut changes => {
                     let (mut read, changed) = changed?;
+                    self.notifier.changed.notify_one();
                     for job in changed {
                         self.learn(job);
                     }
@@ -260,9 +267,9 @@ impl Worker {
         let known = self.known.get(&job.id);
         let seen = known.map_or(Version::ZERO, |known| known.job.changed);
         let since_ms = self.time.now_ms().saturating_sub(TOLD_PAUSE_MS);
-        for (slot, reason) in abandoned(job, seen, since_ms) {
+        for incident in abandoned(job, seen, since_ms) {
             let executor = self.executor(Arc::clone(job));
-            self.alerts.spawn(executor.alert(slot, ABANDONED, reason));
+            self.alerts.spawn(executor.alert(incident));
         }
     }
 
@@ -376,7 +383,8 @@ impl Worker {
         Executor {
             leader: self.leader.clone(),
             caller: self.caller.clone(),
-            told: self.told.clone(),
+            notifier: self.notifier.clone(),
+            has_queue: self.notifier.has_queue(),
             job,
             time: self.time,
         }

@@ -80,7 +80,7 @@ impl JobRules {
     }
 
     /// When a job has failed for good, or was missed, the worker sends a JSON to this URL. Slack and
-    /// Mattermost show its `text`. A worker tells of the same job once an hour.
+    /// Mattermost show its `text`. It is the fallback for jobs and namespaces without `onFailure`.
     #[must_use]
     pub fn on_failure(mut self, url: impl Into<String>) -> Self {
         self.failure_url = Some(url.into());

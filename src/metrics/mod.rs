@@ -14,7 +14,7 @@ pub(crate) use series::{Counter, Gauge, Latencies, Sizes};
 static METADATA: Metadata<'static> = Metadata::new("raft_once", Level::INFO, None);
 
 /// The descriptions of series that several rows share. All others have that of their row.
-const FAMILIES: [(&str, &str); 6] = [
+const FAMILIES: [(&str, &str); 7] = [
     (
         "raft_once_claims_total",
         "Claims that were answered, by outcome.",
@@ -22,6 +22,10 @@ const FAMILIES: [(&str, &str); 6] = [
     (
         "raft_once_job_executions_total",
         "Executions of jobs that this node ran or found missed, by outcome.",
+    ),
+    (
+        "raft_once_job_notifications_total",
+        "Attempts of this node to send a job's failure notification, by outcome.",
     ),
     ("raft_once_links", "Admitted links, by what the peer is."),
     (
@@ -134,6 +138,12 @@ figures! {
     job_executions_failed: Counter, "raft_once_job_executions_total" ["outcome" = "failed"];
     /// Ticks of jobs that this node found missed.
     job_executions_missed: Counter, "raft_once_job_executions_total" ["outcome" = "missed"];
+    /// Failure notifications that this node delivered.
+    job_notifications_delivered: Counter, "raft_once_job_notifications_total" ["outcome" = "delivered"];
+    /// Attempts to send a failure notification that failed and will be retried.
+    job_notifications_retried: Counter, "raft_once_job_notifications_total" ["outcome" = "retried"];
+    /// Failure notifications that this node gave up.
+    job_notifications_failed: Counter, "raft_once_job_notifications_total" ["outcome" = "failed"];
     /// Committed commands that this voter has applied. A restart applies the last ones again.
     commands_applied: Counter, "raft_once_commands_applied_total";
     /// Cells and map entries that were decided by commands applied on this voter.

@@ -83,6 +83,13 @@ impl DiskReads {
                 self.run(move |rows| job::past(rows, group, job, before).map(drop))
                     .await
             }
+            Ask::Jobs {
+                group,
+                query: JobsQuery::Notifications { from, to },
+            } if from != to => {
+                self.run(move |rows| job::notifications(rows, group, from, to).map(drop))
+                    .await
+            }
             Ask::Tasks {
                 group,
                 query: TasksQuery::History,

@@ -5,7 +5,8 @@ use std::sync::Arc;
 use crate::codec::{Decode, Encode};
 use crate::id::{GroupId, Version};
 use crate::state_machine::job::{
-    self, Action, ExecutionRow, JobId, JobRow, JobStep, OutputRow, SPEC_BYTES_MAX, Slot,
+    self, Action, ExecutionRow, JobId, JobRow, JobStep, OutputRow, QueuedNotification,
+    SPEC_BYTES_MAX, Slot,
 };
 use crate::state_machine::task::{ClaimId, HistoryRow, check_who};
 
@@ -37,6 +38,8 @@ pub(crate) enum JobsQuery {
     LookUpMade { by: ClaimId },
     /// What belongs to a job beside its row?
     More { job: JobId },
+    /// Lists the undelivered failure notifications of the jobs `from` to `to`. Feature level 3.
+    Notifications { from: JobId, to: JobId },
 }
 
 /// A job, and for how long the leader has not heard from its workers.
@@ -104,6 +107,16 @@ pub(crate) struct JobMore {
     pub(crate) outputs: Vec<OutputRow>,
 }
 
+/// Failure notifications that have not been delivered, by job ID.
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub(crate) struct NotificationPage {
+    pub(crate) queued: Vec<QueuedNotification>,
+    /// The first job of the next page.
+    pub(crate) next: Option<JobId>,
+    /// The leader's time, in milliseconds since 1970.
+    pub(crate) now_ms: u64,
+}
+
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub(crate) enum JobsAnswer {
     Seen {
@@ -132,6 +145,8 @@ pub(crate) enum JobsAnswer {
     /// The leader's, in milliseconds since 1970.
     Time(u64),
     More(Box<JobMore>),
+    /// `None`: the cluster's feature level has no queue.
+    Notifications(Option<NotificationPage>),
 }
 
 impl JobsQuery {

@@ -4,13 +4,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::heard::{Holding, SILENT};
-use super::job_messages::{JobMore, JobSeen, JobWorkers, JobsAnswer, JobsQuery};
+use super::job_messages::{JobMore, JobSeen, JobWorkers, JobsAnswer, JobsQuery, NotificationPage};
 use super::leader::{Failed, Leader};
 use super::messages::Response;
 use crate::id::{GroupId, Version};
 use crate::state_machine::job::{
     self, ExecutionPhase, ExecutionResult, ExecutionRow, JobId, JobRefusal, JobReply, JobRow,
-    JobStep, Retry, Slot,
+    JobStep, NotifyStep, Retry, Slot,
 };
 use crate::state_machine::task::{self, ClaimId};
 use crate::state_machine::{self, Command, Op, Reply, level};
@@ -28,6 +28,9 @@ impl JobLeader<'_> {
     ) -> Result<Response, Failed> {
         if let Some(reply) = self.not_finalized(group, &command).await? {
             return Ok(self.0.committed(reply));
+        }
+        if let Some(response) = self.lost_notification(group, &command)? {
+            return Ok(response);
         }
         let rules = &self.0.job_rules;
         if command
@@ -84,9 +87,10 @@ impl JobLeader<'_> {
         command: &job::JobCommand,
     ) -> Result<Option<Reply>, Failed> {
         let (op, slot) = match &command.step {
-            JobStep::CreateWith(..) | JobStep::ChangeWith(..) | JobStep::SetOnFailure(_) => {
-                (Op::JobStep(command.clone()), None)
-            }
+            JobStep::CreateWith(..)
+            | JobStep::ChangeWith(..)
+            | JobStep::SetOnFailure(_)
+            | JobStep::Notify(_) => (Op::JobStep(command.clone()), None),
             JobStep::TellFailure { slot } => (Op::JobStep(command.clone()), Some(*slot)),
             _ => return Ok(None),
         };
@@ -102,6 +106,33 @@ impl JobLeader<'_> {
         let known = job::get(&rows, group, command.job)?;
         let told = job::may_tell(&rows, group, known.as_deref(), &command, slot)?;
         Ok(told.err().map(|refusal| refused(at, refusal, None)))
+    }
+
+    /// Responds to a claim of a notification that would be refused, so that it is not logged: all
+    /// workers race for each notification.
+    fn lost_notification(
+        &self,
+        group: GroupId,
+        command: &job::JobCommand,
+    ) -> Result<Option<Response>, Failed> {
+        let JobStep::Notify(notify) = &command.step else {
+            return Ok(None);
+        };
+        let NotifyStep::Claim { attempt } = notify.step else {
+            return Ok(None);
+        };
+        let rows = self.0.rows()?;
+        let mut stamped = command.clone();
+        stamped.at_ms = self.0.now_ms()?;
+        let wait = job::claim_wait_ms(&rows, group, &stamped, notify, attempt)?;
+        Ok(match wait {
+            Ok(0) => None,
+            Ok(wait_ms) => Some(Response::Jobs(JobsAnswer::NotYet { wait_ms })),
+            Err(refusal) => {
+                let at = state_machine::version(&rows, group)?;
+                Some(self.0.committed(refused(at, refusal, None)))
+            }
+        })
     }
 
     async fn write(
@@ -322,7 +353,22 @@ impl JobLeader<'_> {
                     outputs: job::outputs(&rows, group, job)?,
                 }))
             }
+            JobsQuery::Notifications { from, to } => self.notifications(group, from, to)?,
         })
+    }
+
+    fn notifications(&self, group: GroupId, from: JobId, to: JobId) -> Result<JobsAnswer, Failed> {
+        let rows = self.0.rows()?;
+        if level::get(&rows)? < job::QUEUE_LEVEL {
+            return Ok(JobsAnswer::Notifications(None));
+        }
+        let (queued, next) = job::notifications(&rows, group, from, to)?;
+        let now_ms = self.0.now_ms()?;
+        Ok(JobsAnswer::Notifications(Some(NotificationPage {
+            queued,
+            next,
+            now_ms,
+        })))
     }
 
     async fn look(&self, group: GroupId, id: JobId) -> Result<JobsAnswer, Failed> {

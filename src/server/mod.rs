@@ -54,7 +54,7 @@ pub(crate) use heard::{RENEW_MS, SILENT_MS};
 #[cfg(any(test, feature = "jobs"))]
 pub(crate) use job_messages::JobsQuery;
 #[cfg(feature = "jobs")]
-pub(crate) use job_messages::{JobMore, JobSeen, JobWorkers, JobsAnswer};
+pub(crate) use job_messages::{JobMore, JobSeen, JobWorkers, JobsAnswer, NotificationPage};
 pub(crate) use lease_messages::{LeasesAnswer, LeasesQuery};
 pub(crate) use member_messages::MembersAsk;
 pub use member_messages::{MemberRole, MemberStatus};

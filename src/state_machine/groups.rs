@@ -1,6 +1,6 @@
 //! What a group keeps beside its slots, tasks or jobs: its version, and what changed when.
 
-use super::rows::{self, CHANGE, HEAD, PAGE_BYTES, Rows, RowsMut};
+use super::rows::{self, CHANGE, HEAD, LEVEL, PAGE_BYTES, Rows, RowsMut};
 use crate::codec::{Decode, Encode, MalformedError};
 use crate::id::{GroupId, Version};
 
@@ -15,6 +15,13 @@ pub(super) struct GroupHead {
 
 pub(super) fn head<R: Rows>(rows: &R, group: GroupId) -> Result<GroupHead, R::Error> {
     Ok(rows::find(rows, &rows::key(HEAD, group, &[]))?.unwrap_or_default())
+}
+
+/// Returns whether the cluster has been finalized at this feature level or a later one. Commands
+/// branch on this instead of `level::get`, because that module depends on them.
+pub(super) fn has_level<R: Rows>(rows: &R, level: u32) -> Result<bool, R::Error> {
+    let raised: Option<u32> = rows::find(rows, &rows::key(LEVEL, GroupId::NETWORK, &[]))?;
+    Ok(raised.is_some_and(|raised| raised >= level))
 }
 
 /// The last command of the group is at `version`.

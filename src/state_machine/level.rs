@@ -81,6 +81,8 @@ pub(crate) fn of(command: &Command) -> u32 {
             task::TaskStep::Release(_) => 2,
         },
         Op::JobStep(command) => match &command.step {
+            job::JobStep::Notify(_) => 3,
+            step if step.on_failure().is_some_and(job::Action::has_url_file) => 3,
             job::JobStep::Create(_)
             | job::JobStep::Change(_)
             | job::JobStep::Delete

@@ -50,6 +50,12 @@ tables! {
     JOB_ON_FAILURE = b'q';
     /// Id -> the last failure of which somebody was told.
     JOB_TOLD = b'w';
+    /// Id, kind of failure -> a notification that has not been delivered.
+    JOB_NOTIFICATION = b'A';
+    /// Id, kind of failure -> the quiet period after a delivered notification.
+    JOB_QUIET = b'Q';
+    /// Nothing -> the destinations of notifications that are busy.
+    JOB_DESTINATIONS = b'D';
     /// Id, number of a row -> the end of the output of an execution that has succeeded.
     JOB_OUTPUT = b'o';
     /// Name -> lease.

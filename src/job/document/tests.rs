@@ -111,13 +111,13 @@ fn what_is_wrong_is_refused_with_its_field() {
         (json!({"type": "EXACTLY_ONCE"}), "type", "AT_LEAST_ONCE"),
         (json!({"type": null}), "type", "needs"),
         (json!({"retries": 3}), "retries", "no such field"),
-        (json!({"api": "example.com/x"}), "api", "no URL"),
+        (json!({"api": "example.com/x"}), "api", "invalid URL"),
         (
             json!({"api": "ftp://example.com/x"}),
             "api",
             "http or https",
         ),
-        (json!({"api": "https://"}), "api", "no URL"),
+        (json!({"api": "https://"}), "api", "invalid URL"),
         (
             json!({"api": "https://me:pw@example.com/"}),
             "api",
@@ -166,10 +166,14 @@ fn what_is_wrong_is_refused_with_its_field() {
             "0 to 1000",
         ),
         (json!({"isRecurring": "yes"}), "isRecurring", "boolean"),
-        (json!({"method": "BREW"}), "method", "none of"),
+        (json!({"method": "BREW"}), "method", "not one of"),
         (json!({"method": "GET", "body": "x"}), "body", "no body"),
         (json!({"headers": {"Host": "x"}}), "headers.Host", "itself"),
-        (json!({"headers": {"a b": "x"}}), "headers.a b", "no name"),
+        (
+            json!({"headers": {"a b": "x"}}),
+            "headers.a b",
+            "invalid header name",
+        ),
         (json!({"headers": {"A": "x\r\ny"}}), "headers.A", "ASCII"),
         (
             json!({"description": "x".repeat(2_000)}),

@@ -74,7 +74,7 @@ pub(super) const EVERY_S_MAX: u64 = 7 * 24 * 60 * 60;
 pub(super) fn read(text: &str, clocks: &Clocks) -> Result<Times, String> {
     if !text.is_ascii() {
         return Err(format!(
-            "{text:?} is no schedule: write six fields, {FIELD_NAMES}"
+            "invalid schedule {text:?}: write six fields, {FIELD_NAMES}"
         ));
     }
     let words: Vec<&str> = text.split_ascii_whitespace().collect();
@@ -112,13 +112,13 @@ fn short_form(words: &[&str]) -> Result<Times, String> {
             }
         }
         ("@reboot", _) => Err(
-            "@reboot is no schedule: a job belongs to the cluster, and not to one machine. \
+            "@reboot is not supported: a job belongs to the cluster, and not to one machine. \
              Use a service of the machine instead"
                 .into(),
         ),
         _ => {
             let known = SHORT_FORMS.map(|(name, _)| name).join(", ");
-            Err(format!("{form:?} is none of {known}, @every 5m"))
+            Err(format!("{form:?} is not one of {known}, @every 5m"))
         }
     }
 }
@@ -134,7 +134,7 @@ fn single(text: &str, clocks: &Clocks) -> Result<Tick, String> {
     let time = text.find('T').map_or(text.len(), |at| at + 1);
     let offset = text[time..].find(['Z', 'z', '+', '-']);
     let (civil, offset) = text.split_at(offset.map_or(text.len(), |at| time + at));
-    let malformed = || format!("{text:?} is no date and time: write it as 2027-01-01T09:00:00");
+    let malformed = || format!("invalid date and time {text:?}: write it as 2027-01-01T09:00:00");
     let seconds = if civil.len() == "2027-01-01T09:00".len() {
         ":00"
     } else {
@@ -192,7 +192,7 @@ fn fields(words: &[&str]) -> Result<Times, String> {
             _ => field.unwrapped(word),
         });
     let cron = parser.build().parse(&plain.collect::<Vec<_>>().join(" "));
-    let cron = cron.map_err(|error| format!("{:?} is no schedule: {error}", words.join(" ")))?;
+    let cron = cron.map_err(|error| format!("invalid schedule {:?}: {error}", words.join(" ")))?;
     if words[HOUR].contains(['*', '/']) {
         Ok(Times::Running(cron))
     } else {
@@ -229,7 +229,10 @@ fn check_names(at: usize, word: &str) -> Result<(), String> {
         if plain.bytes().any(|byte| byte.is_ascii_alphabetic()) && !names.contains(&plain) {
             return Err(match names {
                 [] => format!("{word:?} has letters in a field of numbers"),
-                _ => format!("{word:?} has a name that is none of {}", names.join(", ")),
+                _ => format!(
+                    "{word:?} has a name that is not one of {}",
+                    names.join(", ")
+                ),
             });
         }
     }

@@ -398,7 +398,10 @@ async fn graceful_stop_waits_for_the_alert_of_a_missed_tick() {
     let mut worker = worker(&jobs).await;
     let webhook = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!("http://{}/", webhook.local_addr().unwrap());
-    worker.caller = Caller::new(&JobRules::new().local_calls().on_failure(url));
+    let caller = Caller::new(&JobRules::new().local_calls().on_failure(url));
+    let mut notifier = Notifier::new(jobs.leader().clone(), caller);
+    notifier.ignores_queue = true;
+    worker.notifier = Arc::new(notifier);
     worker.start_due();
     assert_eq!(worker.doing.len(), 1);
     worker.is_stopping = true;

@@ -167,6 +167,11 @@ async fn steps_that_an_older_release_cannot_read_wait_for_the_end_of_the_upgrade
         JobStep::ChangeWith(spec(call()), None),
         JobStep::SetOnFailure(None),
         JobStep::TellFailure { slot: slot() },
+        JobStep::Notify(job::NotifyCommand {
+            kind: job::FailureKind::Failed,
+            queued: Version::ZERO,
+            step: NotifyStep::Claim { attempt: 1 },
+        }),
     ];
     for step in steps.clone() {
         let answer = done(&voters, command(job, 5, step)).await;

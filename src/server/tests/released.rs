@@ -2,7 +2,9 @@
 
 use super::super::backup::{BackupHead, BackupPiece};
 use super::super::health::{HealthReport, HealthRequest};
-use super::super::job_messages::{JobMore, JobSeen, JobWorkers, JobsAnswer, JobsQuery};
+use super::super::job_messages::{
+    JobMore, JobSeen, JobWorkers, JobsAnswer, JobsQuery, NotificationPage,
+};
 use super::super::lease_messages::{LeasesAnswer, LeasesQuery};
 use super::super::member_messages::{Levels, MemberRole, MemberStatus, MembersAsk};
 use super::super::messages::{
@@ -212,6 +214,10 @@ fn of_questions_about_jobs() -> Vec<Line> {
         ask("Executions", JobsQuery::Executions { job, before }),
         ask("LookUpMade", JobsQuery::LookUpMade { by: claim(1) }),
         ask("More", JobsQuery::More { job }),
+        ask(
+            "Notifications",
+            JobsQuery::Notifications { from: job, to: job },
+        ),
     ]
 }
 
@@ -365,6 +371,14 @@ fn of_answers_about_jobs() -> Vec<Line> {
         answer("Executions", JobsAnswer::Executions(executions())),
         answer("Time", JobsAnswer::Time(NOW_MS)),
         answer("More", JobsAnswer::More(more.into())),
+        answer(
+            "Notifications",
+            JobsAnswer::Notifications(Some(NotificationPage {
+                queued: Vec::new(),
+                next: Some(job().id),
+                now_ms: NOW_MS,
+            })),
+        ),
     ]
 }
 

@@ -6,6 +6,8 @@
 //! Nothing here knows schedules or time zones. A tick is a civil time that a worker has found to be
 //! due; the rules only say which worker gets it.
 
+mod audit;
+mod notifications;
 mod on_failure;
 mod past;
 mod record;
@@ -20,10 +22,13 @@ use std::fmt;
 use std::sync::Arc;
 
 use super::rows::RowsMut;
-use super::task::{ClaimId, Failure, HistoryAction, HistoryRow, Outcome, check_who, note_history};
+use super::task::{ClaimId, Failure, HistoryAction, Outcome, check_who};
 use crate::codec::{Decode, Encode, Unused};
 use crate::id::{GroupId, Version};
 
+pub(crate) use notifications::{
+    NotifyCommand, NotifyStep, QUEUE_LEVEL, QueuedNotification, claim_wait_ms, notifications,
+};
 pub(crate) use on_failure::{ALL_JOBS, may_tell, on_failure};
 pub(crate) use past::{OutputRow, outputs, past};
 pub(crate) use record::{
@@ -35,10 +40,16 @@ pub(crate) use spec::{Action, JobSpec, SPEC_BYTES_MAX};
 pub(crate) use table::{ChangedJobs, changes, created_by, get, named, page};
 pub use tick::Tick;
 
+#[cfg(any(test, feature = "jobs"))]
+pub(crate) use notifications::{DeliveryResult, FailureKind};
+#[cfg(feature = "jobs")]
+pub(crate) use notifications::{DestinationId, NotificationRow, failure_of};
 #[cfg(feature = "jobs")]
 pub(crate) use on_failure::TOLD_PAUSE_MS;
 #[cfg(feature = "jobs")]
-pub(crate) use spec::{ARGUMENTS_MAX, NO_TIMEOUT_MS, TIMEOUT_MS_MAX, TIMEOUT_MS_MIN, check_name};
+pub(crate) use spec::{
+    ARGUMENTS_MAX, NO_TIMEOUT_MS, TIMEOUT_MS_MAX, TIMEOUT_MS_MIN, URL_FROM_FILE, check_name,
+};
 #[cfg(any(test, feature = "jobs"))]
 pub(crate) use spec::{Call, FirstSpec, JobOptions, Overlap};
 #[cfg(feature = "jobs")]
@@ -137,6 +148,8 @@ pub(crate) enum JobStep {
         code: i32,
         output: String,
     },
+    /// A step on one of the job's queued failure notifications.
+    Notify(NotifyCommand),
 }
 
 /// So many ticks, from the first to the last of them.
@@ -168,6 +181,7 @@ impl JobStep {
             | Self::Skip(_)
             | Self::KeepFailures
             | Self::TellFailure { .. }
+            | Self::Notify(_)
             | Self::Succeed { .. } => None,
             Self::Unused2(never) | Self::Unused8(never) => match *never {},
         }
@@ -185,7 +199,7 @@ impl JobStep {
     }
 
     /// What is done from now on when the job fails.
-    fn on_failure(&self) -> Option<&Action> {
+    pub(crate) fn on_failure(&self) -> Option<&Action> {
         match self {
             Self::CreateWith(_, action) => Some(action),
             Self::ChangeWith(_, action) | Self::SetOnFailure(action) => action.as_deref(),
@@ -220,6 +234,7 @@ impl JobCommand {
             JobStep::Succeed { output, .. } if output.len() > ERROR_BYTES_MAX => {
                 Err("the output of a job that is kept has 256 bytes at most")
             }
+            JobStep::Notify(notify) => notify.check(),
             JobStep::Finish { outcome, .. } => check_error(outcome),
             JobStep::Fail { failure, .. } => check_error(&Outcome::Failed(failure.clone())),
             JobStep::Skip(SkippedTicks { first, last, .. })
@@ -245,6 +260,7 @@ impl fmt::Display for JobCommand {
             JobStep::Change(_) | JobStep::ChangeWith(..) => f.write_str("change")?,
             JobStep::SetOnFailure(_) => f.write_str("set what is done after failures of")?,
             JobStep::TellFailure { slot } => write!(f, "tell of the failure {slot} of")?,
+            JobStep::Notify(_) => f.write_str("notify of a failure of")?,
             JobStep::Succeed { slot, .. } => write!(f, "finish {slot}, succeeded, of")?,
             JobStep::ResumeFrom { .. } => f.write_str("resume")?,
             JobStep::Delete => f.write_str("delete")?,
@@ -330,15 +346,22 @@ pub(crate) fn apply<R: RowsMut>(
             let (at, action) = ((group, version), action.as_deref());
             let set = on_failure::set_for_all(rows, at, command, action)?;
             if set == Ok(true) {
-                note(rows, group, version, command, ALL_JOBS)?;
+                audit::record(rows, group, version, command, None)?;
             }
             let (refused, job) = (set.err(), None);
             return Ok(JobReply { refused, job });
         }
-        (_, JobStep::TellFailure { slot }) => {
-            let refused = on_failure::tell(rows, group, known.as_deref(), command, *slot)?;
+        (job, JobStep::TellFailure { slot }) => {
+            let refused =
+                notifications::claim_directly(rows, group, job.as_deref(), command, *slot)?;
             return Ok(JobReply {
                 refused,
+                job: known,
+            });
+        }
+        (_, JobStep::Notify(notify)) => {
+            return Ok(JobReply {
+                refused: notifications::apply(rows, group, command, notify)?,
                 job: known,
             });
         }
@@ -352,7 +375,7 @@ pub(crate) fn apply<R: RowsMut>(
         (Some(job), JobStep::Delete) if job.operated > command.seen => Err(JobRefusal::Changed),
         (Some(job), JobStep::Delete) => {
             table::remove(rows, group, job, version)?;
-            note(rows, group, version, command, job.id)?;
+            audit::record(rows, group, version, command, Some(job))?;
             return Ok(JobReply {
                 refused: None,
                 job: None,
@@ -369,11 +392,14 @@ pub(crate) fn apply<R: RowsMut>(
     let (refused, job) = match done {
         Ok(Some(mut next)) => {
             next.changed = version;
+            if let Some(before) = &known {
+                notifications::enqueue(rows, group, command.at_ms, before, &next)?;
+            }
             let past = next.trim();
             table::put(rows, group, known.as_deref(), &next)?;
             past::keep(rows, group, next.id, &past)?;
             keep_more(rows, (group, version), command, &next)?;
-            note(rows, group, version, command, next.id)?;
+            audit::record(rows, group, version, command, Some(&next))?;
             (None, Some(next.into()))
         }
         Ok(None) => (None, known),
@@ -406,33 +432,6 @@ fn keep_more<R: RowsMut>(
         _ => {}
     }
     Ok(())
-}
-
-/// Remembers what an operator has done to a job.
-fn note<R: RowsMut>(
-    rows: &mut R,
-    group: GroupId,
-    version: Version,
-    command: &JobCommand,
-    job: JobId,
-) -> Result<(), R::Error> {
-    let Some(kind) = command.step.history_action() else {
-        return Ok(());
-    };
-    let entry = HistoryRow {
-        version,
-        at_ms: command.at_ms,
-        by: command.by.clone(),
-        task: match job {
-            ALL_JOBS => "all jobs".into(),
-            job => job.to_string(),
-        },
-        generation: Version::ZERO,
-        kind,
-        id: command.id,
-        made: command.id,
-    };
-    note_history(rows, group, &entry)
 }
 
 fn create<R: RowsMut>(

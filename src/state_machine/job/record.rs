@@ -37,6 +37,10 @@ impl JobId {
     /// No job has it.
     pub(crate) const NONE: Self = Self(0);
 
+    /// The range of all IDs.
+    #[cfg(any(test, feature = "jobs"))]
+    pub(crate) const ALL: std::ops::RangeInclusive<Self> = Self::NONE..=Self(u64::MAX);
+
     pub(crate) fn of(version: Version) -> Self {
         Self(version.as_u64())
     }

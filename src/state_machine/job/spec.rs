@@ -23,6 +23,9 @@ pub(crate) const TIMEOUT_MS_MAX: u64 = 30 * 24 * 60 * 60 * 1_000;
 /// In place of a timeout: a command may take as long as it likes.
 pub(crate) const NO_TIMEOUT_MS: u64 = u64::MAX;
 
+/// Precedes the name of a file on the workers, in place of the URL of a failure webhook.
+pub(crate) const URL_FROM_FILE: &str = "file:";
+
 /// What a job is. Its encoding begins with the length of the schedule, which is never 0.
 pub(crate) type JobSpec = Grown<FirstSpec, JobOptions>;
 
@@ -88,6 +91,11 @@ impl Action {
             Self::Command(argv) => argv.first().map(String::as_str),
             Self::Call(_) => None,
         }
+    }
+
+    /// Returns whether the URL is in a file, which workers before feature level 3 cannot read.
+    pub(crate) fn has_url_file(&self) -> bool {
+        matches!(self, Self::Call(call) if call.url.starts_with(URL_FROM_FILE))
     }
 
     pub(super) fn check(&self) -> Result<(), &'static str> {

@@ -58,6 +58,7 @@ impl<'a> JobTransition<'a> {
             | JobStep::CreateWith(..)
             | JobStep::SetOnFailure(_)
             | JobStep::TellFailure { .. }
+            | JobStep::Notify(_)
             | JobStep::Delete => Ok(None),
             JobStep::Unused2(never) | JobStep::Unused8(never) => match *never {},
         }

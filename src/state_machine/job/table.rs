@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::record::{JobId, JobRow};
-use super::{JobRefusal, JobSpec, on_failure, past};
+use super::{JobRefusal, JobSpec, notifications, on_failure, past};
 use crate::codec::{Decode, Encode, MalformedError};
 use crate::id::{GroupId, Version};
 use crate::state_machine::groups;
@@ -201,6 +201,7 @@ pub(super) fn remove<R: RowsMut>(
     rows.delete(job_key(group, job.id));
     past::forget(rows, group, job.id)?;
     on_failure::forget(rows, group, job.id)?;
+    notifications::forget(rows, group, job.id)?;
     let mut totals = totals(rows, group)?;
     totals.jobs = totals.jobs.saturating_sub(1);
     let bytes = JobRow::bytes_max(&job.spec) as u64;

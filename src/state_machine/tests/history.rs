@@ -17,6 +17,7 @@ const THIRD: &str = include_str!("../fixtures/history-3.txt");
 const FOURTH: &str = include_str!("../fixtures/history-4.txt");
 const FIFTH: &str = include_str!("../fixtures/history-5.txt");
 const SIXTH: &str = include_str!("../fixtures/history-6.txt");
+const NOTIFICATIONS: &str = include_str!("../fixtures/history-notifications.txt");
 
 const NOW_MS: u64 = 1_704_067_200_000;
 
@@ -397,6 +398,68 @@ fn of_jobs_of_second_level() -> Vec<Command> {
     steps.into_iter().map(command).collect()
 }
 
+/// Level 3: a failure queues a notification, and workers take each step on it.
+fn of_notifications() -> Vec<Command> {
+    use super::super::job::{DeliveryResult, FailureKind, JobStep, NotifyCommand, NotifyStep};
+    let raise = Command {
+        group: GroupId::NETWORK,
+        op: Op::Level(level::Raise(3)),
+    };
+    // The job is created at version 1, and fails at version 6.
+    let mut commands = of_jobs_of_second_level();
+    commands.truncate(5);
+    commands.insert(1, raise);
+    let error = || "HTTP 503".to_owned();
+    let settle = |result| NotifyStep::Settle {
+        result,
+        pause_ms: 0,
+    };
+    let steps = [
+        (4, NotifyStep::Claim { attempt: 1 }),
+        (
+            4,
+            settle(DeliveryResult::Retry {
+                error: error(),
+                after_ms: 0,
+            }),
+        ),
+        (5, NotifyStep::Claim { attempt: 2 }),
+        (5, settle(DeliveryResult::GiveUp { error: error() })),
+        (6, NotifyStep::Discard { attempts: 1 }),
+        (4, settle(DeliveryResult::Delivered)),
+    ];
+    let template = commands[0].clone();
+    let Op::JobStep(job) = &template.op else {
+        unreachable!("it creates a job")
+    };
+    let abandon = JobStep::Abandon {
+        slot: Slot::Tick(Tick::new(2024, 1, 1, 0, 0, 3).unwrap()),
+    };
+    let claim = JobStep::Claim {
+        slot: Slot::Tick(Tick::new(2024, 1, 1, 0, 0, 3).unwrap()),
+        attempt: 1,
+    };
+    let notify = |kind, queued, step| {
+        let queued = Version::new(queued);
+        JobStep::Notify(NotifyCommand { kind, queued, step })
+    };
+    let steps = steps.map(|(id, step)| (id, notify(FailureKind::Failed, 6, step)));
+    // This notification stays claimed, so that its rows are in the fixture.
+    let claimed = notify(FailureKind::Abandoned, 14, NotifyStep::Claim { attempt: 1 });
+    for (id, step) in steps
+        .into_iter()
+        .chain([(7, claim), (7, abandon), (8, claimed)])
+    {
+        let op = Op::JobStep(job::JobCommand {
+            id: ClaimId([id; 16]),
+            step,
+            ..job.clone()
+        });
+        commands.push(Command { op, ..template });
+    }
+    commands
+}
+
 /// A fixture without the jobs of builds before release 0.1.0. No release has written their commands.
 /// So they are refused, and never taken for something else.
 fn without_first_jobs(fixture: &str) -> String {
@@ -455,4 +518,5 @@ fn old_commands_are_read_answered_and_stored_as_they_ever_were() {
     check(&of_fourth_builds(), FOURTH);
     check(&of_second_level(), FIFTH);
     check(&of_jobs_of_second_level(), SIXTH);
+    check(&of_notifications(), NOTIFICATIONS);
 }

@@ -1,0 +1,266 @@
+//! Drains the queue of failure notifications, with one task for each destination.
+//!
+//! Every worker runs a dispatcher. The claims in `state_machine/job/notifications.rs` decide which
+//! one sends, so the queue and the rate limit survive the death of any worker.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::task::{AbortHandle, JoinSet};
+use tokio::time::{Instant, sleep, timeout};
+use tokio_util::sync::CancellationToken;
+
+use super::JobsError;
+use super::delivery::{self, DeliveryError, SEND_INTERVAL};
+use super::failure_report::Incident;
+use super::leader::{JobStepped, until_known};
+use super::notifier::Notifier;
+use crate::id::Version;
+use crate::server::NotificationPage;
+use crate::state_machine::job::{
+    Action, DeliveryResult, DestinationId, ERROR_BYTES_MAX, JobRow, JobStep, NotificationRow,
+    NotifyCommand, NotifyStep, QueuedNotification,
+};
+use crate::state_machine::task::ClaimId;
+
+/// The pause between two listings of the queue. It grows with the queue, to spare the leader.
+const LIST_INTERVAL: Duration = Duration::from_millis(500);
+const LIST_INTERVAL_PER_ROW: Duration = Duration::from_millis(5);
+
+/// How often a busy destination is checked: its claim usually ends long before its timeout.
+const BUSY_INTERVAL: Duration = Duration::from_secs(5);
+
+/// How long a worker that stops waits for the leader before it leaves the queue to others.
+const STOP_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The most destinations that one worker sends to concurrently.
+const SENDERS_MAX: usize = 256;
+
+/// How long a refused notification is retried.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(24 * 60 * 60);
+
+/// How long operators see a notification that was not delivered.
+const UNDELIVERED_TTL: Duration = Duration::from_secs(7 * 24 * 60 * 60);
+
+/// How long a notification without a destination waits for a worker that has `--on-failure`.
+const NO_DESTINATION_TTL: Duration = Duration::from_secs(10 * 60);
+
+/// Sends notifications until `stop`, and then one more to each destination that is free.
+pub(super) async fn dispatch(notifier: Arc<Notifier>, stop: CancellationToken) {
+    let mut dispatcher = Dispatcher {
+        notifier,
+        stop: stop.clone(),
+        senders: JoinSet::new(),
+        active: BTreeMap::new(),
+    };
+    stop.run_until_cancelled(dispatcher.run()).await;
+    if let Ok(Ok(Some(queue))) = timeout(STOP_TIMEOUT, dispatcher.notifier.queue()).await {
+        dispatcher.start_due(queue);
+    }
+    while dispatcher.senders.join_next().await.is_some() {}
+}
+
+struct Dispatcher {
+    notifier: Arc<Notifier>,
+    stop: CancellationToken,
+    senders: JoinSet<()>,
+    active: BTreeMap<DestinationId, AbortHandle>,
+}
+
+impl Dispatcher {
+    async fn run(&mut self) {
+        loop {
+            let (rows, next_due) = match self.notifier.queue().await {
+                Ok(Some(queue)) => (queue.queued.len(), self.start_due(queue)),
+                Ok(None) => (0, Duration::MAX),
+                Err(_) => (0, Duration::ZERO),
+            };
+            let pause = LIST_INTERVAL + LIST_INTERVAL_PER_ROW * rows as u32;
+            sleep(pause).await;
+            tokio::select! {
+                () = self.notifier.changed.notified() => {}
+                () = sleep(next_due.saturating_sub(pause)) => {}
+                Some(_) = self.senders.join_next() => {}
+            }
+            while self.senders.try_join_next().is_some() {}
+        }
+    }
+
+    /// Starts a sender for each idle destination with work, and returns when more work is due.
+    fn start_due(&mut self, mut queue: NotificationPage) -> Duration {
+        self.active.retain(|_, sender| !sender.is_finished());
+        queue.queued.sort_by_key(|one| one.row.queued);
+        let mut due = BTreeMap::<DestinationId, Vec<DueNotification>>::new();
+        let mut next_due = Duration::MAX;
+        for QueuedNotification { row, destination } in queue.queued {
+            let age = Duration::from_millis(queue.now_ms.abs_diff(row.queued_ms));
+            let has_destination = destination.is_some() || self.notifier.has_fallback();
+            let retry = row.retry.filter(|_| has_destination);
+            let wait = match retry {
+                Some(retry) => Duration::from_millis(retry.remaining_ms(queue.now_ms)),
+                None if row.attempts == 0 => NO_DESTINATION_TTL.saturating_sub(age),
+                None => UNDELIVERED_TTL.saturating_sub(age),
+            };
+            if !wait.is_zero() {
+                next_due = next_due.min(wait);
+                continue;
+            }
+            due.entry(destination).or_default().push(DueNotification {
+                row,
+                is_expired: retry.is_none(),
+                retry_until: Instant::now() + RETRY_TIMEOUT.saturating_sub(age),
+            });
+        }
+        for (destination, notifications) in due {
+            if self.active.len() < SENDERS_MAX && !self.active.contains_key(&destination) {
+                let sender = DestinationSender {
+                    notifier: self.notifier.clone(),
+                    stop: self.stop.clone(),
+                };
+                let handle = self.senders.spawn(sender.run(notifications));
+                self.active.insert(destination, handle);
+            }
+        }
+        next_due
+    }
+}
+
+struct DueNotification {
+    row: NotificationRow,
+    /// It is to be discarded instead of sent.
+    is_expired: bool,
+    retry_until: Instant,
+}
+
+enum NotificationClaim {
+    Won(ClaimId, Action, Arc<JobRow>),
+    /// The destination is busy for this long at most.
+    Busy(Duration),
+    /// Another worker has handled the notification, or it has no destination any more.
+    Gone,
+}
+
+/// Sends the notifications of one destination, oldest first.
+struct DestinationSender {
+    notifier: Arc<Notifier>,
+    stop: CancellationToken,
+}
+
+impl DestinationSender {
+    async fn run(self, notifications: Vec<DueNotification>) {
+        for due in notifications {
+            let claimed = tokio::select! {
+                claimed = self.claim(&due) => claimed,
+                () = self.stopped_long_ago() => return,
+            };
+            let (pause, has_lost) = match claimed {
+                Ok(NotificationClaim::Won(id, action, job)) => {
+                    (self.attempt(&due, id, &action, &job).await, false)
+                }
+                Ok(NotificationClaim::Busy(wait)) => (wait, true),
+                Ok(NotificationClaim::Gone) => (Duration::ZERO, false),
+                Err(_) => return,
+            };
+            let paused = sleep(pause.min(BUSY_INTERVAL));
+            if self.stop.run_until_cancelled(paused).await.is_none() || has_lost {
+                return;
+            }
+        }
+    }
+
+    async fn stopped_long_ago(&self) {
+        self.stop.cancelled().await;
+        sleep(STOP_TIMEOUT).await;
+    }
+
+    /// Claims the notification, or discards it if it has expired.
+    async fn claim(&self, due: &DueNotification) -> Result<NotificationClaim, JobsError> {
+        let id = self.notifier.leader.new_claim_id();
+        let attempts = due.row.attempts;
+        if due.is_expired {
+            let discard = NotifyStep::Discard { attempts };
+            self.commit(&due.row, id, discard).await?;
+            return Ok(NotificationClaim::Gone);
+        }
+        loop {
+            let Some(action) = self.notifier.destination(due.row.job).await? else {
+                return Ok(NotificationClaim::Gone);
+            };
+            let attempt = attempts.saturating_add(1);
+            let claim = NotifyStep::Claim { attempt };
+            let wait = match self.commit(&due.row, id, claim).await? {
+                JobStepped::NotYet { wait_ms } => Duration::from_millis(wait_ms),
+                JobStepped::Taken(reply) => {
+                    return Ok(match (reply.refused, reply.job) {
+                        (None, Some(job)) => NotificationClaim::Won(id, action, job),
+                        _ => NotificationClaim::Gone,
+                    });
+                }
+            };
+            // Giving up over the usual pause would leave the destination idle until the next listing.
+            if wait > SEND_INTERVAL {
+                return Ok(NotificationClaim::Busy(wait));
+            }
+            sleep(wait).await;
+        }
+    }
+
+    /// Sends the notification, records the result, and returns how long the destination is busy.
+    async fn attempt(
+        &self,
+        due: &DueNotification,
+        id: ClaimId,
+        action: &Action,
+        job: &JobRow,
+    ) -> Duration {
+        let row = &due.row;
+        let incident = Incident {
+            kind: row.kind,
+            slot: row.slot,
+            reason: row.reason.clone(),
+            worker: row.worker.clone(),
+        };
+        let (result, pause) = match self.notifier.send(action, job, &incident).await {
+            Ok(()) => (DeliveryResult::Delivered, SEND_INTERVAL),
+            Err(error) => {
+                let is_retried = error.is_safe_to_retry() && Instant::now() < due.retry_until;
+                self.notifier.log_failure(job, &error, is_retried);
+                let result = failed(&error, is_retried, row.attempts.saturating_add(1));
+                (result, error.retry_after().max(SEND_INTERVAL))
+            }
+        };
+        let pause_ms = pause.as_millis() as u64;
+        let settle = NotifyStep::Settle { result, pause_ms };
+        // It fails only if this node shuts down, and then the claim expires.
+        let _ = self.commit(row, id, settle).await;
+        pause
+    }
+
+    async fn commit(
+        &self,
+        row: &NotificationRow,
+        id: ClaimId,
+        step: NotifyStep,
+    ) -> Result<JobStepped, JobsError> {
+        let leader = &self.notifier.leader;
+        let step = JobStep::Notify(NotifyCommand {
+            kind: row.kind,
+            queued: row.queued,
+            step,
+        });
+        let command = leader.command(row.job, id, Version::ZERO, step);
+        until_known(|| async { Ok(leader.step(command.clone()).await?) }).await
+    }
+}
+
+fn failed(cause: &DeliveryError, is_retried: bool, attempt: u32) -> DeliveryResult {
+    let mut error = cause.to_string();
+    error.truncate(error.floor_char_boundary(ERROR_BYTES_MAX));
+    if is_retried {
+        let after_ms = delivery::backoff(attempt).as_millis() as u64;
+        DeliveryResult::Retry { error, after_ms }
+    } else {
+        DeliveryResult::GiveUp { error }
+    }
+}

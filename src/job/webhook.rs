@@ -1,0 +1,61 @@
+//! The URL of a failure webhook. It is a credential, because Slack's contains the token, so it is
+//! masked like a header value and can be kept in a file on the workers.
+
+use std::path::Path;
+
+use url::Url;
+
+use super::headers::{self, HIDDEN};
+use super::new_job::{OnFailure, WebhookUrl};
+use crate::state_machine::job::{Action, URL_FROM_FILE};
+
+/// Returns the URL as a job stores it. `check` validates a literal one.
+pub(super) fn read(
+    given: WebhookUrl,
+    check: impl FnOnce(&str) -> Result<(), String>,
+) -> Result<String, String> {
+    match given {
+        WebhookUrl::File { file } if headers::is_file_name(&file) => {
+            Ok(format!("{URL_FROM_FILE}{file}"))
+        }
+        WebhookUrl::File { .. } => Err(headers::INVALID_FILE_NAME.into()),
+        WebhookUrl::Text(url) if url == mask(&url) => {
+            Err("this URL is masked: write the full URL".into())
+        }
+        WebhookUrl::Text(url) => check(&url).map(|()| url),
+    }
+}
+
+/// Returns the URL to call. An error never contains it.
+pub(super) fn resolve(stored: &str, secrets: Option<&Path>) -> Result<String, String> {
+    match stored.strip_prefix(URL_FROM_FILE) {
+        Some(file) => headers::read_secret("the URL", file, secrets),
+        None => Ok(stored.into()),
+    }
+}
+
+/// Returns an `onFailure` without its credentials.
+pub(super) fn show(action: &Action) -> OnFailure {
+    match action {
+        Action::Call(call) => OnFailure {
+            api: Some(match call.url.strip_prefix(URL_FROM_FILE) {
+                Some(file) => WebhookUrl::File { file: file.into() },
+                None => WebhookUrl::Text(mask(&call.url)),
+            }),
+            method: Some(call.method.clone()),
+            headers: Some(call.headers.iter().map(headers::show).collect()),
+            command: None,
+        },
+        Action::Command(argv) => OnFailure {
+            command: Some(argv.clone()),
+            ..OnFailure::default()
+        },
+    }
+}
+
+fn mask(url: &str) -> String {
+    match Url::parse(url) {
+        Ok(url) => format!("{}/{HIDDEN}", url.origin().ascii_serialization()),
+        Err(_) => HIDDEN.into(),
+    }
+}
