@@ -12,13 +12,14 @@ import uuid
 import requests
 
 URLS = os.environ["ONCE_URLS"].split(",")  # of all voters, the nearest first
-TICKET = open(os.environ["ONCE_TICKET_FILE"]).read().strip()
+TICKET = open(os.environ["ONCE_TICKET_FILE"], encoding="utf-8-sig").read().strip()
+NAMESPACE = os.environ.get("ONCE_NAMESPACE") or None  # by default the voter's
 TTL = int(os.environ.get("TTL", 15))  # seconds until another process takes over from a dead one
 ADDRESS = sys.argv[1]  # others read it in the lease
 ID = uuid.uuid4().hex  # new at each start, so that no two processes have the same
 
 
-def ask(method, path="", wait=0, **request):
+def ask(method, path="", *, params, data=None, wait=0):
     """The answer of the first voter that has one, or None."""
     for url in URLS:
         try:
@@ -27,13 +28,17 @@ def ask(method, path="", wait=0, **request):
                 f"{url}/api/leases/leader{path}",
                 headers={"Authorization": f"Bearer {TICKET}"},
                 timeout=(1, TTL / 5 + wait),
-                **request,
+                params={**params, "namespace": NAMESPACE},
+                data=data,
             )
         except requests.RequestException:
             continue  # this voter is down
-        if answer.status_code not in (429, 503):  # else another voter may have an answer
-            answer.raise_for_status()  # the ticket is wrong, for example
-            return answer.json()
+        status = answer.status_code
+        if status == 429 or (status >= 500 and status != 507):
+            continue  # another voter may respond; a proxy reports a dead one as 502 or 504
+        if not answer.ok:
+            sys.exit(f"HTTP {status}: {answer.text}")  # the ticket is wrong, for example
+        return answer.json()
     return None
 
 

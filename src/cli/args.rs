@@ -128,7 +128,7 @@ pub(super) enum Verb {
     Ticket(TicketArgs),
     Tickets(Tickets),
     Secret(SecretArgs),
-    /// Show the voters and how they see each other. Exit with 0 if the cluster can lose one more.
+    /// Show the status of the cluster. Exit with 0 if it can tolerate another failure.
     ///
     /// Exit with 1 if the next lost voter stops all writes; a voter that is behind or cannot fsync
     /// counts as lost. Exit with 69 if no majority answers. In a cluster of one voter, exit with 0 if

@@ -44,17 +44,13 @@ pub(super) async fn cell(store: &TaskStore, common: &Common, args: &CellArgs) ->
                 Problem::new(FAILED, text)
             })?
         }
-        (None, true) => {
-            let waiting = wait(store, name);
-            match args.timeout {
-                None => waiting.await?,
-                Some(within) => timeout(within, waiting).await.map_err(|_| {
-                    let text =
-                        format!("nobody has written the cell {name}: use a longer --timeout");
-                    Problem::new(RUNNING, text)
-                })??,
-            }
-        }
+        (None, true) => match args.timeout {
+            None => wait(store, name).await?,
+            Some(within) => match timeout(within, wait(store, name)).await {
+                Ok(value) => value?,
+                Err(_) => after_timeout(store, name).await?,
+            },
+        },
     };
     show(common, name, &value)
 }
@@ -113,6 +109,16 @@ async fn wait(store: &TaskStore, name: &str) -> Result<Vec<u8>, Problem> {
         }
         TaskStore::Local(here) => wait_here(LocalCells(here), name).await,
     }
+}
+
+/// Only a quorum can confirm that the cell is empty.
+async fn after_timeout(store: &TaskStore, name: &str) -> Result<Vec<u8>, Problem> {
+    let value = match store {
+        TaskStore::Cluster(cluster) => open(cluster, name).read_linearizable().await?,
+        TaskStore::Local(here) => LocalCells(here).read(name)?,
+    };
+    let empty = format!("nobody has written the cell {name}: use a longer --timeout");
+    value.ok_or_else(|| Problem::new(RUNNING, empty))
 }
 
 async fn wait_here(here: LocalCells<'_>, name: &str) -> Result<Vec<u8>, Problem> {

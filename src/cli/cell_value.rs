@@ -15,18 +15,16 @@ pub(super) const MAP_TYPE: &str = "(alloc::string::String, alloc::string::String
 /// The longest value, in bytes: with its length, it is as long as a cell can hold.
 pub(super) const BYTES_MAX: usize = VALUE_BYTES_CAP - 5;
 
+pub(super) const TOO_LARGE: &str =
+    "the value exceeds 1,048,571 bytes: store it elsewhere, and its address here";
+
 /// Why a value is refused, if it is.
-pub(super) fn check(value: &[u8]) -> Result<(), String> {
+pub(super) fn check(value: &[u8]) -> Result<(), &'static str> {
     if value.is_empty() {
-        // Nobody could put it right.
-        Err(
-            "the value is empty, and would stay so for good: did the command fail that makes it?"
-                .into(),
-        )
+        // It is usually the output of a command that failed, and could never be corrected.
+        Err("the value is empty, and empty values are not allowed")
     } else if value.len() > BYTES_MAX {
-        Err(format!(
-            "the value has more than {BYTES_MAX} bytes: store it elsewhere, and its address here"
-        ))
+        Err(TOO_LARGE)
     } else {
         Ok(())
     }

@@ -23,6 +23,7 @@ use super::args::Common;
 use super::program::Program;
 use super::signal_origin::is_from_terminal;
 use super::task_store::TaskStore;
+use crate::job::OUTER_CLUSTER;
 use crate::task::{Failure, Outcome};
 
 /// Where `once` finds a ticket or a secret. A command acts for its task, and not for the operator.
@@ -185,8 +186,24 @@ pub(super) fn own_mask(name: &str) -> Option<u64> {
     u64::from_str_radix(mask.trim(), 16).ok()
 }
 
+/// Returns the environment variables for a `once` in the command.
+pub(super) fn for_nested_once(
+    store: &TaskStore,
+    common: &Common,
+    passes_ticket: bool,
+) -> Vec<(&'static str, String)> {
+    let mut variables = Vec::new();
+    if store.is_cluster() {
+        variables.push((OUTER_CLUSTER, "1".into()));
+    }
+    if passes_ticket {
+        variables.extend(same_tasks(store, common));
+    }
+    variables
+}
+
 /// The variables that make a `once` in the command use the same tasks as this one.
-pub(super) fn same_tasks(store: &TaskStore, common: &Common) -> Vec<(&'static str, String)> {
+fn same_tasks(store: &TaskStore, common: &Common) -> Vec<(&'static str, String)> {
     let mut variables = Vec::new();
     if let Some(namespace) = &common.namespace {
         variables.push(("ONCE_NAMESPACE", namespace.clone()));

@@ -42,7 +42,7 @@ fn voter(text: &str) -> Result<(String, String), String> {
     Ok((name.into(), addr.into()))
 }
 
-/// Run a voter of a cluster. TERM and INT stop it, and so does the end of its terminal.
+/// Run a voter of a cluster. SIGTERM, SIGINT and SIGHUP stop it gracefully.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Example, on one machine:
@@ -100,11 +100,11 @@ pub(super) struct Serve {
     /// has such an address.
     #[arg(long, env = "ONCE_ALLOW_LOCAL_CALLS", value_parser = BoolishValueParser::new())]
     pub(super) allow_local_calls: bool,
-    /// Allow jobs to send files of this folder as headers. A job names the file: {"file": "NAME"}.
+    /// Allow jobs to use files of this directory as headers and webhook URLs. A job names the file: {"file": "NAME"}.
     #[arg(long, value_name = "FOLDER", env = "ONCE_JOB_SECRETS")]
     pub(super) job_secrets: Option<PathBuf>,
-    /// Tell this URL when a job has failed for good, or was missed: a POST with a small JSON. Slack and
-    /// Mattermost show its `text`. For the same job, a voter does so once an hour.
+    /// Send failure notifications to this webhook, for jobs and namespaces without `onFailure`. Other
+    /// users can see arguments, so prefer the environment variable.
     #[arg(
         long,
         value_name = "URL",
@@ -112,7 +112,7 @@ pub(super) struct Serve {
         hide_env_values = true
     )]
     pub(super) on_failure: Option<Url>,
-    /// After TERM or INT, wait this long for the running jobs. The voter begins no new jobs then.
+    /// After SIGTERM, SIGINT or SIGHUP, wait this long for the running jobs. The voter begins no new jobs then.
     /// A second signal ends it at once.
     #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = duration, env = "ONCE_DRAIN")]
     pub(super) drain: Duration,

@@ -76,7 +76,7 @@ fn path_of(path: &str) -> Result<Vec<PathStep>, String> {
     let path = path.trim().trim_start_matches('$');
     if !path.starts_with(['.', '[']) {
         let why = "it begins with a dot, as {.status.state}";
-        return Err(format!("{path:?} is no path: {why}"));
+        return Err(format!("invalid path {path:?}: {why}"));
     }
     if path.contains("..") {
         return Err(format!("{path:?}: write each name between the dots"));

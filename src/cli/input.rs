@@ -59,7 +59,7 @@ pub(super) fn read_input(path: &Path, bytes_max: u64) -> Result<Option<String>, 
     }
     let text = decode(&bytes).ok_or_else(|| {
         Problem::usage(format!(
-            "{}: this is no text: save it as UTF-8",
+            "{}: not valid UTF-8; save the file as UTF-8",
             path.display()
         ))
     })?;

@@ -1,5 +1,8 @@
 //! A `once` inside the command of another one. It must not wait for what the outer one holds: both
-//! would wait for ever.
+//! would wait for ever. Nor may it leave the outer one's cluster unnoticed.
+
+use super::say;
+use crate::job::OUTER_CLUSTER;
 
 /// What all `once` around a command hold: the ids, with spaces between.
 const VARIABLE: &str = "ONCE_INSIDE";
@@ -27,4 +30,16 @@ pub(super) fn variable(id: &str) -> (&'static str, String) {
 
 fn outer() -> String {
     std::env::var(VARIABLE).unwrap_or_default()
+}
+
+/// Warns a `once` without a ticket if what started it uses a cluster.
+pub(super) fn warn_if_cluster_is_left(json: bool) {
+    if std::env::var_os(OUTER_CLUSTER).is_some_and(|value| !value.is_empty()) {
+        let text = format!(
+            "this nested `once` has no ticket, so it uses only this machine and not the outer \
+             cluster: add --pass-ticket to the outer `once` or, in a job, set --ticket-file. If \
+             this is intended, unset {OUTER_CLUSTER}"
+        );
+        say::note(json, &text);
+    }
 }

@@ -56,7 +56,7 @@ Examples:
     },
     /// List the jobs of the namespace, the next run first.
     List {
-        /// Only jobs that do not run, or whose last run went wrong.
+        /// Only jobs that are stuck, whose last run failed, or whose failure notification failed.
         #[arg(long)]
         failed: bool,
     },
@@ -79,18 +79,18 @@ Examples:
     RunNow(JobOf),
     /// Delete a job and its history.
     Delete(JobOf),
-    /// Say who is told when a job of the namespace fails: with -f, set it, else show it.
+    /// Show the namespace's failure notification, or set it with -f.
     ///
     /// This is for all jobs without an `onFailure` of their own.
     #[command(after_help = "\
 Examples:
-  echo '{\"api\": \"https://hooks.slack.com/services/..\"}' | once jobs on-failure -f -
+  echo '{\"api\": \"https://hooks.slack.com/services/...\"}' | once jobs on-failure -f -
   once jobs on-failure --none")]
     OnFailure {
         /// The file with an `api` or a `command`, as JSON. With -, `once` reads the standard input.
         #[arg(short, long, value_name = "FILE")]
         file: Option<PathBuf>,
-        /// Tell nobody, unless a voter was started with --on-failure.
+        /// Remove the notification. `once serve --on-failure` still applies.
         #[arg(long, conflicts_with = "file")]
         none: bool,
     },

@@ -11,7 +11,7 @@ use super::input::{DOCUMENT_BYTES_MAX, files_of, is_input, read_input};
 use super::job_args::JobsVerb;
 use super::problem::{ExitResult, FAILED, Problem, USAGE};
 use super::task_store::{ticket, who};
-use super::{say, serve};
+use super::{confirm, say, serve};
 use crate::job::explain::called;
 use crate::job::view::JobView;
 use crate::job::{self, Applied, Execution, JobId, JobsError, Status};
@@ -171,7 +171,7 @@ async fn prune(
     others.retain(|job| job.name().is_some_and(|name| !kept.contains(name)));
     let names: Vec<&str> = others.iter().filter_map(Status::name).collect();
     let question = format!("Delete these jobs and their history: {}?", names.join(", "));
-    if !(names.is_empty() || is_sure || say::confirms(&question)?) {
+    if !(names.is_empty() || is_sure || confirm::ask(&question)?) {
         return Err(Problem::new(FAILED, "no job was deleted"));
     }
     for job in others {
@@ -208,7 +208,7 @@ async fn act(
         JobsVerb::Apply { .. } => apply(jobs, common, documents).await,
         JobsVerb::List { failed } => {
             let mut all = ask(common, || jobs.list()).await?;
-            all.retain(|job| !failed || job.trouble().is_some() || job.note().is_some());
+            all.retain(|job| !failed || needs_attention(job));
             list(common, all)
         }
         JobsVerb::Get(args) => show(&find(jobs, common, &args.name).await?.to_json()),
@@ -250,14 +250,18 @@ async fn act(
                 Some(action) => show(&action),
                 None if common.json => show(&Value::Null),
                 None => {
-                    let nobody = "nobody is told, unless a job has its own onFailure, or a voter was started \
-                                  with --on-failure";
-                    say::note(false, nobody);
+                    let text = "the namespace has no failure notification; a job's onFailure and \
+                                `once serve --on-failure` still apply";
+                    say::note(false, text);
                     Ok(0)
                 }
             }
         }
     }
+}
+
+fn needs_attention(job: &Status) -> bool {
+    job.trouble().is_some() || job.note().is_some() || job.notification_error().is_some()
 }
 
 async fn id(jobs: &job::Jobs, common: &Common, name: &str) -> Result<JobId, Problem> {
@@ -322,7 +326,12 @@ fn list(common: &Common, mut all: Vec<Status>) -> ExitResult {
     let head = ["ID", "NAME", "STATE", "NEXT", "LAST", "SCHEDULE", "ACTION"];
     say::print(&say::plain_table(head, rows))?;
     for job in &all {
-        if let Some(note) = job.note() {
+        for note in job
+            .note()
+            .as_deref()
+            .into_iter()
+            .chain(job.notification_error())
+        {
             say::note(false, &format!("{}: {note}", called(job)));
         }
     }
@@ -398,7 +407,7 @@ fn read(path: &Path) -> Result<Document, Problem> {
     let text = read_input(path, DOCUMENT_BYTES_MAX as u64)?;
     let too_long = || {
         let path = path.display();
-        Problem::usage(format!("{path}: a job is no longer than 64 KiB"))
+        Problem::usage(format!("{path}: the job exceeds 64 KiB"))
     };
     let text = text.ok_or_else(too_long)?;
     let name = path.file_stem().filter(|_| !is_input(path));

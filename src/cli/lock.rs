@@ -133,9 +133,7 @@ async fn run(
             None
         }
     };
-    if args.pass_ticket {
-        environment.extend(child::same_tasks(store, common));
-    }
+    environment.extend(child::for_nested_once(store, common, args.pass_ticket));
     let child = child::start(program, &environment, args.pass_ticket, lock).map_err(|error| {
         let message = format!("{} could not be started: {error}", program.line());
         Problem::new(NOT_EXECUTABLE, message)

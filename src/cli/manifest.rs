@@ -10,6 +10,7 @@ use serde_json::Value;
 use super::input::{files_of, read_input};
 use super::problem::{Problem, USAGE};
 use super::resource::{KIND, Resource};
+use crate::job::json::without_rust_types;
 use crate::state_machine::task::TASKS_MAX;
 
 /// The largest manifest, in bytes.
@@ -101,7 +102,7 @@ impl Manifest {
         let refused = |error: serde_saphyr::Error| {
             let reason = error.without_snippet().to_string();
             // The place stands in front.
-            let reason = reason.split(" at line ").next().unwrap_or_default();
+            let reason = without_rust_types(reason.split(" at line ").next().unwrap_or_default());
             let place = error.location().map_or(String::new(), |at| {
                 format!(":{}:{}", at.line(), at.column())
             });
@@ -153,7 +154,9 @@ impl Manifest {
 
     fn add_items(&mut self, items: Vec<Value>) -> Result<(), String> {
         for (at, item) in items.into_iter().enumerate() {
-            let named = |error| format!("items[{at}]: {error}");
+            let named = |error: serde_json::Error| {
+                format!("items[{at}]: {}", without_rust_types(&error.to_string()))
+            };
             let head = ManifestHead::deserialize(&item).map_err(named)?;
             if head.is_task() {
                 self.tasks

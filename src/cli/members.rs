@@ -1,7 +1,6 @@
 //! `once members` and `once status`: who votes, who is up, and how operators change that.
 
 use std::convert::Infallible;
-use std::io::{IsTerminal, stdin};
 use std::time::Duration;
 
 use serde_json::{Value, json};
@@ -12,8 +11,8 @@ use super::cluster::{Cluster, ask_again};
 use super::cluster_args::{MembersArgs, MembersVerb, SetVoters};
 use super::node_status::{StatusView, millis};
 use super::problem::{ExitResult, FAILED, Problem, UNAVAILABLE};
-use super::say;
 use super::task_store::TaskStore;
+use super::{confirm, say};
 use crate::network::BrokenLink;
 use crate::node::{MemberRole, MemberStatus, MembersError, NetworkStatus, VoterHealth};
 
@@ -47,7 +46,7 @@ pub(super) async fn members(store: &TaskStore, common: &Common, args: &MembersAr
     let cluster = cluster(store)?;
     if let Some(MembersVerb::Set(args)) = &args.verb
         && !args.yes
-        && stdin().is_terminal()
+        && confirm::is_interactive()
     {
         keeps_all_that_run(&cluster.network.members().await?, args)?;
     }

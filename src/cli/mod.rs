@@ -11,6 +11,7 @@ mod cells;
 mod child;
 mod cluster;
 mod cluster_args;
+mod confirm;
 mod dial_turn;
 mod embedded;
 mod format;
@@ -46,6 +47,7 @@ mod tick;
 mod tickets;
 mod trusted_dir;
 mod undelivered;
+mod unused;
 mod upgrade;
 mod verbs;
 mod wanted;
@@ -54,7 +56,7 @@ use std::ffi::OsString;
 use std::path::Path;
 use std::process::ExitCode;
 
-use clap::{Command, CommandFactory, Parser};
+use clap::{ArgMatches, Command, CommandFactory, Parser};
 use tokio::runtime::{Builder, Runtime};
 use tracing::Level;
 
@@ -71,12 +73,19 @@ pub fn main() -> ExitCode {
     let name = args.first().and_then(|name| Path::new(name).file_name());
     let (done, json) = if name.is_some_and(|name| name == KONCLI) {
         match parse::<Koncli>(&args) {
-            Ok(koncli) => (runtime(false, koncli_run(&koncli)), koncli.common.json),
+            Ok((koncli, matches)) => {
+                let ResourceArgs::Once(verb) = &koncli.resource;
+                unused::report_koncli(&koncli.common, verb, &matches);
+                (runtime(false, koncli_run(&koncli)), koncli.common.json)
+            }
             Err(error) => return refuse(&error),
         }
     } else {
         match parse::<OnceArgs>(&args) {
-            Ok(once) => (start(&once), once.common.json),
+            Ok((once, matches)) => {
+                unused::report(&once, &matches);
+                (start(&once), once.common.json)
+            }
             Err(error) => {
                 let refused = refuse(&error);
                 if error.use_stderr() && lacks_dashes(&args) {
@@ -100,7 +109,7 @@ pub fn main() -> ExitCode {
 
 /// Reads the command line and the variables. Empty variables count as missing: Compose and Kubernetes
 /// write them.
-fn parse<T: Parser>(args: &[OsString]) -> Result<T, clap::Error> {
+fn parse<T: Parser>(args: &[OsString]) -> Result<(T, ArgMatches), clap::Error> {
     fn without_empty(command: Command) -> Command {
         let command = command.mut_args(|arg| {
             let value = arg.get_env().and_then(std::env::var_os);
@@ -113,8 +122,9 @@ fn parse<T: Parser>(args: &[OsString]) -> Result<T, clap::Error> {
         command.mut_subcommands(without_empty)
     }
     let mut command = without_empty(T::command());
-    let mut found = command.try_get_matches_from_mut(args)?;
-    T::from_arg_matches_mut(&mut found).map_err(|error| error.format(&mut command))
+    let matches = command.try_get_matches_from_mut(args)?;
+    let parsed = T::from_arg_matches(&matches).map_err(|error| error.format(&mut command))?;
+    Ok((parsed, matches))
 }
 
 /// `once run NAME COMMAND`, or `once lock NAME COMMAND`, as other tools take it.
@@ -217,6 +227,7 @@ async fn on_tasks(verb: &Verb, common: &Common) -> ExitResult {
 
 async fn koncli_run(koncli: &Koncli) -> ExitResult {
     let (common, ResourceArgs::Once(verb)) = (&koncli.common, &koncli.resource);
+    log::start(common, None);
     let store = TaskStore::open(common).await?;
     let done = match verb {
         // Its scripts look at the text, and some end at the first exit code that is not 0.

@@ -7,7 +7,7 @@ use super::problem::{ExitResult, FAILED, Problem};
 use super::task_args::{Delete, PeriodArgs, Reset, Resolve};
 use super::task_store::TaskStore;
 use super::verbs::{abandoned, show};
-use super::{run, say, task_names};
+use super::{confirm, run, say, task_names};
 use crate::task::{State, Status};
 
 /// The command of a task goes on, whatever becomes of the task. `status`: before.
@@ -79,7 +79,7 @@ async fn delete(store: &TaskStore, common: &Common, name: &str) -> ExitResult {
     match (common.json, was_there) {
         (true, _) => say::print_json(&json!({ "name": name, "deleted": was_there })),
         (false, true) => say::print(&format!("once {name} deleted\n")),
-        (false, false) => say::print(&format!("once {name} was not there\n")),
+        (false, false) => say::print(&format!("task {name:?} not found\n")),
     }
 }
 
@@ -101,7 +101,7 @@ pub(super) async fn reset(store: &TaskStore, common: &Common, args: &Reset) -> E
         return Ok(0);
     }
     let question = format!("Let these tasks run again: {}?", names.join(", "));
-    if !args.yes && !say::confirms(&question)? {
+    if !args.yes && !confirm::ask(&question)? {
         return Err(Problem::new(FAILED, "nothing was reset"));
     }
     for_each(common, &names, reset).await

@@ -24,6 +24,7 @@ use super::program::Program;
 use super::say;
 use super::startup::open_store;
 use super::task_args::Run;
+use super::task_names::warn_if_listed;
 use super::task_steps::new_id;
 use super::task_store::{Held, TaskStore};
 use super::tick::Every;
@@ -98,6 +99,7 @@ async fn prepare(args: &Run, common: &Common) -> Result<RunResult, Problem> {
         _ if args.quiet => {}
         _ => store.warn_if_short_lived(common.json),
     }
+    warn_if_listed(&store, &name, common.json).await;
     let patience = if args.no_wait {
         Some(Duration::ZERO)
     } else {
@@ -302,9 +304,7 @@ impl Running<'_> {
         ];
         environment.push(inside::variable(&id_of_attempt(&self.name, &held.attempt)));
         let gets_ticket = self.args.pass_ticket;
-        if gets_ticket {
-            environment.extend(child::same_tasks(self.store, self.common));
-        }
+        environment.extend(child::for_nested_once(self.store, self.common, gets_ticket));
         let lock = held.lock.as_ref();
         let child = child::start(&self.program, &environment, gets_ticket, lock)?;
         let (pid, mut command) = (child.pid(), self.program.line());

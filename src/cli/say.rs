@@ -130,17 +130,6 @@ pub(super) fn problem(json: bool, problem: &Problem) {
     let _ = writeln!(out, "{text}");
 }
 
-/// Asks on a terminal. Where nobody can answer, it counts as a yes.
-pub(super) fn confirms(question: &str) -> io::Result<bool> {
-    if !io::stdin().is_terminal() {
-        return Ok(true);
-    }
-    eprint!("{} [y/N] ", plain(question));
-    let mut answer = String::new();
-    io::stdin().read_line(&mut answer)?;
-    Ok(matches!(answer.trim(), "y" | "Y" | "yes"))
-}
-
 /// This process, as others are told of it: where it is, and since when it holds or wants something.
 pub(super) fn this_process(who: &str) -> String {
     let now = time(SystemTime::now());

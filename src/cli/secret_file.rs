@@ -78,7 +78,7 @@ fn read_from(file: &File, path: &Path, bytes_max: u64) -> Result<String, Problem
         .map_err(failed)?;
     if length as u64 > bytes_max {
         return Err(Problem::usage(format!(
-            "{} is too long: it is no secret, ticket or token",
+            "{} is too long for a secret, ticket or token",
             path.display()
         )));
     }

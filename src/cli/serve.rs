@@ -415,7 +415,7 @@ fn job_rules(args: &Serve, common: &Common) -> Result<JobRules, Problem> {
             let programs: Vec<&str> = programs.split(',').collect();
             if let Some(other) = programs.iter().find(|program| !program.starts_with('/')) {
                 return Err(Problem::usage(format!(
-                    "--allow-commands takes absolute paths of programs, and {other:?} is none; without a \
+                    "--allow-commands takes absolute paths of programs, not {other:?}; without a \
                      list it allows all commands"
                 )));
             }

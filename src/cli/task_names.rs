@@ -5,19 +5,37 @@
 //! creation take the argument literally: otherwise `once run once/x` would be skipped after `x` ran.
 
 use std::cmp::Reverse;
+use std::time::Duration;
 
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use super::cluster::AGAIN;
 use super::problem::{Problem, UNAVAILABLE};
+use super::say;
 use super::task_store::TaskStore;
 use crate::state_machine::task::check_name;
 
 pub(super) const PREFIX: &str = "once/";
 
+/// How long a warning may delay a subcommand.
+const WARNING_TIMEOUT: Duration = Duration::from_secs(2);
+
 /// Returns the name of the task that an argument refers to.
 pub(super) async fn resolve(store: &TaskStore, argument: &str) -> Result<String, Problem> {
     resolve_among(store, argument, &[]).await
+}
+
+/// Warns if a literal name is about to create a second task beside the listed one that it resembles.
+pub(super) async fn warn_if_listed(store: &TaskStore, argument: &str, json: bool) {
+    // Without a quorum, the subcommand reports the outage itself.
+    if let Ok(Ok(listed)) = timeout(WARNING_TIMEOUT, resolve(store, argument)).await
+        && listed != argument
+    {
+        let text = format!(
+            "{argument} is a new task here, not the listed task {listed}: omit {PREFIX} to use that one"
+        );
+        say::note(json, &text);
+    }
 }
 
 /// Resolves an argument for a subcommand that keeps waiting while there is no quorum.

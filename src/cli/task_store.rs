@@ -17,7 +17,7 @@ use super::problem::{FAILED, IN_DOUBT, NO_TASK, Problem, UNAVAILABLE};
 use super::task_steps::{new_id, release};
 use super::undelivered::{KEEP_AFTER, deliver, deliver_or_save};
 use super::wanted::{AppliedTask, WantedTask};
-use super::{say, secret_file};
+use super::{inside, say, secret_file};
 use crate::client::NoAnswer;
 use crate::job::{Jobs, JobsError};
 use crate::network::Ticket;
@@ -105,6 +105,9 @@ pub(super) fn ticket(common: &Common) -> Result<Option<Ticket>, Problem> {
         Some(path) => Some(secret_file::read(path, TICKET_BYTES_MAX)?),
         None => std::env::var(TICKET).ok().filter(|text| !text.is_empty()),
     };
+    if text.is_none() {
+        inside::warn_if_cluster_is_left(common.json);
+    }
     Ok(text.map(|text| text.parse()).transpose()?)
 }
 

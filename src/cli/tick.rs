@@ -78,9 +78,7 @@ pub(super) fn has_period(name: &str) -> bool {
 
 fn zone_of(name: &str) -> Result<TimeZone, String> {
     TimeZone::get(name).map_err(|_| {
-        format!(
-            "{name:?} is no time zone: use a name of the IANA database, as UTC or Europe/Berlin"
-        )
+        format!("unknown time zone {name:?}: use an IANA name such as UTC or Europe/Berlin")
     })
 }
 

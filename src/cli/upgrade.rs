@@ -1,7 +1,5 @@
 //! `once upgrade`: how far the voters are upgraded, and the end of an upgrade.
 
-use std::io::{IsTerminal, stdin};
-
 use serde_json::{Value, json};
 
 use super::args::Common;
@@ -9,13 +7,13 @@ use super::cluster::ask_again;
 use super::cluster_args::Upgrade;
 use super::members::cluster;
 use super::problem::{ExitResult, Problem};
-use super::say;
 use super::task_store::TaskStore;
+use super::{confirm, say};
 use crate::node::{UpgradeError, UpgradeStatus};
 
 pub(super) async fn upgrade(store: &TaskStore, common: &Common, args: &Upgrade) -> ExitResult {
     let cluster = cluster(store)?;
-    if args.finalize && !args.yes && stdin().is_terminal() {
+    if args.finalize && !args.yes && confirm::is_interactive() {
         return Err(Problem::usage(
             "after that, no voter can go back to the old release, except with a backup from before. \
              Upgrade `once` on the machines of operators first. Then add --yes",

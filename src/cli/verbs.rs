@@ -47,6 +47,8 @@ pub(super) async fn claim(store: &TaskStore, common: &Common, args: &ClaimArgs) 
         ..TaskSpec::default()
     };
     store.warn_if_short_lived(common.json);
+    task_names::warn_if_listed(store, &args.name, common.json).await;
+    warn_if_ttl_is_fixed(store, common, args).await?;
     match store
         .claim(
             &args.name,
@@ -98,6 +100,24 @@ pub(super) async fn claim(store: &TaskStore, common: &Common, args: &ClaimArgs) 
             Err(Problem::new(RUNNING, message))
         }
     }
+}
+
+/// A task keeps the TTL that it was created with.
+async fn warn_if_ttl_is_fixed(
+    store: &TaskStore,
+    common: &Common,
+    args: &ClaimArgs,
+) -> Result<(), Problem> {
+    if args.ttl.is_some()
+        && let Some(task) = store.status(&args.name).await?
+        && task.ttl != args.ttl
+    {
+        say::note(
+            common.json,
+            "--ttl has no effect: the task exists, and keeps its TTL",
+        );
+    }
+    Ok(())
 }
 
 pub(super) async fn finish(store: &TaskStore, common: &Common, args: &Finish) -> ExitResult {
@@ -166,6 +186,7 @@ pub(super) async fn check(store: &TaskStore, common: &Common, args: &Check) -> E
 pub(super) async fn create(store: &TaskStore, common: &Common, args: &Create) -> ExitResult {
     let spec = spec_of(&args.spec);
     spec.check().map_err(Problem::usage)?;
+    task_names::warn_if_listed(store, &args.name, common.json).await;
     let task = Steps::new(store, args.name.clone(), spec);
     let created = task.create(TaskStep::Create(spec));
     let status = store.change(&args.name, created).await?;
@@ -234,6 +255,7 @@ pub(super) async fn get(store: &TaskStore, common: &Common, args: &Get) -> ExitR
 pub(super) async fn wait(store: &TaskStore, common: &Common, args: &Wait) -> ExitResult {
     let waiting = async {
         if args.for_creation {
+            task_names::warn_if_listed(store, &args.name, common.json).await;
             return store.wait(&args.name, true).await;
         }
         let name = task_names::resolve_through_outage(store, &args.name).await?;
@@ -245,9 +267,14 @@ pub(super) async fn wait(store: &TaskStore, common: &Common, args: &Wait) -> Exi
     };
     let status = waited.map_err(|_| {
         let (name, once) = (&args.name, say::once_in(common.namespace()));
-        let message = format!(
-            "{name} has not ended: use a longer --timeout, or look with `{once} get {name}`"
-        );
+        let message = match store {
+            TaskStore::Cluster(cluster) if !cluster.network.can_write() => format!(
+                "the state of {name} is unknown: no majority of the voters answers; run `once status`"
+            ),
+            _ => format!(
+                "{name} has not ended: use a longer --timeout, or look with `{once} get {name}`"
+            ),
+        };
         Problem::new(RUNNING, message)
     })??;
     if status.state == State::Abandoned {
@@ -401,6 +428,14 @@ pub(super) async fn apply(common: &Common, args: &Apply) -> ExitResult {
             return Err(Problem::usage(text));
         }
     }
+    if let Some(given) = &common.namespace
+        && let Some(task) = wanted.iter().find(|task| task.namespace != *given)
+    {
+        let (name, own) = (&task.name, &task.namespace);
+        let text =
+            format!("the namespace {given} has no effect on {name}: its manifest names {own}");
+        say::note(common.json, &text);
+    }
     let applied = if wanted.is_empty() {
         Vec::new()
     } else {
@@ -410,7 +445,7 @@ pub(super) async fn apply(common: &Common, args: &Apply) -> ExitResult {
         applied?
     };
     for other in &manifest.others {
-        let text = format!("{other} is no Once, and is left for `kubectl apply`");
+        let text = format!("{other} is not a Once, and is left for `kubectl apply`");
         say::note(common.json, &text);
     }
     if common.json {

@@ -135,6 +135,12 @@ impl TicketScope {
         &self.name
     }
 
+    /// Returns the namespace to which the ticket is limited.
+    #[cfg(feature = "cli")]
+    pub(crate) fn only_namespace(&self) -> Option<&str> {
+        self.namespace.as_deref()
+    }
+
     /// When the ticket expires, if it does.
     pub fn expiry(&self) -> Option<SystemTime> {
         let ms = self.expires_at_ms?;
@@ -215,8 +221,8 @@ impl fmt::Display for TicketScope {
 pub enum Denied {
     /// It needs a ticket that allows more.
     #[error(
-        "the ticket does not allow this: use one that `once ticket --may {0}` has made, where \
-             the secret of the voters is"
+        "permission denied: this needs a ticket with `--may {0}`; create one with `once ticket` on \
+         a host that has the cluster secret"
     )]
     Permission(Permission),
     /// The ticket is for one namespace, and this is outside of it.

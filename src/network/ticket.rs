@@ -196,9 +196,9 @@ impl fmt::Display for Ticket {
 impl FromStr for Ticket {
     type Err = TicketError;
 
-    /// Reads a ticket; white space around it does not count.
+    /// Reads a ticket; white space around it and a byte-order mark do not count.
     fn from_str(text: &str) -> Result<Self, TicketError> {
-        let text = text.trim();
+        let text = text.trim_start_matches('\u{feff}').trim();
         let digits = text.strip_prefix(PREFIX).ok_or(TicketError::NotATicket)?;
         // Before anything is allocated for it.
         if text.len() > TICKET_CHARS_MAX {

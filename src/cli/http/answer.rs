@@ -2,7 +2,7 @@
 
 use axum::response::{IntoResponse, Response};
 use hyper::StatusCode;
-use hyper::header::{CONTENT_TYPE, HeaderName, X_CONTENT_TYPE_OPTIONS};
+use hyper::header::{CONTENT_TYPE, HeaderName, HeaderValue, RETRY_AFTER, X_CONTENT_TYPE_OPTIONS};
 use serde::Serialize;
 use utoipa::{IntoResponses, ToSchema};
 
@@ -46,7 +46,7 @@ pub(super) enum Always {
     #[response(status = 400)]
     Bad(ErrorView),
     /// The request lacks the token of this voter, and a ticket that is good.
-    #[response(status = 401)]
+    #[response(status = 401, headers(("WWW-Authenticate" = String, description = "The Bearer challenge.")))]
     Unauthorized(ErrorView),
     /// The ticket does not allow it, or the request comes from a page of another site.
     #[response(status = 403)]
@@ -55,7 +55,7 @@ pub(super) enum Always {
 
 /// No leader was reached in time. What was asked for may be done yet: look before asking again.
 #[derive(IntoResponses)]
-#[response(status = 503)]
+#[response(status = 503, headers(("Retry-After" = u32, description = "In seconds.")))]
 #[allow(dead_code, reason = "it is a description")]
 pub(super) struct Offline(ErrorView);
 
@@ -95,6 +95,17 @@ impl IntoResponse for ApiError {
             field: Some(self.field).filter(|field| !field.is_empty()),
             message: self.message,
         };
-        json(self.status, &ErrorView { error })
+        let mut response = json(self.status, &ErrorView { error });
+        if [
+            StatusCode::TOO_MANY_REQUESTS,
+            StatusCode::SERVICE_UNAVAILABLE,
+        ]
+        .contains(&self.status)
+        {
+            // An election takes about this long.
+            let seconds = HeaderValue::from_static("1");
+            response.headers_mut().insert(RETRY_AFTER, seconds);
+        }
+        response
     }
 }

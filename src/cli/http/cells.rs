@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use axum::Router;
-use axum::body::{Body, to_bytes};
+use axum::body::Body;
 use axum::extract::rejection::PathRejection;
 use axum::extract::{Extension, Path, State};
 use axum::response::{IntoResponse, Response};
@@ -18,6 +18,7 @@ use utoipa::{IntoParams, IntoResponses, ToSchema};
 
 use super::answer::{Always, ApiError, ErrorView, Offline};
 use super::api::{Api, ApiResult};
+use super::body;
 use super::parameters::{Parameters, check_name};
 use super::place::RequestPlace;
 use super::rights::Rights;
@@ -29,10 +30,6 @@ use crate::node::Network;
 use crate::once::PlaceHandle;
 use crate::server::{AsOf, Response as VoterResponse, StateQuery};
 use crate::state_machine::{CellName, Op, Place, Proposal, Record, SlotKey};
-
-/// How much of a body that is too long is read, in bytes: a client that still sends would not hear
-/// why it is refused.
-const DISCARDED_BYTES_MAX: usize = 2 * 1024 * 1024;
 
 /// Whether the request has decided the value.
 const WON: HeaderName = HeaderName::from_static("once-won");
@@ -53,8 +50,8 @@ struct NamedSlot {
 
 impl NamedSlot {
     fn of_cell(path: Result<Path<String>, PathRejection>) -> Result<Self, ApiError> {
+        // Like `once cell`, this accepts any name.
         let Path(name) = path?;
-        check_name("name", &name)?;
         let id = StoreId::from(name);
         Ok(Self {
             place: Place::of_group(GroupId::of_once(&id, CELL_TYPE)),
@@ -95,6 +92,7 @@ impl NamedSlot {
         let (within, network) = (asked.wait()?, &api.network);
         let mut record = self.known(network).await?;
         if record.is_none() {
+            place.need_quorum().await;
             record = self.look(network, AsOf::Now).await?;
         }
         if let (None, Some(within)) = (&record, within) {
@@ -102,6 +100,10 @@ impl NamedSlot {
             let decided = hold.unless_down(hold.view().decided());
             let waited = place.wait(&api.waits, within, decided).await?;
             record = waited.transpose().map_err(|_| offline())?.cloned();
+            if record.is_none() {
+                // The quorum may have been lost meanwhile, and only it can confirm an empty cell.
+                record = self.look(network, AsOf::Now).await?;
+            }
         }
         let missing =
             "nobody has written this value yet: write it with PUT, or wait for it with ?wait=30s";
@@ -113,13 +115,8 @@ impl NamedSlot {
         rights.check(Permission::Run, self.place.group)?;
         let asked = Parameters::read(uri, &["id"])?;
         let (id, network) = (asked.name("id")?, &api.network);
-        let value = to_bytes(body, DISCARDED_BYTES_MAX).await.ok();
-        let value = value
-            .filter(|value| value.len() <= BYTES_MAX)
-            .ok_or_else(|| {
-                let message = format!("a value has {BYTES_MAX} bytes at most, and arrives whole");
-                ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, message)
-            })?;
+        let too_large = || ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, cell_value::TOO_LARGE);
+        let value = body::read(body, BYTES_MAX).await?.ok_or_else(too_large)?;
         cell_value::check(&value).map_err(|message| ApiError::bad("", message))?;
         let encoded = cell_value::encode(&value);
         let record = match self.known(network).await? {
@@ -191,11 +188,7 @@ fn answer(record: &Record) -> Response {
 #[allow(dead_code, reason = "it is a description")]
 struct CellPath {
     /// `Once::<String>` in Rust has the same name.
-    #[param(
-        min_length = 1,
-        max_length = 200,
-        pattern = r"^[^\x00-\x1f\x7f-\x9f]*$"
-    )]
+    #[param(min_length = 1)]
     name: String,
 }
 
@@ -220,9 +213,9 @@ struct KeyPath {
     key: String,
 }
 
-/// It is not empty.
+/// Raw bytes, which are not empty.
 #[derive(ToSchema)]
-#[schema(min_length = 1)]
+#[schema(min_length = 1, format = Binary)]
 #[allow(dead_code, reason = "it is a description")]
 struct ValueBytes(String);
 
@@ -234,7 +227,7 @@ struct NoValue(ErrorView);
 
 /// So many requests wait that this one cannot.
 #[derive(IntoResponses)]
-#[response(status = 429)]
+#[response(status = 429, headers(("Retry-After" = u32, description = "In seconds.")))]
 #[allow(dead_code, reason = "it is a description")]
 pub(super) struct Crowded(ErrorView);
 
@@ -251,12 +244,12 @@ struct TooLong(ErrorView);
     operation_id = "readCell",
     params(
         CellPath,
-        ("wait" = Option<String>, Query, pattern = "^([1-9]|[1-4][0-9]|50)s$", description = "How long to wait until \
+        ("wait" = Option<String>, Query, pattern = "^([1-9]|[1-4][0-9]|50|[1-9][0-9]{0,3}m)s$", description = "How long to wait until \
             somebody writes it, such as 30s."),
     ),
     responses(
         (status = 200, description = "The value, for good.",
-            content(("text/plain; charset=utf-8"), ("application/octet-stream")),
+            content((inline(ValueBytes) = "application/octet-stream"), (String = "text/plain; charset=utf-8")),
             headers(("Once-Version" = u64, description = "A later decision has a greater one."))),
         NoValue, Crowded, Always, Offline,
     )
@@ -287,7 +280,7 @@ pub(super) async fn read_cell(
     request_body(description = "The value: 1 to 1,048,571 bytes.", content((inline(ValueBytes) = "application/octet-stream"))),
     responses(
         (status = 200, description = "The value that was written first.",
-            content(("text/plain; charset=utf-8"), ("application/octet-stream")),
+            content((inline(ValueBytes) = "application/octet-stream"), (String = "text/plain; charset=utf-8")),
             headers(
                 ("Once-Won" = bool, description = "Whether you have won: see `id`."),
                 ("Once-Version" = u64, description = "A later decision has a greater one."),
@@ -314,12 +307,12 @@ pub(super) async fn write_cell(
     operation_id = "readKey",
     params(
         KeyPath,
-        ("wait" = Option<String>, Query, pattern = "^([1-9]|[1-4][0-9]|50)s$", description = "How long to wait until \
+        ("wait" = Option<String>, Query, pattern = "^([1-9]|[1-4][0-9]|50|[1-9][0-9]{0,3}m)s$", description = "How long to wait until \
             somebody writes it, such as 30s."),
     ),
     responses(
         (status = 200, description = "The value, for good.",
-            content(("text/plain; charset=utf-8"), ("application/octet-stream")),
+            content((inline(ValueBytes) = "application/octet-stream"), (String = "text/plain; charset=utf-8")),
             headers(("Once-Version" = u64, description = "A later decision has a greater one."))),
         NoValue, Crowded, Always, Offline,
     )
@@ -349,7 +342,7 @@ pub(super) async fn read_key(
     request_body(description = "The value: 1 to 1,048,571 bytes.", content((inline(ValueBytes) = "application/octet-stream"))),
     responses(
         (status = 200, description = "The value that was written first.",
-            content(("text/plain; charset=utf-8"), ("application/octet-stream")),
+            content((inline(ValueBytes) = "application/octet-stream"), (String = "text/plain; charset=utf-8")),
             headers(
                 ("Once-Won" = bool, description = "Whether you have won: see `id` of a cell."),
                 ("Once-Version" = u64, description = "A later decision has a greater one."),

@@ -1,19 +1,31 @@
 //! Who may ask: a client with the token, and no page of another site that somebody here looks at.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::extract::{Request, State};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use hyper::header::{AUTHORIZATION, HOST, HeaderMap, HeaderName, ORIGIN, WWW_AUTHENTICATE};
 use hyper::{StatusCode, Uri, Version};
+use tokio::time::sleep;
 
 use super::Api;
 use super::answer::ApiError;
 use super::rights::Rights;
 use super::token::Token;
+use crate::network::Ticket;
+use crate::node::{Network, TicketRefused};
 
 const SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
+
+/// The challenges of RFC 6750, section 3. A request without a credential gets no error code.
+const CHALLENGE: &str = r#"Bearer realm="once""#;
+const INVALID_TOKEN: &str = r#"Bearer realm="once", error="invalid_token""#;
+const INSUFFICIENT_SCOPE: &str = r#"Bearer realm="once", error="insufficient_scope""#;
+
+/// How often the ticket of a request in progress is checked again.
+const RECHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// A request has one host: with two, a proxy and this server may each believe another one.
 pub(super) async fn one_host(request: Request, next: Next) -> Response {
@@ -32,24 +44,59 @@ pub(super) async fn with_rights(
     mut request: Request,
     next: Next,
 ) -> Response {
-    let rights = match check(request.headers(), token) {
-        Ok(()) => Ok(Rights::ALL),
-        Err(error) if error.status == StatusCode::UNAUTHORIZED => {
-            let ticket = bearer(request.headers());
-            let rights = ticket.and_then(|ticket| Rights::of_ticket(ticket, &api.network));
-            rights.unwrap_or(Err(error))
+    let ticket = match check(request.headers(), token) {
+        Ok(()) => {
+            request.extensions_mut().insert(Rights::ALL);
+            return next.run(request).await;
         }
-        Err(error) => Err(error),
+        Err(error) if error.status != StatusCode::UNAUTHORIZED => return error.into_response(),
+        Err(error) => match bearer(request.headers()).map(str::parse::<Ticket>) {
+            Some(Ok(ticket)) => ticket,
+            Some(Err(_)) => return ([(WWW_AUTHENTICATE, INVALID_TOKEN)], error).into_response(),
+            None => return ([(WWW_AUTHENTICATE, CHALLENGE)], error).into_response(),
+        },
     };
-    match rights {
-        Ok(rights) => {
-            request.extensions_mut().insert(rights);
-            next.run(request).await
+    match with_ticket(&api.network, &ticket, request, next).await {
+        Ok(response) if response.status() == StatusCode::FORBIDDEN => {
+            ([(WWW_AUTHENTICATE, INSUFFICIENT_SCOPE)], response).into_response()
         }
-        Err(error) if error.status == StatusCode::UNAUTHORIZED => {
-            ([(WWW_AUTHENTICATE, "Bearer")], error).into_response()
+        Ok(response) => response,
+        Err(why) => {
+            let message = format!("the voter refuses this ticket: {why}");
+            let error = ApiError::new(StatusCode::UNAUTHORIZED, message);
+            ([(WWW_AUTHENTICATE, INVALID_TOKEN)], error).into_response()
         }
-        Err(error) => error.into_response(),
+    }
+}
+
+/// Handles a request for as long as its ticket is neither revoked nor expired.
+async fn with_ticket(
+    network: &Network,
+    ticket: &Ticket,
+    mut request: Request,
+    next: Next,
+) -> Result<Response, TicketRefused> {
+    network.check_ticket(ticket)?;
+    request.extensions_mut().insert(Rights::of(ticket));
+    let is_read = request.method().is_safe();
+    let recheck = || match network.check_ticket(ticket) {
+        // A voter that shuts down says nothing about the ticket.
+        Err(TicketRefused::NotAVoter) => Ok(()),
+        checked => checked,
+    };
+    let mut handling = std::pin::pin!(next.run(request));
+    loop {
+        tokio::select! {
+            biased;
+            response = &mut handling => {
+                // The data may have been written after the revocation. A write keeps its response.
+                if is_read {
+                    recheck()?;
+                }
+                return Ok(response);
+            }
+            () = sleep(RECHECK_INTERVAL) => recheck()?,
+        }
     }
 }
 

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use axum::Router;
-use axum::body::{Body, to_bytes};
-use axum::extract::{FromRequestParts, Path, State};
+use axum::body::Body;
+use axum::extract::{Extension, FromRequestParts, Path, State};
 use axum::response::IntoResponse;
 use axum::routing::{get, post};
 use hyper::header::{CONTENT_TYPE, HeaderMap, LOCATION};
@@ -15,17 +15,16 @@ use utoipa::{IntoParams, IntoResponses, ToSchema};
 
 use super::answer::{self, Always, ApiError, ErrorView, Offline};
 use super::api::{Api, ApiResult, ok};
+use super::body;
 use super::query::{OfNamespace, Query};
+use super::rights::Rights;
 use crate::cli::input::DOCUMENT_BYTES_MAX;
 use crate::cli::input::decode;
 use crate::id::Version;
 use crate::job::new_job::NewJob;
 use crate::job::view::{ExecutionView, JobView};
 use crate::job::{Applied, Execution, JobId, Jobs, JobsError, Status, explain};
-
-/// How much of a body that is too long is read, in bytes: a client that still sends would not hear
-/// why it is refused.
-const DISCARDED_BYTES_MAX: usize = 1024 * 1024;
+use crate::network::Permission;
 
 /// With the same key a job is created once.
 const KEY: &str = "idempotency-key";
@@ -40,8 +39,11 @@ pub(super) fn routes() -> Router<Arc<Api>> {
         .route("/api/jobs/{id}/run-now", post(run_now))
 }
 
-fn jobs_of(api: &Api, namespace: &Option<String>) -> Jobs {
-    Jobs::new(&api.network, api.namespace(namespace)).identity(&api.who)
+/// Opens the jobs of a namespace in the client's name, if it may use them.
+fn jobs_of(api: &Api, rights: &Rights, namespace: &Option<String>) -> Result<Jobs, ApiError> {
+    let jobs = Jobs::new(&api.network, api.namespace(namespace));
+    rights.check(Permission::Admin, jobs.group_id())?;
+    Ok(jobs.identity(rights.ticket_name().unwrap_or(&api.who)))
 }
 
 /// The job that the path names.
@@ -50,6 +52,7 @@ fn jobs_of(api: &Api, namespace: &Option<String>) -> Jobs {
 #[allow(dead_code, reason = "it is a description")]
 struct JobPath {
     /// The number or the name of the job.
+    #[param(example = "report")]
     id: String,
 }
 
@@ -103,10 +106,14 @@ pub(super) struct JobsView {
     ),
     responses((status = 200, description = "A page of them.", body = JobsView), Always, Offline)
 )]
-pub(super) async fn list(State(api): State<Arc<Api>>, uri: Uri) -> ApiResult {
+pub(super) async fn list(
+    State(api): State<Arc<Api>>,
+    Extension(rights): Extension<Rights>,
+    uri: Uri,
+) -> ApiResult {
     let asked = Query::of_list(&uri, "from")?;
     let from = asked.number("from")?.unwrap_or_default();
-    let jobs = jobs_of(&api, &asked.namespace);
+    let jobs = jobs_of(&api, &rights, &asked.namespace)?;
     let (page, next) = jobs
         .page(JobId::of(Version::new(from)), asked.limit)
         .await?;
@@ -139,23 +146,26 @@ pub(super) async fn list(State(api): State<Arc<Api>>, uri: Uri) -> ApiResult {
 )]
 pub(super) async fn create(
     State(api): State<Arc<Api>>,
+    Extension(rights): Extension<Rights>,
     uri: Uri,
     headers: HeaderMap,
     body: Body,
 ) -> ApiResult {
     let asked = Query::of_one(&uri)?;
+    let jobs = jobs_of(&api, &rights, &asked.namespace)?;
     let job = read(&headers, body).await?;
-    let jobs = jobs_of(&api, &asked.namespace);
     let created = match (headers.contains_key(KEY), text(&headers, KEY)) {
         (false, _) => jobs.create(&job).await?,
         (true, Some(key)) => jobs.create_once(key, &job).await?,
         (true, None) => return Err(ApiError::bad(KEY, "a key is a text of printable ASCII")),
     };
-    Ok(is_created(&created))
+    Ok(is_created(&created, &uri))
 }
 
-fn is_created(job: &Status) -> axum::response::Response {
-    let place = format!("/api/jobs/{}", job.id());
+fn is_created(job: &Status, request: &Uri) -> axum::response::Response {
+    // The only parameter is the namespace.
+    let query = request.query().map(|query| format!("?{query}"));
+    let place = format!("/api/jobs/{}{}", job.id(), query.unwrap_or_default());
     let job = answer::json(StatusCode::CREATED, &explained_view(job));
     ([(LOCATION, place)], job).into_response()
 }
@@ -172,13 +182,10 @@ async fn read(headers: &HeaderMap, body: Body) -> Result<String, ApiError> {
         let what = "a job is sent with the header Content-Type: application/json";
         return Err(ApiError::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, what));
     }
-    let bytes = to_bytes(body, DISCARDED_BYTES_MAX).await.ok();
-    let bytes = bytes.filter(|bytes| bytes.len() <= DOCUMENT_BYTES_MAX);
-    let bytes = bytes.ok_or_else(|| {
-        let what = format!("a job has {DOCUMENT_BYTES_MAX} bytes at most, and arrives whole");
-        ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, what)
-    })?;
-    decode(&bytes).ok_or_else(|| ApiError::bad("", "a job is JSON in UTF-8"))
+    let too_large = || ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, "the job exceeds 64 KiB");
+    let bytes = body::read(body, DOCUMENT_BYTES_MAX).await?;
+    let bytes = bytes.ok_or_else(too_large)?;
+    decode(&bytes).ok_or_else(|| ApiError::bad("", "the job is not valid UTF-8"))
 }
 
 /// One job, as the path names it.
@@ -203,8 +210,9 @@ impl NamedJob {
         namespace: &Option<String>,
     ) -> Result<Self, ApiError> {
         let name = Path::<String>::from_request_parts(parts, api).await;
-        let Path(name) = name.map_err(|_| ApiError::bad("id", "this is no name of a job"))?;
-        let jobs = jobs_of(api, namespace);
+        let Path(name) = name.map_err(|_| ApiError::bad("id", "the name is not valid UTF-8"))?;
+        let rights = parts.extensions.get().expect("the guard has added them");
+        let jobs = jobs_of(api, rights, namespace)?;
         Ok(Self { name, jobs })
     }
 
@@ -250,7 +258,7 @@ pub(super) async fn show(job: NamedJob) -> ApiResult {
         Offline,
     )
 )]
-pub(super) async fn apply(job: NamedJob, headers: HeaderMap, body: Body) -> ApiResult {
+pub(super) async fn apply(job: NamedJob, uri: Uri, headers: HeaderMap, body: Body) -> ApiResult {
     /// What else there is, the job itself checks.
     #[derive(Deserialize)]
     struct Named {
@@ -267,7 +275,7 @@ pub(super) async fn apply(job: NamedJob, headers: HeaderMap, body: Body) -> ApiR
     }
     let (status, applied) = job.jobs.apply(&job.name, &document).await?;
     match applied {
-        Applied::Created => Ok(is_created(&status)),
+        Applied::Created => Ok(is_created(&status, &uri)),
         Applied::Changed | Applied::Unchanged => ok(&explained_view(&status)),
     }
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
-use axum::body::{Body, to_bytes};
+use axum::body::Body;
 use axum::extract::rejection::PathRejection;
 use axum::extract::{Extension, Path, State};
 use axum::routing::{get, post};
@@ -12,8 +12,9 @@ use hyper::{StatusCode, Uri};
 use serde::Serialize;
 use utoipa::{IntoParams, IntoResponses, ToSchema};
 
-use super::answer::{Always, ApiError, ErrorView, Offline};
+use super::answer::{self, Always, ApiError, ErrorView, Offline};
 use super::api::{Api, ApiResult, ok};
+use super::body;
 use super::cells::Crowded;
 use super::parameters::Parameters;
 use super::place::RequestPlace;
@@ -66,7 +67,7 @@ impl LeaseHolderView {
 #[into_params(parameter_in = Path)]
 #[allow(dead_code, reason = "it is a description")]
 struct LeasePath {
-    /// `once lock` and programs in Rust use the same leases.
+    /// `once lock` and programs in Rust use the same leases. At most 200 bytes of UTF-8.
     #[param(
         min_length = 1,
         max_length = 200,
@@ -75,13 +76,9 @@ struct LeasePath {
     name: String,
 }
 
-/// What a holder wants others to read.
+/// What a holder wants others to read: UTF-8 without control characters.
 #[derive(ToSchema)]
-#[schema(
-    min_length = 1,
-    max_length = 128,
-    pattern = r"^[^\x00-\x1f\x7f-\x9f]*$"
-)]
+#[schema(min_length = 1, max_length = 128, format = Binary)]
 #[allow(dead_code, reason = "it is a description")]
 struct HolderText(String);
 
@@ -125,9 +122,16 @@ impl NamedLease {
     }
 
     fn token(&self) -> Result<Option<Version>, ApiError> {
-        let token = self.asked.get("token").map(str::parse).transpose();
-        let invalid = |_| ApiError::bad("token", "the fencing token must be an unsigned integer");
-        Ok(token.map_err(invalid)?.map(Version::new))
+        let Some(text) = self.asked.get("token") else {
+            return Ok(None);
+        };
+        // OpenAPI describes it as an int64.
+        let token = text
+            .parse::<i64>()
+            .ok()
+            .and_then(|token| token.try_into().ok());
+        let invalid = || ApiError::bad("token", "token must be a non-negative integer");
+        Ok(Some(Version::new(token.ok_or_else(invalid)?)))
     }
 
     fn answer(self, lease: RemoteLease) -> ApiResult {
@@ -144,7 +148,7 @@ impl NamedLease {
     params(
         LeasePath,
         OfNamespace,
-        ("wait" = Option<String>, Query, pattern = "^([1-9]|[1-4][0-9]|50)s$", description = "Wait so long for another \
+        ("wait" = Option<String>, Query, pattern = "^([1-9]|[1-4][0-9]|50|[1-9][0-9]{0,3}m)s$", description = "Wait so long for another \
             holder, such as 30s."),
         ("token" = Option<u64>, Query, description = "Wait while the lease has this token. Without it: while nobody \
             holds the lease."),
@@ -187,13 +191,18 @@ pub(super) async fn show(
         OfNamespace,
         ("id" = String, Query, min_length = 1, max_length = 200, pattern = r"^[^\x00-\x1f\x7f-\x9f]*$",
             description = "A text that only your program has."),
-        ("ttl" = Option<String>, Query, pattern = "^[1-9][0-9]{0,2}s$", description = "The lease is free so long after \
-            your last request: 1s to 1h, and 15s if you do not say it."),
+        ("ttl" = Option<String>, Query, pattern = "^([1-9][0-9]{0,2}s|([1-9]|[1-5][0-9]|60)m|1h)$", description = "The lease expires this long \
+            after your last request, or up to one TTL after a later change of the Raft leader: 1s to 1h, and 15s by \
+            default."),
+        ("strict" = Option<bool>, Query, description = "Respond with 409 instead of 200 if the lease has another holder."),
     ),
     request_body(description = "What others read, such as your address: at most 128 bytes.",
-        content((inline(HolderText) = "text/plain"))),
-    responses((status = 200, description = "Its holder: you, or somebody else.", body = LeaseHolderView), Full, Always,
-        Offline)
+        content((inline(HolderText) = "application/octet-stream"))),
+    responses(
+        (status = 200, description = "Its holder: you or, without `strict`, another one.", body = LeaseHolderView),
+        (status = 409, description = "With `strict`: the other holder.", body = LeaseHolderView),
+        Full, Always, Offline,
+    )
 )]
 pub(super) async fn hold(
     State(api): State<Arc<Api>>,
@@ -202,11 +211,12 @@ pub(super) async fn hold(
     uri: Uri,
     body: Body,
 ) -> ApiResult {
-    let asked = Parameters::read(&uri, &["namespace", "id", "ttl"])?;
+    let asked = Parameters::read(&uri, &["namespace", "id", "ttl", "strict"])?;
     let lease = NamedLease::of(&api, &rights, Permission::Run, path, asked)?;
     let id = lease.id()?;
-    let body = to_bytes(body, BODY_BYTES_MAX).await.ok();
-    let who = body.and_then(|body| String::from_utf8(body.into()).ok());
+    let is_strict = lease.asked.flag("strict")?;
+    let body = body::read(body, BODY_BYTES_MAX).await.unwrap_or_default();
+    let who = body.and_then(|body| String::from_utf8(body).ok());
     let who = who.filter(|who| !who.is_empty() && check_holder(who).is_ok());
     let who = who.ok_or_else(|| {
         let message = "the body is what others read, such as your address: a text of 1 to 128 bytes \
@@ -216,6 +226,10 @@ pub(super) async fn hold(
     let ttl = lease.asked.duration("ttl")?.unwrap_or(TTL);
     let leases = lease.leases.identity(who).ttl(ttl);
     let held = RemoteHolder::new(&leases, id).hold(&lease.name).await?;
+    if is_strict && !held.is_mine {
+        let other = LeaseHolderView::of(lease.name, held.holder, Some(false));
+        return Ok(answer::json(StatusCode::CONFLICT, &other));
+    }
     lease.answer(held)
 }
 

@@ -14,6 +14,7 @@
 mod answer;
 mod api;
 mod authority;
+mod body;
 mod cells;
 mod front_proxy;
 mod guard;
@@ -32,18 +33,18 @@ mod token;
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
-use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
 use axum::body::Body;
 use hyper::Request;
-use hyper::body::Incoming;
+use hyper::body::{Body as _, Incoming};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
+use tokio::io::{copy, sink};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use tokio_util::either::Either;
 use tokio_util::sync::CancellationToken;
@@ -58,7 +59,7 @@ pub(super) use tls::{CERTIFIED_NAME, Certificate};
 pub(super) use token::Token;
 
 use crate::transport::NewcomerPermits;
-use place::RequestPlace;
+use place::{RequestPermits, RequestPlace};
 use tls::Tls;
 
 /// The longest head of a request, in bytes; hyper takes no smaller bound.
@@ -73,11 +74,11 @@ const FORWARDED_HEADERS_MAX: usize = 4_096;
 /// one.
 const SILENT_MAX: usize = 256;
 
-/// The most requests that a port answers at a time; others wait for their turn.
-const REQUESTS_MAX: usize = 64;
-
 /// The pause after a connection could not be accepted: descriptors may be short.
 const ACCEPT_AGAIN: Duration = Duration::from_millis(200);
+
+/// How long the rest of a refused request is read and discarded.
+const LINGER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A watch ends after so long at the latest, in seconds. Clients begin another one then.
 const WATCH_S_MAX: u64 = 3_600;
@@ -145,7 +146,7 @@ impl Port {
     /// Answers, for ever.
     async fn serve(&self, within: Within, routes: Router) {
         let permits = NewcomerPermits::new(SILENT_MAX);
-        let places = Arc::new(Semaphore::new(REQUESTS_MAX));
+        let places = RequestPermits::new();
         loop {
             let Ok((stream, _)) = self.listener.accept().await else {
                 sleep(ACCEPT_AGAIN).await;
@@ -184,14 +185,14 @@ async fn answer(
     stream: TcpStream,
     tls: Option<Tls>,
     within: Within,
-    (routes, places): (Router, Arc<Semaphore>),
+    (routes, places): (Router, RequestPermits),
     (has_asked, is_long): (CancellationToken, CancellationToken),
 ) {
     let is_tls = match &tls {
         Some(_) => timeout(within.head, tls::begins_so(&stream)).await,
         None => Ok(false),
     };
-    let (stream, front_proxy) = match (tls, is_tls) {
+    let (mut stream, front_proxy) = match (tls, is_tls) {
         (_, Err(_)) => return,
         (Some(tls), Ok(true)) => match timeout(within.head, tls.accept(stream)).await {
             Ok(Ok((stream, front_proxy))) => (Either::Left(stream), front_proxy),
@@ -199,17 +200,23 @@ async fn answer(
         },
         _ => (Either::Right(stream), None),
     };
+    let may_be_sending = CancellationToken::new();
     let service = service_fn(|mut request: Request<Incoming>| {
         has_asked.cancel();
         note_user(&mut request, front_proxy.as_deref());
         let (routes, places, is_long) = (routes.clone(), places.clone(), is_long.clone());
+        let has_body = !request.body().is_end_stream();
+        let may_be_sending = may_be_sending.clone();
         async move {
-            let place = RequestPlace::take(places).await;
+            let place = RequestPlace::take(places, request.method(), request.uri().path()).await;
             let mut request = request.map(Body::new);
             request.extensions_mut().insert(place.clone());
             let response = routes.oneshot(request).await?;
             if response.extensions().get::<LongAnswer>().is_some() {
                 is_long.cancel();
+            }
+            if has_body && !response.status().is_success() {
+                may_be_sending.cancel();
             }
             Ok::<_, Infallible>(response)
         }
@@ -224,7 +231,13 @@ async fn answer(
             .max_headers(FORWARDED_HEADERS_MAX);
     }
     // Nobody else is to know that a client has gone.
-    let _ = http.serve_connection(TokioIo::new(stream), service).await;
+    let _ = http
+        .serve_connection(TokioIo::new(&mut stream), service)
+        .await;
+    if may_be_sending.is_cancelled() {
+        // Closing with unread data resets the connection, which can destroy the error response.
+        let _ = timeout(LINGER_TIMEOUT, copy(&mut stream, &mut sink())).await;
+    }
 }
 
 /// Only the front proxy names users. What others send is a header as any other.

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use axum::extract::State;
+use axum::extract::{Extension, State};
 use hyper::Uri;
 use serde::Serialize;
 use serde_json::Value;
@@ -15,8 +15,10 @@ use utoipa::ToSchema;
 use super::answer::{Always, ApiError, Offline};
 use super::api::{Api, ApiResult, ok, resource};
 use super::query::{OfNamespace, Query};
+use super::rights::Rights;
 use crate::job::view::JobView;
 use crate::job::{self, Jobs};
+use crate::network::Permission;
 use crate::task::{self, Tasks};
 
 /// How many jobs are looked at in a row. Other requests are answered in between.
@@ -41,12 +43,14 @@ struct JobsOverview {
     first: Vec<JobView>,
     /// The job that runs next, of all.
     next: Option<JobView>,
-    /// How many jobs are in trouble: `STUCK`, or as their last run.
+    /// How many jobs are in trouble: `STUCK`, `UNREPORTED`, or as their last run.
     trouble: BTreeMap<&'static str, usize>,
     /// What most jobs wait for that do not run.
     stuck: Vec<StuckJobs>,
     /// Jobs whose last run went wrong, the latest first.
     failing: Vec<JobView>,
+    /// Jobs whose failure notification has not been delivered.
+    unreported: Vec<JobView>,
 }
 
 /// Jobs that do not run, all for the same reason.
@@ -85,10 +89,16 @@ struct TasksOverview {
     ),
     responses((status = 200, description = "What the page shows.", body = OverviewView), Always, Offline)
 )]
-pub(super) async fn overview(State(api): State<Arc<Api>>, uri: Uri) -> ApiResult {
+pub(super) async fn overview(
+    State(api): State<Arc<Api>>,
+    Extension(rights): Extension<Rights>,
+    uri: Uri,
+) -> ApiResult {
     let asked = Query::of_list(&uri, "find")?;
     let namespace = api.namespace(&asked.namespace);
-    let all = Jobs::new(&api.network, namespace).list().await?;
+    let handle = Jobs::new(&api.network, namespace);
+    rights.check(Permission::Admin, handle.group_id())?;
+    let all = handle.list().await?;
     let mut jobs = Vec::with_capacity(all.len());
     for job in all {
         jobs.push(SeenJob::of(job));
@@ -146,7 +156,9 @@ fn of_jobs(mut jobs: Vec<SeenJob>, find: &str, limit: usize) -> JobsOverview {
             notes.entry(note).or_default().push(job);
         }
         let stuck = job.note.as_ref().map(|_| "STUCK");
-        for kind in stuck.into_iter().chain(job.trouble.map(job::State::as_str)) {
+        let unreported = job.status.notification_error().map(|_| "UNREPORTED");
+        let last_run = job.trouble.map(job::State::as_str);
+        for kind in [stuck, unreported, last_run].into_iter().flatten() {
             *trouble.entry(kind).or_default() += 1;
         }
     }
@@ -165,7 +177,14 @@ fn of_jobs(mut jobs: Vec<SeenJob>, find: &str, limit: usize) -> JobsOverview {
     let is_found = |job: &&SeenJob| words.is_empty() || has_words(&view(job), &words);
     let found: Vec<_> = jobs.iter().filter(is_found).collect();
     let runs = |job: &&SeenJob| job.next.is_some() && job.note.is_none();
+    let is_unreported = |job: &&SeenJob| job.status.notification_error().is_some();
     JobsOverview {
+        unreported: jobs
+            .iter()
+            .filter(is_unreported)
+            .take(limit)
+            .map(view)
+            .collect(),
         total: jobs.len(),
         found: found.len(),
         first: found.into_iter().take(limit).map(view).collect(),

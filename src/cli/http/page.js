@@ -1,6 +1,6 @@
 // Asks the API of this voter again and again, and shows what it answers: what is wrong comes first.
 
-import { fill, h, plain } from "./page_dom.js";
+import { fill, h, headings, plain } from "./page_dom.js";
 import { leaseRow, taskRow, voterRow } from "./page_cluster.js";
 import { button, jobRow, nameOf } from "./page_jobs.js";
 import { hasMajority, putAside, summary, troubleRow, troubles } from "./page_trouble.js";
@@ -146,6 +146,13 @@ function ordered({ first: told, found }, words) {
   return list;
 }
 
+const HEADINGS = {
+  jobs: headings("row job", "Job", "Next run", "Recent runs", "Actions"),
+  tasks: headings("row task", "Task", "State", "Last attempt"),
+  voters: headings("", "Voter", "Address", "State", "Role"),
+  leases: headings("", "Lease", "Holder", "Fencing token"),
+};
+
 // The first of `total`, and a button for the others. What the voter does not tell of is said.
 function first(what, list, total, row) {
   const isOpen = page.all.has(what) || total <= SHOWN[what] + 1;
@@ -154,7 +161,7 @@ function first(what, list, total, row) {
   const all = button("more", `Show ${many} ${number(total)}`, { "data-what": what });
   const rest = total - shown.length;
   const more = !isOpen ? all : rest > 0 && h("span", { class: "soft" }, `${number(rest)} more are not shown.`);
-  fill(at(what), shown.map(row), more && h("li", { key: "more", class: "more" }, more));
+  fill(at(what), HEADINGS[what], shown.map(row), more && h("li", { key: "more", class: "more" }, more));
 }
 
 const empty = (...words) => h("li", { key: "empty", class: "soft empty" }, words);
@@ -230,7 +237,7 @@ function showCluster(told) {
   const own = voters.find((voter) => voter.nodeId === told.nodeId);
   fill(at("source"), namespace !== null && `namespace ${namespace}, `, own && `as voter ${own.name} sees it`);
   fill(at("voters-title"), `${count(voters.length, "voter")}, ${told.leader ?? "none"} leads`);
-  fill(at("voters"), voters.map((voter) => voterRow(voter, told)));
+  fill(at("voters"), HEADINGS.voters, voters.map((voter) => voterRow(voter, told)));
   const zone = Intl.DateTimeFormat().resolvedOptions().timeZone;
   fill(at("about"), `once ${told.version ?? ""} · Times are in ${zone}`);
 }
@@ -238,7 +245,7 @@ function showCluster(told) {
 function showLeases({ leases: held, total }) {
   hide("leases-fold", !total);
   fill(at("leases-title"), count(total, "lease"));
-  fill(at("leases"), held.map(leaseRow));
+  fill(at("leases"), HEADINGS.leases, held.map(leaseRow));
 }
 
 function showJobs(jobs) {

@@ -36,4 +36,4 @@ export function voterRow(voter, status) {
 }
 
 export const leaseRow = ({ name, holder, token }) => h("li", { key: name },
-  h("strong", null, name), h("span", null, holder), h("span", { class: "soft" }, `token ${token}`));
+  h("strong", null, name), h("span", null, holder), h("span", { class: "soft" }, String(token)));

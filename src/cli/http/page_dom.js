@@ -61,3 +61,7 @@ function setAttributes(node, attributes) {
     if (node.getAttribute(name) !== text) node.setAttribute(name, text);
   }
 }
+
+// The first row of a list that is laid out as a table. `layout` has the classes of its other rows.
+export const headings = (layout, ...titles) =>
+  h("li", { key: "headings", class: `${layout} headings` }, titles.map((title) => h("span", null, title)));

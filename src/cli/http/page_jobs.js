@@ -1,7 +1,7 @@
 // The jobs, each with its next run, its last ones and its history.
 
-import { h } from "./page_dom.js";
-import { ago, coded, count, exactly, long, now, quoted, sofar, soon } from "./page_words.js";
+import { h, headings } from "./page_dom.js";
+import { ago, capital, coded, count, exactly, long, now, quoted, sofar, soon } from "./page_words.js";
 
 const STATUS = {
   SUCCESS: "succeeded",
@@ -83,6 +83,7 @@ export function jobRow(job, page) {
       job.state === "PAUSED" && button("resume", "Resume", { key: "pause", ...of }),
       job.state === "SCHEDULED" && button("pause", "Pause", { key: "pause", ...of })),
     job.state === "SCHEDULED" && job.note && h("p", { key: "note", class: "wide wait" }, coded(job.note)),
+    job.notificationError && h("p", { key: "unreported", class: "wide bad" }, capital(job.notificationError)),
     said(job, "jobs", page),
     history(job, "jobs", page));
 }
@@ -118,7 +119,8 @@ export function history(job, place, page) {
     opened.error && h("p", { key: "error", class: "bad" }, coded(opened.error.message)),
     !opened.data && !opened.error && h("p", { key: "wait", class: "soft" }, "Asking for the history .."),
     opened.data && !executions.length && h("p", { key: "none", class: "soft" }, "It has not run yet."),
-    h("ol", { key: "runs", role: "list" }, executions.map(execution)),
+    h("ol", { key: "runs", role: "list" },
+      executions.length > 0 && headings("", "Status", "Started", "Details", "Output"), executions.map(execution)),
     hasPages && h("div", { key: "pages", class: "buttons" },
       button("newer", "Newer", { "aria-disabled": String(!opened.before.length) }),
       button("older", "Older", { "aria-disabled": String(older === null) })));

@@ -8,7 +8,7 @@ import { capital, coded, count, now, quoted, sentence, soon, whenAt } from "./pa
 const KINDS_MAX = 4;
 
 // The states of jobs in trouble, as the summary names them.
-const STATES = ["STUCK", "FAILED", "MISSED", "ABANDONED", "RETRYING"];
+const STATES = ["STUCK", "FAILED", "MISSED", "ABANDONED", "RETRYING", "UNREPORTED"];
 
 // Failures that somebody has put aside in this browser. The next failure of a job has another key.
 const SEEN = "once-seen";
@@ -23,6 +23,7 @@ export function troubles({ status, jobs, tasks, namespace }) {
   const stuck = jobs?.stuck ?? [];
   const runs = [
     ...(jobs?.failing ?? []).map(ofJob).sort((one, other) => one.isRetried - other.isRetried),
+    ...(jobs?.unreported ?? []).map(ofNotification),
     ...(tasks?.failed ?? []).map((task) => ofTask(task, namespace)),
   ].map((one) => ({ ...one, seenAs: one.since && `${namespace} ${one.key} ${one.since}` }));
   const aside = new Set(seen());
@@ -118,6 +119,13 @@ function ofJob(job) {
   };
 }
 
+const ofNotification = (job) => ({
+  key: `notification ${job.id}`, noun: "job", state: "unreported", error: job.notificationError,
+  since: `${job.last?.executionTime} ${job.notificationError}`,
+  title: ["A failure of ", h("strong", null, nameOf(job)), " was not reported"],
+  hint: "Check its webhook or command.",
+});
+
 function why(job, { status, retryCount }) {
   const isOnce = job.type === "AT_MOST_ONCE";
   if (status === "MISSED") return ""; // the error says why
@@ -172,7 +180,7 @@ export function troubleRow({ key, title, error, hint, advice, job, isRetried, se
       hint && h("span", { key: "hint", class: "soft" }, hint)),
     h("div", { class: "buttons" },
       job && [historyButton(job, "trouble", page), runButton(job, "trouble", page)],
-      seenAs && button("seen", "Seen", { "data-key": seenAs, title: "Put this failure aside in this browser" }),
+      seenAs && button("seen", "Dismiss", { "data-key": seenAs, title: "Hide this failure in this browser" }),
       advice && button("advice", "What to do", { "data-key": key, "aria-expanded": String(isOpen) })),
     advice && isOpen && h("ol", { key: "advice", class: "wide advice" },
       advice.map((step) => h("li", null, coded(step)))),

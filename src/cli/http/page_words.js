@@ -17,8 +17,8 @@ export function setClock(date) {
 export const now = () => Date.now() + skew;
 
 const format = (options) => new Intl.DateTimeFormat("en-GB", options);
-const CLOCK = format({ hour: "2-digit", minute: "2-digit" });
-const CLOCK_S = format({ hour: "2-digit", minute: "2-digit", second: "2-digit" });
+const CLOCK = format({ hour: "2-digit", minute: "2-digit", timeZoneName: "short" });
+const CLOCK_S = format({ hour: "2-digit", minute: "2-digit", second: "2-digit", timeZoneName: "short" });
 const WEEKDAY = format({ weekday: "long" });
 const DATE = format({ day: "numeric", month: "long" });
 const DATE_OF_YEAR = format({ day: "numeric", month: "long", year: "numeric" });
@@ -32,9 +32,9 @@ function day(at) {
   return (Math.abs(days) < 300 ? DATE : DATE_OF_YEAR).format(at);
 }
 
-// "today 12:00", by the clock of the reader.
+// "today 12:00 CET", by the clock of the reader.
 export const when = (time) => dated(time, " ", CLOCK);
-// "on Friday at 12:00", within a sentence.
+// "on Friday at 12:00 CET", within a sentence.
 export const whenAt = (time) => dated(time, " at ", CLOCK).replace(/^(?=[A-Z\d])/, "on ");
 export const exactly = (time) => dated(time, " ", CLOCK_S);
 function dated(time, between, clock) {
@@ -42,7 +42,7 @@ function dated(time, between, clock) {
   return Number.isNaN(at) ? "at an unknown time" : `${day(at)}${between}${clock.format(at)}`;
 }
 
-// "since 14:52"
+// "since 14:52 CET"
 export function since(time) {
   const at = Date.parse(time);
   return `since ${day(at) === "today" ? CLOCK.format(at) : when(time)}`;

@@ -8,10 +8,10 @@ use hyper::Uri;
 use url::form_urlencoded;
 
 use super::answer::ApiError;
-use super::query::NAMESPACE_LENGTH_MAX;
+use super::query::EMPTY_NAMESPACE;
 use crate::job::duration;
 
-/// The longest name of a cell, a map or a key, and the longest id of a program, in characters.
+/// The longest name of a map or a key, and the longest id of a program, in characters.
 const NAME_LENGTH_MAX: usize = 200;
 
 /// The longest wait, in seconds: many proxies end a request after a minute.
@@ -26,7 +26,7 @@ impl Parameters {
         let mut all = BTreeMap::new();
         for (name, value) in form_urlencoded::parse(uri.query().unwrap_or("").as_bytes()) {
             if !known.contains(&&*name) {
-                return Err(ApiError::bad(&name, "there is no such parameter here"));
+                return Err(ApiError::bad(&name, "no such parameter"));
             }
             all.insert(name.into_owned(), value.into_owned());
         }
@@ -38,14 +38,17 @@ impl Parameters {
     }
 
     pub(super) fn namespace(&self) -> Result<Option<&str>, ApiError> {
-        let named = self.get("namespace");
-        let is_good = |name: &str| (1..=NAMESPACE_LENGTH_MAX).contains(&name.chars().count());
-        if named.is_none_or(is_good) {
-            Ok(named)
-        } else {
-            let message = "a namespace has 1 to 256 characters";
-            Err(ApiError::bad("namespace", message))
+        match self.get("namespace") {
+            Some("") => Err(ApiError::bad("namespace", EMPTY_NAMESPACE)),
+            named => Ok(named),
         }
+    }
+
+    pub(super) fn flag(&self, name: &str) -> Result<bool, ApiError> {
+        let invalid = |_| ApiError::bad(name, format!("{name} must be true or false"));
+        self.get(name)
+            .map_or(Ok(false), str::parse)
+            .map_err(invalid)
     }
 
     /// A name that the client has chosen.
@@ -76,8 +79,9 @@ pub(super) fn check_name(field: &str, name: &str) -> Result<(), ApiError> {
     if is_short && !name.chars().any(char::is_control) {
         Ok(())
     } else {
-        let message =
-            format!("this has 1 to {NAME_LENGTH_MAX} characters, none of them control characters");
+        let message = format!(
+            "{field} must have 1 to {NAME_LENGTH_MAX} characters and no control characters"
+        );
         Err(ApiError::bad(field, message))
     }
 }

@@ -3,7 +3,7 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use hyper::StatusCode;
+use hyper::{Method, StatusCode};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 
@@ -13,16 +13,56 @@ use crate::sync::lock;
 /// The most requests that wait at a time.
 pub(super) const WAITING_MAX: usize = 512;
 
+/// The most requests of each class that a port handles at a time; others wait for their turn.
+const REQUESTS_MAX: usize = 64;
+
+/// A voter serves reads of these from its own state.
+const LOCAL_PATHS: [&str; 3] = ["/api/cells/", "/api/maps/", "/api/status"];
+
+/// Local reads have their own permits, so that they do not queue behind requests that are stuck
+/// without a quorum.
+#[derive(Clone)]
+pub(super) struct RequestPermits {
+    local: Arc<Semaphore>,
+    general: Arc<Semaphore>,
+}
+
+impl RequestPermits {
+    pub(super) fn new() -> Self {
+        Self {
+            local: Arc::new(Semaphore::new(REQUESTS_MAX)),
+            general: Arc::new(Semaphore::new(REQUESTS_MAX)),
+        }
+    }
+}
+
 /// In a request: its place among those that are answered. All clones are one place, which is free
 /// when the last one is dropped.
 #[derive(Clone)]
-pub(super) struct RequestPlace(Arc<Mutex<Option<OwnedSemaphorePermit>>>);
+pub(super) struct RequestPlace {
+    permit: Arc<Mutex<Option<OwnedSemaphorePermit>>>,
+    general: Arc<Semaphore>,
+}
 
 impl RequestPlace {
-    pub(super) async fn take(places: Arc<Semaphore>) -> Self {
+    pub(super) async fn take(permits: RequestPermits, method: &Method, path: &str) -> Self {
+        let RequestPermits { local, general } = permits;
+        let is_local =
+            method == Method::GET && LOCAL_PATHS.iter().any(|start| path.starts_with(start));
+        let class = if is_local { local } else { general.clone() };
         // Nobody closes it.
-        let place = places.acquire_owned().await.ok();
-        Self(Arc::new(Mutex::new(place)))
+        let permit = class.acquire_owned().await.ok();
+        Self {
+            permit: Arc::new(Mutex::new(permit)),
+            general,
+        }
+    }
+
+    /// Queues this request with the others that need a quorum.
+    pub(super) async fn need_quorum(&self) {
+        drop(lock(&self.permit).take());
+        let permit = self.general.clone().acquire_owned().await.ok();
+        *lock(&self.permit) = permit;
     }
 
     /// Waits for something in one of the places for that, so that others are answered meanwhile.
@@ -37,7 +77,7 @@ impl RequestPlace {
             let message = format!("{WAITING_MAX} requests wait at this voter: ask another voter");
             ApiError::new(StatusCode::TOO_MANY_REQUESTS, message)
         })?;
-        drop(lock(&self.0).take());
+        drop(lock(&self.permit).take());
         Ok(timeout(within, something).await.ok())
     }
 }

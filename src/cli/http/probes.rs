@@ -118,6 +118,6 @@ async fn status(State(network): State<Network>) -> Response {
 }
 
 async fn missing() -> Response {
-    let paths = "there are /livez, /readyz, /status and /metrics";
+    let paths = "no such endpoint; use /livez, /readyz, /status or /metrics";
     text(StatusCode::NOT_FOUND, paths)
 }

@@ -10,8 +10,7 @@ use super::answer::ApiError;
 const LIMIT: usize = 100;
 const LIMIT_MAX: usize = 1_000;
 
-/// The longest name of a namespace, in characters.
-pub(super) const NAMESPACE_LENGTH_MAX: usize = 256;
+pub(super) const EMPTY_NAMESPACE: &str = "the namespace must not be empty";
 
 /// The longest name that a page begins with, in characters.
 const FROM_LENGTH_MAX: usize = 200;
@@ -22,7 +21,7 @@ const FROM_LENGTH_MAX: usize = 200;
 #[allow(dead_code, reason = "it is a description")]
 pub(super) struct OfNamespace {
     /// That of --jobs or --namespace, if none is named.
-    #[param(min_length = 1, max_length = 256)]
+    #[param(min_length = 1)]
     namespace: Option<String>,
 }
 
@@ -55,19 +54,19 @@ impl Query {
         for (name, value) in form_urlencoded::parse(uri.query().unwrap_or("").as_bytes()) {
             let length = value.chars().count();
             match &*name {
-                "namespace" if (1..=NAMESPACE_LENGTH_MAX).contains(&length) => {
+                "namespace" if length > 0 => {
                     asked.namespace = Some(value.into_owned());
                 }
-                "namespace" => return bad(&name, "a namespace has 1 to 256 characters"),
+                "namespace" => return bad(&name, EMPTY_NAMESPACE),
                 name if Some(name) == begin && length > FROM_LENGTH_MAX => {
-                    return bad(name, "this has 200 characters at most");
+                    return bad(name, "the value exceeds 200 characters");
                 }
                 name if Some(name) == begin => asked.from = value.into_owned(),
                 "limit" if begin.is_some() => match value.parse() {
                     Ok(limit @ 1..=LIMIT_MAX) => asked.limit = limit,
-                    _ => return bad(&name, "this is a number from 1 to 1000"),
+                    _ => return bad(&name, "limit must be an integer from 1 to 1000"),
                 },
-                name => return bad(name, "there is no such parameter here"),
+                name => return bad(name, "no such parameter"),
             }
         }
         Ok(asked)
@@ -81,7 +80,7 @@ impl Query {
         }
         let number = self.from.parse().ok();
         let number = number.filter(|number| i64::try_from(*number).is_ok());
-        let message = "this is a number: `next` of the page before";
+        let message = format!("{begin} must be an integer: `next` of the previous page");
         number
             .map(Some)
             .ok_or_else(|| ApiError::bad(begin, message))

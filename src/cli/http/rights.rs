@@ -1,14 +1,10 @@
 //! What a client may do: everything with the token of the voter, or what its ticket allows.
 
-use axum::extract::{Extension, Request};
-use axum::middleware::Next;
-use axum::response::{IntoResponse, Response};
 use hyper::StatusCode;
 
 use super::answer::ApiError;
-use crate::id::GroupId;
+use crate::id::{GroupId, GroupKind};
 use crate::network::{Denied, Permission, Ticket, TicketScope};
-use crate::node::Network;
 
 /// In a request that was let in. `None`: its client has the token of this voter.
 #[derive(Clone)]
@@ -17,40 +13,32 @@ pub(super) struct Rights(Option<TicketScope>);
 impl Rights {
     pub(super) const ALL: Self = Self(None);
 
-    /// Of the holder of a ticket. `None`: the text is no ticket.
-    pub(super) fn of_ticket(text: &str, network: &Network) -> Option<Result<Self, ApiError>> {
-        let ticket: Ticket = text.parse().ok()?;
-        Some(match network.check_ticket(&ticket) {
-            Ok(()) => Ok(Self(Some(ticket.scope().clone()))),
-            Err(why) => {
-                let message = format!("the voter refuses this ticket: {why}");
-                Err(ApiError::new(StatusCode::UNAUTHORIZED, message))
-            }
-        })
+    /// Returns the rights of a ticket that the voter has accepted.
+    pub(super) fn of(ticket: &Ticket) -> Self {
+        Self(Some(ticket.scope().clone()))
+    }
+
+    /// Returns the name for the audit trail, unless the client has the API token.
+    pub(super) fn ticket_name(&self) -> Option<&str> {
+        self.0.as_ref().map(TicketScope::ticket_name)
     }
 
     /// Refuses what the ticket does not allow with what a group holds.
     pub(super) fn check(&self, needs: Permission, group: GroupId) -> Result<(), ApiError> {
-        let scope = self.0.as_ref();
-        Ok(scope.map_or(Ok(()), |scope| scope.allows(needs, group))?)
-    }
-
-    fn check_operator(&self) -> Result<(), ApiError> {
-        let scope = self.0.as_ref();
-        let allowed = scope.map_or(Ok(()), |scope| scope.allows_everywhere(Permission::Admin));
-        Ok(allowed?)
-    }
-}
-
-/// Lets only operators in.
-pub(super) async fn operators(
-    Extension(rights): Extension<Rights>,
-    request: Request,
-    next: Next,
-) -> Response {
-    match rights.check_operator() {
-        Ok(()) => next.run(request).await,
-        Err(error) => error.into_response(),
+        let Some(scope) = &self.0 else { return Ok(()) };
+        match (scope.allows(needs, group), scope.only_namespace()) {
+            (Err(Denied::Namespace), Some(own)) => {
+                let remedy = match group.kind() {
+                    GroupKind::Cell | GroupKind::Map => {
+                        "cells and maps need a ticket without --namespace"
+                    }
+                    _ => "select it with ?namespace=, or use a ticket without --namespace",
+                };
+                let message = format!("the ticket is for another namespace, {own:?}: {remedy}");
+                Err(ApiError::new(StatusCode::FORBIDDEN, message))
+            }
+            (allowed, _) => Ok(allowed?),
+        }
     }
 }
 

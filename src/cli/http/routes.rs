@@ -5,51 +5,63 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
-use axum::middleware::{from_fn, from_fn_with_state};
+use axum::middleware::{from_fn, from_fn_with_state, map_response};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
-use hyper::StatusCode;
 use hyper::header::{CACHE_CONTROL, CONTENT_SECURITY_POLICY};
+use hyper::{StatusCode, Uri};
 use utoipa::openapi::security::{HttpAuthScheme, HttpBuilder, SecurityScheme};
 use utoipa::{Modify, OpenApi};
 
 use super::answer::{ApiError, typed};
-use super::{Api, Port, Token, Within, api, cells, guard, jobs, kube, leases, overview, rights};
+use super::{Api, Port, Token, Within, api, cells, guard, jobs, kube, leases, overview};
 
 const WITHIN: Within = Within {
     head: Duration::from_secs(5),
     all: Duration::from_secs(60),
 };
 
-const PATHS: &str = "there are /, /api/status, /api/overview, /api/tasks, /api/leases, /api/jobs, \
-                     /api/cells, /api/maps and /api/openapi.json";
+/// Below these paths, 404 means that a value has not been written.
+const NAMED_PATHS: [&str; 3] = ["/api/cells/", "/api/maps/", "/api/leases/"];
 
 /// Answers those that have the token, for ever.
 pub(in crate::cli) async fn answer(api: Api, port: &Port, token: Token) {
     let api = Arc::new(api);
     let kube = kube::routes(token).with_state(api.clone());
-    let of_operators = Router::new()
-        .route("/api/overview", get(overview::overview))
-        .merge(jobs::routes())
-        .route_layer(from_fn(rights::operators));
     let asked = Router::new()
         .route("/api/status", get(api::status))
         .route("/api/tasks", get(api::tasks))
         .route("/api/leases", get(api::leases))
         .merge(cells::routes())
         .merge(leases::routes())
-        .merge(of_operators)
+        .route("/api/overview", get(overview::overview))
+        .merge(jobs::routes())
         .fallback(missing)
         .method_not_allowed_fallback(not_allowed)
         .layer(from_fn_with_state((token, api.clone()), guard::with_rights))
+        .layer(map_response(uncached))
         .with_state(api);
     let routes = page().merge(asked).merge(kube);
     port.serve(WITHIN, routes.layer(from_fn(guard::one_host)))
         .await;
 }
 
-async fn missing() -> ApiError {
-    ApiError::new(StatusCode::NOT_FOUND, PATHS)
+/// A cache would serve a stale lease holder, or 404 for a cell that has since been written.
+async fn uncached(response: Response) -> Response {
+    ([(CACHE_CONTROL, "no-store")], response).into_response()
+}
+
+async fn missing(uri: Uri) -> ApiError {
+    if NAMED_PATHS
+        .iter()
+        .any(|start| uri.path().starts_with(start))
+    {
+        let message = "the path has too many or too few segments: write a slash in a name as %2F, \
+                       and make sure that no proxy decodes it";
+        return ApiError::bad("name", message);
+    }
+    let message = "no such endpoint; /api/openapi.json lists them";
+    ApiError::new(StatusCode::NOT_FOUND, message)
 }
 
 async fn not_allowed() -> ApiError {
