@@ -69,7 +69,8 @@ impl Contract {
             Some(content) => {
                 let kind = answer.header("content-type").unwrap();
                 let described = content.get(kind).expect("this type is described");
-                if let Some(schema) = described.get("schema") {
+                if kind == "application/json" {
+                    let schema = &described["schema"];
                     self.check_schema(schema, &answer.json());
                 }
             }

@@ -3,10 +3,11 @@
 use std::path::PathBuf;
 use std::process::Child;
 
-use super::web::addr_of;
+use super::web::{Node, addr_of};
 use crate::support::once::Cluster;
 use crate::support::once::kill;
 use crate::support::wait::until;
+use crate::support::webhook::Webhook;
 
 fn example(name: &str) -> PathBuf {
     [env!("CARGO_MANIFEST_DIR"), "examples/http", name]
@@ -60,6 +61,35 @@ fn leader_in_python_is_replaced_when_it_dies() {
         }
         kill(leaders.remove(at).1);
     }
+}
+
+#[apply(test_case!)]
+#[requires(PYTHON_REQUESTS)]
+fn leader_in_python_skips_proxies_of_dead_voters_and_uses_its_namespace() {
+    let node = Node::start(1, "");
+    let line = format!(
+        "ticket --voters {} --secret-file secret -n shop",
+        node.voters
+    );
+    node.lab
+        .write_private("shop", &node.lab.once(&line).expect(0));
+    let proxies =
+        ["502 Bad Gateway", "504 Gateway Timeout"].map(|status| Webhook::start(move |_| status));
+    let urls = [proxies[0].addr, proxies[1].addr, node.addr].map(|addr| format!("http://{addr}"));
+    let mut command = node.lab.command("python3");
+    command.arg(example("leader.py")).arg("web-1");
+    command
+        .env("ONCE_URLS", urls.join(","))
+        .env("ONCE_TICKET_FILE", "shop")
+        .env("ONCE_NAMESPACE", "shop");
+    let log = std::fs::File::create(node.lab.path("out")).unwrap();
+    let mut leader = command.stdout(log).spawn().unwrap();
+    until("it leads", || {
+        assert_eq!(leader.try_wait().unwrap(), None);
+        !node.lab.lines("out").is_empty()
+    });
+    kill(leader);
+    assert!(proxies.iter().all(|proxy| !proxy.received().is_empty()));
 }
 
 #[apply(test_case!)]

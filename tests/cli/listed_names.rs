@@ -56,3 +56,18 @@ fn all_listed_tasks_are_deleted() {
     lab.script("once delete $(once list -o name)").expect(0);
     assert_eq!(lab.once("list -o name").expect(0), "");
 }
+
+#[apply(test_case!)]
+fn subcommand_that_creates_a_second_task_from_a_listed_name_warns() {
+    let lab = Lab::new();
+    for (name, line) in [
+        ("a", "run once/a --quiet -- true"),
+        ("b", "claim once/b"),
+        ("c", "create once/c"),
+        ("d", "wait once/d --for-creation --timeout 2s"),
+    ] {
+        lab.once(&format!("create {name}")).expect(0);
+        let went = lab.once(line);
+        assert!(went.err.contains("omit once/"), "{line}: {went:?}");
+    }
+}

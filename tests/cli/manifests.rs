@@ -163,7 +163,7 @@ fn a_bad_manifest_is_refused_with_line_and_reason() {
         (
             format!("{head}spec:\n  retries: x\n  policy: AtLeastOnce\n"),
             6,
-            "u32",
+            "integer",
         ),
         ("[".into(), 1, ""),
     ] {

@@ -1,7 +1,12 @@
-//! `once` inside the command of another `once`: it does not wait for itself.
+//! `once` inside the command of another `once`: it neither waits for itself nor leaves the
+//! cluster unnoticed.
 
+use serde_json::json;
+
+use super::voter::Voter;
 use crate::support::once::Cluster;
 use crate::support::once::Lab;
+use crate::support::wait::until;
 
 fn nest(lab: &Lab) {
     for line in [
@@ -48,4 +53,60 @@ fn once_ends_at_once_inside_itself_in_a_cluster() {
     lab.stub("once", &text);
     assert!(path.exists());
     nest(lab);
+}
+
+#[apply(test_case!)]
+fn nested_once_warns_if_it_leaves_the_cluster() {
+    let voter = Voter::start(":", "");
+    let mut local = voter.lab.clone();
+    local.ticket = None;
+    for (lab, line, warns) in [
+        (&voter.lab, "lock a -- once run a --quiet -- true", true),
+        (&voter.lab, "run b -- once cell seed 1", true),
+        (
+            &voter.lab,
+            "run c --pass-ticket -- once lock c -- once list",
+            true,
+        ),
+        (
+            &voter.lab,
+            "lock d --pass-ticket -- once run d -- true",
+            false,
+        ),
+        (
+            &voter.lab,
+            "lock e -- once --ticket-file ticket list",
+            false,
+        ),
+        (
+            &voter.lab,
+            "lock f -- env -u ONCE_OUTER_CLUSTER once list",
+            false,
+        ),
+        (&local, "lock g -- once run g -- true", false),
+    ] {
+        let went = lab.script(&format!("once {line}"));
+        assert_eq!(
+            went.err.contains("--pass-ticket"),
+            warns,
+            "{line}: {went:?}"
+        );
+        went.expect(0);
+    }
+}
+
+#[apply(test_case!)]
+fn once_in_the_command_of_a_job_warns_without_a_ticket() {
+    let voter = Voter::start(":", "--jobs default --allow-commands");
+    let script = format!(
+        "ONCE_STATE_DIR=inner {} list 2> out",
+        env!("CARGO_BIN_EXE_once")
+    );
+    let job =
+        json!({"schedule": "* * * * * *", "type": "AT_MOST_ONCE", "command": ["sh", "-c", script]});
+    std::fs::write(voter.lab.path("job.json"), job.to_string()).unwrap();
+    voter.lab.once("jobs apply -f job.json").expect(0);
+    until("it warns", || {
+        voter.lab.lines("out").concat().contains("has no ticket")
+    });
 }

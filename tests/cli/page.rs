@@ -392,3 +392,49 @@ fn link_of_once_page_logs_in_and_does_not_show_the_token() {
     browser.act("url", json!({"url": link.trim()}));
     browser.until_shows("#summary", "All is well");
 }
+
+#[apply(test_case!)]
+#[requires(CHROMEDRIVER)]
+fn tables_have_headings_times_have_zones_and_an_undelivered_notification_is_shown() {
+    let node = Node::start(1, "--jobs default --allow-commands");
+    let job = json!({"schedule": "0 0 12 1 1 *", "timezone": "Europe/Berlin", "isRecurring": true,
+        "type": "AT_MOST_ONCE", "command": ["false"], "onFailure": {"command": ["false"]}});
+    let id = node.create(&job).expect(201)["id"].as_u64().unwrap();
+    node.lab.once("run migrate -- true").expect(0);
+    ask(
+        node.addr,
+        "PUT",
+        "/api/leases/l?id=1&ttl=1h",
+        &[],
+        Some("web"),
+    )
+    .expect(200);
+    let browser = Browser::start(&node, &format!("#{TOKEN}"));
+    let wide = json!({"width": 1200, "height": 900, "deviceScaleFactor": 1, "mobile": false});
+    browser.chromium("Emulation.setDeviceMetricsOverride", wide);
+    browser.click(&button(id, "run-now"));
+    browser.until_shows("#summary", "1 job unreported");
+    let unreported = format!("[data-trouble='notification {id}']");
+    browser.until_shows(&unreported, "given up: exit code 1");
+
+    browser.click(&button(id, "history"));
+    browser.script("document.querySelectorAll('details').forEach((one) => (one.open = true))");
+    for (list, heading) in [
+        ("#jobs", "Next run"),
+        ("#tasks", "State"),
+        ("#voters", "Address"),
+        ("#leases", "Holder"),
+        (".history ol", "Started"),
+    ] {
+        browser.until_shows(&format!("{list} > .headings"), heading);
+    }
+    let zone = browser.script(
+        "return new Intl.DateTimeFormat('en-GB', {timeZoneName: 'short'}).format().split(' ').pop()",
+    );
+    for time in [".history time", "#trouble .head"] {
+        browser.until_shows(time, &format!(" {}", zone.as_str().unwrap()));
+    }
+    browser.until_shows(&unreported, "Dismiss");
+    browser.click(&format!("{unreported} [data-act='seen']"));
+    browser.until_is_gone(&unreported);
+}

@@ -273,7 +273,7 @@ Ticket name: network/scope.rs NAME_BYTES_MAX
 Namespace name in a ticket: network/scope.rs NAMESPACE_BYTES_MAX
 Namespace name in local: cli/embedded/mod.rs NAMESPACE_BYTES_MAX
 Manifest: cli/manifest.rs MANIFEST_BYTES_MAX
-Cell name: cli/http/parameters.rs NAME_LENGTH_MAX
+Map name: cli/http/parameters.rs NAME_LENGTH_MAX
 HTTP wait: cli/http/parameters.rs WAIT_S_MAX
 Waiting HTTP: cli/http/place.rs WAITING_MAX
 Items per: cli/http/query.rs LIMIT_MAX

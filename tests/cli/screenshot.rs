@@ -54,7 +54,7 @@ fn manual_shows_the_page_of_today() {
     node.lab.once(migrate).expect(0);
     browser.until_shows("#summary", "1 job failed");
     browser.until_shows("body", "migrate-v42");
-    let size = json!({"width": 900, "height": 710, "deviceScaleFactor": 1, "mobile": false});
+    let size = json!({"width": 1100, "height": 760, "deviceScaleFactor": 1, "mobile": false});
     browser.chromium("Emulation.setDeviceMetricsOverride", size);
     let taken = browser.chromium("Page.captureScreenshot", json!({}));
     let png = BASE64_STANDARD.decode(taken["data"].as_str().unwrap());

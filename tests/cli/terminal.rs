@@ -3,8 +3,12 @@
 use std::io::Write;
 use std::process::{Child, Stdio};
 
+use serde_json::json;
+
 use super::repair::abandon;
+use super::voter::Voter;
 use crate::support::once::{Lab, ended};
+use crate::support::ports::free_addr;
 use crate::support::wait::until;
 
 /// Runs a shell line on a terminal of its own, by `script` of util-linux. What is written to its
@@ -83,6 +87,36 @@ fn reset_of_all_abandoned_tasks_asks_first() {
         assert!(asked.out.contains("run again: a? [y/N]"), "{asked:?}");
         asked.expect(code);
         assert_eq!(lab.state_of("a"), state);
+    }
+}
+
+#[apply(test_case!)]
+fn confirmations_hold_when_standard_input_is_a_pipe() {
+    let local = Lab::new();
+    abandon(&local, "a");
+    let mut reset = on_terminal(&local, "echo y | once reset --abandoned");
+    press(&mut reset, "n\n");
+    ended(reset).expect(1);
+    assert_eq!(local.state_of("a"), "abandoned");
+
+    let voter = Voter::start(":", "--allow-commands");
+    let lab = &voter.lab;
+    for name in ["kept", "other"] {
+        let job = json!({"name": name, "schedule": "@yearly", "type": "AT_MOST_ONCE", "command": ["true"]});
+        std::fs::write(lab.path(name), job.to_string()).unwrap();
+        lab.once(&format!("jobs apply -f {name}")).expect(0);
+    }
+    for (keys, code, jobs) in [("n\n", 1, 2), ("y\n", 0, 1)] {
+        let mut prune = on_terminal(lab, "cat kept | once jobs apply -f - --prune");
+        press(&mut prune, keys);
+        ended(prune).expect(code);
+        assert_eq!(lab.json("jobs list --json").as_array().unwrap().len(), jobs);
+    }
+    let other_voter = format!("members set b={}", free_addr());
+    for line in ["upgrade --finalize", &other_voter] {
+        let refused = ended(on_terminal(lab, &format!("true | once {line}")));
+        assert!(refused.out.contains("--yes"), "{refused:?}");
+        refused.expect(64);
     }
 }
 

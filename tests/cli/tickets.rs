@@ -275,3 +275,13 @@ fn job_runs_only_the_programs_of_the_list() {
         (&"job created".into(), &"admin".into())
     );
 }
+
+#[apply(test_case!)]
+fn ticket_file_may_begin_with_a_byte_order_mark() {
+    let voter = Voter::start(":", "");
+    let ticket = &voter.lab.lines("ticket")[0];
+    voter
+        .lab
+        .write_private("marked", &format!("\u{feff}{ticket}\r\n"));
+    voter.lab.once("list --ticket-file marked").expect(0);
+}

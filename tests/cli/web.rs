@@ -108,6 +108,20 @@ impl Answer {
         }
     }
 
+    pub fn read(mut stream: TcpStream) -> Self {
+        let (mut bytes, mut piece) = (Vec::new(), [0; 4096]);
+        // Some leave the connection open.
+        while !Self::of(&bytes).is_whole() {
+            match stream.read(&mut piece) {
+                Ok(read @ 1..) => bytes.extend(&piece[..read]),
+                // A child has ended. A read with a timeout is not taken up again by itself.
+                Err(error) if error.kind() == ErrorKind::Interrupted => {}
+                _ => break,
+            }
+        }
+        Self::of(&bytes)
+    }
+
     fn is_whole(&self) -> bool {
         let length = self.header("content-length");
         let length = length.and_then(|length| length.parse::<usize>().ok());
@@ -171,15 +185,5 @@ pub fn raw(addr: SocketAddr, request: &[u8]) -> Answer {
     let mut stream = TcpStream::connect(addr).unwrap();
     stream.set_read_timeout(Some(HANG_TIMEOUT)).unwrap();
     let _ = stream.write_all(request);
-    let (mut bytes, mut piece) = (Vec::new(), [0; 4096]);
-    // Some leave the connection open.
-    while !Answer::of(&bytes).is_whole() {
-        match stream.read(&mut piece) {
-            Ok(read @ 1..) => bytes.extend(&piece[..read]),
-            // A child has ended. A read with a timeout is not taken up again by itself.
-            Err(error) if error.kind() == ErrorKind::Interrupted => {}
-            _ => break,
-        }
-    }
-    Answer::of(&bytes)
+    Answer::read(stream)
 }

@@ -9,8 +9,9 @@ use std::net::UdpSocket;
 use std::path::{Path, PathBuf};
 
 use crate::support::ports::free_addr;
+use crate::support::webhook::{RATE_LIMITED, Webhook};
 use raft_once::{Network, Once, Ticket};
-use serde_json::{Map, Value};
+use serde_json::{Map, Value, json};
 use store::lab::{Lab, NAMES, until};
 use store::{level_2, look, values};
 use tempfile::TempDir;
@@ -82,7 +83,12 @@ impl Stored {
         });
         if let Some(then) = self.then.get(level_2::KEY) {
             let now = level_2::read(&self.lab, Path::new(ONCE));
-            assert_eq!(difference("", then, &now), None);
+            // Release 0.1.1 printed the webhook's URL, which is a credential.
+            let then = then
+                .to_string()
+                .replace("example.com/alert", "example.com/***");
+            let then = serde_json::from_str(&then).expect("JSON");
+            assert_eq!(difference("", &then, &now), None);
         }
     }
 
@@ -249,4 +255,44 @@ fn backup_of_a_release_is_restored() {
         }
         stored.is_shown();
     }
+}
+
+/// The stored cluster has feature level 2 until it is finalized, and so no queue.
+#[apply(test_case!)]
+fn notifications_are_retried_before_and_after_the_upgrade_is_finalized() {
+    let release = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/released/0.1.1");
+    let mut stored = Stored::unpack(&release, "three");
+    stored.lab.voters = NAMES.map(|name| format!("{name}={}", free_addr())).into();
+    stored
+        .lab
+        .make_ticket(ONCE, "ticket", "--may admin --name operator");
+    let serve = "--jobs alerts --allow-commands --allow-local-calls --job-secrets .";
+    (0..3).for_each(|at| stored.lab.serve(at, ONCE, serve));
+    stored.lab.answers(ONCE);
+    assert_eq!(stored.lab.json(ONCE, "upgrade --json")[0]["level"], 2);
+    let apply = |name: &str, api: Value, code| {
+        let script = format!("mkdir {name}.ran && sleep 3");
+        let job = json!({"schedule": "* * * * * *", "isRecurring": true, "overlap": "skip",
+            "type": "AT_MOST_ONCE", "command": ["sh", "-c", script], "onFailure": {"api": api}});
+        stored.lab.write(&format!("{name}.json"), &job.to_string());
+        stored.once(&format!("-n alerts jobs apply -f {name}.json"), code);
+    };
+    let until_failure_is_delivered = |webhook: &Webhook| {
+        until("the refused notification and the failure arrive", || {
+            let received = webhook.received();
+            let (refused, accepted) = received.split_first()?;
+            let is_retried = accepted.iter().any(|one| one.key == refused.key);
+            let has_failed = accepted.iter().any(|one| one.body["status"] == "FAILED");
+            (is_retried && has_failed).then_some(())
+        });
+    };
+    let [direct, queued] = [(); 2].map(|()| Webhook::scripted(&[RATE_LIMITED]));
+    stored.lab.write("webhook", &queued.url());
+    apply("direct", direct.url().into(), 0);
+    until_failure_is_delivered(&direct);
+    apply("queued", json!({"file": "webhook"}), 64);
+
+    stored.once("upgrade --finalize", 0);
+    apply("queued", json!({"file": "webhook"}), 0);
+    until_failure_is_delivered(&queued);
 }

@@ -29,3 +29,5 @@ pub mod prerequisites;
 pub mod process;
 pub mod simulated;
 pub mod wait;
+#[cfg(all(unix, feature = "cli", feature = "own-tests"))]
+pub mod webhook;

@@ -13,6 +13,7 @@ const ACCEPTED_IN_CI: &[(&str, &str)] = &[
     ("macos", "CHROMEDRIVER"),
     ("macos", "KUBECTL"),
     ("macos", "PYTHON_REQUESTS"),
+    ("macos", "OPENAPI_TOOLS"),
 ];
 
 pub struct Prerequisite {
@@ -66,6 +67,8 @@ prerequisites! {
     KUBECTL: "kubectl (Debian: kubernetes-client)", "kubectl version --client";
     CHROMEDRIVER: "chromedriver (Debian: chromium-driver)", "chromedriver --version";
     PYTHON_REQUESTS: "python3 with `requests`", "python3 -c 'import requests'";
+    OPENAPI_TOOLS: "openapi-python-client and schemathesis: run .ci/openapi-tools",
+        "[ -x \"$TARGET/openapi-tools/bin/schemathesis\" ]";
     PYTHON_YAML: "python3 with `pyyaml`", "python3 -c 'import yaml'";
     KUBERNETES_VALIDATE: "python3 with `kubernetes-validate`",
         "python3 -c 'import kubernetes_validate'";
