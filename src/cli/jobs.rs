@@ -250,9 +250,9 @@ async fn act(
                 Some(action) => show(&action),
                 None if common.json => show(&Value::Null),
                 None => {
-                    let text = "the namespace has no failure notification; a job's onFailure and \
+                    let note = "the namespace has no failure notification; a job's onFailure and \
                                 `once serve --on-failure` still apply";
-                    say::note(false, text);
+                    say::note(false, note);
                     Ok(0)
                 }
             }
