@@ -61,6 +61,20 @@ impl Leader {
         Ok(self.raft.write(Payload(command.encode())).await?)
     }
 
+    /// Returns whether the cluster's feature level has a form of this command.
+    pub(super) async fn can_log(&self, command: &Command) -> Result<bool, Failed> {
+        let is_known = || {
+            let level = level::get(&self.rows()?)?;
+            Ok(level::of(&level::known_form(command.clone(), level)) <= level)
+        };
+        if level::of(command) == level::FIRST || is_known()? {
+            return Ok(true);
+        }
+        // Another leader may have raised the level, and this one has not applied that yet.
+        self.confirm().await?;
+        is_known()
+    }
+
     pub(super) fn committed(&self, reply: Reply) -> Response {
         let leader = self.me;
         Response::Committed { reply, leader }

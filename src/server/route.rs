@@ -121,6 +121,11 @@ async fn answer(leader: &Leader, asked: CheckedAsk) -> Result<Response, Failed> 
 
 async fn commit(leader: &Leader, bytes: Payload, command: Command) -> Result<Response, Failed> {
     let group = command.group;
+    // Jobs have a refusal of their own for this.
+    if matches!(command.op, Op::Task(_)) && !leader.can_log(&command).await? {
+        let reason = "this needs a higher feature level: run `once upgrade --finalize`";
+        return Ok(Response::refused(reason));
+    }
     if command.is_of_operator() {
         // Before it happens: nobody may wait for the answer.
         tracing::info!(target: super::HISTORY, ?group, "{command}");

@@ -79,6 +79,7 @@ pub(crate) fn of(command: &Command) -> u32 {
             | task::TaskStep::Judge
             | task::TaskStep::SetMetadata(_) => FIRST,
             task::TaskStep::Release(_) => 2,
+            task::TaskStep::Update(..) => 3,
         },
         Op::JobStep(command) => match &command.step {
             job::JobStep::Notify(_) => 3,

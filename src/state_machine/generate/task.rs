@@ -71,7 +71,7 @@ pub(crate) fn command(rng: &mut StdRng) -> TaskCommand {
         by: name(rng),
         seen: version(rng),
         at_ms: number(rng),
-        step: match rng.random_range(0..12) {
+        step: match rng.random_range(0..13) {
             0 => TaskStep::Create(spec(rng)),
             1 | 2 => TaskStep::Claim(spec(rng)),
             3 => TaskStep::Finish(outcome(rng)),
@@ -82,6 +82,7 @@ pub(crate) fn command(rng: &mut StdRng) -> TaskCommand {
             8 => TaskStep::CreateWith(spec(rng), metadata(rng)),
             9 => TaskStep::SetMetadata(metadata(rng)),
             10 => TaskStep::Release(outcome(rng)),
+            11 => TaskStep::Update(spec(rng).ttl_ms, metadata(rng)),
             _ => TaskStep::Judge,
         },
     }

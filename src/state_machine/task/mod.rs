@@ -74,6 +74,8 @@ pub(crate) enum TaskStep {
     /// The executor has started nothing under this claim, and gives it back. Older networks log the
     /// outcome instead.
     Release(Outcome),
+    /// Replace the TTL, the labels and the annotations. The new TTL counts from the task's end.
+    Update(Option<u64>, TaskMetadata),
 }
 
 impl TaskStep {
@@ -81,7 +83,7 @@ impl TaskStep {
     pub(crate) fn needs_admin(&self) -> bool {
         matches!(
             self,
-            Self::Resolve(_) | Self::Reset | Self::Delete | Self::SetMetadata(_)
+            Self::Resolve(_) | Self::Reset | Self::Delete | Self::SetMetadata(_) | Self::Update(..)
         )
     }
 
@@ -103,7 +105,7 @@ impl TaskCommand {
         match &self.step {
             TaskStep::Create(spec) | TaskStep::Claim(spec) => spec.check(),
             TaskStep::CreateWith(spec, metadata) => spec.check().and(metadata.check()),
-            TaskStep::SetMetadata(metadata) => metadata.check(),
+            TaskStep::SetMetadata(metadata) | TaskStep::Update(_, metadata) => metadata.check(),
             TaskStep::Finish(outcome) | TaskStep::Resolve(outcome) | TaskStep::Release(outcome) => {
                 check_outcome(outcome)
             }
@@ -126,6 +128,7 @@ impl fmt::Display for TaskCommand {
             TaskStep::Judge => "judge",
             TaskStep::SetMetadata(_) => "set metadata",
             TaskStep::Release(_) => "release",
+            TaskStep::Update(..) => "set the TTL of",
         };
         write!(f, "{step} {:?} by {:?}", self.task, self.by)
     }
@@ -250,6 +253,7 @@ fn action_of(step: &TaskStep) -> Option<HistoryAction> {
         TaskStep::Create(_)
         | TaskStep::CreateWith(..)
         | TaskStep::SetMetadata(_)
+        | TaskStep::Update(..)
         | TaskStep::Claim(_)
         | TaskStep::Finish(_)
         | TaskStep::Expire
@@ -365,8 +369,15 @@ impl TaskTransition<'_> {
             TaskStep::Release(_) => self.release(),
             TaskStep::Resolve(outcome) => self.resolve(outcome),
             TaskStep::Reset if is_made_by_it => self.unchanged(),
-            TaskStep::SetMetadata(_) if self.task.more.id == id => self.unchanged(),
-            TaskStep::Reset | TaskStep::Delete | TaskStep::SetMetadata(_) if !self.is_seen() => {
+            TaskStep::SetMetadata(_) | TaskStep::Update(..) if self.task.more.id == id => {
+                self.unchanged()
+            }
+            TaskStep::Reset
+            | TaskStep::Delete
+            | TaskStep::SetMetadata(_)
+            | TaskStep::Update(..)
+                if !self.is_seen() =>
+            {
                 Err(TaskRefusal::Changed)
             }
             TaskStep::Reset => {
@@ -377,6 +388,11 @@ impl TaskTransition<'_> {
             TaskStep::Delete => Ok(None),
             TaskStep::Judge => self.unchanged(),
             TaskStep::SetMetadata(metadata) => {
+                self.task.more = notes(self.version, self.command, metadata);
+                self.unchanged()
+            }
+            TaskStep::Update(ttl_ms, metadata) => {
+                self.task.spec.ttl_ms = *ttl_ms;
                 self.task.more = notes(self.version, self.command, metadata);
                 self.unchanged()
             }

@@ -174,7 +174,7 @@ impl FromStr for ClaimId {
     }
 }
 
-/// What a task is to be. It does not change within a generation.
+/// What a task is to be. Only its TTL can change within a generation.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct TaskSpec {
     pub(crate) policy: Policy,

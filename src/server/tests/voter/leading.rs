@@ -86,6 +86,27 @@ async fn new_step_is_logged_in_its_old_form_until_the_level_is_raised() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn step_without_an_old_form_is_refused_until_the_level_is_raised() {
+    let [voter] = Voter::network(&new_net()).await;
+    let update = Command {
+        group: GroupId::of_tasks("tasks"),
+        op: Op::Task(TaskCommand {
+            task: "t".into(),
+            id: ClaimId([1; 16]),
+            by: "host".into(),
+            seen: Version::ZERO,
+            at_ms: 0,
+            step: TaskStep::Update(None, Default::default()),
+        }),
+    };
+    let refused = voter.ask(Ask::Commit(update.encode())).await;
+    assert!(matches!(refused, Response::Refused { .. }), "{refused:?}");
+    voter.ask(Ask::Members(MembersAsk::RaiseLevel)).await;
+    let taken = voter.ask(Ask::Commit(update.encode())).await;
+    assert!(matches!(taken, Response::Committed { .. }), "{taken:?}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn level_that_is_reached_is_not_logged_again() {
     let [leader] = Voter::network(&new_net()).await;
     let raise = || leader.ask(Ask::Members(MembersAsk::RaiseLevel));

@@ -311,6 +311,31 @@ fn metadata_are_kept_through_a_run_and_a_reset() {
 }
 
 #[test]
+fn changed_ttl_counts_from_the_end_and_a_late_copy_changes_nothing() {
+    let mut story = Story::default();
+    let update = |ttl_ms| TaskStep::Update(ttl_ms, TaskMetadata::default());
+    assert!(update(None).needs_admin());
+    story.claim(1, Policy::AtMostOnce);
+    let stale = story.command(2, update(Some(1)));
+    story.finish(1, true);
+    assert_eq!(story.put(&stale).refused, Some(TaskRefusal::Changed));
+
+    story.now_ms = 50;
+    let longer = story.command(3, update(Some(500)));
+    let reply = story.put(&longer);
+    assert_eq!(story.task().unwrap().over_at_ms(), Some(500));
+    assert_eq!(story.put(&longer), reply);
+    story.ask(4, update(None));
+    assert_eq!(story.put(&longer).refused, Some(TaskRefusal::Changed));
+
+    story.now_ms = 1_000;
+    let claimed = story.claim(5, Policy::AtMostOnce);
+    assert_eq!(claimed.refused, Some(TaskRefusal::Ended));
+    story.ask(6, update(Some(1_000)));
+    assert_eq!(story.ask(7, TaskStep::Judge).task, None);
+}
+
+#[test]
 fn metadata_have_a_bound() {
     let mut story = Story::default();
     for (bytes, is_good) in [(METADATA_BYTES_MAX, true), (METADATA_BYTES_MAX + 1, false)] {
