@@ -36,6 +36,8 @@ jobs:
       - uses: taiki-e/install-action@v2
         with:
           tool: cargo-deny,cargo-nextest
+      - uses: mamba-org/setup-micromamba@v2
+        if: matrix.stage == 'system'
       - uses: Swatinem/rust-cache@v2
         with:
           key: ${{ matrix.stage }}

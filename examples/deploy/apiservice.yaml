@@ -25,9 +25,9 @@ metadata:
   name: once-edit
   labels: {rbac.authorization.k8s.io/aggregate-to-edit: "true"}
 rules:
-- {apiGroups: [konductor.io], resources: [onces], verbs: [create, update, patch, delete]}
+- {apiGroups: [konductor.io], resources: [onces], verbs: [create, update, patch, delete, deletecollection]}
 ---
-# The voters ask which namespaces there are, for `kubectl get once -A`.
+# The voters list namespaces for `kubectl get once -A`, and before they create a task.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:

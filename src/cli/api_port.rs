@@ -7,15 +7,13 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
-use serde_json::{Value, json};
-use tokio::time::sleep;
+use serde_json::json;
 use url::Url;
 
 use super::args::Common;
 use super::cluster_args::{Kubeconfig, PageArgs};
 use super::embedded::state_dir;
-use super::http::{self, Api, Authority, Certificate, FrontProxy, Port, Token};
-use super::kubernetes::ApiServer;
+use super::http::{self, Aggregator, Api, Authority, Certificate, Port, Token};
 use super::owner::OwnersFolder;
 use super::problem::{ExitResult, FAILED, Problem};
 use super::trusted_dir;
@@ -39,10 +37,6 @@ const FILE_BYTES_MAX: u64 = 64 * 1024;
 /// How long `once serve` may take until it makes its first file.
 const BEGINS_WITHIN: Duration = Duration::from_secs(2);
 
-/// How often the API server is asked who forwards its requests. This changes once in years.
-const ASK_AGAIN: Duration = Duration::from_secs(60);
-const ASK_SOON: Duration = Duration::from_secs(2);
-
 /// How often a file of `once serve` is looked for.
 const LOOK_AGAIN: Duration = Duration::from_millis(50);
 
@@ -52,8 +46,8 @@ pub(super) struct ApiPort {
     token_file: PathBuf,
     /// Where the link goes.
     page: PathBuf,
-    /// That of the Kubernetes cluster that this voter is in, if it is to answer for it.
-    api_server: Option<Arc<ApiServer>>,
+    /// Set if this voter serves the API server of a Kubernetes cluster.
+    aggregator: Option<Arc<Aggregator>>,
 }
 
 impl ApiPort {
@@ -62,7 +56,7 @@ impl ApiPort {
         port: Port,
         data_dir: &Path,
         token_file: Option<&Path>,
-        behind: Option<(ApiServer, Authority)>,
+        behind: Option<(Aggregator, Authority)>,
     ) -> Result<Self, Problem> {
         // As the voter makes it, before the port has its files there.
         trusted_dir::create_dir_all(data_dir)
@@ -75,11 +69,11 @@ impl ApiPort {
             }
         };
         let certificate = Certificate::read_or_make(&data_dir.join(CERTIFICATE))?;
-        let (api_server, authority) = behind.unzip();
+        let (aggregator, authority) = behind.unzip();
         let port = port.with_tls(certificate.with_authority(authority));
         Ok(Self {
             port: port.map_err(|error| Problem::new(FAILED, error))?,
-            api_server: api_server.map(Arc::new),
+            aggregator: aggregator.map(Arc::new),
             token,
             token_file,
             page: data_dir.join(PAGE),
@@ -100,47 +94,20 @@ impl ApiPort {
         ))
     }
 
-    /// Answers, for ever.
-    pub(super) async fn answer(&self, api: Api) {
-        let api = api.behind(self.api_server.clone());
-        let answered = http::answer_api(api, &self.port, self.token);
-        tokio::join!(answered, self.follow_front_proxy());
+    pub(super) fn aggregator(&self) -> Option<Arc<Aggregator>> {
+        self.aggregator.clone()
     }
 
-    /// Learns who forwards requests, and whether that changes.
-    async fn follow_front_proxy(&self) {
-        let Some(api_server) = &self.api_server else {
-            return;
+    /// Answers, for ever.
+    pub(super) async fn answer(&self, api: Api) {
+        let api = api.behind(self.aggregator());
+        let served = http::answer_api(api, &self.port, self.token);
+        let aggregated = async {
+            if let Some(aggregator) = &self.aggregator {
+                aggregator.run(&self.port).await;
+            }
         };
-        let (mut known, mut failure) = (Value::Null, String::new());
-        loop {
-            let told = api_server.front_proxy().await;
-            let trusted = told.and_then(|told| {
-                if told != known {
-                    self.port.trust(FrontProxy::read(&told)?)?;
-                    known = told;
-                }
-                Ok(())
-            });
-            let pause = match trusted {
-                Ok(()) => {
-                    failure.clear();
-                    ASK_AGAIN
-                }
-                Err(error) => {
-                    if error != failure {
-                        tracing::warn!(
-                            error,
-                            "the API server does not say who forwards its requests: until it does, \
-                             `kubectl get once` fails"
-                        );
-                        failure = error;
-                    }
-                    ASK_SOON
-                }
-            };
-            sleep(pause).await;
-        }
+        tokio::join!(served, aggregated);
     }
 }
 

@@ -138,6 +138,17 @@ pub(super) struct Serve {
         requires = "http"
     )]
     pub(super) service_account: Option<PathBuf>,
+    /// Common names of the API server's client certificate, separated by commas. They replace its
+    /// --requestheader-allowed-names, which some managed clusters leave empty.
+    #[arg(
+        long,
+        value_name = "NAMES",
+        env = "ONCE_FRONT_PROXY_NAMES",
+        value_delimiter = ',',
+        value_parser = clap::builder::NonEmptyStringValueParser::new(),
+        requires = "service_account"
+    )]
+    pub(super) front_proxy_names: Vec<String>,
     /// Answer probes by HTTP here: /livez, /readyz, /status as JSON, and /metrics for Prometheus.
     #[arg(long, value_name = "IP:PORT", env = "ONCE_HEALTH")]
     pub(super) health: Option<SocketAddr>,

@@ -1,15 +1,18 @@
 //! The API server of the Kubernetes cluster that this process is in, asked in the name of its
 //! service account.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use reqwest::Client;
+use reqwest::header::ACCEPT;
 use reqwest::redirect::Policy;
+use reqwest::{Client, StatusCode};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use rustls::{ClientConfig, RootCertStore};
 use serde_json::Value;
+use url::form_urlencoded;
 
 use super::problem::Problem;
 use crate::job::crypto;
@@ -35,6 +38,31 @@ const NAMESPACES_MAX: usize = 10_000;
 /// How long an answer may take, and be, in bytes.
 const WITHIN: Duration = Duration::from_secs(10);
 const ANSWER_BYTES_MAX: usize = 16 * 1024 * 1024;
+
+/// Asks for a list without the specs of its items.
+const METADATA_LIST: &str =
+    "application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1,application/json";
+
+#[derive(Debug, thiserror::Error)]
+pub(super) enum ApiServerError {
+    #[error("cannot read {}: {}", .0.display(), .1)]
+    Token(PathBuf, #[source] std::io::Error),
+    #[error("the API server is unreachable: {}", root_cause(.0))]
+    Unreachable(#[from] reqwest::Error),
+    #[error("{0}; apply apiservice.yaml with the voters' namespace in its bindings")]
+    Forbidden(String),
+    #[error("HTTP {0}: {1}")]
+    Status(StatusCode, String),
+    #[error("the response of the API server is too long")]
+    TooLong,
+    #[error("there are more than {NAMESPACES_MAX} namespaces")]
+    TooManyNamespaces,
+}
+
+pub(super) enum NamespacePhase {
+    Active,
+    Terminating,
+}
 
 pub(super) struct ApiServer {
     client: Client,
@@ -86,59 +114,95 @@ impl ApiServer {
         })
     }
 
-    async fn get(&self, path: &str) -> Result<Value, String> {
-        let token = self.folder.join(TOKEN);
-        let token = std::fs::read_to_string(&token)
-            .map_err(|error| format!("{}: {error}", token.display()))?;
-        let asked = self.client.get(format!("{}{path}", self.url));
-        let answer = asked.bearer_auth(token.trim()).send().await;
-        let mut answer = answer.map_err(without_url)?;
-        let status = answer.status();
+    async fn get(&self, path: &str, accept: &str) -> Result<Value, ApiServerError> {
+        let file = self.folder.join(TOKEN);
+        let token = std::fs::read_to_string(&file);
+        let token = token.map_err(|error| ApiServerError::Token(file, error))?;
+        let request = self.client.get(format!("{}{path}", self.url));
+        let request = request.header(ACCEPT, accept).bearer_auth(token.trim());
+        let mut response = request.send().await?;
         let mut body = Vec::new();
-        while let Some(chunk) = answer.chunk().await.map_err(without_url)? {
+        while let Some(chunk) = response.chunk().await? {
             body.extend_from_slice(&chunk);
             if body.len() > ANSWER_BYTES_MAX {
-                return Err("its answer is too long".into());
+                return Err(ApiServerError::TooLong);
             }
         }
         let body: Value = serde_json::from_slice(&body).unwrap_or_default();
-        if status.is_success() {
-            Ok(body)
-        } else {
-            let why = body["message"].as_str().unwrap_or_default();
-            Err(format!("HTTP {status}: {why}"))
+        let message = body["message"].as_str().unwrap_or_default().to_owned();
+        match response.status() {
+            status if status.is_success() => Ok(body),
+            StatusCode::FORBIDDEN => Err(ApiServerError::Forbidden(message)),
+            status => Err(ApiServerError::Status(status, message)),
         }
     }
 
     /// What it tells to all servers behind it.
-    pub(super) async fn front_proxy(&self) -> Result<Value, String> {
-        Ok(self.get(CONFIG_MAP).await?["data"].take())
+    pub(super) async fn front_proxy(&self) -> Result<Value, ApiServerError> {
+        let config_map = self.get(CONFIG_MAP, "application/json").await?;
+        Ok(config_map["data"].clone())
+    }
+
+    pub(super) async fn check_namespace_access(&self) -> Result<(), ApiServerError> {
+        let path = format!("{NAMESPACES}?limit=1");
+        self.get(&path, METADATA_LIST).await.map(drop)
     }
 
     /// The names of all namespaces, in order.
-    pub(super) async fn namespaces(&self) -> Result<Vec<String>, String> {
-        let (mut names, mut next) = (Vec::new(), String::new());
+    pub(super) async fn namespaces(&self) -> Result<Vec<String>, ApiServerError> {
+        Ok(self.list_namespaces("").await?.into_keys().collect())
+    }
+
+    /// Returns `None` if the namespace does not exist. This lists instead of getting, which is all
+    /// that the role of earlier releases allows.
+    pub(super) async fn namespace_phase(
+        &self,
+        name: &str,
+    ) -> Result<Option<NamespacePhase>, ApiServerError> {
+        // No namespace has a character that a selector would have to escape.
+        if name.contains(['\\', ',', '=', '!']) {
+            return Ok(None);
+        }
+        let selector = format!("metadata.name={name}");
+        Ok(self.list_namespaces(&selector).await?.remove(name))
+    }
+
+    async fn list_namespaces(
+        &self,
+        selector: &str,
+    ) -> Result<BTreeMap<String, NamespacePhase>, ApiServerError> {
+        let (mut namespaces, mut next) = (BTreeMap::new(), String::new());
         loop {
+            let query = form_urlencoded::Serializer::new(String::new())
+                .append_pair("limit", &PAGE.to_string())
+                .append_pair("fieldSelector", selector)
+                .append_pair("continue", &next)
+                .finish();
             let page = self
-                .get(&format!("{NAMESPACES}?limit={PAGE}&continue={next}"))
+                .get(&format!("{NAMESPACES}?{query}"), METADATA_LIST)
                 .await?;
-            let items = page["items"].as_array().into_iter().flatten();
-            let found = items.filter_map(|item| item["metadata"]["name"].as_str());
-            names.extend(found.map(String::from));
+            for item in page["items"].as_array().into_iter().flatten() {
+                let phase = match item["metadata"]["deletionTimestamp"] {
+                    Value::Null => NamespacePhase::Active,
+                    _ => NamespacePhase::Terminating,
+                };
+                let name = item["metadata"]["name"].as_str();
+                namespaces.extend(name.map(|name| (name.to_owned(), phase)));
+            }
             next = page["metadata"]["continue"].as_str().unwrap_or("").into();
             if next.is_empty() {
-                names.sort();
-                return Ok(names);
+                return Ok(namespaces);
             }
-            if names.len() > NAMESPACES_MAX {
-                return Err(format!("there are more than {NAMESPACES_MAX} namespaces"));
+            if namespaces.len() > NAMESPACES_MAX {
+                return Err(ApiServerError::TooManyNamespaces);
             }
         }
     }
 }
 
-fn without_url(error: reqwest::Error) -> String {
-    let mut cause: &dyn std::error::Error = &error;
+/// The outer errors only repeat the URL.
+fn root_cause(error: &reqwest::Error) -> String {
+    let mut cause: &dyn std::error::Error = error;
     while let Some(inner) = cause.source() {
         cause = inner;
     }

@@ -20,6 +20,7 @@ mod input;
 mod inside;
 mod job_args;
 mod jobs;
+mod kube_fields;
 mod kubernetes;
 mod lock;
 mod lock_args;

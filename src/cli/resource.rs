@@ -8,7 +8,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::{Value, json};
 
 use super::problem::{Problem, words};
-use super::say;
+use super::{kube_fields, say};
 use crate::job::duration;
 use crate::server::Process;
 use crate::state_machine::task::{self, TaskSpec, check_name};
@@ -75,7 +75,7 @@ impl Metadata {
             name: status.name.clone(),
             namespace: Some(namespace.into()),
             labels: status.metadata.labels.clone(),
-            annotations: status.metadata.annotations.clone(),
+            annotations: kube_fields::visible(&status.metadata.annotations),
             ..Self::default()
         }
     }
@@ -84,7 +84,7 @@ impl Metadata {
     pub(super) fn kept(&self) -> task::TaskMetadata {
         task::TaskMetadata {
             labels: self.labels.clone(),
-            annotations: self.annotations.clone(),
+            annotations: kube_fields::visible(&self.annotations),
         }
     }
 }

@@ -23,8 +23,7 @@ use super::args::Common;
 use super::child::{default_handler, is_ignored, own_mask};
 use super::cluster_args::{ApiService, ClusterArgs, SecretArgs, Serve};
 use super::embedded::{make, state_dir};
-use super::http::{self, Api, Authority, Port};
-use super::kubernetes::ApiServer;
+use super::http::{self, Aggregator, Api, Authority, Port};
 use super::problem::{ExitResult, FAILED, Problem, UNAVAILABLE};
 use super::resource::API_VERSION;
 use super::{say, secret_file, trusted_dir};
@@ -331,8 +330,8 @@ impl Ports {
         let api = bind("the API", args.http).await?;
         let token_file = args.http_token_file.as_deref();
         let behind = args.service_account.as_deref().map(|folder| {
-            let api_server = ApiServer::new(folder)?;
-            Ok::<_, Problem>((api_server, authority(&args.cluster)?))
+            let aggregator = Aggregator::new(folder, &args.front_proxy_names)?;
+            Ok::<_, Problem>((aggregator, authority(&args.cluster)?))
         });
         let behind = behind.transpose()?;
         let api = api.map(|port| ApiPort::open(port, data_dir, token_file, behind));
@@ -355,7 +354,8 @@ impl Ports {
     async fn answer(&self, network: &Network, api: Api) {
         let probed = async {
             if let Some(port) = &self.health {
-                http::probe(port, network, &self.figures).await;
+                let aggregator = self.api.as_ref().and_then(ApiPort::aggregator);
+                http::probe(port, network, &self.figures, aggregator).await;
             }
         };
         let asked = async {

@@ -363,7 +363,7 @@ pub(super) struct WatchArgs {
     pub(super) name: Option<String>,
 }
 
-/// Create the tasks of a manifest, if they do not exist yet.
+/// Create the tasks of a manifest, or update those that exist.
 #[derive(Debug, Args)]
 #[command(after_help = "Example:\n  once apply -f once.yaml")]
 pub(super) struct Apply {

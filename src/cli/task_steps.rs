@@ -1,22 +1,61 @@
 //! Steps of a task that only the command takes: for `once run`, for manifests and for `kubectl`.
 
+use std::time::{Duration, SystemTime};
+
+use tokio::time::sleep;
+
 use crate::id::Version;
+use crate::node::{Network, UpgradeError};
 use crate::state_machine::task::{
     AttemptResult, REASON_BYTES_MAX, TaskMetadata, TaskRefusal, TaskSpec, TaskStep,
 };
 use crate::task::steps::Steps;
 use crate::task::{ClaimId, Outcome, Status, TaskError, TaskLink};
 
+/// The feature level of [`TaskStep::Update`].
+const TTL_CHANGE_LEVEL: u32 = 3;
+
+/// A new cluster raises its level shortly after its first election.
+const LEVEL_POLLS_MAX: u32 = 20;
+const LEVEL_POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+pub(super) const TTL_NEEDS_UPGRADE: &str =
+    "changing a TTL needs feature level 3: upgrade all voters, then run `once upgrade --finalize`";
+
 pub(super) fn new_id() -> ClaimId {
     ClaimId(rand::random())
 }
 
-/// What the task was created with.
-pub(super) fn spec_of(status: &Status) -> TaskSpec {
-    TaskSpec {
-        policy: status.policy,
-        ttl_ms: status.ttl.map(|ttl| ttl.as_millis() as u64),
+pub(super) fn ttl_of(spec: TaskSpec) -> Option<Duration> {
+    spec.ttl_ms.map(Duration::from_millis)
+}
+
+/// Returns when a task that has ended expires.
+pub(super) fn expires_at(status: &Status) -> Option<SystemTime> {
+    let ended_at = status.ended_at.filter(|_| status.has_ended())?;
+    ended_at.checked_add(status.ttl?)
+}
+
+/// Returns a warning if the TTL that a task is about to get has already passed.
+pub(super) fn expiry_warning(desired: &Status, now: SystemTime) -> Option<String> {
+    let name = &desired.name;
+    (expires_at(desired)? <= now).then(|| {
+        format!("{name} ended longer ago than its new TTL, so it expires now and can run again")
+    })
+}
+
+/// Returns whether the cluster's feature level allows changing a TTL.
+pub(super) async fn can_change_ttl(network: &Network) -> Result<bool, TaskError> {
+    for _ in 0..LEVEL_POLLS_MAX {
+        match network.upgrade_status().await {
+            Ok(status) if status.level >= TTL_CHANGE_LEVEL => return Ok(true),
+            Ok(status) if !status.outdated().is_empty() => break,
+            Ok(_) => sleep(LEVEL_POLL_INTERVAL).await,
+            Err(UpgradeError::NetworkDown) => return Err(TaskError::NetworkDown),
+            Err(_) => return Err(TaskError::Offline),
+        }
     }
+    Ok(false)
 }
 
 pub(super) async fn create(
@@ -32,16 +71,22 @@ pub(super) async fn create(
     task.create(step).await
 }
 
-/// Replaces labels and annotations. `None`: the task has changed since version `seen`.
-pub(super) async fn set_metadata(
+/// Gives a task the TTL, labels and annotations of `desired`. Returns `None` if it has changed since
+/// `current` was read. In a cluster, check [`can_change_ttl`] before changing the TTL.
+pub(super) async fn update(
     task: &Steps<impl TaskLink>,
-    metadata: TaskMetadata,
-    seen: Version,
+    current: &Status,
+    desired: &Status,
 ) -> Result<Option<Status>, TaskError> {
+    let metadata = desired.metadata.clone();
     let checked = metadata.check();
     checked.map_err(|why| TaskError::Invalid(why.into()))?;
-    let step = TaskStep::SetMetadata(metadata);
-    let answer = task.commit(new_id(), seen, step).await?;
+    let step = if desired.ttl == current.ttl {
+        TaskStep::SetMetadata(metadata)
+    } else {
+        TaskStep::Update(desired.ttl.map(|ttl| ttl.as_millis() as u64), metadata)
+    };
+    let answer = task.commit(new_id(), current.version, step).await?;
     match (answer.refused, answer.task) {
         (None, Some(row)) => Ok(Some(task.status_now(row))),
         (Some(TaskRefusal::Changed), _) => Ok(None),

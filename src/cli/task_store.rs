@@ -338,7 +338,7 @@ impl TaskStore {
             .try_for_each_concurrent(AT_ONCE, async |task| {
                 let there = within(task).task(&task.name);
                 let status = cluster.ask(|| there.status()).await?;
-                task.compare(status.as_ref()).map(drop)
+                task.check(status.as_ref(), &cluster.network).await
             });
         compared.await?;
         let applied = iter(wanted).map(|task| task.apply(within(task)));

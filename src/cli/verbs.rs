@@ -20,7 +20,7 @@ use super::task_args::{
 };
 use super::task_steps::new_id;
 use super::task_store::{LOOK_AGAIN, TaskStore};
-use super::wanted::WantedTask;
+use super::wanted::{AppliedTask, WantedTask};
 use super::{output, run, say, task_names};
 use crate::state_machine::task::{TaskSpec, TaskStep};
 use crate::task::steps::{Steps, TaskClaim};
@@ -444,6 +444,9 @@ pub(super) async fn apply(common: &Common, args: &Apply) -> ExitResult {
         store.close().await;
         applied?
     };
+    for warning in applied.iter().filter_map(AppliedTask::warning) {
+        say::note(common.json, warning);
+    }
     for other in &manifest.others {
         let text = format!("{other} is not a Once, and is left for `kubectl apply`");
         say::note(common.json, &text);

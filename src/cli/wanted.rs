@@ -1,10 +1,15 @@
 //! Tasks as a manifest wants them.
 
 use std::fmt;
+use std::time::SystemTime;
 
+use super::kube_fields::KubeFields;
 use super::problem::{FAILED, Problem};
 use super::say;
-use super::task_steps::{create, set_metadata, spec_of};
+use super::task_steps::{
+    TTL_NEEDS_UPGRADE, can_change_ttl, create, expiry_warning, ttl_of, update,
+};
+use crate::node::Network;
 use crate::state_machine::task::{TaskMetadata, TaskSpec};
 use crate::task::steps::Steps;
 use crate::task::{Status, TaskError, TaskLink};
@@ -17,19 +22,30 @@ pub(super) struct WantedTask {
 }
 
 /// What became of a task that was wanted.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum AppliedTask {
     Created,
-    /// It has other labels and annotations now.
-    Configured,
+    /// It has another TTL, or other labels and annotations.
+    Configured {
+        warning: Option<String>,
+    },
     Unchanged,
+}
+
+impl AppliedTask {
+    pub(super) fn warning(&self) -> Option<&str> {
+        match self {
+            Self::Configured { warning } => warning.as_deref(),
+            Self::Created | Self::Unchanged => None,
+        }
+    }
 }
 
 impl fmt::Display for AppliedTask {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Created => "created",
-            Self::Configured => "configured",
+            Self::Configured { .. } => "configured",
             Self::Unchanged => "unchanged",
         })
     }
@@ -41,15 +57,35 @@ impl WantedTask {
         let Some(status) = status else {
             return Ok(AppliedTask::Created);
         };
-        self.has_spec(status)?;
-        Ok(if self.merged(status) == status.metadata {
+        self.check_spec(status)?;
+        let desired = self.desired(status);
+        Ok(if desired == *status {
             AppliedTask::Unchanged
         } else {
-            AppliedTask::Configured
+            let warning = expiry_warning(&desired, SystemTime::now());
+            AppliedTask::Configured { warning }
         })
     }
 
-    /// Creates the task, or updates its labels. Others may do the same at the same time.
+    /// Fails if this cluster cannot give a task with this status what is wanted.
+    pub(super) async fn check(
+        &self,
+        status: Option<&Status>,
+        network: &Network,
+    ) -> Result<(), Problem> {
+        self.compare(status)?;
+        let changes_ttl = status.is_some_and(|status| status.ttl != ttl_of(self.spec));
+        if changes_ttl && !can_change_ttl(network).await? {
+            let name = &self.name;
+            let message = format!(
+                "{name} exists with another TTL, so nothing was created; {TTL_NEEDS_UPGRADE}"
+            );
+            return Err(Problem::new(FAILED, message));
+        }
+        Ok(())
+    }
+
+    /// Creates the task, or updates it. Others may do the same at the same time.
     pub(super) async fn apply<L: TaskLink>(&self, tasks: L) -> Result<AppliedTask, Problem> {
         let task = Steps::new(tasks, self.name.clone(), self.spec);
         loop {
@@ -61,9 +97,9 @@ impl WantedTask {
                     Err(TaskError::Exists(_)) => {}
                     Err(error) => return Err(error.into()),
                 },
-                Some(status) if applied == AppliedTask::Configured => {
-                    let updated = set_metadata(&task, self.merged(&status), status.version);
-                    if updated.await?.is_some() {
+                Some(status) if applied != AppliedTask::Unchanged => {
+                    let desired = self.desired(&status);
+                    if update(&task, &status, &desired).await?.is_some() {
                         return Ok(applied);
                     }
                 }
@@ -73,23 +109,35 @@ impl WantedTask {
     }
 
     /// Other tools add labels and annotations, too. Those stay.
-    fn merged(&self, status: &Status) -> TaskMetadata {
-        let mut merged = status.metadata.clone();
-        merged.labels.extend(self.metadata.labels.clone());
-        merged.annotations.extend(self.metadata.annotations.clone());
-        merged
+    fn desired(&self, status: &Status) -> Status {
+        let mut desired = status.clone();
+        desired.ttl = ttl_of(self.spec);
+        let metadata = &mut desired.metadata;
+        metadata.labels.extend(self.metadata.labels.clone());
+        metadata
+            .annotations
+            .extend(self.metadata.annotations.clone());
+        let mut fields = KubeFields::of(metadata);
+        let changes_ttl = desired.ttl != status.ttl;
+        fields.spec_changes = fields.spec_changes.saturating_add(changes_ttl.into());
+        fields.store(metadata);
+        desired
     }
 
-    /// A task keeps its spec until it is deleted.
-    fn has_spec(&self, status: &Status) -> Result<(), Problem> {
-        if spec_of(status) == self.spec {
+    /// Scripts rely on a conflict for any other spec. The exception is the TTL of a task that has
+    /// run, because deleting that task to resolve the conflict would run it again.
+    fn check_spec(&self, status: &Status) -> Result<(), Problem> {
+        let allows_ttl = status.executed() || status.ttl == ttl_of(self.spec);
+        if status.policy == self.spec.policy && allows_ttl {
             return Ok(());
         }
         let (name, once) = (&self.name, say::once_in(&self.namespace));
-        let message = format!(
-            "{name} exists with another spec, so nothing was created: run `{once} delete {name}` \
-             first"
-        );
+        let advice = if status.executed() {
+            format!("only its TTL can change, and after `{once} delete {name}` it would run again")
+        } else {
+            format!("run `{once} delete {name}` first")
+        };
+        let message = format!("{name} exists with another spec, so nothing was created: {advice}");
         Err(Problem::new(FAILED, message))
     }
 }

@@ -360,6 +360,12 @@ impl Client {
         }
     }
 
+    /// Returns this node's server, if it is a voter.
+    #[cfg(feature = "cli")]
+    pub(crate) fn own_server(&self) -> Option<&Arc<Server>> {
+        self.server.as_ref()
+    }
+
     /// The data of this node, if it is a voter.
     pub(crate) async fn own_backup(&self) -> Option<BackupPages> {
         self.server.as_ref()?.backup().await

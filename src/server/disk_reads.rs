@@ -105,7 +105,7 @@ impl DiskReads {
         };
     }
 
-    async fn run<T: Send + 'static>(
+    pub(super) async fn run<T: Send + 'static>(
         &self,
         read: impl FnOnce(&StateReader) -> Result<T, StorageFailed> + Send + 'static,
     ) -> Option<T> {

@@ -23,6 +23,8 @@ mod jobs;
 pub(crate) mod leader;
 mod lease_leader;
 mod lease_messages;
+#[cfg(feature = "cli")]
+pub(crate) mod local_tasks;
 mod member_messages;
 mod members;
 mod messages;
@@ -122,6 +124,8 @@ pub(crate) struct Server {
     askers: Followers,
     backups: Backups,
     touch: Arc<watch::Sender<LeaderContact>>,
+    /// Signals that a task of any namespace may have changed.
+    task_changes: watch::Sender<()>,
     ticket_records: Arc<Semaphore>,
     limits: Limits,
     counts: Arc<Counts>,
@@ -163,6 +167,7 @@ impl Server {
             askers: Followers::default(),
             backups: Backups::default(),
             touch: Arc::default(),
+            task_changes: watch::Sender::new(()),
             ticket_records: Arc::new(Semaphore::new(tickets::RECORDS_MAX)),
             limits,
             counts,
@@ -454,6 +459,9 @@ impl Observer for Server {
         self.counts.decisions.add(decisions.count() as u64);
         self.counts.commands_applied.add(changes.len() as u64);
         self.watches.applied(changes);
+        if changes.iter().any(|change| change.group.is_tasks()) {
+            self.task_changes.send_replace(());
+        }
         if changes
             .iter()
             .any(|change| change.group == tickets::group())
@@ -470,6 +478,7 @@ impl Observer for Server {
 
     fn replaced(&self) {
         self.watches.replaced();
+        self.task_changes.send_replace(());
         self.links.end_revoked();
         self.follow_level();
     }

@@ -1,56 +1,43 @@
-//! `kubectl get once` in a Kubernetes cluster: the real `kubectl` asks an API server that this test
-//! plays, and it forwards to three voters.
+//! Only the client certificate of the Kubernetes API server lets a request name its user.
 
 use std::net::SocketAddr;
-use std::process::Stdio;
 
+use base64::prelude::{BASE64_STANDARD, Engine as _};
 use serde_json::Value;
 use tempfile::TempDir;
 
-use super::api_server::{ApiServer, MARIA, Pki, ROB, SERVICE, client};
-use super::kubectl::manifest;
+use super::api_server::{ApiServer, Pki, SERVICE, client};
 use super::web::addr_of;
 use crate::support::once::Cluster;
-use crate::support::once::ended;
-use crate::support::output::Finished;
 use crate::support::wait::until;
 
 const LOGS: [&str; 3] = ["a.log", "b.log", "c.log"];
 
-pub struct Kubernetes {
+struct Kubernetes {
     server: ApiServer,
-    pub cluster: Cluster,
+    cluster: Cluster,
     _pod: TempDir,
 }
 
 impl Kubernetes {
-    pub fn start() -> Self {
-        let (server, pod) = (ApiServer::start(), tempfile::tempdir().unwrap());
+    fn start() -> Self {
+        let (mut server, pod) = (ApiServer::start(), tempfile::tempdir().unwrap());
         let env = server.pod(pod.path());
         let cluster = Cluster::start_in(env, "--http 127.0.0.1:0");
         let printed = cluster.lab.json("apiservice --secret-file secret");
-        server.apply(&printed);
-        server.write_kubeconfig(&cluster.lab, "maria", MARIA);
-        server.write_kubeconfig(&cluster.lab, "rob", ROB);
+        let bundle = BASE64_STANDARD.decode(printed["spec"]["caBundle"].as_str().unwrap());
+        server.voters_authority = String::from_utf8(bundle.unwrap()).unwrap();
         let kubernetes = Self {
             server,
             cluster,
             _pod: pod,
         };
-        kubernetes.find_voters(&[0, 1, 2]);
-        for at in 0..3 {
-            kubernetes.until_trusted(at);
-        }
+        kubernetes.until_trusted(0);
         kubernetes
     }
 
     fn addr(&self, voter: usize) -> SocketAddr {
         addr_of(&self.cluster.lab, LOGS[voter])
-    }
-
-    fn find_voters(&self, voters: &[usize]) {
-        let addrs = voters.iter().map(|voter| self.addr(*voter));
-        self.server.set_voters(addrs.collect());
     }
 
     /// Waits until a voter has learned who forwards requests.
@@ -77,91 +64,6 @@ impl Kubernetes {
         });
         let answer = self.server.runtime.block_on(request.send());
         answer.map(|answer| answer.status().as_u16()).map_err(drop)
-    }
-
-    pub fn kubectl(&self, user: &str, line: &str) -> Finished {
-        let mut command = self.cluster.lab.command("sh");
-        let line = format!("exec kubectl --kubeconfig {user} --cache-dir cache-{user} {line}");
-        command.args(["-c", &line]).stdin(Stdio::null());
-        ended(command.spawn().unwrap())
-    }
-}
-
-#[apply(test_case!)]
-#[requires(KUBECTL)]
-fn kubectl_uses_tasks_by_way_of_the_api_server() {
-    let kubernetes = Kubernetes::start();
-    let lab = &kubernetes.cluster.lab;
-    let maria = |line: &str| kubernetes.kubectl("maria", line);
-    // One file for both.
-    let deployment =
-        "apiVersion: apps/v1\nkind: Deployment\nmetadata: {name: app}\nspec: {replicas: 3}\n";
-    std::fs::write(
-        lab.path("all.yaml"),
-        format!("{}---\n{deployment}", manifest("db-init", "")),
-    )
-    .unwrap();
-    let applied = maria("apply --validate=false -f all.yaml").expect(0);
-    assert_eq!(
-        applied,
-        "once.konductor.io/db-init created\ndeployment.apps/app created\n"
-    );
-    std::fs::write(lab.path("task.yaml"), manifest("db-init", "")).unwrap();
-    let again = maria("apply -f task.yaml").expect(0);
-    assert_eq!(again, "once.konductor.io/db-init unchanged\n");
-    // The API server has checked the rights, and the voters know whom it has checked.
-    kubernetes.kubectl("rob", "get once db-init").expect(0);
-    let refused = kubernetes.kubectl("rob", "delete once db-init");
-    assert!(refused.err.contains("Forbidden"), "{refused:?}");
-    let created = lab.json("get db-init -o json");
-    assert_eq!(created["status"]["createdBy"], "maria");
-
-    let mut waits = lab.command("kubectl");
-    let line = "--kubeconfig maria --cache-dir cache wait --for=condition=Complete once/db-init --timeout=120s";
-    waits.args(line.split(' ')).stdin(Stdio::null());
-    let waits = waits.spawn().unwrap();
-    lab.once("run db-init -- true").expect(0);
-    ended(waits).expect(0);
-    maria("delete once db-init").expect(0);
-    let history = lab.once("history").expect(0);
-    assert!(history.contains("maria"), "{history}");
-
-    lab.once("run here -- true").expect(0);
-    lab.once("-n shop run there -- true").expect(0);
-    let all = maria("get once -A --no-headers").expect(0);
-    let names: Vec<Vec<&str>> = all
-        .lines()
-        .map(|line| line.split_whitespace().take(2).collect())
-        .collect();
-    assert_eq!(names, [["default", "here"], ["shop", "there"]]);
-    let pages = maria("get once -A --chunk-size=1 -o name").expect(0);
-    assert_eq!(pages, "once.konductor.io/here\nonce.konductor.io/there\n");
-
-    // Kubernetes deletes the namespace `shop`.
-    kubernetes.server.empty_namespace("shop");
-    assert_eq!(
-        maria("get once -A -o name").expect(0),
-        "once.konductor.io/here\n"
-    );
-}
-
-#[apply(test_case!)]
-#[requires(KUBECTL)]
-fn kubectl_is_answered_while_voters_restart_one_after_the_other() {
-    let mut kubernetes = Kubernetes::start();
-    kubernetes.cluster.lab.once("run x -- true").expect(0);
-    for at in 0..3 {
-        let others: Vec<usize> = (0..3).filter(|other| *other != at).collect();
-        kubernetes.find_voters(&others);
-        kubernetes.cluster.kill(at);
-        let shown = until("a majority answers", || {
-            let shown = kubernetes.kubectl("maria", "get once -o name");
-            (shown.code == Some(0)).then_some(shown.out)
-        });
-        assert_eq!(shown, "once.konductor.io/x\n");
-        kubernetes.cluster.serve(at);
-        // It has the same authority, and learns again whom it can trust.
-        kubernetes.until_trusted(at);
     }
 }
 

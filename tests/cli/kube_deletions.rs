@@ -2,7 +2,6 @@
 
 use serde_json::json;
 
-use super::apiservice::Kubernetes;
 use super::web::{Answer, JSON, Node, ask};
 
 const TASK: &str = "/apis/konductor.io/v1/namespaces/default/onces/a";
@@ -74,13 +73,34 @@ fn option_without_an_effect_on_tasks_is_reported() {
 }
 
 #[apply(test_case!)]
-#[requires(KUBECTL)]
-fn delete_all_keeps_tasks() {
-    let kubernetes = Kubernetes::start();
-    let lab = &kubernetes.cluster.lab;
-    lab.once("run migrate -- echo ran").expect(0);
-    // The exit code depends on which other resources the API server has in this category.
-    kubernetes.kubectl("maria", "delete all --all");
-    let listed = kubernetes.kubectl("maria", "get once -o name").expect(0);
-    assert_eq!(listed, "once.konductor.io/migrate\n");
+fn collection_is_deleted_only_as_far_as_the_request_says() {
+    let node = Node::start(1, "");
+    for name in ["a", "b", "db/migrate"] {
+        node.lab.once(&format!("create {name}")).expect(0);
+    }
+    let tasks = TASK.strip_suffix("/a").unwrap();
+    for (query, status, left) in [
+        ("labelselector=app", 400, 3),
+        ("fieldSelector=status.phase=Failed", 400, 3),
+        ("uid=other", 409, 3),
+        ("dryRun=All", 200, 3),
+        ("labelSelector=app", 200, 3),
+        ("fieldSelector=metadata.name=db/migrate", 200, 2),
+        ("limit=1", 200, 1),
+        ("", 200, 0),
+    ] {
+        let deleted = node.ask("DELETE", &format!("{tasks}?{query}"));
+        assert_eq!(deleted.status, status, "{query}");
+        let listed = node.lab.once("list -o name").expect(0);
+        assert_eq!(listed.lines().count(), left, "{query}");
+    }
+}
+
+/// `kubectl delete all --all` deletes the resources of the category `all`.
+#[apply(test_case!)]
+fn tasks_are_in_no_category() {
+    let node = Node::start(1, "");
+    let discovery = node.ask("GET", "/apis/konductor.io/v1").expect(200);
+    assert_eq!(discovery["resources"][0]["name"], "onces");
+    assert_eq!(discovery["resources"][0].get("categories"), None);
 }

@@ -2,7 +2,6 @@
 
 use serde_json::Value;
 
-use super::apiservice::Kubernetes;
 use super::web::Node;
 
 const TASKS: &str = "/apis/konductor.io/v1/namespaces/default/onces";
@@ -12,22 +11,6 @@ fn names(list: &Value) -> Vec<&str> {
     items
         .map(|item| item["metadata"]["name"].as_str().unwrap())
         .collect()
-}
-
-#[apply(test_case!)]
-#[requires(KUBECTL)]
-fn delete_with_a_namespace_selector_spares_other_namespaces() {
-    let kubernetes = Kubernetes::start();
-    let lab = &kubernetes.cluster.lab;
-    for (selector, deleted, kept) in [("=", "shop", "default"), ("!=", "default", "shop")] {
-        let run = |namespace| lab.once(&format!("-n {namespace} run migrate -- echo ran"));
-        run(deleted).expect(0);
-        run(kept).expect(0);
-        let line = format!("delete once -A --field-selector metadata.namespace{selector}shop");
-        kubernetes.kubectl("maria", &line).expect(0);
-        assert_eq!(run(kept).expect(0), "", "{line}");
-        assert_eq!(run(deleted).expect(0), "ran\n", "{line}");
-    }
 }
 
 #[apply(test_case!)]

@@ -206,7 +206,7 @@ fn errors_are_those_that_users_of_kubectl_know() {
     refused(create, &manifest("b", "spec:\n  ttl: soon\n"), "soon");
     refused(
         apply,
-        &manifest("a", "spec:\n  ttl: 1h\n"),
+        &manifest("a", "spec:\n  policy: AtLeastOnce\n"),
         "field is immutable",
     );
     refused("get once b", "", "\"b\" not found");

@@ -28,6 +28,7 @@ mod jobs;
 mod jobs_killed;
 mod kube_deletions;
 mod kube_selectors;
+mod kube_writes;
 mod kubectl;
 mod lease_release;
 mod listed_names;

@@ -42,6 +42,26 @@ fn a_manifest_creates_what_is_not_there() {
 }
 
 #[apply(test_case!)]
+fn manifest_changes_the_ttl_of_a_task_that_has_run() {
+    let lab = Lab::new();
+    lab.once("run db-init -- true").expect(0);
+    let applied = apply(&lab, GOOD).expect(0);
+    assert!(
+        applied.starts_with("once db-init configured\n"),
+        "{applied}"
+    );
+    let task = lab.json("get db-init -o json");
+    assert_eq!(task["spec"]["ttl"], "24h");
+    assert_eq!(task["metadata"].get("annotations"), None);
+    let refused = apply(&lab, &GOOD.replace("24h", "1h\n  policy: AtLeastOnce"));
+    assert!(refused.err.contains("it would run again"), "{refused:?}");
+    assert_eq!(lab.once("run db-init -- echo again").expect(0), "");
+    let shortened = apply(&lab, &GOOD.replace("24h", "1ms"));
+    assert!(shortened.err.contains("can run again"), "{shortened:?}");
+    assert_eq!(lab.once("run db-init -- echo again").expect(0), "again\n");
+}
+
+#[apply(test_case!)]
 fn a_status_is_ignored_whatever_it_says() {
     let lab = Lab::new();
     let status = "status:\n  executed: true\n  executor: pod-xyz-123\n  phase: Executed\n  conditions:\n  - type: Ready\n";

@@ -277,7 +277,7 @@ Map name: cli/http/parameters.rs NAME_LENGTH_MAX
 HTTP wait: cli/http/parameters.rs WAIT_S_MAX
 Waiting HTTP: cli/http/place.rs WAITING_MAX
 Items per: cli/http/query.rs LIMIT_MAX
-Kubernetes watches: cli/http/api.rs WATCHES_MAX";
+Kubernetes watches: cli/http/kube/watch_limit.rs WATCHES_MAX";
 
 /// Evaluates a constant: a product, less other products.
 fn constant(file: &str, name: &str) -> u64 {

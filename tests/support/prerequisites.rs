@@ -72,6 +72,8 @@ prerequisites! {
     PYTHON_YAML: "python3 with `pyyaml`", "python3 -c 'import yaml'";
     KUBERNETES_VALIDATE: "python3 with `kubernetes-validate`",
         "python3 -c 'import kubernetes_validate'";
+    KUBERNETES: "a Kubernetes control plane and its clients: run .ci/kubernetes-tools",
+        "[ -d \"$TARGET/kubernetes/python\" ]";
     DOCKER: "a Docker engine and busybox (Debian: docker.io, busybox-static)",
         "docker version && busybox true";
     DOCKER_SOCKET: "Docker's socket at /var/run/docker.sock", "[ -e /var/run/docker.sock ]";

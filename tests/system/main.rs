@@ -15,6 +15,8 @@ mod containers;
 #[cfg(target_os = "linux")]
 mod faults;
 #[cfg(target_os = "linux")]
+mod kubernetes;
+#[cfg(target_os = "linux")]
 mod partitions;
 #[cfg(target_os = "linux")]
 mod platforms;

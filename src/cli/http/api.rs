@@ -2,21 +2,19 @@
 
 use std::sync::Arc;
 
-use axum::extract::{Extension, FromRequestParts, State};
+use axum::extract::{Extension, State};
 use axum::response::Response;
-use hyper::http::request::Parts;
 use hyper::{StatusCode, Uri};
 use serde::Serialize;
 use serde_json::Value;
 use tokio::sync::Semaphore;
 use utoipa::ToSchema;
 
+use super::aggregator::Aggregator;
 use super::answer::{self, Always, ApiError, Offline};
-use super::front_proxy::ForwardedFor;
 use super::place::WAITING_MAX;
 use super::query::{OfNamespace, Query};
 use super::rights::Rights;
-use crate::cli::kubernetes::ApiServer;
 use crate::cli::node_status::StatusView;
 use crate::cli::resource::Resource;
 use crate::lease::Leases;
@@ -27,9 +25,6 @@ use crate::task::{Status, Tasks};
 /// How many leases are told at once.
 const LEASES_SHOWN_MAX: usize = 1_000;
 
-/// The most watches at a time. Each keeps the names of the tasks that it has told of.
-const WATCHES_MAX: usize = 64;
-
 /// What the API answers about.
 #[derive(Clone)]
 pub(in crate::cli) struct Api {
@@ -38,10 +33,8 @@ pub(in crate::cli) struct Api {
     pub(super) namespace: String,
     /// In whose name tasks and jobs are changed.
     pub(super) who: String,
-    /// The places for watches that are left.
-    pub(super) watches: Arc<Semaphore>,
-    /// That of the Kubernetes cluster that this voter is in, if it is to answer for it.
-    pub(super) api_server: Option<Arc<ApiServer>>,
+    /// Set if this voter serves the API server of a Kubernetes cluster.
+    pub(super) aggregator: Option<Arc<Aggregator>>,
     /// The places for requests that wait.
     pub(super) waits: Arc<Semaphore>,
 }
@@ -54,36 +47,17 @@ impl Api {
             network: network.clone(),
             namespace: namespace.into(),
             who: who.into(),
-            watches: Arc::new(Semaphore::new(WATCHES_MAX)),
-            api_server: None,
+            aggregator: None,
             waits: Arc::new(Semaphore::new(WAITING_MAX)),
         }
     }
 
-    pub(in crate::cli) fn behind(self, api_server: Option<Arc<ApiServer>>) -> Self {
-        Self { api_server, ..self }
+    pub(in crate::cli) fn behind(self, aggregator: Option<Arc<Aggregator>>) -> Self {
+        Self { aggregator, ..self }
     }
 
     pub(super) fn namespace<'a>(&'a self, asked: &'a Option<String>) -> &'a str {
         asked.as_deref().unwrap_or(&self.namespace)
-    }
-}
-
-/// The API, acting in the name of the user for whom a request was forwarded.
-pub(super) struct OfUser(pub(super) Api);
-
-impl FromRequestParts<Arc<Api>> for OfUser {
-    type Rejection = std::convert::Infallible;
-
-    async fn from_request_parts(
-        parts: &mut Parts,
-        api: &Arc<Api>,
-    ) -> Result<Self, Self::Rejection> {
-        let mut api = Api::clone(api);
-        if let Some(ForwardedFor(user)) = parts.extensions.get() {
-            api.who.clone_from(user);
-        }
-        Ok(Self(api))
     }
 }
 

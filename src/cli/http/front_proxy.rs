@@ -7,21 +7,17 @@
 use std::sync::Arc;
 
 use hyper::header::{HeaderMap, HeaderName};
-use rustls::RootCertStore;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
-use rustls::server::WebPkiClientVerifier;
-use rustls::server::danger::ClientCertVerifier;
 use serde_json::Value;
-use x509_parser::prelude::{FromDer, X509Certificate};
 
-use crate::job::crypto;
+use super::client_certificate::{CertificateRefusals, ProxyVerifier, parse};
 use crate::state_machine::task::WHO_BYTES_MAX;
 
 /// Who forwards requests, as the API server tells it to all servers behind it.
 #[derive(Debug, Clone)]
 pub(in crate::cli) struct FrontProxy {
-    authorities: Arc<RootCertStore>,
+    authorities: Vec<CertificateDer<'static>>,
     /// Its certificate has one of these common names.
     names: Vec<String>,
     /// The first of these headers that says something names the user.
@@ -33,54 +29,54 @@ pub(in crate::cli) struct FrontProxy {
 pub(super) struct ForwardedFor(pub(super) String);
 
 impl FrontProxy {
-    /// Reads the data of the config map `extension-apiserver-authentication`.
-    pub(in crate::cli) fn read(data: &Value) -> Result<Self, String> {
+    /// Reads the data of the config map `extension-apiserver-authentication`. The operator's
+    /// `own_names`, if there are any, replace its allowed names.
+    pub(in crate::cli) fn read(data: &Value, own_names: &[String]) -> Result<Self, String> {
         let list = |name: &str| {
             let text = data[name].as_str().unwrap_or("[]");
             let list = serde_json::from_str::<Vec<String>>(text);
             list.map_err(|error| format!("{name} is no list of names: {error}"))
         };
         let authority = data["requestheader-client-ca-file"].as_str().unwrap_or("");
-        let mut authorities = RootCertStore::empty();
-        for certificate in CertificateDer::pem_slice_iter(authority.as_bytes()) {
-            let certificate = certificate.map_err(|error| error.to_string())?;
-            let added = authorities.add(certificate);
-            added.map_err(|error| format!("requestheader-client-ca-file: {error}"))?;
-        }
+        let authorities = CertificateDer::pem_slice_iter(authority.as_bytes());
+        let authorities = authorities.collect::<Result<Vec<_>, _>>();
+        let authorities =
+            authorities.map_err(|error| format!("requestheader-client-ca-file: {error}"))?;
         if authorities.is_empty() {
             return Err("requestheader-client-ca-file is missing".into());
         }
-        let names = list("requestheader-allowed-names")?;
+        let names = match own_names {
+            [] => list("requestheader-allowed-names")?,
+            names => names.into(),
+        };
         if names.is_empty() {
             // In Kubernetes this means everybody whom the authority has certified.
-            return Err("requestheader-allowed-names is empty: name the front proxy there".into());
+            let why = "requestheader-allowed-names is empty: give the common name of the API \
+                       server's client certificate in --front-proxy-names";
+            return Err(why.into());
         }
         let headers = list("requestheader-username-headers")?;
         let headers = headers.iter().map(|name| name.parse());
         let user_headers = headers.collect::<Result<_, _>>();
         Ok(Self {
-            authorities: authorities.into(),
+            authorities,
             names,
             user_headers: user_headers
                 .map_err(|_| "requestheader-username-headers has no names")?,
         })
     }
 
-    /// Lets clients without a certificate in, who then need the token.
-    pub(super) fn verifier(&self) -> Result<Arc<dyn ClientCertVerifier>, String> {
-        let authorities = self.authorities.clone();
-        let builder = WebPkiClientVerifier::builder_with_provider(authorities, crypto::provider());
-        let verifier = builder.allow_unauthenticated().build();
-        verifier
-            .map(|verifier| verifier as _)
-            .map_err(|error| error.to_string())
+    pub(super) fn verifier(
+        &self,
+        refusals: Arc<CertificateRefusals>,
+    ) -> Result<ProxyVerifier, String> {
+        ProxyVerifier::new(&self.authorities, refusals)
     }
 
     /// Whether a client is the API server. `certificates` are those by which it has proved itself.
     pub(super) fn is(&self, certificates: Option<&[CertificateDer<'_>]>) -> bool {
         let first = certificates.and_then(<[_]>::first);
-        let parsed = first.and_then(|first| X509Certificate::from_der(first).ok());
-        parsed.is_some_and(|(_, certificate)| {
+        first.and_then(parse).is_some_and(|certificate| {
             let mut names = certificate.subject().iter_common_name();
             let is_allowed = |name: &str| self.names.iter().any(|allowed| allowed == name);
             names.any(|name| name.as_str().is_ok_and(is_allowed))
@@ -133,7 +129,7 @@ mod tests {
     #[test]
     fn only_a_certificate_with_an_allowed_name_is_the_api_server() {
         let (data, certificates) = story(&["front-proxy-client", "kubelet", "front-proxy-client2"]);
-        let proxy = FrontProxy::read(&data).unwrap();
+        let proxy = FrontProxy::read(&data, &[]).unwrap();
         let is = |at: usize| proxy.is(Some(&certificates[at..=at]));
         assert_eq!([is(0), is(1), is(2)], [true, false, false]);
         assert!(!proxy.is(None) && !proxy.is(Some(&[])));
@@ -153,14 +149,14 @@ mod tests {
         ] {
             let (mut data, _) = story(&[]);
             data[field] = value;
-            assert!(FrontProxy::read(&data).is_err(), "{data}");
+            assert!(FrontProxy::read(&data, &[]).is_err(), "{data}");
         }
     }
 
     #[test]
     fn user_is_named_by_the_header_that_the_config_map_names() {
         let (data, _) = story(&[]);
-        let proxy = FrontProxy::read(&data).unwrap();
+        let proxy = FrontProxy::read(&data, &[]).unwrap();
         let user = |name: &'static str, value: &str| {
             let headers = HeaderMap::from_iter([(
                 HeaderName::from_static(name),

@@ -11,11 +11,13 @@
 //! One request a connection, so that nobody holds one for long. The port of the API also speaks
 //! TLS.
 
+mod aggregator;
 mod answer;
 mod api;
 mod authority;
 mod body;
 mod cells;
+mod client_certificate;
 mod front_proxy;
 mod guard;
 mod jobs;
@@ -33,6 +35,7 @@ mod token;
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
@@ -50,15 +53,17 @@ use tokio_util::either::Either;
 use tokio_util::sync::CancellationToken;
 use tower::ServiceExt;
 
+pub(super) use aggregator::Aggregator;
 pub(super) use api::Api;
 pub(super) use authority::Authority;
-pub(super) use front_proxy::FrontProxy;
 pub(super) use probes::{collect_figures, probe};
 pub(super) use routes::answer as answer_api;
 pub(super) use tls::{CERTIFIED_NAME, Certificate};
 pub(super) use token::Token;
 
 use crate::transport::NewcomerPermits;
+use client_certificate::CertificateRefusals;
+use front_proxy::FrontProxy;
 use place::{RequestPermits, RequestPlace};
 use tls::Tls;
 
@@ -108,6 +113,7 @@ pub(super) struct Port {
     listener: TcpListener,
     /// Without it, the port speaks no TLS.
     tls: Option<watch::Sender<Tls>>,
+    refusals: Arc<CertificateRefusals>,
 }
 
 /// In a response: it is a watch, and may take as long as one.
@@ -120,23 +126,28 @@ impl Port {
         Ok(Self {
             listener,
             tls: None,
+            refusals: Arc::default(),
         })
     }
 
     /// From now on it speaks TLS with clients that begin so.
     pub(super) fn with_tls(self, certificate: Certificate) -> Result<Self, String> {
-        let tls = Tls::new(certificate.into(), None)?;
+        let tls = Tls::new(certificate.into(), None, self.refusals.clone())?;
         let tls = Some(watch::Sender::new(tls));
         Ok(Self { tls, ..self })
     }
 
     /// From now on this client may forward requests.
-    pub(super) fn trust(&self, front_proxy: FrontProxy) -> Result<(), String> {
+    fn trust(&self, front_proxy: FrontProxy) -> Result<(), String> {
         if let Some(tls) = &self.tls {
             let trusting = tls.borrow().trusting(front_proxy)?;
             tls.send_replace(trusting);
         }
         Ok(())
+    }
+
+    fn refused_certificates(&self) -> &CertificateRefusals {
+        &self.refusals
     }
 
     pub(super) fn addr(&self) -> Option<SocketAddr> {

@@ -1,5 +1,6 @@
 //! Probes: what engines that run containers ask, and figures for Prometheus.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
@@ -10,6 +11,7 @@ use axum::routing::get;
 use hyper::StatusCode;
 use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle};
 
+use super::aggregator::Aggregator;
 use super::answer::{json, text};
 use super::{Port, Within, guard};
 use crate::cli::node_status::StatusView;
@@ -47,16 +49,18 @@ pub(in crate::cli) async fn probe(
     port: &Port,
     network: &Network,
     figures: &Option<PrometheusHandle>,
+    aggregator: Option<Arc<Aggregator>>,
 ) {
     let shown = figures.clone();
     let show = move || {
         let rendered = shown.as_ref().map(PrometheusHandle::render);
         std::future::ready(text(StatusCode::OK, rendered.unwrap_or_default()))
     };
+    let ready = move |voter| is_ready(voter, aggregator.as_ref().and_then(|it| it.failure()));
     let routes = Router::new()
         .route("/livez", get(is_alive))
         .route("/healthz", get(is_alive))
-        .route("/readyz", get(is_ready))
+        .route("/readyz", get(ready))
         .route("/status", get(status))
         .route("/metrics", get(show))
         .fallback(missing)
@@ -83,12 +87,16 @@ async fn is_alive(State(network): State<Network>) -> Response {
     }
 }
 
-async fn is_ready(State(network): State<Network>) -> Response {
+/// `kubernetes_failure`: why the voter cannot serve the Kubernetes API server.
+async fn is_ready(State(network): State<Network>, kubernetes_failure: Option<String>) -> Response {
     let status = network.status();
     let reason = match &status.failure {
         Some(failure) => failure.clone(),
         None if !status.is_connected => status.reason(),
-        None if has_caught_up(&network).await => return text(StatusCode::OK, "ok"),
+        None if has_caught_up(&network).await => match kubernetes_failure {
+            Some(failure) => format!("it {failure}"),
+            None => return text(StatusCode::OK, "ok"),
+        },
         None => why_not_caught_up(&status),
     };
     let reason = format!("this voter is not ready: {reason}");

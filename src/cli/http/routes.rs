@@ -27,7 +27,7 @@ const NAMED_PATHS: [&str; 3] = ["/api/cells/", "/api/maps/", "/api/leases/"];
 /// Answers those that have the token, for ever.
 pub(in crate::cli) async fn answer(api: Api, port: &Port, token: Token) {
     let api = Arc::new(api);
-    let kube = kube::routes(token).with_state(api.clone());
+    let kube = kube::KubeApi::new(&api);
     let asked = Router::new()
         .route("/api/status", get(api::status))
         .route("/api/tasks", get(api::tasks))
@@ -41,9 +41,9 @@ pub(in crate::cli) async fn answer(api: Api, port: &Port, token: Token) {
         .layer(from_fn_with_state((token, api.clone()), guard::with_rights))
         .layer(map_response(uncached))
         .with_state(api);
-    let routes = page().merge(asked).merge(kube);
-    port.serve(WITHIN, routes.layer(from_fn(guard::one_host)))
-        .await;
+    let routes = page().merge(asked).merge(kube::routes(token, &kube));
+    let served = port.serve(WITHIN, routes.layer(from_fn(guard::one_host)));
+    tokio::join!(served, kube.run_feed());
 }
 
 /// A cache would serve a stale lease holder, or 404 for a cell that has since been written.

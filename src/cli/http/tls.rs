@@ -16,6 +16,7 @@ use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 
 use super::authority::Authority;
+use super::client_certificate::CertificateRefusals;
 use super::front_proxy::FrontProxy;
 use crate::cli::problem::{FAILED, Problem};
 use crate::cli::secret_file;
@@ -93,6 +94,7 @@ pub(super) struct Tls {
     certificate: Arc<Certificate>,
     acceptor: TlsAcceptor,
     front_proxy: Option<Arc<FrontProxy>>,
+    refusals: Arc<CertificateRefusals>,
 }
 
 impl Tls {
@@ -100,12 +102,15 @@ impl Tls {
     pub(super) fn new(
         certificate: Arc<Certificate>,
         front_proxy: Option<FrontProxy>,
+        refusals: Arc<CertificateRefusals>,
     ) -> Result<Self, String> {
         let config = ServerConfig::builder_with_provider(crypto::provider())
             .with_safe_default_protocol_versions()
             .map_err(|error| error.to_string())?;
         let config = match &front_proxy {
-            Some(proxy) => config.with_client_cert_verifier(proxy.verifier()?),
+            Some(proxy) => {
+                config.with_client_cert_verifier(Arc::new(proxy.verifier(refusals.clone())?))
+            }
             None => config.with_no_client_auth(),
         };
         let config = config.with_cert_resolver(certificate.clone());
@@ -113,11 +118,16 @@ impl Tls {
             certificate,
             acceptor: Arc::new(config).into(),
             front_proxy: front_proxy.map(Arc::new),
+            refusals,
         })
     }
 
     pub(super) fn trusting(&self, front_proxy: FrontProxy) -> Result<Self, String> {
-        Self::new(self.certificate.clone(), Some(front_proxy))
+        Self::new(
+            self.certificate.clone(),
+            Some(front_proxy),
+            self.refusals.clone(),
+        )
     }
 
     /// Returns the front proxy, too, if it is the client.
@@ -128,6 +138,11 @@ impl Tls {
         let stream = self.acceptor.accept(stream).await?;
         let certificates = stream.get_ref().1.peer_certificates();
         let client = self.front_proxy.filter(|proxy| proxy.is(certificates));
+        if let (None, Some([certificate, ..])) = (&client, certificates) {
+            let cause = "its common name is not allowed; if this is the API server, add the name \
+                         to --front-proxy-names";
+            self.refusals.report(certificate, cause);
+        }
         Ok((stream, client))
     }
 }

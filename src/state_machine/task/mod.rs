@@ -7,6 +7,8 @@
 //! The leader stamps each command with the time. The time decides one thing only: whether a task
 //! that has ended is forgotten.
 
+#[cfg(feature = "cli")]
+pub(crate) mod listing;
 mod record;
 #[cfg(test)]
 mod story;

@@ -58,6 +58,13 @@ fn finalize_upgrade_from(old: Build) {
         (old == FIRST).then_some("failed")
     );
 
+    let manifest =
+        "{apiVersion: konductor.io/v1, kind: Once, metadata: {name: kept}, spec: {ttl: 9h}}";
+    fs::write(cluster.lab.path("ttl.yaml"), manifest).expect("a file");
+    cluster.lab.once("run kept -- true").expect(0);
+    let too_early = cluster.lab.once("apply -f ttl.yaml");
+    assert!(too_early.err.contains("--finalize"), "{too_early:?}");
+
     // The leader dies while it is asked. The command repeats until it has an answer.
     let leader = cluster.leader();
     let lab = cluster.lab.clone();
@@ -65,12 +72,19 @@ fn finalize_upgrade_from(old: Build) {
     cluster.kill_and_change(leader, Current);
     finalize.join().expect("no panic").expect(0);
     assert_eq!(upgrade(&cluster)["level"], 3);
+    cluster.lab.once("apply -f ttl.yaml").expect(0);
+    let kept = cluster.lab.using(old).json("get kept -o json");
+    assert_eq!(kept["spec"]["ttl"], "9h");
 
     let not_started = run_busy_program(&cluster, "late");
     assert_eq!(not_started.code, Some(126), "{not_started:?}");
     assert_eq!(state(&cluster, "late"), None);
     cluster.lab.using(old).once("run late -- true").expect(0);
 
+    old_voter_is_out(cluster, old);
+}
+
+fn old_voter_is_out(mut cluster: Cluster, old: Build) {
     // The old release refuses the new data, and the others refuse an old voter.
     let out = cluster.follower();
     cluster.lab.once("backup after").expect(0);

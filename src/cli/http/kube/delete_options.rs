@@ -6,7 +6,7 @@
 use serde::Deserialize;
 
 use super::failure::KubeFailure;
-use super::options::{QueryOptions, is_dry_run};
+use super::options::{QueryOptions, SELECTION, is_dry_run, is_true};
 
 /// Parameters that clients add to any request, and that do not limit a deletion.
 const GENERAL_PARAMETERS: [&str; 4] = ["fieldManager", "fieldValidation", "pretty", "timeout"];
@@ -43,12 +43,11 @@ impl DeleteOptions {
         Ok(options.unwrap_or_default())
     }
 
-    fn from_query(query: &QueryOptions) -> Result<Self, KubeFailure> {
+    fn from_query(query: &QueryOptions, target: DeleteTarget) -> Result<Self, KubeFailure> {
         let mut options = Self::default();
         let mut preconditions = DeletePreconditions::default();
         for (name, value) in query.iter() {
             let invalid = || KubeFailure::bad(format!("invalid value for {name}: {value:?}"));
-            let flag = || value.to_lowercase().parse().map_err(|_| invalid());
             match name {
                 "dryRun" => options.dry_run = Some(vec![value.into()]),
                 "uid" => preconditions.uid = Some(value.into()),
@@ -56,12 +55,15 @@ impl DeleteOptions {
                 "gracePeriodSeconds" => {
                     options.grace_period_seconds = Some(value.parse().map_err(|_| invalid())?);
                 }
-                "orphanDependents" => options.orphan_dependents = Some(flag()?),
+                "orphanDependents" => options.orphan_dependents = Some(is_true(value)),
                 "propagationPolicy" => options.propagation_policy = Some(value.into()),
                 "ignoreStoreReadErrorWithClusterBreakingPotential" => {
-                    options.ignore_store_read_error_with_cluster_breaking_potential = Some(flag()?);
+                    options.ignore_store_read_error_with_cluster_breaking_potential =
+                        Some(is_true(value));
                 }
                 _ if GENERAL_PARAMETERS.contains(&name) => {}
+                _ if target == DeleteTarget::Collection
+                    && (SELECTION.contains(&name) || name == "timeoutSeconds") => {}
                 _ => {
                     let why = format!("a deletion does not support the parameter {name:?}");
                     return Err(KubeFailure::bad(why));
@@ -73,19 +75,30 @@ impl DeleteOptions {
     }
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum DeleteTarget {
+    One,
+    Collection,
+}
+
 /// What a request asks of a deletion. The options in the body and those in the query both apply.
 #[derive(Debug, Default)]
 pub(super) struct DeleteRequest {
     pub(super) is_dry_run: bool,
+    pub(super) orphans_dependents: bool,
     /// One for each option that is valid in Kubernetes but has no effect on a task.
     pub(super) warnings: Vec<String>,
     preconditions: Vec<DeletePreconditions>,
 }
 
 impl DeleteRequest {
-    pub(super) fn parse(query: &QueryOptions, body: &[u8]) -> Result<Self, KubeFailure> {
+    pub(super) fn parse(
+        query: &QueryOptions,
+        body: &[u8],
+        target: DeleteTarget,
+    ) -> Result<Self, KubeFailure> {
         let mut request = Self::default();
-        request.add(DeleteOptions::from_query(query)?)?;
+        request.add(DeleteOptions::from_query(query, target)?)?;
         request.add(DeleteOptions::from_body(body)?)?;
         Ok(request)
     }
@@ -120,9 +133,10 @@ impl DeleteRequest {
             (Some(_), Some(_)) => invalid("Forbidden: orphanDependents is set, too"),
             (Some("Background"), _) | (None, None | Some(false)) => Ok(()),
             // Refusing these would break tools that delete all their objects with one policy.
-            (Some("Foreground" | "Orphan"), _) | (None, Some(true)) => {
-                let warning = "the propagation policy has no effect: objects that name a task as \
-                               their owner are not tracked";
+            (policy @ Some("Foreground" | "Orphan"), _) | (policy @ None, Some(true)) => {
+                self.orphans_dependents |= policy != Some("Foreground");
+                let warning = "the propagation policy has no effect: a task is deleted \
+                               immediately, before its dependents";
                 self.warnings.push(warning.into());
                 Ok(())
             }

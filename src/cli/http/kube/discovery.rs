@@ -1,17 +1,14 @@
 //! What `kubectl` asks first: which resources there are, and which fields they have.
 
-use std::sync::Arc;
-
+use axum::Router;
 use axum::response::Response;
 use axum::routing::get;
-use axum::{Extension, Router};
 use hyper::StatusCode;
 use hyper::header::{ACCEPT, HeaderMap};
 use serde_json::{Value, json};
 
-use super::{GROUP, RESOURCE};
-use crate::cli::http::front_proxy::ForwardedFor;
-use crate::cli::http::{Api, answer};
+use super::{GROUP, KubeApi, RESOURCE};
+use crate::cli::http::answer;
 use crate::cli::resource::{API_VERSION, KIND};
 
 /// The description of the group, in the form of OpenAPI 3.0.
@@ -20,7 +17,7 @@ const OPENAPI: &str = include_str!("openapi.json");
 /// Clients ask for it, and this build knows no more of the API than that version did.
 const KUBERNETES_MINOR: &str = "32";
 
-pub(super) fn routes() -> Router<Arc<Api>> {
+pub(super) fn routes() -> Router<KubeApi> {
     let others = Router::new()
         .route("/apis/konductor.io/v1", get(resources))
         .route("/openapi/v2", get(openapi_2))
@@ -80,14 +77,17 @@ fn list_of(version: &str, resource: &Value) -> Value {
     })
 }
 
-/// An API server is not told that tasks can be watched. Its controllers would then watch them in all
-/// namespaces at once, which is not possible here. The garbage collection of the whole cluster would
-/// wait for that. `kubectl get -w` does not ask for it.
-async fn resources(forwarded: Option<Extension<ForwardedFor>>) -> Response {
-    let mut verbs = vec!["create", "delete", "get", "list", "patch", "update"];
-    if forwarded.is_none() {
-        verbs.push("watch");
-    }
+async fn resources() -> Response {
+    let verbs = [
+        "create",
+        "delete",
+        "deletecollection",
+        "get",
+        "list",
+        "patch",
+        "update",
+        "watch",
+    ];
     // Tasks are not in the category `all`: `kubectl delete all --all` clears workloads and keeps
     // their data, so it must also keep the record of the migrations that ran on that data.
     let onces = json!({
@@ -112,12 +112,47 @@ async fn openapi_2(headers: HeaderMap) -> Response {
         return answer::typed(StatusCode::OK, "application/octet-stream", "");
     }
     let text = OPENAPI.replace("#/components/schemas/", "#/definitions/");
-    let described: Value = serde_json::from_str(&text).expect("the description is JSON");
+    let mut described: Value = serde_json::from_str(&text).expect("the description is JSON");
+    to_swagger(&mut described);
     let all = json!({
         "swagger": "2.0",
         "info": described["info"],
-        "paths": {},
+        // The API server drops definitions that no path refers to.
+        "paths": described["paths"],
         "definitions": described["components"]["schemas"],
     });
     answer::json(StatusCode::OK, &all)
+}
+
+/// Rewrites the constructs of OpenAPI 3.0 that `openapi.json` uses to those of 2.0.
+fn to_swagger(value: &mut Value) {
+    let fields = match value {
+        Value::Array(items) => return items.iter_mut().for_each(to_swagger),
+        Value::Object(fields) => fields,
+        _ => return,
+    };
+    fields.values_mut().for_each(to_swagger);
+    if let Some(mut all) = fields.remove("allOf") {
+        fields.insert("$ref".into(), all[0]["$ref"].take());
+    }
+    if fields.contains_key("in")
+        && let Some(mut schema) = fields.remove("schema")
+    {
+        fields.insert("type".into(), schema["type"].take());
+    }
+    if let Some(Value::Object(content)) = fields.remove("content") {
+        let schema = content.values().next().map(|it| it["schema"].clone());
+        fields.insert("schema".into(), schema.unwrap_or_default());
+        // A response has a description, and a request body has none.
+        if !fields.contains_key("description") {
+            fields.insert("consumes".into(), content.keys().cloned().collect());
+        }
+    }
+    if let Some(mut body) = fields.remove("requestBody") {
+        fields.insert("consumes".into(), body["consumes"].take());
+        let parameter = json!({ "name": "body", "in": "body", "schema": body["schema"] });
+        if let Some(Value::Array(parameters)) = fields.get_mut("parameters") {
+            parameters.push(parameter);
+        }
+    }
 }

@@ -1,13 +1,19 @@
 //! Errors in the words of Kubernetes: `kubectl` prints the message, and acts on the reason.
 
+use std::collections::BTreeMap;
+
 use axum::response::{IntoResponse, Response};
 use hyper::StatusCode;
-use serde_json::json;
+use hyper::header::RETRY_AFTER;
+use serde_json::{Value, json};
 
 use super::super::answer::{self, ApiError};
 use super::{GROUP, RESOURCE};
 use crate::cli::resource::KIND;
+use crate::id::Version;
 use crate::task::TaskError;
+
+const RETRY_AFTER_S: u16 = 1;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct KubeFailure {
@@ -16,8 +22,10 @@ pub(super) struct KubeFailure {
     message: String,
     /// Of the task, if one is meant.
     name: String,
-    /// The field that is wrong, and why.
-    cause: Option<(&'static str, String)>,
+    /// Each is a `StatusCause`.
+    causes: Vec<Value>,
+    /// Nothing was done, so clients may retry automatically.
+    is_retryable: bool,
 }
 
 impl KubeFailure {
@@ -27,13 +35,25 @@ impl KubeFailure {
             reason,
             message: message.into(),
             name: String::new(),
-            cause: None,
+            causes: Vec::new(),
+            is_retryable: false,
         }
     }
 
     fn of(self, name: &str) -> Self {
         let name = name.into();
         Self { name, ..self }
+    }
+
+    fn with_cause(mut self, reason: &str, field: &str, message: &str) -> Self {
+        let cause = json!({ "reason": reason, "field": field, "message": message });
+        self.causes.push(cause);
+        self
+    }
+
+    fn retryable(mut self) -> Self {
+        self.is_retryable = true;
+        self
     }
 
     pub(super) fn bad(message: impl Into<String>) -> Self {
@@ -66,15 +86,48 @@ impl KubeFailure {
     pub(super) fn invalid(name: &str, field: &'static str, why: &str) -> Self {
         let message = format!("{KIND}.{GROUP} {name:?} is invalid: {field}: {why}");
         let failure = Self::new(StatusCode::UNPROCESSABLE_ENTITY, "Invalid", message);
-        Self {
-            cause: Some((field, why.into())),
-            ..failure.of(name)
+        failure.of(name).with_cause("FieldValueInvalid", field, why)
+    }
+
+    /// `conflicts` has the contested fields of each manager. kubectl and Helm parse the causes.
+    pub(super) fn apply_conflicts(conflicts: &BTreeMap<String, Vec<String>>) -> Self {
+        let count: usize = conflicts.values().map(Vec::len).sum();
+        let lines = conflicts.iter().map(|(owner, paths)| match count {
+            1 => format!("conflict with {owner}: {}", paths.concat()),
+            _ => format!("conflicts with {owner}:\n- {}", paths.join("\n- ")),
+        });
+        let lines = lines.collect::<Vec<_>>().join("\n");
+        let plural = if count == 1 { "" } else { "s" };
+        let message = format!("Apply failed with {count} conflict{plural}: {lines}");
+        let mut failure = Self::new(StatusCode::CONFLICT, "Conflict", message);
+        for (owner, paths) in conflicts {
+            for path in paths {
+                let cause = format!("conflict with {owner}");
+                failure = failure.with_cause("FieldManagerConflict", path, &cause);
+            }
         }
+        failure
+    }
+
+    pub(super) fn missing_namespace(namespace: &str) -> Self {
+        let message = format!("namespaces {namespace:?} not found");
+        Self::new(StatusCode::NOT_FOUND, "NotFound", message)
+    }
+
+    pub(super) fn terminating(namespace: &str, name: &str) -> Self {
+        let message = format!(
+            "{RESOURCE}.{GROUP} {name:?} is forbidden: unable to create new content in namespace \
+             {namespace} because it is being terminated"
+        );
+        let cause = format!("namespace {namespace} is being terminated");
+        let failure = Self::new(StatusCode::FORBIDDEN, "Forbidden", message).of(name);
+        failure.with_cause("NamespaceTerminating", "metadata.namespace", &cause)
     }
 
     pub(super) fn unknown_media_type() -> Self {
         let message = "the body of the request was in an unknown format - accepted media types include: \
-                       application/merge-patch+json";
+                       application/json-patch+json, application/merge-patch+json, \
+                       application/apply-patch+yaml";
         Self::new(
             StatusCode::UNSUPPORTED_MEDIA_TYPE,
             "UnsupportedMediaType",
@@ -82,16 +135,29 @@ impl KubeFailure {
         )
     }
 
-    /// The client lists again then.
-    pub(super) fn too_old() -> Self {
-        let message = "too old resource version: a task was removed since";
+    /// Makes the client list again.
+    pub(super) fn expired(why: &str) -> Self {
+        let message = format!("too old resource version: {why}");
         Self::new(StatusCode::GONE, "Expired", message)
     }
 
-    pub(super) fn too_many_watches() -> Self {
-        let message =
-            "this voter serves as many watches as it may: try again later, or ask another voter";
-        Self::new(StatusCode::TOO_MANY_REQUESTS, "TooManyRequests", message)
+    pub(super) fn too_old() -> Self {
+        Self::expired("a task was removed since")
+    }
+
+    pub(super) fn too_new(requested: Version, current: Version) -> Self {
+        let message = format!("Too large resource version: {requested}, current: {current}");
+        let failure = Self::new(StatusCode::GATEWAY_TIMEOUT, "Timeout", message);
+        failure.with_cause("ResourceVersionTooLarge", "", "Too large resource version")
+    }
+
+    pub(super) fn too_many_watches(limit: usize, scope: &str) -> Self {
+        let message = format!("this voter serves at most {limit} watches {scope}: retry later");
+        Self::new(StatusCode::TOO_MANY_REQUESTS, "TooManyRequests", message).retryable()
+    }
+
+    pub(super) fn unready(reason: &str) -> Self {
+        Self::unavailable(format!("this voter {reason}")).retryable()
     }
 
     pub(super) fn unavailable(message: String) -> Self {
@@ -128,14 +194,20 @@ impl From<ApiError> for KubeFailure {
     }
 }
 
-impl IntoResponse for KubeFailure {
-    fn into_response(self) -> Response {
-        let (kind, causes) = match &self.cause {
-            Some((field, why)) => (KIND, vec![json!({ "field": field, "message": why })]),
-            None => (RESOURCE, Vec::new()),
+impl KubeFailure {
+    /// Returns the object of kind `Status`.
+    pub(super) fn status(&self) -> Value {
+        let kind = if self.reason == "Invalid" {
+            KIND
+        } else {
+            RESOURCE
         };
-        let details = json!({ "name": self.name, "group": GROUP, "kind": kind, "causes": causes });
-        let status = json!({
+        let mut details =
+            json!({ "name": self.name, "group": GROUP, "kind": kind, "causes": self.causes });
+        if self.is_retryable {
+            details["retryAfterSeconds"] = RETRY_AFTER_S.into();
+        }
+        json!({
             "kind": "Status",
             "apiVersion": "v1",
             "metadata": {},
@@ -144,7 +216,18 @@ impl IntoResponse for KubeFailure {
             "reason": self.reason,
             "details": details,
             "code": self.code.as_u16(),
-        });
-        answer::json(self.code, &status)
+        })
+    }
+}
+
+impl IntoResponse for KubeFailure {
+    fn into_response(self) -> Response {
+        let mut response = answer::json(self.code, &self.status());
+        if self.is_retryable {
+            response
+                .headers_mut()
+                .insert(RETRY_AFTER, RETRY_AFTER_S.into());
+        }
+        response
     }
 }

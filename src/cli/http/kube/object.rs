@@ -1,16 +1,27 @@
 //! A task as an object of Kubernetes, and back.
 
+use std::collections::BTreeMap;
+use std::time::SystemTime;
+
 use serde_json::{Value, json};
 
 use super::failure::KubeFailure;
 use super::options::Validation;
-use crate::cli::resource::{API_VERSION, KIND, Resource};
+use super::ownership;
+use crate::cli::kube_fields::{self, FieldManager, KubeFields};
+use crate::cli::resource::{KIND, Resource};
+use crate::cli::say;
 use crate::id::Version;
-use crate::state_machine::task::TaskSpec;
-use crate::task::Status;
+use crate::job::duration;
+use crate::server::Seen;
+use crate::state_machine::task::{FirstTask, TaskOrigin, TaskSpec};
+use crate::task::{ClaimId, State, Status};
 
-/// Fields that Kubernetes fills in, and that mean nothing in a request.
-const FILLED_IN: [&str; 6] = [
+/// Fields that are not read through [`Resource`].
+const FILLED_IN: [&str; 9] = [
+    "generateName",
+    "deletionTimestamp",
+    "deletionGracePeriodSeconds",
     "uid",
     "resourceVersion",
     "creationTimestamp",
@@ -20,44 +31,101 @@ const FILLED_IN: [&str; 6] = [
 ];
 
 /// Fields that Kubernetes keeps, and this does not.
-const NOT_KEPT: [&str; 3] = ["finalizers", "ownerReferences", "generateName"];
+const NOT_KEPT: [&str; 2] = ["finalizers", "ownerReferences"];
 
 const KNOWN: [&str; 5] = ["apiVersion", "kind", "metadata", "spec", "status"];
 const KNOWN_METADATA: [&str; 4] = ["name", "namespace", "labels", "annotations"];
 const KNOWN_SPEC: [&str; 5] = ["ttl", "policy", "retries", "backoff", "backoffMax"];
+const DURATIONS: [&str; 3] = ["ttl", "backoff", "backoffMax"];
 
 /// What a client has sent.
 pub(super) struct SentObject {
     pub(super) resource: Resource,
     /// The version on which it is based, if it says so.
     pub(super) seen: Option<Version>,
+    pub(super) uid: Option<String>,
+    pub(super) generate_name: Option<String>,
+    /// The durations that are not written as `once` prints them.
+    pub(super) durations: BTreeMap<String, String>,
+    /// `None` if the client leaves `managedFields` to the server.
+    pub(super) managers: Option<Vec<FieldManager>>,
+    claims_execution: bool,
     pub(super) warnings: Vec<String>,
 }
 
 pub(super) fn object(namespace: &str, status: &Status) -> Value {
     let resource = Resource::of(namespace, status).with_process(status.process.clone());
     let mut object = serde_json::to_value(resource).expect("texts and numbers are JSON");
+    let fields = KubeFields::of(&status.metadata);
+    for (field, written) in fields.durations {
+        // `once apply` may have changed the duration since.
+        let value = object["spec"].get_mut(field);
+        if let Some(value) = value.filter(|it| Some(&**it) == canonical(&written).as_ref()) {
+            *value = written.into();
+        }
+    }
+    if let Some(conditions) = object["status"]["conditions"].as_array_mut() {
+        conditions.extend(health_conditions(status));
+    }
     let created = object["status"]["createdAt"].clone();
     let metadata = &mut object["metadata"];
     metadata["uid"] = uid(namespace, &status.name, status.generation).into();
     metadata["resourceVersion"] = status.version.to_string().into();
     metadata["creationTimestamp"] = created;
-    metadata["generation"] = 1.into();
+    metadata["generation"] = (u64::from(fields.spec_changes) + 1).into();
+    if let Some(prefix) = fields.generate_name {
+        metadata["generateName"] = prefix.into();
+    }
+    if !fields.managers.is_empty() {
+        metadata["managedFields"] = ownership::render(&fields.managers);
+    }
     object
 }
 
-/// What is left to say of a task that is gone.
-pub(super) fn removed(namespace: &str, name: &str, generation: Version, at: Version) -> Value {
-    json!({
-        "apiVersion": API_VERSION,
-        "kind": KIND,
-        "metadata": {
-            "name": name,
-            "namespace": namespace,
-            "uid": uid(namespace, name, generation),
-            "resourceVersion": at.to_string(),
+fn canonical(duration: &str) -> Option<Value> {
+    Some(duration::format(duration::parse(duration).ok()?).into())
+}
+
+/// Returns the conditions of kstatus, by which Helm 4 and Flux judge health. A task that was never
+/// claimed is not reconciling, because the pod that runs it may be installed only afterward.
+fn health_conditions(status: &Status) -> Vec<Value> {
+    let is_stalled = matches!(status.state, State::Failed | State::Abandoned);
+    let is_reconciling = status.executed() && !is_stalled && status.state != State::Succeeded;
+    let since = status.ended_at.or(status.executed_at);
+    let mut conditions = status.conditions().into_iter();
+    let Some(state) = conditions.find(|condition| condition.kind == "Complete") else {
+        return Vec::new();
+    };
+    let condition = |(kind, holds): (&str, bool)| {
+        json!({
+            "type": kind,
+            "status": if holds { "True" } else { "False" },
+            "reason": state.reason,
+            "message": state.message,
+            "lastTransitionTime": say::time(since.unwrap_or(status.created_at)),
+        })
+    };
+    let kinds = [("Reconciling", is_reconciling), ("Stalled", is_stalled)];
+    kinds.map(condition).into()
+}
+
+/// Returns a task as it would be if `who` created it now.
+pub(super) fn draft(name: &str, spec: TaskSpec, who: &str) -> Status {
+    let task = FirstTask {
+        generation: Version::ZERO,
+        changed: Version::ZERO,
+        spec,
+        made: TaskOrigin {
+            id: ClaimId::default(),
+            by: who.into(),
+            at_ms: 0,
         },
-    })
+        attempt: None,
+    };
+    Status {
+        created_at: SystemTime::now(),
+        ..Status::of(name.into(), &Seen::now(task.into()))
+    }
 }
 
 /// Each generation has another one, as if the task was deleted and created again.
@@ -83,14 +151,19 @@ impl SentObject {
         name: Option<&str>,
         validation: Validation,
     ) -> Result<Self, KubeFailure> {
-        let sent = &body["metadata"];
-        let seen = sent["resourceVersion"].as_str().map(str::parse);
-        let seen = seen.transpose().map_err(|_| {
+        let text = |field: &str| {
+            let value = body["metadata"][field].as_str();
+            value.filter(|it| !it.is_empty()).map(String::from)
+        };
+        let seen = text("resourceVersion").map(|it| it.parse()).transpose();
+        let seen = seen.map_err(|_| {
             KubeFailure::bad("metadata.resourceVersion is a number that this server has told")
         })?;
-        let not_kept = NOT_KEPT.iter().filter(|field| !sent[**field].is_null());
-        let not_kept = not_kept.map(|field| format!("metadata.{field} is not kept"));
-        let mut warnings: Vec<String> = not_kept.collect();
+        let (uid, generate_name) = (text("uid"), text("generateName"));
+        let mut warnings = dropped_fields(&body["metadata"]);
+        let managers = sent_managers(&body["metadata"], &mut warnings);
+        let durations = written_durations(&body["spec"]);
+        let claims_execution = body["status"]["executed"] == true;
 
         let fields = |of: &'static [&'static str]| of.iter().copied();
         let known_metadata = fields(&KNOWN_METADATA).chain(FILLED_IN).chain(NOT_KEPT);
@@ -133,8 +206,31 @@ impl SentObject {
         Ok(Self {
             resource,
             seen: seen.map(Version::new),
+            uid,
+            generate_name,
+            durations,
+            managers,
+            claims_execution,
             warnings,
         })
+    }
+
+    /// Adds the warnings that apply if the object is created.
+    pub(super) fn warn_of_creation(&mut self) {
+        let metadata = &self.resource.metadata;
+        let name = &metadata.name;
+        if self.claims_execution {
+            let warning = format!("status is ignored: {name} is pending, and will run again");
+            self.warnings.push(warning);
+        }
+        if name.contains(['/', '%']) || [".", ".."].contains(&name.as_str()) {
+            self.warnings
+                .push(format!("kubectl cannot address {name} by its name"));
+        }
+        if metadata.annotations.contains_key("helm.sh/hook") {
+            let warning = format!("Helm deletes and recreates hooks, which lets {name} run again");
+            self.warnings.push(warning);
+        }
     }
 
     pub(super) fn spec(&self) -> Result<TaskSpec, KubeFailure> {
@@ -142,6 +238,38 @@ impl SentObject {
         let spec = self.resource.spec();
         spec.map_err(|problem| KubeFailure::invalid(name, "spec", &problem.message))
     }
+}
+
+fn dropped_fields(metadata: &Value) -> Vec<String> {
+    let is_given = |field: &&str| !metadata[*field].is_null() && metadata[*field] != json!([]);
+    let given = NOT_KEPT.into_iter().filter(is_given);
+    let mut warnings: Vec<_> = given
+        .map(|it| format!("metadata.{it} is not kept"))
+        .collect();
+    if !metadata["annotations"][kube_fields::ANNOTATION].is_null() {
+        let reserved = kube_fields::ANNOTATION;
+        warnings.push(format!(
+            "the annotation {reserved} is reserved, and is not kept"
+        ));
+    }
+    warnings
+}
+
+fn sent_managers(metadata: &Value, warnings: &mut Vec<String>) -> Option<Vec<FieldManager>> {
+    let entries = metadata["managedFields"].as_array();
+    let managers = ownership::parse(entries.filter(|entries| !entries.is_empty())?);
+    if managers.is_none() {
+        warnings.push("metadata.managedFields is malformed, and is not changed".into());
+    }
+    managers
+}
+
+fn written_durations(spec: &Value) -> BTreeMap<String, String> {
+    let written = |field: &str| {
+        let text = spec[field].as_str()?;
+        (canonical(text)? != text).then(|| (field.to_owned(), text.to_owned()))
+    };
+    DURATIONS.into_iter().filter_map(written).collect()
 }
 
 /// Takes out fields that nobody knows, and those that say nothing. Returns what to say of them.
@@ -198,6 +326,7 @@ fn check_labels(resource: &Resource) -> Result<(), KubeFailure> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cli::resource::API_VERSION;
 
     fn read(body: Value, validation: Validation) -> Result<SentObject, KubeFailure> {
         SentObject::read(body, "shop", None, validation)
@@ -210,7 +339,7 @@ mod tests {
             "metadata": { "name": "a", "uid": "x", "managedFields": [] },
             "status": { "anything": 1 },
         });
-        super::super::merge::merge(&mut body, more);
+        json_patch::merge(&mut body, &more);
         body
     }
 

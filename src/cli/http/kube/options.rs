@@ -1,17 +1,22 @@
-//! Query parameters. As in Kubernetes, unknown ones are ignored, except in a deletion.
+//! Query parameters. One without an effect causes a warning, and refuses a deletion.
 
 use std::collections::BTreeMap;
 
 use axum::extract::FromRequestParts;
 use hyper::http::request::Parts;
+use hyper::{Method, Uri};
 use url::form_urlencoded;
 
 use super::failure::KubeFailure;
+use super::feed::WatchStart;
 use super::selector::{NAME, NAMESPACE, Selector};
 use crate::id::Version;
 
 /// The most tasks of one answer.
 const LIMIT_MAX: u64 = 1_000;
+
+/// The parameters that select the tasks of a list.
+pub(super) const SELECTION: [&str; 4] = ["continue", "fieldSelector", "labelSelector", "limit"];
 
 /// What happens to fields of a body that nobody knows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -35,8 +40,12 @@ impl QueryOptions {
         given.map(|(name, value)| (name.as_str(), value.as_str()))
     }
 
+    pub(super) fn flag(&self, name: &str) -> Option<bool> {
+        self.0.get(name).map(|value| is_true(value))
+    }
+
     pub(super) fn is_set(&self, name: &str) -> bool {
-        matches!(self.get(name), Some("true" | "1"))
+        self.flag(name) == Some(true)
     }
 
     pub(super) fn number(&self, name: &str) -> Result<Option<u64>, KubeFailure> {
@@ -71,13 +80,90 @@ impl QueryOptions {
         Ok(limit.map_or(usize::MAX, |limit| limit.min(LIMIT_MAX) as usize))
     }
 
-    pub(super) fn validation(&self) -> Validation {
-        match self.get("fieldValidation") {
+    pub(super) fn validation(&self) -> Result<Validation, KubeFailure> {
+        let value = self.one_of("fieldValidation", &["Ignore", "Strict", "Warn"])?;
+        Ok(match value {
             Some("Strict") => Validation::Strict,
             Some("Ignore") => Validation::Ignore,
             _ => Validation::Warn,
+        })
+    }
+
+    /// Returns the value of a parameter, which must be among those `supported`.
+    pub(super) fn one_of(
+        &self,
+        name: &'static str,
+        supported: &[&str],
+    ) -> Result<Option<&str>, KubeFailure> {
+        match self.get(name) {
+            Some(other) if !supported.contains(&other) => {
+                let supported = supported.join("\", \"");
+                let why =
+                    format!("Unsupported value: {other:?}: supported values: \"{supported}\"");
+                Err(KubeFailure::invalid("", name, &why))
+            }
+            value => Ok(value),
         }
     }
+
+    /// Returns whether a list must be of exactly the requested version.
+    pub(super) fn is_exact_version(&self) -> Result<bool, KubeFailure> {
+        let forbidden = |field, why| Err(KubeFailure::invalid("", field, why));
+        if self.flag("sendInitialEvents").is_some() {
+            return forbidden("sendInitialEvents", "Forbidden: it needs watch=true");
+        }
+        match self.one_of("resourceVersionMatch", &["Exact", "NotOlderThan"])? {
+            Some("Exact") if self.seen()?.is_some() => Ok(true),
+            Some("NotOlderThan") if self.get("resourceVersion").is_some() => Ok(false),
+            Some(_) => forbidden(
+                "resourceVersionMatch",
+                "Forbidden: it needs a resourceVersion",
+            ),
+            None => Ok(false),
+        }
+    }
+
+    pub(super) fn watch_start(&self) -> Result<WatchStart, KubeFailure> {
+        self.one_of("resourceVersionMatch", &["NotOlderThan"])?;
+        Ok(match (self.flag("sendInitialEvents"), self.seen()?) {
+            (Some(true), _) | (None, None) => WatchStart::Existing,
+            (_, Some(seen)) => WatchStart::After(seen),
+            (Some(false), None) => WatchStart::Now,
+        })
+    }
+}
+
+/// Reads a boolean as Kubernetes does, which has authorized a watch or a list by the same rule.
+pub(super) fn is_true(value: &str) -> bool {
+    value != "0" && !value.eq_ignore_ascii_case("false")
+}
+
+/// Returns a warning for each parameter that has no effect on a request for tasks.
+pub(super) fn unused(method: &Method, uri: &Uri) -> Vec<String> {
+    const WRITE: [&str; 3] = ["dryRun", "fieldManager", "fieldValidation"];
+    const READ: [&str; 2] = ["includeObject", "resourceVersion"];
+    const LIST: [&str; 5] = [
+        "allowWatchBookmarks",
+        "resourceVersionMatch",
+        "sendInitialEvents",
+        "timeoutSeconds",
+        "watch",
+    ];
+    let is_one_task =
+        uri.path().split('/').count() == "/apis/G/V/namespaces/N/R/N".split('/').count();
+    let used: &[&[&str]] = match *method {
+        Method::DELETE => return Vec::new(),
+        Method::PATCH => &[&WRITE, &["force"]],
+        Method::POST | Method::PUT => &[&WRITE],
+        _ if is_one_task => &[&READ],
+        _ => &[&READ, &SELECTION, &LIST],
+    };
+    // The client enforces its `timeout` itself.
+    let is_used = |name: &str| name == "timeout" || used.iter().any(|it| it.contains(&name));
+    let pairs = form_urlencoded::parse(uri.query().unwrap_or_default().as_bytes());
+    let unused = pairs.filter(|(name, _)| !is_used(name));
+    let warning = |(name, _)| format!("the parameter {name:?} has no effect on this request");
+    unused.map(warning).collect()
 }
 
 /// Validates the values of `dryRun`, and returns whether there are any.

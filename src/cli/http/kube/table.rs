@@ -1,60 +1,81 @@
-//! The table that `kubectl get` prints: the server fills it.
+//! The forms of a response: whole objects, only their metadata, or the table of `kubectl get`.
 
 use std::time::{Duration, SystemTime};
 
 use hyper::header::{ACCEPT, HeaderMap};
 use serde_json::{Value, json};
 
+use super::failure::KubeFailure;
 use super::object::object;
+use super::options::QueryOptions;
 use crate::cli::problem::words;
-use crate::cli::resource::API_VERSION;
+use crate::cli::resource::{API_VERSION, KIND};
 use crate::task::Status;
+
+const META_VERSION: &str = "meta.k8s.io/v1";
 
 /// In which form a client wants tasks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Form {
     Objects,
-    Table { with_objects: bool },
+    /// The garbage collector and the quota controller decode nothing else.
+    Metadata,
+    Table(RowObject),
+}
+
+/// What accompanies the cells of a row.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum RowObject {
+    None,
+    Metadata,
+    Object,
 }
 
 impl Form {
-    /// `include` is the parameter `includeObject`.
-    pub(super) fn of(headers: &HeaderMap, include: Option<&str>) -> Self {
+    pub(super) fn of(headers: &HeaderMap, options: &QueryOptions) -> Result<Self, KubeFailure> {
+        let included = match options.one_of("includeObject", &["Metadata", "None", "Object"])? {
+            Some("None") => RowObject::None,
+            Some("Object") => RowObject::Object,
+            _ => RowObject::Metadata,
+        };
         let accepted = headers.get(ACCEPT).and_then(|value| value.to_str().ok());
-        if accepted.is_some_and(|accepted| accepted.contains("as=Table")) {
-            Self::Table {
-                with_objects: include == Some("Object"),
-            }
-        } else {
-            Self::Objects
-        }
+        Ok(match accepted.unwrap_or_default() {
+            types if types.contains("as=Table") => Self::Table(included),
+            types if types.contains("as=PartialObjectMetadata") => Self::Metadata,
+            _ => Self::Objects,
+        })
     }
 
     /// One task.
     pub(super) fn one(self, row: TableRow) -> Value {
         match self {
             Self::Objects => row.1,
-            Self::Table { with_objects } => {
+            Self::Metadata => partial(&row.1["metadata"]),
+            Self::Table(included) => {
                 let version = &row.1["metadata"]["resourceVersion"];
-                table(
-                    json!({ "resourceVersion": version }),
-                    vec![row],
-                    with_objects,
-                )
+                table(json!({ "resourceVersion": version }), vec![row], included)
             }
         }
     }
 
     /// A list of tasks, with the metadata of the list.
     pub(super) fn list(self, metadata: Value, rows: Vec<TableRow>) -> Value {
+        let (kind, version) = match self {
+            Self::Table(included) => return table(metadata, rows, included),
+            Self::Metadata => ("PartialObjectMetadataList", META_VERSION),
+            Self::Objects => ("OnceList", API_VERSION),
+        };
+        let items: Value = rows.into_iter().map(|row| self.one(row)).collect();
+        json!({ "kind": kind, "apiVersion": version, "metadata": metadata, "items": items })
+    }
+
+    pub(super) fn bookmark(self, metadata: Value) -> Value {
         match self {
-            Self::Table { with_objects } => table(metadata, rows, with_objects),
-            Self::Objects => json!({
-                "kind": "OnceList",
-                "apiVersion": API_VERSION,
-                "metadata": metadata,
-                "items": rows.into_iter().map(|(_, object)| object).collect::<Value>(),
-            }),
+            Self::Objects => {
+                json!({ "kind": KIND, "apiVersion": API_VERSION, "metadata": metadata })
+            }
+            Self::Metadata => partial(&metadata),
+            Self::Table(included) => table(metadata, Vec::new(), included),
         }
     }
 }
@@ -62,23 +83,22 @@ impl Form {
 /// The cells of a task, and its object.
 pub(super) type TableRow = (Vec<Value>, Value);
 
-/// The metadata of an object are enough for most clients.
-fn table(metadata: Value, rows: Vec<TableRow>, with_objects: bool) -> Value {
+fn partial(metadata: &Value) -> Value {
+    json!({ "kind": "PartialObjectMetadata", "apiVersion": META_VERSION, "metadata": metadata })
+}
+
+fn table(metadata: Value, rows: Vec<TableRow>, included: RowObject) -> Value {
     let rows = rows.into_iter().map(|(cells, object)| {
-        let object = if with_objects {
-            object
-        } else {
-            json!({
-                "kind": "PartialObjectMetadata",
-                "apiVersion": "meta.k8s.io/v1",
-                "metadata": object["metadata"],
-            })
+        let object = match included {
+            RowObject::None => Value::Null,
+            RowObject::Metadata => partial(&object["metadata"]),
+            RowObject::Object => object,
         };
         json!({ "cells": cells, "object": object })
     });
     json!({
         "kind": "Table",
-        "apiVersion": "meta.k8s.io/v1",
+        "apiVersion": META_VERSION,
         "metadata": metadata,
         "columnDefinitions": columns(),
         "rows": rows.collect::<Value>(),
