@@ -14,6 +14,7 @@ mod catch_up;
 mod config;
 mod core_call;
 mod election;
+mod first_append;
 #[cfg(any(test, all(fuzzing, feature = "testing")))]
 pub(crate) mod fuzzing;
 mod heartbeat;
@@ -163,6 +164,8 @@ impl Raft {
             links: links.clone(),
             timing,
             election: election.clone(),
+            log: log.clone(),
+            log_ends: first_append::VoterLogEnds::default(),
             state: state.clone(),
             blocking: blocking.clone(),
             sending: sending.clone(),

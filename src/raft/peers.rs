@@ -24,13 +24,14 @@ use super::blocking::Blocking;
 use super::catch_up;
 use super::config::{RPC_TIMEOUT, Timing};
 use super::election::ElectionTimer;
+use super::first_append::VoterLogEnds;
 use super::heartbeat::retransmit;
 use super::messages::{RaftRequest, RaftResponse, StreamKind, ask, unreachable};
 use super::sending::Sending;
 use super::types::{RaftVote, Snapshot, SnapshotData, Types, log_id, position, raft_vote, vote_of};
 use crate::id::NodeId;
 use crate::network::{CallError, FrameStream, Links, Member};
-use crate::storage::VoterState;
+use crate::storage::{Log, VoterState};
 use crate::sync::lock;
 
 type Rpc<T> = Result<T, RPCError<Types>>;
@@ -39,6 +40,8 @@ pub(super) struct Peers {
     pub(super) links: Arc<Links>,
     pub(super) timing: Timing,
     pub(super) election: Arc<ElectionTimer>,
+    pub(super) log: Log,
+    pub(super) log_ends: VoterLogEnds,
     pub(super) state: VoterState,
     pub(super) blocking: Blocking,
     pub(super) sending: Sending,
@@ -53,6 +56,8 @@ impl RaftNetworkFactory<Types> for Peers {
             links: self.links.clone(),
             timing: self.timing,
             election: self.election.clone(),
+            log: self.log.clone(),
+            log_ends: self.log_ends.clone(),
             state: self.state.clone(),
             blocking: self.blocking.clone(),
             sending: self.sending.clone(),
@@ -74,6 +79,8 @@ pub(super) struct RaftPeer {
     links: Arc<Links>,
     timing: Timing,
     election: Arc<ElectionTimer>,
+    log: Log,
+    log_ends: VoterLogEnds,
     state: VoterState,
     blocking: Blocking,
     sending: Sending,
@@ -149,11 +156,14 @@ impl RaftPeer {
                 vote,
                 granted,
                 last,
-            } => Ok(VoteResponse::new(
-                raft_vote(vote),
-                last.map(log_id),
-                granted,
-            )),
+            } => {
+                // A granted vote is synced, and with it the log before it.
+                if let Some(last) = last.filter(|_| granted && !pre_vote) {
+                    self.log_ends.on_vote_granted(vote.term, self.to, last);
+                }
+                let last = last.map(log_id);
+                Ok(VoteResponse::new(raft_vote(vote), last, granted))
+            }
             _ => Err(unreachable("the voter has a leader or takes no part yet").into()),
         }
     }
@@ -187,7 +197,10 @@ impl RaftNetworkV2<Types> for RaftPeer {
                 Some(request) if self.is_for_heartbeats => {
                     Ok(stream::iter(self.heartbeat(request.clone()).await?).boxed())
                 }
-                Some(_) => Ok(self.append(input).await?.boxed()),
+                Some(request) => match self.log_ends.replace_probe(&self.log, self.to, request) {
+                    Some(first) => Ok(self.append(stream::iter([first])).await?.boxed()),
+                    None => Ok(self.append(input).await?.boxed()),
+                },
             }
         }
         .boxed()

@@ -89,6 +89,20 @@ async fn slow_cluster_bootstraps_and_fails_over_in_one_term_each() {
     }
 }
 
+/// Resending one of these values takes a second.
+#[tokio::test(start_paused = true)]
+async fn new_leader_resends_nothing_that_its_voters_have() {
+    let mut machines = slow_voters(1, "abc", 100, 0).await;
+    for n in 0..8 {
+        let cell = Once::<String>::writer(&machines.nodes[&'a'], n.to_string());
+        cell.write("x".repeat(500_000)).await.unwrap();
+    }
+    sleep(ms(1_000)).await;
+    machines.net.set_bytes_per_ms(500);
+    let took = failover(&mut machines).await;
+    assert!(took < ms(700 + 6 * 100), "{took:?}");
+}
+
 /// No single attempt fits into the initial timeouts.
 #[tokio::test(start_paused = true)]
 async fn leader_is_elected_and_commits_when_an_fsync_takes_seconds() {
