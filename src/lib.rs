@@ -336,6 +336,7 @@ mod server;
 mod simulation;
 mod state_machine;
 mod storage;
+mod subscription;
 mod sync;
 pub mod task;
 #[cfg(any(test, feature = "testing"))]

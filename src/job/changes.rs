@@ -8,9 +8,9 @@ use futures::future::BoxFuture;
 use super::leader::JobsLeader;
 use crate::client::NoAnswer;
 use crate::id::Version;
-use crate::once::PlaceWatcher;
 use crate::server::{JobsAnswer, Response, StateQuery};
 use crate::state_machine::job::{self, JobRow};
+use crate::subscription::PlaceWatcher;
 
 /// The version up to which the list of changes is complete, and the changed jobs.
 type JobChanges = (Version, Vec<Arc<JobRow>>);

@@ -14,11 +14,12 @@ use super::view::to_json;
 use super::{Execution, JobError, JobId, JobsError, Status, document, webhook, worker};
 use crate::id::{GroupId, Version};
 use crate::node::Network;
-use crate::once::{PlaceHandle, When};
+use crate::once::When;
 use crate::server::{JobsAnswer, JobsQuery};
 use crate::state_machine::Place;
 use crate::state_machine::job::{ALL_JOBS, JobStep};
 use crate::state_machine::task::WHO_BYTES_MAX;
+use crate::subscription::PlaceHandle;
 use crate::task::HistoryEntry;
 
 /// The longest key by which a job is created once, in bytes.

@@ -12,13 +12,13 @@ use super::schedule::timestamp;
 use super::{JobId, JobsError, Status};
 use crate::client::NoAnswer;
 use crate::id::{GroupId, Version};
-use crate::once::PlaceHandle;
 use crate::server::{
     Ask, JobMore, JobSeen, JobWorkers, JobsAnswer, JobsQuery, NotificationPage, Response,
 };
 use crate::state_machine::job::{Action, JobCommand, JobRefusal, JobReply, JobStep, QUEUE_LEVEL};
 use crate::state_machine::task::ClaimId;
 use crate::state_machine::{Op, level};
+use crate::subscription::PlaceHandle;
 
 /// How often something is tried on a job that changes all the time.
 pub(super) const TRIES_MAX: u32 = 64;

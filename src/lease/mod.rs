@@ -124,10 +124,10 @@ use std::time::Duration;
 use crate::client::NoAnswer;
 use crate::id::{GroupId, Version};
 use crate::node::Network;
-use crate::once::{PlaceHandle, PlaceWatcher};
 use crate::server::{AsOf, LeasesAnswer, Response, StateQuery};
 use crate::state_machine::Place;
 use crate::state_machine::lease::{self, check_lease_name};
+use crate::subscription::{PlaceHandle, PlaceWatcher};
 use crate::sync::lock;
 
 pub use error::LeaseError;

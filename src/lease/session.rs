@@ -20,10 +20,10 @@ use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::sync::CancellationToken;
 
 use crate::client::NoAnswer;
-use crate::once::PlaceHandle;
 use crate::server::{Ask, LeasesAnswer, LeasesQuery, Response};
 use crate::state_machine::Op;
 use crate::state_machine::lease::{LeaseCommand, LeaseStep, SessionId};
+use crate::subscription::PlaceHandle;
 use crate::sync::lock;
 
 /// A session stops relying on its leases before the leader gives them away. The time between is

@@ -21,8 +21,8 @@ use super::error::invalid;
 use super::{Lease, LeaseError, Leases, TRUSTED_FOR};
 use crate::client::NoAnswer;
 use crate::id::Version;
-use crate::once::PlaceWatcher;
 use crate::state_machine::task::ClaimId;
+use crate::subscription::PlaceWatcher;
 use crate::sync::lock;
 
 /// The most slots of a share.

@@ -5,8 +5,8 @@ use tokio::time::timeout;
 use super::RECHECK_INTERVAL;
 use crate::client::{LEASE_UNWATCHABLE, NoAnswer};
 use crate::id::Version;
-use crate::once::PlaceHandle;
 use crate::state_machine::Place;
+use crate::subscription::PlaceHandle;
 
 /// A subscription to one lease at a time.
 pub(super) struct LeaseSubscription<'a> {

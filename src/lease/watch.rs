@@ -8,9 +8,9 @@ use futures::stream::{BoxStream, StreamExt, try_unfold};
 use super::{LeaseError, Leases, TRUSTED_FOR};
 use crate::client::NoAnswer;
 use crate::id::Version;
-use crate::once::{PlaceHandle, PlaceWatcher, stream_of};
 use crate::server::AsOf;
 use crate::state_machine::lease::{INTERNAL, LeaseRow};
+use crate::subscription::{PlaceHandle, PlaceWatcher, stream_of};
 
 /// Who holds a lease.
 #[derive(Debug, Clone, PartialEq, Eq)]

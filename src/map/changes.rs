@@ -11,9 +11,10 @@ use super::key::{MapKey, key_of};
 use super::value_of;
 use crate::client::NoAnswer;
 use crate::id::Version;
-use crate::once::{Decision, PlaceHandle, PlaceWatcher, ReadError, stream_of};
+use crate::once::{Decision, ReadError};
 use crate::server::{Response, StateQuery};
 use crate::state_machine::{Decided, Range};
+use crate::subscription::{PlaceHandle, PlaceWatcher, stream_of};
 
 /// A slot that was decided.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -9,9 +9,10 @@ use serde::de::DeserializeOwned;
 use super::key::{MapKey, key_of};
 use super::value_of;
 use crate::client::NoAnswer;
-use crate::once::{PlaceHandle, ReadError, stream_of};
+use crate::once::ReadError;
 use crate::server::{AsOf, Response, StateQuery};
 use crate::state_machine::{Decided, Range};
+use crate::subscription::{PlaceHandle, stream_of};
 
 /// Decided slots in the order of their keys: see [`OnceMap::iter`](crate::OnceMap::iter).
 pub struct Entries<K, V>(BoxStream<'static, Result<(K, V), ReadError>>);

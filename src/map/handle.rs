@@ -15,11 +15,12 @@ use crate::client::NoAnswer;
 use crate::id::{GroupId, StoreId, Version};
 use crate::node::Network;
 use crate::once::{
-    Claim, ClaimError, Error, InitError, OnceConfig, Pending, PlaceHandle, READER, ReadError,
-    SlotWriter, WRITER, When,
+    Claim, ClaimError, Error, InitError, OnceConfig, Pending, READER, ReadError, SlotWriter,
+    WRITER, When,
 };
 use crate::server::{AsOf, Response, StateQuery};
 use crate::state_machine::{Place, Record, SlotKey};
+use crate::subscription::PlaceHandle;
 use crate::sync::lock;
 
 use super::changes::Changes;

@@ -13,9 +13,9 @@ use crate::server::{AsOf, Response, StateQuery};
 use crate::state_machine::{CellName, Place, Record, SlotKey};
 
 use super::config::OnceConfig;
-use super::hold::PlaceHandle;
 use super::slot::SlotWriter;
 use super::when::When;
+use crate::subscription::PlaceHandle;
 
 /// The typed side of a group.
 ///

@@ -6,11 +6,12 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use futures::stream::{BoxStream, StreamExt, unfold};
 use tokio::time::Instant;
 
-use super::{ReadError, stream_of};
+use super::ReadError;
 use crate::id::{GroupId, NodeId, StoreId, Version};
 use crate::node::Network;
 use crate::server::{AsOf, Response, StateQuery};
 use crate::state_machine::{CellName, NamedCell, Place};
+use crate::subscription::stream_of;
 
 /// A cell that is decided: see [`DecidedCells`].
 #[derive(Debug, Clone, PartialEq, Eq)]

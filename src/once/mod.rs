@@ -1,11 +1,11 @@
 //! The typed cell that users of the library hold.
 //!
 //! ```text
-//! Once (handle)  -> SlotWriter (slot) -> Hold -> client
+//! Once (handle)  -> SlotWriter (slot) -> subscription -> client
 //! Cell (decoded value) <- View <- client
 //! ```
 //!
-//! Start reading at [`Once`]. Maps, tasks and jobs use [`Hold`], and maps use [`SlotWriter`].
+//! Start reading at [`Once`]. Maps share [`SlotWriter`] and the initialization logic.
 
 mod cell;
 mod claim;
@@ -14,10 +14,7 @@ mod decided;
 mod decision;
 mod error;
 mod handle;
-mod hold;
 mod slot;
-mod stream;
-mod watcher;
 mod when;
 
 #[cfg(test)]
@@ -31,10 +28,7 @@ pub use error::{ClaimError, Error, InitError, ReadError};
 pub use handle::Once;
 pub use when::{Observed, When};
 
-pub(crate) use hold::PlaceHandle;
 pub(crate) use slot::SlotWriter;
-pub(crate) use stream::stream_of;
-pub(crate) use watcher::PlaceWatcher;
 
 /// The parameter of a [`Once`] that reads and writes.
 pub const WRITER: bool = true;

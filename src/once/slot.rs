@@ -13,7 +13,7 @@ use crate::state_machine::{CellName, Op, Place, Proposal, Record, Reply, SlotKey
 
 use super::claim::{Claim, Pending};
 use super::error::{ClaimError, Error};
-use super::hold::PlaceHandle;
+use crate::subscription::PlaceHandle;
 
 pub(crate) struct SlotWriter<'a> {
     pub(crate) hold: &'a PlaceHandle,

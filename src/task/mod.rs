@@ -133,10 +133,11 @@ use std::time::SystemTime;
 use crate::client::NoAnswer;
 use crate::id::{GroupId, Version};
 use crate::node::Network;
-use crate::once::{PlaceHandle, When};
+use crate::once::When;
 use crate::server::{Ask, Process, Response, TasksAnswer, TasksQuery};
 use crate::state_machine::task::{self, TaskCommand};
 use crate::state_machine::{Op, Place};
+use crate::subscription::PlaceHandle;
 
 pub use crate::state_machine::task::{
     ClaimId, ClaimIdError, Failure, HistoryAction, Outcome, Policy,

@@ -8,9 +8,9 @@ use futures::stream::{BoxStream, StreamExt, try_unfold};
 use super::status::Status;
 use super::{TaskError, Tasks};
 use crate::id::Version;
-use crate::once::{PlaceWatcher, stream_of};
 use crate::server::{Response, Seen, StateQuery, TasksAnswer};
 use crate::state_machine::task;
+use crate::subscription::{PlaceWatcher, stream_of};
 
 /// Something that has changed.
 #[derive(Debug, Clone, PartialEq, Eq)]

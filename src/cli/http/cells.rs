@@ -27,9 +27,9 @@ use crate::id::{GroupId, ProposalId, StoreId, Version};
 use crate::map::MapKey;
 use crate::network::Permission;
 use crate::node::Network;
-use crate::once::PlaceHandle;
 use crate::server::{AsOf, Response as VoterResponse, StateQuery};
 use crate::state_machine::{CellName, Op, Place, Proposal, Record, SlotKey};
+use crate::subscription::PlaceHandle;
 
 /// Whether the request has decided the value.
 const WON: HeaderName = HeaderName::from_static("once-won");

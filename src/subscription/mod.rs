@@ -1,4 +1,8 @@
-//! A handle's hold on a place: while it lives, the node lives and follows the place.
+//! What the typed handles have in common: a subscription to one cell, slot or namespace, which keeps
+//! the node alive and sends requests under the write timeout.
+
+mod stream;
+mod watcher;
 
 use std::future::Future;
 use std::sync::Arc;
@@ -10,6 +14,9 @@ use crate::id::{GroupId, Version};
 use crate::node::Network;
 use crate::server::{AsOf, Ask, PlaceState, Response, StateQuery};
 use crate::state_machine::{CellName, Op, Place, Proposal, Record, Reply};
+
+pub(crate) use stream::stream_of;
+pub(crate) use watcher::PlaceWatcher;
 
 pub(crate) struct PlaceHandle {
     // In this order: the interest ends before the node may.
@@ -23,7 +30,7 @@ impl PlaceHandle {
     }
 
     /// `name`: what the cell is called.
-    pub(super) fn named(network: &Network, place: Place, name: Option<CellName>) -> Self {
+    pub(crate) fn named(network: &Network, place: Place, name: Option<CellName>) -> Self {
         Self {
             interest: network.client().open(place, name),
             network: network.clone(),
