@@ -1,12 +1,14 @@
 //! Values and frames as bytes. The only module that names bincode.
 //!
-//! Values of users go through serde; structs of our own (wire and disk) through bincode's own
-//! traits, with a version byte in front and no byte allowed after.
+//! Values of users go through serde, into bincode or a [`self_describing`] format; structs of
+//! our own (wire and disk) through bincode's own traits, with a version byte in front and no byte
+//! allowed after.
 
 mod grown;
 #[cfg(test)]
 pub(crate) mod released;
 mod round_trip;
+pub(crate) mod self_describing;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -66,6 +68,25 @@ const VALUE: Configuration<LittleEndian, Varint, Limit<VALUE_DECODE_BYTES_MAX>> 
 const SMALL_VALUE: Configuration<LittleEndian, Varint, Limit<SMALL_VALUE_DECODE_BYTES_MAX>> =
     bincode::config::standard().with_limit::<SMALL_VALUE_DECODE_BYTES_MAX>();
 
+/// How a value is stored: see [`OnceConfig::encoding`](crate::OnceConfig::encoding).
+///
+/// The encoding is no part of a cell's identity. Readers detect it for each value.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum Encoding {
+    /// Stores a value in bincode, which identifies fields and variants by position, so its type must
+    /// not change afterward. A value that bincode cannot carry, such as a `serde_json::Value` or a
+    /// type with `tag`, `untagged` or `flatten`, is stored as with `SelfDescribing`.
+    #[default]
+    Auto,
+    /// Stores every value in MessagePack with the names of its fields and variants. The type can then
+    /// evolve by serde's usual rules: add a field with `#[serde(default)]`, rename one with
+    /// `#[serde(alias)]`, and reorder freely.
+    ///
+    /// Releases before 0.1.2 get a [`DecodeError`] for such a value.
+    SelfDescribing,
+}
+
 /// Why a value could not be turned into bytes. Nothing was sent.
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
@@ -95,13 +116,11 @@ pub enum EncodeError {
     Serialize(String),
     /// The value would not be read back as it was written.
     ///
-    /// Cells use a positional format without field names. It cannot carry `serde_json::Value`,
-    /// serde's `untagged`, `tag` and `flatten`, a field that `skip_serializing_if` omits, or an enum
-    /// variant that is declared after a `#[serde(skip)]` variant.
+    /// Its `Serialize` and `Deserialize` disagree, or it is ambiguous in a self-describing format, as
+    /// `Some(None)` is, and as an `untagged` variant that an earlier variant also accepts.
     #[error(
-        "no node could read this value as it was written: {0}; move skipped enum variants last and \
-         remove untagged, tag, flatten and skip_serializing_if from its type, or store it as a \
-         JSON String"
+        "no node could read this value as it was written: {0}; make sure that its type deserializes \
+         what it serializes"
     )]
     Unreadable(String),
 }
@@ -132,57 +151,124 @@ struct Limited {
     overflown: bool,
 }
 
-impl bincode::enc::write::Writer for Limited {
-    fn write(&mut self, bytes: &[u8]) -> Result<(), bincode::error::EncodeError> {
-        if bytes.len() > self.bytes_max - self.bytes.len() {
-            self.overflown = true;
-            return Err(bincode::error::EncodeError::UnexpectedEnd);
+impl Limited {
+    fn new(bytes_max: usize) -> Self {
+        Self {
+            bytes: Vec::with_capacity(USUAL_BYTES.min(bytes_max)),
+            bytes_max,
+            overflown: false,
         }
-        self.bytes.extend_from_slice(bytes);
-        Ok(())
+    }
+
+    /// Appends `bytes` if they fit, and returns whether they did.
+    fn append(&mut self, bytes: &[u8]) -> bool {
+        let fits = bytes.len() <= self.bytes_max - self.bytes.len();
+        if fits {
+            self.bytes.extend_from_slice(bytes);
+        }
+        self.overflown |= !fits;
+        fits
+    }
+
+    /// Returns the bytes, given the result of the serializer that wrote them.
+    fn finish(self, written: Result<(), impl ToString>) -> Result<Vec<u8>, EncodeError> {
+        let bytes_max = self.bytes_max;
+        match written {
+            Ok(()) => Ok(self.bytes),
+            Err(_) if self.overflown => Err(EncodeError::TooLarge { bytes_max }),
+            Err(error) => Err(EncodeError::Serialize(error.to_string())),
+        }
     }
 }
 
-/// Encodes a user's value into at most `bytes_max` bytes.
+impl bincode::enc::write::Writer for Limited {
+    fn write(&mut self, bytes: &[u8]) -> Result<(), bincode::error::EncodeError> {
+        if self.append(bytes) {
+            Ok(())
+        } else {
+            Err(bincode::error::EncodeError::UnexpectedEnd)
+        }
+    }
+}
+
+/// Encodes a user's value in bincode, into at most `bytes_max` bytes.
 pub(crate) fn encode_value<T: Serialize>(
     value: &T,
     bytes_max: usize,
 ) -> Result<Vec<u8>, EncodeError> {
-    let mut writer = Limited {
-        bytes: Vec::with_capacity(USUAL_BYTES.min(bytes_max)),
-        bytes_max,
-        overflown: false,
-    };
-    match bincode::serde::encode_into_writer(value, &mut writer, VALUE) {
-        Ok(()) => Ok(writer.bytes),
-        Err(_) if writer.overflown => Err(EncodeError::TooLarge { bytes_max }),
-        Err(error) => Err(EncodeError::Serialize(error.to_string())),
-    }
+    let mut writer = Limited::new(bytes_max);
+    let written = bincode::serde::encode_into_writer(value, &mut writer, VALUE);
+    writer.finish(written)
 }
 
 /// Encodes a value that is about to be stored permanently, and refuses it unless it reads back with
 /// the same meaning.
 pub(crate) fn encode_readable_value<T: Serialize + DeserializeOwned>(
     value: &T,
+    encoding: Encoding,
     bytes_max: usize,
 ) -> Result<Vec<u8>, EncodeError> {
-    let bytes = encode_value(value, bytes_max)?;
-    let decoded = decode_value(&bytes).map_err(|error| EncodeError::Unreadable(error.reason))?;
-    // This calls the type's `Serialize` on a value that its author may never have passed to it.
-    match catch_unwind(AssertUnwindSafe(|| round_trip::verify(value, &decoded))) {
-        Ok(Ok(())) => Ok(bytes),
-        Ok(Err(mismatch)) => Err(EncodeError::Unreadable(mismatch.to_string())),
-        Err(_) => Err(EncodeError::Unreadable(
-            "its Serialize or Deserialize panicked".into(),
-        )),
+    if encoding == Encoding::Auto {
+        // Earlier releases must be able to read whatever they could have written themselves.
+        match encode_positional(value, bytes_max) {
+            Err(EncodeError::Unreadable(_) | EncodeError::Serialize(_)) => {}
+            encoded => return encoded.map(|(bytes, _)| bytes),
+        }
     }
+    let mut bytes = self_describing::encode(value, bytes_max)?;
+    let decoded = read_back(&bytes)?;
+    verified(|| {
+        round_trip::verify_named(value, &decoded).or_else(|mismatch| {
+            // A type may normalize its input. That is harmless if bincode, where it can be proven,
+            // yields the same result.
+            let (_, normalized) =
+                encode_positional(value, VALUE_BYTES_CAP).map_err(|_| mismatch)?;
+            round_trip::verify_named(&normalized, &decoded)
+        })
+    })?;
+    let is_misread = |bytes: &[u8]| catch_panic(|| decode_positional::<T>(bytes)).is_ok();
+    self_describing::disambiguate(&mut bytes, bytes_max, is_misread)?;
+    Ok(bytes)
 }
 
-/// Decodes a user's value; bytes left over are an error, and so is a panic of its `Deserialize`.
+/// Encodes a value in bincode if it survives that. Also returns the value as readers will see it.
+fn encode_positional<T: Serialize + DeserializeOwned>(
+    value: &T,
+    bytes_max: usize,
+) -> Result<(Vec<u8>, T), EncodeError> {
+    let bytes = encode_value(value, bytes_max)?;
+    let decoded = read_back(&bytes)?;
+    verified(|| round_trip::verify(value, &decoded))?;
+    Ok((bytes, decoded))
+}
+
+fn read_back<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, EncodeError> {
+    decode_value(bytes).map_err(|error| EncodeError::Unreadable(error.reason))
+}
+
+/// Runs a round-trip check, which calls `Serialize` on a value that the type's author may never have
+/// passed to it.
+fn verified<E: ToString>(check: impl FnOnce() -> Result<(), E>) -> Result<(), EncodeError> {
+    let verdict = match catch_unwind(AssertUnwindSafe(check)) {
+        Ok(verdict) => verdict.map_err(|mismatch| mismatch.to_string()),
+        Err(_) => Err("its Serialize or Deserialize panicked".into()),
+    };
+    verdict.map_err(EncodeError::Unreadable)
+}
+
+/// Returns whether a stored value is in the self-describing format.
+#[cfg(feature = "cli")]
+pub(crate) fn is_self_describing(bytes: &[u8]) -> bool {
+    self_describing::body(bytes).is_some()
+}
+
+/// Decodes a user's value in either format. Bytes left over are an error, and so is a panic of its
+/// `Deserialize`.
 pub(crate) fn decode_value<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError> {
-    // What a panic leaves behind is dropped with the value.
-    let decoded = catch_unwind(AssertUnwindSafe(|| decode_whole(bytes)));
-    let decoded = decoded.unwrap_or_else(|_| Err("its Deserialize panicked".into()));
+    let decoded = catch_panic(|| match self_describing::body(bytes) {
+        Some(body) => self_describing::decode(body),
+        None => decode_positional(bytes),
+    });
     decoded.map_err(|reason| DecodeError {
         type_name: std::any::type_name::<T>(),
         bytes: bytes.len(),
@@ -190,7 +276,13 @@ pub(crate) fn decode_value<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Decod
     })
 }
 
-fn decode_whole<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
+fn catch_panic<T>(decode: impl FnOnce() -> Result<T, String>) -> Result<T, String> {
+    // What a panic leaves behind is dropped with the value.
+    catch_unwind(AssertUnwindSafe(decode))
+        .unwrap_or_else(|_| Err("its Deserialize panicked".into()))
+}
+
+fn decode_positional<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
     let decoded = if bytes.len() <= SMALL_VALUE_BYTES_MAX {
         bincode::serde::decode_from_slice(bytes, SMALL_VALUE)
     } else {
@@ -311,106 +403,4 @@ impl<'de, C, T: Decode<C>, const MAX: usize> bincode::BorrowDecode<'de, C> for A
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_list_is_read_as_any_other_unless_it_says_that_it_is_too_long() {
-        let list = AtMost::<u64, 3>::new(vec![1, 300, 2]);
-        let bytes = encode(1, &list);
-        assert_eq!(bytes, encode(1, &vec![1_u64, 300, 2]));
-        assert_eq!(decode(1, &bytes), Ok(list));
-        for length in [4, 1 << 20, u64::MAX] {
-            let refused = decode::<AtMost<u64, 3>>(1, &encode(1, &length)).unwrap_err();
-            let MalformedError::Body(reason) = refused else {
-                panic!("{refused}");
-            };
-            assert!(reason.contains("longer than it may be"), "{reason}");
-        }
-        // Believed, and not there.
-        assert!(decode::<AtMost<u64, 3>>(1, &encode(1, &3_u64)).is_err());
-    }
-
-    #[test]
-    fn a_value_over_the_limit_is_refused_with_the_limit() {
-        let value = vec![7_u8; 100];
-        assert!(encode_value(&value, 101).is_ok());
-        assert_eq!(
-            encode_value(&value, 100),
-            Err(EncodeError::TooLarge { bytes_max: 100 })
-        );
-    }
-
-    #[test]
-    fn a_failing_serialize_is_reported_in_its_own_words() {
-        struct Broken;
-        impl Serialize for Broken {
-            fn serialize<S: serde::Serializer>(&self, _: S) -> Result<S::Ok, S::Error> {
-                Err(serde::ser::Error::custom("the pen is dry"))
-            }
-        }
-        let error = encode_value(&Broken, 100).unwrap_err();
-        assert!(error.to_string().contains("the pen is dry"), "{error}");
-    }
-
-    #[test]
-    fn left_over_bytes_are_an_error() {
-        let mut bytes = encode_value(&5_u32, 100).unwrap();
-        assert_eq!(decode_value::<u32>(&bytes).unwrap(), 5);
-        bytes.push(0);
-        assert!(decode_value::<u32>(&bytes).is_err());
-        assert!(decode_value::<String>(&[200]).is_err());
-    }
-
-    #[test]
-    fn own_structs_round_trip_and_refuse_other_versions_and_trailing_bytes() {
-        let bytes = encode(3, &(7_u64, vec![1_u8, 2]));
-        assert_eq!(
-            decode::<(u64, Vec<u8>)>(3, &bytes).unwrap(),
-            (7, vec![1, 2])
-        );
-        assert_eq!(
-            decode::<(u64, Vec<u8>)>(4, &bytes),
-            Err(MalformedError::Version { found: 3, known: 4 })
-        );
-        let mut long = bytes.clone();
-        long.push(0);
-        assert_eq!(
-            decode::<(u64, Vec<u8>)>(3, &long),
-            Err(MalformedError::Trailing(1))
-        );
-        assert!(decode::<(u64, Vec<u8>)>(3, &bytes[..bytes.len() - 1]).is_err());
-        assert_eq!(decode::<u64>(3, &[]), Err(MalformedError::Empty));
-    }
-
-    /// 16 bytes of memory for one in the encoding, which is as much as any number takes.
-    #[test]
-    fn values_that_take_the_most_memory_for_their_size_are_decoded() {
-        for count in [SMALL_VALUE_BYTES_MAX - 5, SMALL_VALUE_BYTES_MAX] {
-            let value = vec![1_u128; count];
-            let bytes = encode_value(&value, VALUE_BYTES_CAP).unwrap();
-            assert_eq!(
-                bytes.len() <= SMALL_VALUE_BYTES_MAX,
-                count < SMALL_VALUE_BYTES_MAX
-            );
-            assert_eq!(decode_value::<Vec<u128>>(&bytes), Ok(value));
-        }
-    }
-
-    #[test]
-    fn a_small_value_that_claims_much_is_refused() {
-        let claim = |bytes: u32| [&[252][..], &bytes.to_le_bytes()].concat();
-        let most = SMALL_VALUE_DECODE_BYTES_MAX as u32;
-        let error = decode_value::<String>(&claim(most)).unwrap_err().reason;
-        assert!(error.contains("LimitExceeded"), "{error}");
-        let error = decode_value::<String>(&claim(most / 2)).unwrap_err().reason;
-        assert!(error.contains("UnexpectedEnd"), "{error}");
-    }
-
-    #[test]
-    fn a_claimed_length_beyond_the_limit_is_refused_before_it_is_allocated() {
-        let mut bytes = vec![0];
-        bincode::encode_into_std_write(u64::MAX / 2, &mut bytes, OWN).unwrap();
-        assert!(decode::<Vec<u8>>(0, &bytes).is_err());
-    }
-}
+mod tests;

@@ -343,7 +343,7 @@ pub mod task;
 pub mod testing;
 mod transport;
 
-pub use codec::{DecodeError, EncodeError};
+pub use codec::{DecodeError, EncodeError, Encoding};
 pub use id::{GroupId, NodeId, StoreId, UniqueId, Version};
 pub use limits::{JobRules, Limits};
 pub use map::{Change, Changes, Entries, MapKey, OnceMap, OnceMapReader, OnceMapWriter};

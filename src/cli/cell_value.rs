@@ -38,7 +38,10 @@ pub(super) fn encode(value: &[u8]) -> Vec<u8> {
 /// The value that a cell holds. If a Rust program has written another type under this name, these are
 /// the bytes of that.
 pub(super) fn decode(encoded: &[u8]) -> Vec<u8> {
-    decode_value(encoded).unwrap_or_else(|_| encoded.into())
+    // The self-describing format distinguishes text from a list of bytes.
+    let text = || decode_value::<String>(encoded).map(String::into_bytes);
+    let decoded = decode_value(encoded).or_else(|_| text());
+    decoded.unwrap_or_else(|_| encoded.into())
 }
 
 #[cfg(test)]

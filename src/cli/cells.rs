@@ -118,6 +118,11 @@ async fn get(cluster: &Cluster, common: &Common, args: &GetCell) -> ExitResult {
     }
     let mut all = as_json(cluster, cell);
     all["value"] = value.escape_ascii().to_string().into();
+    let mut shown = value.escape_ascii().to_string();
+    if let Some(json) = super::value_json::of(&value) {
+        shown = say::plain_json(&json.to_string());
+        all["json"] = json;
+    }
     say::result(common.json, &all, || {
         format!(
             "id:      {}\ntype:    {}\ndecided: {} by {}, version {}\nvalue:   {} bytes: {}\n",
@@ -127,7 +132,7 @@ async fn get(cluster: &Cluster, common: &Common, args: &GetCell) -> ExitResult {
             proposer(cluster, cell),
             cell.version,
             value.len(),
-            value.escape_ascii(),
+            shown,
         )
     })
 }

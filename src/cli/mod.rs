@@ -50,6 +50,7 @@ mod trusted_dir;
 mod undelivered;
 mod unused;
 mod upgrade;
+mod value_json;
 mod verbs;
 mod wanted;
 

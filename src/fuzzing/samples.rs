@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
+use serde_json::json;
 
-use crate::codec::{AtMost, encode_value};
+use crate::codec::{AtMost, encode_value, self_describing};
 use crate::id::{GroupId, NodeId};
 use crate::server::{
     AsOf, Ask, Follow, JobsQuery, LeasesQuery, News, PlaceNews, PlaceState, Request, Response,
@@ -174,13 +175,27 @@ fn answer(rng: &mut StdRng) -> Vec<u8> {
 /// The first byte chooses the type, see `value.rs`.
 fn value(rng: &mut StdRng) -> Vec<u8> {
     let (text, number) = ("text".repeat(rng.random_range(0..5)), number(rng));
-    let (kind, encoded) = match rng.random_range(0..6) {
+    let named = |value: serde_json::Value| {
+        let bytes = self_describing::encode(&value, 999)?;
+        Ok(self_describing::body(&bytes).unwrap().to_vec())
+    };
+    let (kind, encoded) = match rng.random_range(0..10) {
         0 => (0, encode_value(&number, 99)),
         1 => (1, encode_value(&text, 99)),
         2 => (2, encode_value(&vec![7_u8; 9], 99)),
         3 => (3, encode_value(&vec![text; 3], 99)),
         4 => (5, encode_value(&Some(vec![number as u32; 3]), 99)),
-        _ => (6, encode_value(&BTreeMap::from([(text, vec![number])]), 99)),
+        5 => (6, encode_value(&BTreeMap::from([(text, vec![number])]), 99)),
+        6 => (
+            10,
+            named(json!({"Forest": [{"Inner": {"Leaf": {"Point": [0.5, "x"]}}}]})),
+        ),
+        7 => (
+            11,
+            named(json!({"kind": "Flat", "id": number, text: {"kind": "Unit"}})),
+        ),
+        8 => (12, named(json!({text: [number]}))),
+        _ => (13, named(json!([[number, "[::1]:80", "x"]]))),
     };
     [&[kind], &*encoded.unwrap()].concat()
 }

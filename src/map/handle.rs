@@ -442,7 +442,7 @@ where
         SlotWriter {
             hold: self.hold(),
             slot,
-            value_bytes_max: self.shared.config.bytes_max(),
+            config: &self.shared.config,
             name: None,
         }
     }

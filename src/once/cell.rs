@@ -57,7 +57,7 @@ impl<T> Cell<T> {
         SlotWriter {
             hold: &self.hold,
             slot: SlotKey::new(),
-            value_bytes_max: self.config.bytes_max(),
+            config: &self.config,
             name: self.view().name.as_ref(),
         }
     }

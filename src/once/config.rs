@@ -1,6 +1,9 @@
 //! Settings of one cell.
 
-use crate::codec::VALUE_BYTES_CAP;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use crate::codec::{EncodeError, Encoding, VALUE_BYTES_CAP, encode_readable_value};
 
 /// Settings of one cell, for [`Once::writer_with_config`] and [`Once::reader_with_config`].
 ///
@@ -24,6 +27,7 @@ use crate::codec::VALUE_BYTES_CAP;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OnceConfig {
     type_name: Option<String>,
+    encoding: Encoding,
     value_bytes_max: usize,
 }
 
@@ -31,6 +35,7 @@ impl Default for OnceConfig {
     fn default() -> Self {
         Self {
             type_name: None,
+            encoding: Encoding::Auto,
             value_bytes_max: VALUE_BYTES_CAP,
         }
     }
@@ -60,12 +65,45 @@ impl OnceConfig {
     ///
     /// </div>
     ///
-    /// With a fixed name you can change the type, if old and new builds can decode each other's
-    /// values. Otherwise reads return a [`DecodeError`](crate::DecodeError). For a new cell, choose
-    /// a new name.
+    /// To change the type under a fixed name, also set the [`encoding`](Self::encoding).
     #[must_use]
     pub fn type_name(mut self, name: impl Into<String>) -> Self {
         self.type_name = Some(name.into());
+        self
+    }
+
+    /// Sets how this handle encodes the values that it writes. Readers need no setting.
+    ///
+    /// Values are permanent, so choose [`Encoding::SelfDescribing`] and a
+    /// [`type_name`](Self::type_name) for every struct or enum that may change. Do so in your first
+    /// release: a value that is already stored keeps its encoding.
+    ///
+    /// ```
+    /// use raft_once::{Encoding, Network, Once, OnceConfig};
+    /// use serde::{Deserialize, Serialize};
+    ///
+    /// #[derive(Serialize, Deserialize)]
+    /// struct Old { shards: u32 }
+    ///
+    /// #[derive(Serialize, Deserialize)]
+    /// struct New { #[serde(default)] region: Option<String>, shards: u32 }
+    ///
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let network = Network::new("demo").await?;
+    /// let config = OnceConfig::new().type_name("orders.Genesis").encoding(Encoding::SelfDescribing);
+    /// let old = Once::<Old>::writer_with_config(&network, "genesis", config.clone());
+    /// old.write(Old { shards: 16 }).await?;
+    ///
+    /// let new = Once::<New>::reader_with_config(&network, "genesis", config);
+    /// assert_eq!(new.wait().await?.shards, 16);
+    /// # network.shutdown().await;
+    /// # Ok(())
+    /// # }
+    /// ```
+    #[must_use]
+    pub fn encoding(mut self, encoding: Encoding) -> Self {
+        self.encoding = encoding;
         self
     }
 
@@ -83,8 +121,12 @@ impl OnceConfig {
         self
     }
 
-    pub(crate) fn bytes_max(&self) -> usize {
-        self.value_bytes_max
+    /// Encodes a value to be written, and checks that it reads back.
+    pub(crate) fn encode<T: Serialize + DeserializeOwned>(
+        &self,
+        value: &T,
+    ) -> Result<Vec<u8>, EncodeError> {
+        encode_readable_value(value, self.encoding, self.value_bytes_max)
     }
 
     /// What a type is called in the identity of a cell or map.
@@ -118,9 +160,9 @@ mod tests {
 
     #[test]
     fn a_limit_never_exceeds_the_cap() {
-        assert_eq!(OnceConfig::new().bytes_max(), VALUE_BYTES_CAP);
+        assert_eq!(OnceConfig::new().value_bytes_max, VALUE_BYTES_CAP);
         let config = OnceConfig::new().value_bytes_max(usize::MAX);
-        assert_eq!(config.bytes_max(), VALUE_BYTES_CAP);
-        assert_eq!(OnceConfig::new().value_bytes_max(3).bytes_max(), 3);
+        assert_eq!(config.value_bytes_max, VALUE_BYTES_CAP);
+        assert_eq!(OnceConfig::new().value_bytes_max(3).value_bytes_max, 3);
     }
 }

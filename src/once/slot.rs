@@ -6,19 +6,20 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::client::NoAnswer;
-use crate::codec::{DecodeError, EncodeError, encode_readable_value};
+use crate::codec::{DecodeError, EncodeError};
 use crate::id::Version;
 use crate::server::Response;
 use crate::state_machine::{CellName, Op, Place, Proposal, Record, Reply, SlotKey};
 
 use super::claim::{Claim, Pending};
+use super::config::OnceConfig;
 use super::error::{ClaimError, Error};
 use crate::subscription::PlaceHandle;
 
 pub(crate) struct SlotWriter<'a> {
     pub(crate) hold: &'a PlaceHandle,
     pub(crate) slot: SlotKey,
-    pub(crate) value_bytes_max: usize,
+    pub(crate) config: &'a OnceConfig,
     /// What the cell is called, for operators.
     pub(crate) name: Option<&'a CellName>,
 }
@@ -135,9 +136,7 @@ impl SlotWriter<'_> {
         &self,
         value: &T,
     ) -> Result<Proposal, EncodeError> {
-        Ok(self
-            .hold
-            .proposal(encode_readable_value(value, self.value_bytes_max)?))
+        Ok(self.hold.proposal(self.config.encode(value)?))
     }
 
     /// Commits an operation. Reads on this node are no older than its effect from then on.

@@ -25,11 +25,13 @@ mod replay;
 mod tests;
 mod tokens;
 
+use std::mem::discriminant;
+
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use digest::OrderedDigest;
-use tokens::{Mismatch, Trace, tokenize};
+use tokens::{Mismatch, Trace, tokenize, tokenize_named};
 
 /// Checks that `decoded`, which was read from the encoding of `value`, has the same meaning.
 pub(super) fn verify<T: Serialize + DeserializeOwned>(
@@ -52,4 +54,17 @@ pub(super) fn verify<T: Serialize + DeserializeOwned>(
         }
         verdict => verdict,
     }
+}
+
+/// Checks the same for a self-describing format.
+///
+/// Names cannot be confused there, but shapes can: `Some(None)` is written like `None`, and an
+/// untagged variant like any other that accepts its contents. So both values must serialize to the
+/// same tokens, in some order. Nested untagged variants with identical contents escape this check.
+pub(super) fn verify_named<T: Serialize>(value: &T, decoded: &T) -> Result<(), Mismatch> {
+    let unordered = |of: &T| digest::unordered(&tokenize_named(of)?);
+    let is_same = discriminant(value) == discriminant(decoded)
+        && (tokenize_named::<OrderedDigest>(value)? == tokenize_named(decoded)?
+            || unordered(value)? == unordered(decoded)?);
+    is_same.then_some(()).ok_or(Mismatch::Changed)
 }

@@ -9,7 +9,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use serde::{Deserialize, Serialize};
 
-use crate::codec::{VALUE_BYTES_CAP, decode_value, encode_readable_value, encode_value};
+use crate::codec::{VALUE_BYTES_CAP, decode_value, encode_positional, encode_value};
 
 const SEEDS: u64 = 20_000;
 
@@ -149,7 +149,7 @@ fn value_is_accepted_exactly_if_it_survives() {
         let value = shape(&mut StdRng::seed_from_u64(seed), 3);
         let decoded = decode_value::<Shape>(&encode_value(&value, VALUE_BYTES_CAP).unwrap());
         let survives = decoded.as_ref() == Ok(&value);
-        let verdict = encode_readable_value(&value, VALUE_BYTES_CAP);
+        let verdict = encode_positional(&value, VALUE_BYTES_CAP).map(|(bytes, _)| bytes);
         assert_eq!(
             verdict.is_ok(),
             survives,

@@ -32,7 +32,7 @@ pub(super) enum SerdeToken {
     Map(usize),
     /// Opens a tuple or struct.
     Tuple,
-    /// Precedes each field of a struct.
+    /// Precedes each field of a struct and, in [`tokenize_named`], each named type.
     Field(&'static str),
     /// Stands for a field that `skip_serializing_if` leaves out.
     Omitted(&'static str),
@@ -55,6 +55,8 @@ pub(in crate::codec) enum Mismatch {
     UnknownName(&'static str),
     #[error("Deserialize reads other fields or types than Serialize writes")]
     Shape,
+    #[error("it would be read back as another value, as `Some(None)` is read as `None`")]
+    Changed,
     #[error("it has more than {TRACE_TOKENS_MAX} parts, too many to verify")]
     TooManyParts,
     #[error("{0}")]
@@ -151,17 +153,41 @@ impl TokenSink for Trace {
 
 /// Feeds the tokens of `value` to a new sink, and returns the sink.
 pub(super) fn tokenize<S: TokenSink>(value: &impl Serialize) -> Result<S, Mismatch> {
-    let mut tokenizer = Tokenizer(S::default());
+    let mut tokenizer = Tokenizer::<S, false>(S::default());
     value.serialize(&mut tokenizer)?;
     Ok(tokenizer.0)
 }
 
-struct Tokenizer<S>(S);
+/// Tokenizes `value` as a self-describing format sees it. Type names are included, because they are
+/// all that distinguishes some untagged variants.
+pub(super) fn tokenize_named<S: TokenSink>(value: &impl Serialize) -> Result<S, Mismatch> {
+    let mut tokenizer = Tokenizer::<S, true>(S::default());
+    value.serialize(&mut tokenizer)?;
+    Ok(tokenizer.0)
+}
 
-impl<S: TokenSink> Tokenizer<S> {
+struct Tokenizer<S, const NAMED: bool>(S);
+
+impl<S: TokenSink, const NAMED: bool> Tokenizer<S, NAMED> {
     fn open(&mut self, token: SerdeToken) -> Result<&mut Self, Mismatch> {
         self.0.token(token)?;
         Ok(self)
+    }
+
+    fn type_name(&mut self, name: &'static str) -> Result<&mut Self, Mismatch> {
+        if NAMED {
+            self.0.token(SerdeToken::Field(name))?;
+        }
+        Ok(self)
+    }
+}
+
+/// Returns the length of a sequence or map, which only bincode needs in advance.
+fn length<const NAMED: bool>(len: Option<usize>) -> Result<usize, Mismatch> {
+    if NAMED {
+        Ok(0)
+    } else {
+        len.ok_or(Mismatch::Shape)
     }
 }
 
@@ -173,7 +199,7 @@ macro_rules! scalars {
     )+};
 }
 
-impl<S: TokenSink> ser::Serializer for &mut Tokenizer<S> {
+impl<S: TokenSink, const NAMED: bool> ser::Serializer for &mut Tokenizer<S, NAMED> {
     type Ok = ();
     type Error = Mismatch;
     type SerializeSeq = Self;
@@ -199,7 +225,10 @@ impl<S: TokenSink> ser::Serializer for &mut Tokenizer<S> {
         serialize_f32(value: f32) => SerdeToken::F32(value.to_bits());
         serialize_f64(value: f64) => SerdeToken::F64(value.to_bits());
         serialize_char(value: char) => SerdeToken::Char(value);
-        serialize_unit_struct(_name: &'static str) => SerdeToken::Unit;
+    }
+
+    fn serialize_unit_struct(self, name: &'static str) -> Result<(), Mismatch> {
+        self.type_name(name)?.serialize_unit()
     }
 
     fn serialize_str(self, value: &str) -> Result<(), Mismatch> {
@@ -236,10 +265,10 @@ impl<S: TokenSink> ser::Serializer for &mut Tokenizer<S> {
 
     fn serialize_newtype_struct<T: Serialize + ?Sized>(
         self,
-        _name: &'static str,
+        name: &'static str,
         value: &T,
     ) -> Result<(), Mismatch> {
-        value.serialize(self)
+        value.serialize(self.type_name(name)?)
     }
 
     fn serialize_newtype_variant<T: Serialize + ?Sized>(
@@ -253,23 +282,23 @@ impl<S: TokenSink> ser::Serializer for &mut Tokenizer<S> {
     }
 
     fn serialize_seq(self, len: Option<usize>) -> Result<Self, Mismatch> {
-        self.open(SerdeToken::Seq(len.ok_or(Mismatch::Shape)?))
+        self.open(SerdeToken::Seq(length::<NAMED>(len)?))
     }
 
     fn serialize_map(self, len: Option<usize>) -> Result<Self, Mismatch> {
-        self.open(SerdeToken::Map(len.ok_or(Mismatch::Shape)?))
+        self.open(SerdeToken::Map(length::<NAMED>(len)?))
     }
 
     fn serialize_tuple(self, _len: usize) -> Result<Self, Mismatch> {
         self.open(SerdeToken::Tuple)
     }
 
-    fn serialize_tuple_struct(self, _name: &'static str, _len: usize) -> Result<Self, Mismatch> {
-        self.open(SerdeToken::Tuple)
+    fn serialize_tuple_struct(self, name: &'static str, _len: usize) -> Result<Self, Mismatch> {
+        self.type_name(name)?.open(SerdeToken::Tuple)
     }
 
-    fn serialize_struct(self, _name: &'static str, _len: usize) -> Result<Self, Mismatch> {
-        self.open(SerdeToken::Tuple)
+    fn serialize_struct(self, name: &'static str, _len: usize) -> Result<Self, Mismatch> {
+        self.type_name(name)?.open(SerdeToken::Tuple)
     }
 
     fn serialize_tuple_variant(
@@ -293,15 +322,15 @@ impl<S: TokenSink> ser::Serializer for &mut Tokenizer<S> {
         self.serialize_tuple_variant(name, index, variant, len)
     }
 
-    /// Matches bincode, because types such as `IpAddr` choose their form by it.
+    /// Matches the format, because types such as `IpAddr` choose their form by it.
     fn is_human_readable(&self) -> bool {
-        false
+        NAMED
     }
 }
 
 macro_rules! unnamed_parts {
     ($($compound:ident: $($method:ident),+;)+) => {$(
-        impl<S: TokenSink> ser::$compound for &mut Tokenizer<S> {
+        impl<S: TokenSink, const NAMED: bool> ser::$compound for &mut Tokenizer<S, NAMED> {
             type Ok = ();
             type Error = Mismatch;
 
@@ -326,7 +355,7 @@ unnamed_parts! {
 
 macro_rules! named_parts {
     ($($compound:ident),+) => {$(
-        impl<S: TokenSink> ser::$compound for &mut Tokenizer<S> {
+        impl<S: TokenSink, const NAMED: bool> ser::$compound for &mut Tokenizer<S, NAMED> {
             type Ok = ();
             type Error = Mismatch;
 

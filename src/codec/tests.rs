@@ -1,0 +1,103 @@
+//! Limits and malformed input.
+
+use super::*;
+
+#[test]
+fn a_list_is_read_as_any_other_unless_it_says_that_it_is_too_long() {
+    let list = AtMost::<u64, 3>::new(vec![1, 300, 2]);
+    let bytes = encode(1, &list);
+    assert_eq!(bytes, encode(1, &vec![1_u64, 300, 2]));
+    assert_eq!(decode(1, &bytes), Ok(list));
+    for length in [4, 1 << 20, u64::MAX] {
+        let refused = decode::<AtMost<u64, 3>>(1, &encode(1, &length)).unwrap_err();
+        let MalformedError::Body(reason) = refused else {
+            panic!("{refused}");
+        };
+        assert!(reason.contains("longer than it may be"), "{reason}");
+    }
+    // Believed, and not there.
+    assert!(decode::<AtMost<u64, 3>>(1, &encode(1, &3_u64)).is_err());
+}
+
+#[test]
+fn a_value_over_the_limit_is_refused_with_the_limit() {
+    let value = vec![7_u8; 100];
+    assert!(encode_value(&value, 101).is_ok());
+    assert_eq!(
+        encode_value(&value, 100),
+        Err(EncodeError::TooLarge { bytes_max: 100 })
+    );
+}
+
+#[test]
+fn a_failing_serialize_is_reported_in_its_own_words() {
+    struct Broken;
+    impl Serialize for Broken {
+        fn serialize<S: serde::Serializer>(&self, _: S) -> Result<S::Ok, S::Error> {
+            Err(serde::ser::Error::custom("the pen is dry"))
+        }
+    }
+    let error = encode_value(&Broken, 100).unwrap_err();
+    assert!(error.to_string().contains("the pen is dry"), "{error}");
+}
+
+#[test]
+fn left_over_bytes_are_an_error() {
+    let mut bytes = encode_value(&5_u32, 100).unwrap();
+    assert_eq!(decode_value::<u32>(&bytes).unwrap(), 5);
+    bytes.push(0);
+    assert!(decode_value::<u32>(&bytes).is_err());
+    assert!(decode_value::<String>(&[200]).is_err());
+}
+
+#[test]
+fn own_structs_round_trip_and_refuse_other_versions_and_trailing_bytes() {
+    let bytes = encode(3, &(7_u64, vec![1_u8, 2]));
+    assert_eq!(
+        decode::<(u64, Vec<u8>)>(3, &bytes).unwrap(),
+        (7, vec![1, 2])
+    );
+    assert_eq!(
+        decode::<(u64, Vec<u8>)>(4, &bytes),
+        Err(MalformedError::Version { found: 3, known: 4 })
+    );
+    let mut long = bytes.clone();
+    long.push(0);
+    assert_eq!(
+        decode::<(u64, Vec<u8>)>(3, &long),
+        Err(MalformedError::Trailing(1))
+    );
+    assert!(decode::<(u64, Vec<u8>)>(3, &bytes[..bytes.len() - 1]).is_err());
+    assert_eq!(decode::<u64>(3, &[]), Err(MalformedError::Empty));
+}
+
+/// 16 bytes of memory for one in the encoding, which is as much as any number takes.
+#[test]
+fn values_that_take_the_most_memory_for_their_size_are_decoded() {
+    for count in [SMALL_VALUE_BYTES_MAX - 5, SMALL_VALUE_BYTES_MAX] {
+        let value = vec![1_u128; count];
+        let bytes = encode_value(&value, VALUE_BYTES_CAP).unwrap();
+        assert_eq!(
+            bytes.len() <= SMALL_VALUE_BYTES_MAX,
+            count < SMALL_VALUE_BYTES_MAX
+        );
+        assert_eq!(decode_value::<Vec<u128>>(&bytes), Ok(value));
+    }
+}
+
+#[test]
+fn a_small_value_that_claims_much_is_refused() {
+    let claim = |bytes: u32| [&[252][..], &bytes.to_le_bytes()].concat();
+    let most = SMALL_VALUE_DECODE_BYTES_MAX as u32;
+    let error = decode_value::<String>(&claim(most)).unwrap_err().reason;
+    assert!(error.contains("LimitExceeded"), "{error}");
+    let error = decode_value::<String>(&claim(most / 2)).unwrap_err().reason;
+    assert!(error.contains("UnexpectedEnd"), "{error}");
+}
+
+#[test]
+fn a_claimed_length_beyond_the_limit_is_refused_before_it_is_allocated() {
+    let mut bytes = vec![0];
+    bincode::encode_into_std_write(u64::MAX / 2, &mut bytes, OWN).unwrap();
+    assert!(decode::<Vec<u8>>(0, &bytes).is_err());
+}
