@@ -273,9 +273,13 @@ async fn change(
     wait_until_caught_up(raft, &new, deadline).await?;
     let learners = now.nodes.values().filter(|member| !now.is_voter(member.id));
     let rest = learners.filter(|learner| !stays(learner.id) && is_left(learner));
-    let rest = rest.map(|learner| learner.id.as_u64());
+    let rest: BTreeSet<u64> = rest.map(|learner| learner.id.as_u64()).collect();
+    if new.is_empty() && rest.is_empty() && now.next_voters().count() == ids.len() {
+        // An earlier request may have made the change. Writing it again would restart the wait.
+        return wait_until_committed(raft, now, deadline).await;
+    }
     let change = ChangeMembers::Batch(vec![
-        ChangeMembers::RemoveNodes(rest.collect()),
+        ChangeMembers::RemoveNodes(rest),
         ChangeMembers::ReplaceAllVoters(ids.clone()),
     ]);
     // Another leader may have changed the members while the new voters caught up. Two changes from
@@ -285,6 +289,23 @@ async fn change(
         return Err(WriteError::NotLeader.into());
     }
     change_membership(raft, change, deadline).await
+}
+
+/// Waits until `members` are committed, and fails if another membership has replaced them.
+async fn wait_until_committed(
+    raft: &Raft,
+    members: &Members,
+    deadline: Instant,
+) -> Result<(), ChangeError> {
+    let applied = raft.wait_until_applied(members.at.map_or(0, |at| at.index));
+    let applied = timeout_at(deadline, applied).await;
+    applied.ok().flatten().ok_or(WriteError::Unclear)?;
+    let metrics = raft.raft.metrics().borrow_watched().clone();
+    if metrics.membership_config.log_id().as_ref().map(position) == members.at {
+        Ok(())
+    } else {
+        Err(WriteError::NotLeader.into())
+    }
 }
 
 /// Whether the network would go on if all new voters were lost during the change.

@@ -14,7 +14,7 @@ use super::{QUORUM_TIMEOUT, Server};
 use crate::id::{GroupId, NodeId};
 use crate::network::first_start::guest_remedy;
 use crate::network::responds;
-use crate::raft::ChangeError;
+use crate::raft::{ChangeError, MembersRefused, WriteError};
 use crate::state_machine::level::{self, LEVEL, Raise};
 use crate::state_machine::{Command, Op};
 
@@ -40,9 +40,15 @@ pub(super) async fn answer(
         MembersAsk::Levels => return levels(leader).await.map(Response::Levels),
         MembersAsk::RaiseLevel => return raise_level(leader).await.map(Response::Levels),
     };
-    if let Err(ChangeError::Write(error)) = changed {
-        return Err(error.into());
-    }
+    let changed = match changed {
+        // On slow links and disks, the two commits of a change outlast one request. That is progress
+        // as long as a quorum responds, and the client's next request continues from there.
+        Err(ChangeError::Write(WriteError::Unclear)) if Instant::now() >= deadline => {
+            Err(MembersRefused::NotCaughtUp.into())
+        }
+        Err(ChangeError::Write(error)) => return Err(error.into()),
+        changed => changed,
+    };
     // Only the leader knows whether a change can be made.
     leader.confirm().await?;
     Ok(match changed {

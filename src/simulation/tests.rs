@@ -126,6 +126,13 @@ fn calls_that_give_up_do_not_hold_up_an_observer_in_seed_72756() {
     assert!(report.wrong.is_empty(), "{}", describe(&report));
 }
 
+/// A change of the voters needs longer than one request, because links and disks are slow.
+#[test]
+fn slow_cluster_is_repaired_in_seed_465() {
+    let report = run(&Plan::of(465));
+    assert!(report.wrong.is_empty(), "{}", describe(&report));
+}
+
 #[test]
 fn no_mix_of_faults_breaks_a_promise() {
     play_seeds(plan, &LEAST);

@@ -160,6 +160,25 @@ async fn distant_voter_can_be_added() {
     assert_eq!(machines.change(&voters).await, Ok(()));
 }
 
+/// One commit takes longer than the leader works on a request.
+#[tokio::test(start_paused = true)]
+async fn voters_can_be_changed_under_load_on_slow_links_and_disks() {
+    let mut machines = slow_voters(1, "abc", 400, 400).await;
+    let node = machines.nodes[&'a'].clone();
+    tokio::spawn(async move {
+        for n in 0.. {
+            let cell = Once::<u64>::writer(&node, format!("load {n}"));
+            tokio::spawn(async move { cell.write(n).await });
+            sleep(ms(100)).await;
+        }
+    });
+    machines.start('d', "abcde").await;
+    machines.start('e', "abcde").await;
+    for voters in ["abc", "abcde", "abc"] {
+        assert_eq!(machines.change(voters).await, Ok(()), "{voters}");
+    }
+}
+
 /// A renewal takes longer than the interval at which it is repeated.
 #[tokio::test(start_paused = true)]
 async fn short_lease_is_kept_on_distant_links() {
