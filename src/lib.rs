@@ -317,6 +317,7 @@ pub mod cli;
 mod client;
 mod clock;
 mod codec;
+mod executor;
 #[cfg(any(test, all(fuzzing, feature = "testing")))]
 #[doc(hidden)]
 pub mod fuzzing;
@@ -325,6 +326,7 @@ mod id;
 pub mod job;
 pub mod lease;
 mod limits;
+mod log_filter;
 mod map;
 mod metrics;
 mod network;

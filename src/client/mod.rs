@@ -16,6 +16,7 @@ mod view;
 mod views;
 
 use std::collections::BTreeSet;
+use std::pin::pin;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -32,6 +33,7 @@ use follower::Follower;
 use view::ViewContext;
 use views::Views;
 
+use crate::executor::in_runtime;
 use crate::id::{GroupId, NodeId};
 use crate::metrics::Counts;
 use crate::network::{Denied, Links, responds, until_sure, until_voter_linked};
@@ -149,7 +151,8 @@ impl Client {
                 None => Box::pin(server.write_at_leader(&bytes, deadline)).await,
             }
         };
-        let answer = match timeout_at(deadline, short_way).await {
+        let answer = in_runtime(pin!(async { timeout_at(deadline, short_way).await })).await;
+        let answer = match answer {
             Ok(Some(answer)) => Ok(answer),
             Ok(None) => self.ask(Ask::Commit(bytes), deadline).await,
             Err(_) => Err(NoAnswer::Offline),
@@ -197,10 +200,9 @@ impl Client {
             check_ask(&ask, command.as_ref(), scope).map_err(NoAnswer::Denied)?;
         }
         // In a box, so that the futures of programs stay small.
-        let answer = Box::pin(self.ask_in_turn(&ask, deadline));
-        timeout_at(deadline, answer)
-            .await
-            .unwrap_or(Err(NoAnswer::Offline))
+        let answer =
+            Box::pin(async { timeout_at(deadline, self.ask_in_turn(&ask, deadline)).await });
+        in_runtime(answer).await.unwrap_or(Err(NoAnswer::Offline))
     }
 
     /// Asks one voter after the other, again and again: the next one also if this one is silent. A

@@ -4,7 +4,6 @@ use std::fmt;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
-use tokio::runtime::Handle;
 use tokio::time::Instant;
 
 use super::error::invalid;
@@ -136,18 +135,11 @@ impl Lease {
     /// In a tokio runtime that was built without `enable_time`.
     pub async fn lost(&self) {
         let life = &self.session.life;
-        // The runtime of the network may stand still. So this one looks at the time, if it is one
-        // of tokio.
-        let expired = async {
-            match Handle::try_current() {
-                Ok(_) => life.expired().await,
-                Err(_) => std::future::pending().await,
-            }
-        };
+        // The node's runtime may be stalled, so this future has its own timer.
         if self.is_held() {
             tokio::select! {
                 () = life.ended() => {}
-                () = expired => {}
+                () = life.expired() => {}
             }
         }
     }

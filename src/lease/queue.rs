@@ -11,11 +11,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 use std::time::Duration;
 
-use tokio::time::sleep;
-
 use super::subscription::LeaseSubscription;
 use super::{Holder, Lease, LeaseError, Leases, watch};
 use crate::client::NoAnswer;
+use crate::executor::sleep;
 use crate::id::Version;
 use crate::server::AsOf;
 use crate::state_machine::lease::{HELD_MAX, INTERNAL, LeaseRow};

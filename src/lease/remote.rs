@@ -11,10 +11,11 @@
 
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use super::error::invalid;
 use super::{Holder, LeaseError, Leases};
+use crate::executor::sleep;
 use crate::id::{NodeId, Version};
 use crate::server::{AsOf, Ask, LeasesAnswer, LeasesQuery, Response};
 use crate::state_machine::Op;

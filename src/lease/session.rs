@@ -16,10 +16,11 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::client::NoAnswer;
+use crate::executor::{sleep, sleep_until};
 use crate::server::{Ask, LeasesAnswer, LeasesQuery, Response};
 use crate::state_machine::Op;
 use crate::state_machine::lease::{LeaseCommand, LeaseStep, SessionId};

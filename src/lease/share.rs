@@ -13,13 +13,13 @@ use std::time::Duration;
 use futures::StreamExt;
 use futures::stream::iter;
 use tokio::sync::Notify;
-use tokio::time::sleep;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::division::{Moves, divide, member_name};
 use super::error::invalid;
 use super::{Lease, LeaseError, Leases, TRUSTED_FOR};
 use crate::client::NoAnswer;
+use crate::executor::sleep;
 use crate::id::Version;
 use crate::state_machine::task::ClaimId;
 use crate::subscription::PlaceWatcher;

@@ -1,9 +1,8 @@
 //! Waiting for one lease to change, without being woken by the others of its namespace.
 
-use tokio::time::timeout;
-
 use super::RECHECK_INTERVAL;
 use crate::client::{LEASE_UNWATCHABLE, NoAnswer};
+use crate::executor::timeout;
 use crate::id::Version;
 use crate::state_machine::Place;
 use crate::subscription::PlaceHandle;

@@ -135,10 +135,18 @@ pub(crate) fn have_most_lost(links: &Links) -> bool {
     let names: BTreeSet<&String> = members.iter().map(|member| &member.name).collect();
     let is_empty = |name: &&&String| {
         let peer = links.peer_named(name);
-        peer.is_some_and(|peer| peer.network.is_none())
+        peer.is_some_and(|peer| peer.network.is_none() && !is_bootstrapping(links, &peer))
     };
     let empty = names.iter().filter(is_empty).count();
     links.identity().borrow().network.is_some() && 2 * empty > names.len()
+}
+
+/// Returns whether `peer` agreed to found this cluster and has yet to learn that it has begun. Its ID
+/// belongs to its data directory, so a voter that lost its disk has another one.
+pub(crate) fn is_bootstrapping(links: &Links, peer: &Peer) -> bool {
+    let own = links.identity().borrow().clone();
+    let mut founders = own.proposal().into_iter().flat_map(|own| &own.members);
+    peer.network.is_none() && founders.any(|founder| founder.id == peer.id)
 }
 
 /// What to do about a voter that runs with an empty disk in a network that has begun.

@@ -173,6 +173,12 @@ pub enum NetworkError {
         /// What is wrong and what to do.
         reason: String,
     },
+    /// A builder that was made from a ticket was given a setting that the ticket replaces.
+    #[error("this node joins with a ticket, so `{setting}` does not apply: remove one of the two")]
+    ConflictsWithTicket {
+        /// The builder's method.
+        setting: &'static str,
+    },
 }
 
 debug_is_display!(NetworkError);

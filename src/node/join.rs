@@ -2,21 +2,15 @@
 
 use std::time::Duration;
 
-use super::{Network, NetworkBuilder, NetworkError, environment};
+use super::{Network, NetworkBuilder, NetworkError};
 use crate::network::Ticket;
 use crate::transport::{LinkConfig, RelayUrl};
 
-/// Implements [`Network::join_with_relay`].
-pub(super) async fn with_relay(ticket: &Ticket, url: &str) -> Result<Network, NetworkError> {
-    let base = Network::builder(ticket.network()).relay(url);
-    NetworkBuilder::join(ticket.clone(), base).await
-}
-
 /// Implements [`Network::join`].
-pub(super) async fn from_env(ticket: Ticket) -> Result<Network, NetworkError> {
-    let mut base = Network::builder(ticket.network());
-    base.relay = environment::relay()?.map(Ok);
-    NetworkBuilder::join(ticket, base).await
+pub(super) async fn from_env(ticket: &Ticket) -> Result<Network, NetworkError> {
+    let mut base = NetworkBuilder::from_ticket(ticket);
+    base.relay = NetworkBuilder::relay_from_env()?.map(Ok);
+    base.start().await
 }
 
 /// Implements [`Network::join_briefly`]. The command `once` has its own setting for the relay.
@@ -26,8 +20,8 @@ pub(crate) async fn briefly(
     relay: Option<RelayUrl>,
 ) -> Result<Network, NetworkError> {
     let request = (patience / 4).clamp(Duration::from_millis(500), Duration::from_secs(5));
-    let mut base = Network::builder(ticket.network()).write_timeout_ms(request.as_millis() as u64);
+    let mut base = NetworkBuilder::from_ticket(ticket).write_timeout_ms(request.as_millis() as u64);
     base.link_config = LinkConfig::patient();
     base.relay = relay.map(Ok);
-    NetworkBuilder::join(ticket.clone(), base).await
+    base.start().await
 }

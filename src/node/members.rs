@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use super::Network;
 use crate::client::{NoAnswer, from_no_answer};
+use crate::executor::sleep;
 use crate::network::first_start::{MOST_LOST, have_most_lost};
 use crate::network::{Denied, VoterListError};
 use crate::raft::MembersRefused;

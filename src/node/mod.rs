@@ -1,7 +1,7 @@
 //! Node: a member of a network, from its start to its end.
 //!
 //! ```text
-//! NetworkBuilder (builder.rs) -> Node::start (start.rs): storage, links, raft, server, client
+//! NetworkBuilder (builder/) -> Node::start (start.rs): storage, links, raft, server, client
 //! Network -> Client, Links, Server
 //! ```
 //!
@@ -10,7 +10,6 @@
 mod addresses;
 mod alone;
 mod builder;
-mod environment;
 mod error;
 mod health;
 pub(crate) mod join;
@@ -37,6 +36,7 @@ use tokio_util::task::task_tracker::TaskTrackerToken;
 use crate::client::Client;
 use crate::clock::Clock;
 use crate::codec::AtMost;
+use crate::executor::in_runtime;
 #[cfg(feature = "jobs")]
 use crate::id::NetworkId;
 use crate::id::{NodeId, ProposalId};
@@ -111,21 +111,16 @@ impl Network {
     /// | `RAFT_ONCE_VOTERS` | 1, 3 or 5 voters: `a=10.0.0.1:7400,b=10.0.0.2:7400,c=10.0.0.3:7400` |
     /// | `RAFT_ONCE_NAME` | the name of this replica; by default its host name |
     /// | `RAFT_ONCE_SECRET_FILE` | the file with the secret; needed if voters are on several machines |
+    /// | `RAFT_ONCE_OTHER_SECRET_FILE` | the file with a [second secret](NetworkBuilder::other_secret), during a rotation |
+    /// | `RAFT_ONCE_TICKET_FILE`, `RAFT_ONCE_TICKET` | the [`Ticket`] with which an observer joins instead of the secret |
+    /// | `RAFT_ONCE_ROUND_TRIP_MS` | a [hint](NetworkBuilder::round_trip_ms) for a voter's timers; rarely needed |
     /// | `RAFT_ONCE_DATA_DIR` | where a voter keeps its data: a folder on a local disk, for this replica alone |
     /// | `RAFT_ONCE_BIND` | the address to bind, if the machine does not have that of the list: `0.0.0.0:7400` |
     /// | `RAFT_ONCE_NETWORK` | the name of the network; by default `once` |
     /// | `RAFT_ONCE_RELAY` | the URL of a [relay](NetworkBuilder::relay); by default none |
     ///
-    /// ```no_run
-    /// // no_run: it needs these variables.
-    /// use raft_once::{Network, Once};
-    ///
-    /// # async fn run() -> Result<(), Box<dyn std::error::Error>> {
-    /// let network = Network::from_env().await?;
-    /// let seed = Once::<u64>::writer(&network, "cluster-seed");
-    /// let seed = seed.get_or_init(|| async { 42 }).await?; // the same on every replica
-    /// # Ok(()) }
-    /// ```
+    /// A replica that has a ticket and is no voter needs no other variable, no disk and no stable
+    /// name. To add settings, use [`NetworkBuilder::from_env`].
     ///
     /// # Errors
     ///
@@ -136,7 +131,7 @@ impl Network {
     ///
     /// Dropping the future stops what was started.
     pub async fn from_env() -> Result<Self, NetworkError> {
-        environment::builder()?.start().await
+        NetworkBuilder::from_env()?.start().await
     }
 
     /// Describes a node of the network called `name`.
@@ -156,12 +151,12 @@ impl Network {
     /// Dropping the future stops what was started.
     pub async fn join(ticket: impl Borrow<Ticket>) -> Result<Self, NetworkError> {
         let ticket = ticket.borrow().clone();
-        join::from_env(ticket).await
+        join::from_env(&ticket).await
     }
 
     /// Joins as [`join`](Self::join) does, with this [relay](NetworkBuilder::relay). Cancel safe.
     pub async fn join_with_relay(ticket: &Ticket, url: &str) -> Result<Self, NetworkError> {
-        join::with_relay(ticket, url).await
+        NetworkBuilder::from_ticket(ticket).relay(url).start().await
     }
 
     /// Joins for a command that ends soon, of which hundreds may start at once. It waits longer
@@ -172,7 +167,7 @@ impl Network {
     ///
     /// As [`join`](Self::join). It is cancel safe in the same way.
     pub async fn join_briefly(ticket: &Ticket, patience: Duration) -> Result<Self, NetworkError> {
-        join::briefly(ticket, patience, environment::relay()?).await
+        join::briefly(ticket, patience, NetworkBuilder::relay_from_env()?).await
     }
 
     /// Waits until a voter is linked, or until most voters refuse this node for good. Returns why
@@ -196,9 +191,8 @@ impl Network {
         ticket: impl Borrow<Ticket>,
         net: &crate::transport::sim::SimNet,
     ) -> Result<Self, NetworkError> {
-        let ticket = ticket.borrow().clone();
-        let base = Self::builder(ticket.network()).simulated(net);
-        NetworkBuilder::join(ticket, base).await
+        let builder = NetworkBuilder::from_ticket(ticket);
+        builder.simulated(net).start().await
     }
 
     /// The network's name.
@@ -282,6 +276,7 @@ impl Network {
     /// # Cancel safety
     ///
     /// Cancel safe: dropping the future changes nothing.
+    #[must_use = "`false` means that the node was shut down"]
     pub async fn ready(&self) -> bool {
         status::until_ready(self).await
     }
@@ -300,7 +295,7 @@ impl Network {
     /// The voters that do not reach each other, as they say themselves: each that is linked to this
     /// node, and runs a later release than 0.1.0. Cancel safe.
     pub async fn broken_links(&self) -> Vec<BrokenLink> {
-        network::broken_links(&self.node.links).await
+        in_runtime(Box::pin(network::broken_links(&self.node.links))).await
     }
 
     /// The members of the network, as its leader sees them now.
@@ -408,7 +403,7 @@ impl Network {
     ///
     /// Call it again to finish what a dropped call began.
     pub async fn shutdown(&self) {
-        self.node.shut_down().await;
+        in_runtime(Box::pin(self.node.shut_down())).await;
     }
 
     /// Cuts this node off from a voter, or ends that: on a real network, at this end. Links to and

@@ -10,11 +10,12 @@ use super::health::VoterHealth;
 use super::start::Node;
 use super::{MembersError, Network};
 use crate::client::NoAnswer;
+use crate::executor::{in_runtime, timeout};
 use crate::id::{GroupId, NodeId, Version};
 use crate::limits::Limits;
 use crate::metrics::Metrics;
 use crate::network::first_start::{
-    MOST_LOST, Waiting, guest_remedy, have_most_lost, seen_by_observer,
+    MOST_LOST, Waiting, guest_remedy, have_most_lost, is_bootstrapping, seen_by_observer,
 };
 use crate::server::{Ask, Response};
 
@@ -141,7 +142,8 @@ impl NetworkStatus {
                 .await;
             committed
         };
-        let probed = network.down().run_until_cancelled(probe).await;
+        let probed = network.down().run_until_cancelled(probe);
+        let probed = in_runtime(Box::pin(probed)).await;
         probed.unwrap_or(Err(NoAnswer::NetworkDown))?;
         Ok(network.status())
     }
@@ -224,6 +226,8 @@ pub(super) fn of(node: &Node) -> NetworkStatus {
             linked: is_own || (peer.is_some() && !is_guest),
             error: if !is_guest {
                 trouble.map(|trouble| trouble.to_string())
+            } else if peer.is_some_and(|peer| is_bootstrapping(links, &peer)) {
+                Some("it is still joining the cluster".into())
             } else if have_most_lost {
                 Some("its data directory is empty".into())
             } else {
@@ -286,7 +290,7 @@ pub(super) async fn until_ready(network: &Network) -> bool {
     tokio::pin!(can_write);
     let mut said = String::new();
     loop {
-        if let Ok(is_ready) = tokio::time::timeout(SAY_AFTER, &mut can_write).await {
+        if let Ok(is_ready) = timeout(SAY_AFTER, &mut can_write).await {
             // Else the last line of the log would tell of a problem that is over.
             if is_ready && !said.is_empty() {
                 tracing::warn!("this node can write now");

@@ -10,6 +10,7 @@ use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use futures::future::join_all;
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::oneshot;
 use tokio_util::sync::{CancellationToken, DropGuard};
@@ -18,9 +19,26 @@ use tracing::subscriber::NoSubscriber;
 
 use crate::raft::Blocking;
 use crate::sync::lock;
+use crate::transport::without_spans;
 
 /// Threads that wait for the disk are kept: later the process may be allowed no new one.
 const KEEP_ALIVE: Duration = Duration::from_secs(365 * 24 * 60 * 60);
+
+/// How long a start waits for dropped nodes to release their ports and data directories.
+const DROPPED_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The threads of nodes that were dropped without a shutdown. Each token fires when one has ended.
+static DROPPED: Mutex<Vec<CancellationToken>> = Mutex::new(Vec::new());
+
+/// Returns a future that waits for the nodes of this process that are closing now, if there are any.
+pub(super) fn dropped_nodes_closed() -> Option<impl Future<Output = ()>> {
+    let mut closing = lock(&DROPPED).clone();
+    closing.retain(|ended| !ended.is_cancelled());
+    (!closing.is_empty()).then_some(async move {
+        let ended = closing.iter().map(CancellationToken::cancelled);
+        let _ = tokio::time::timeout(DROPPED_TIMEOUT, join_all(ended)).await;
+    })
+}
 
 /// Clones share the thread. It ends with the last one, and all that runs on it.
 #[derive(Clone)]
@@ -68,7 +86,9 @@ impl NodeThread {
         let (ends, has_ended) = (CancellationToken::new(), CancellationToken::new());
         let (until_end, ended) = (ends.clone(), has_ended.clone().drop_guard());
         let (tell, told) = oneshot::channel();
-        let log = dispatcher::get_default(Clone::clone);
+        // A program that logs nothing yet may begin later.
+        let has_subscriber = dispatcher::get_default(|current| !current.is::<NoSubscriber>());
+        let log = has_subscriber.then(without_spans);
         let run = move || {
             let _ended = ended;
             // Made here: a runtime must not be dropped by a task, not even if there is no thread.
@@ -83,13 +103,9 @@ impl NodeThread {
             }
         };
         let thread = std::thread::Builder::new().name("once-node".into());
-        let thread = thread.spawn(move || {
-            // A program that logs nothing yet may begin later.
-            if log.is::<NoSubscriber>() {
-                run();
-            } else {
-                dispatcher::with_default(&log, run);
-            }
+        let thread = thread.spawn(move || match log {
+            Some(log) => dispatcher::with_default(&log, run),
+            None => run(),
         })?;
         let handles = told.await.map_err(io::Error::other)?;
         let ends = ThreadEnd {
@@ -135,7 +151,11 @@ impl NodeThread {
 
     /// The last handle on a node is gone, maybe outside of any runtime: `work` is the last that runs.
     pub(super) fn end_after(&self, work: impl Future<Output = ()> + Send + 'static) {
-        if self.ends.is_some() {
+        if let Some(thread) = &self.ends {
+            let mut dropped = lock(&DROPPED);
+            dropped.retain(|ended| !ended.is_cancelled());
+            dropped.push(thread.has_ended.clone());
+            drop(dropped);
             let this = self.clone();
             self.runtime.spawn(async move {
                 work.await;

@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::Instant;
 
 use super::Network;
 use crate::client::{NoAnswer, from_no_answer};
+use crate::executor::{sleep, timeout};
 use crate::network::Denied;
 use crate::server::{Ask, MembersAsk, Response};
 use crate::state_machine::level::{FIRST, LEVEL};

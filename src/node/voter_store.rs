@@ -38,7 +38,7 @@ pub(super) enum DataLocation {
     /// A folder, and the changes of it before the process aborts.
     #[cfg(feature = "testing")]
     Aborting(PathBuf, u64),
-    #[cfg(test)]
+    #[cfg(any(test, feature = "testing"))]
     Simulated(crate::storage::SimDisk),
 }
 
@@ -69,7 +69,7 @@ impl DataLocation {
                 let folder = crate::storage::AbortingFolder::open(dir, *changes)?;
                 (Arc::new(folder), LogWriter::Thread)
             }
-            #[cfg(test)]
+            #[cfg(any(test, feature = "testing"))]
             Self::Simulated(disk) => (Arc::new(disk.clone()), LogWriter::Task),
         })
     }

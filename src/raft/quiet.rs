@@ -7,9 +7,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use tracing::instrument::{WithDispatch, WithSubscriber};
 use tracing::level_filters::LevelFilter;
-use tracing::span::{Attributes, Id, Record};
-use tracing::subscriber::Interest;
-use tracing::{Dispatch, Event, Level, Metadata, Subscriber};
+use tracing::{Dispatch, Level, Metadata};
+
+use crate::log_filter::{Mute, muting};
 
 /// The subscriber in force when it was made. It takes openraft's routine reports at `debug` only.
 #[derive(Clone)]
@@ -21,9 +21,8 @@ pub(super) struct LogFilter {
 impl LogFilter {
     pub(super) fn new() -> Self {
         let core_ends = Arc::<AtomicBool>::default();
-        let filtered = Dispatch::new(Filtered {
-            inner: tracing::dispatcher::get_default(Dispatch::clone),
-            hint: LevelFilter::current(),
+        let filtered = muting(RoutineReports {
+            is_debugging: LevelFilter::current() >= LevelFilter::DEBUG,
             core_ends: core_ends.clone(),
         });
         Self {
@@ -43,71 +42,18 @@ impl LogFilter {
     }
 }
 
-struct Filtered {
-    inner: Dispatch,
-    /// The most verbose level that is listened to.
-    hint: LevelFilter,
+struct RoutineReports {
+    is_debugging: bool,
     core_ends: Arc<AtomicBool>,
 }
 
-impl Filtered {
-    fn may_be_routine(&self, metadata: &Metadata<'_>) -> bool {
-        self.hint < LevelFilter::DEBUG && metadata.target().starts_with("openraft")
+impl Mute for RoutineReports {
+    fn may_mute(&self, metadata: &Metadata<'_>) -> bool {
+        !self.is_debugging && metadata.target().starts_with("openraft")
     }
 
-    fn is_routine(&self, metadata: &Metadata<'_>) -> bool {
-        self.may_be_routine(metadata)
-            && (*metadata.level() >= Level::WARN || self.core_ends.load(Ordering::Relaxed))
-    }
-}
-
-impl Subscriber for Filtered {
-    fn register_callsite(&self, metadata: &'static Metadata<'static>) -> Interest {
-        if self.may_be_routine(metadata) {
-            Interest::sometimes()
-        } else {
-            self.inner.register_callsite(metadata)
-        }
-    }
-
-    fn enabled(&self, metadata: &Metadata<'_>) -> bool {
-        !self.is_routine(metadata) && self.inner.enabled(metadata)
-    }
-
-    fn max_level_hint(&self) -> Option<LevelFilter> {
-        Some(self.hint)
-    }
-
-    fn new_span(&self, span: &Attributes<'_>) -> Id {
-        self.inner.new_span(span)
-    }
-
-    fn record(&self, span: &Id, values: &Record<'_>) {
-        self.inner.record(span, values);
-    }
-
-    fn record_follows_from(&self, span: &Id, follows: &Id) {
-        self.inner.record_follows_from(span, follows);
-    }
-
-    fn event(&self, event: &Event<'_>) {
-        self.inner.event(event);
-    }
-
-    fn enter(&self, span: &Id) {
-        self.inner.enter(span);
-    }
-
-    fn exit(&self, span: &Id) {
-        self.inner.exit(span);
-    }
-
-    fn clone_span(&self, id: &Id) -> Id {
-        self.inner.clone_span(id)
-    }
-
-    fn try_close(&self, id: Id) -> bool {
-        self.inner.try_close(id)
+    fn is_muted(&self, metadata: &Metadata<'_>) -> bool {
+        *metadata.level() >= Level::WARN || self.core_ends.load(Ordering::Relaxed)
     }
 }
 

@@ -9,7 +9,11 @@ mod health;
 mod log;
 mod memory;
 pub(crate) mod private;
-#[cfg(any(test, all(fuzzing, feature = "testing")))]
+#[cfg(any(test, feature = "testing"))]
+#[cfg_attr(
+    not(test),
+    allow(dead_code, reason = "the test kit injects no disk faults")
+)]
 mod sim;
 mod small_file;
 mod spool;
@@ -26,7 +30,7 @@ pub(crate) use files::DiskFolder;
 pub(crate) use log::fuzzing;
 pub(crate) use log::{ENTRY_BYTES_MAX, Log, LogConfig, LogWriter, SLOW_SYNC, STALL_TIMEOUT};
 pub(crate) use memory::MemoryDisk;
-#[cfg(any(test, all(fuzzing, feature = "testing")))]
+#[cfg(any(test, feature = "testing"))]
 pub(crate) use sim::SimDisk;
 pub(crate) use small_file::SmallFile;
 pub(crate) use spool::{SpoolError, SpoolReader};

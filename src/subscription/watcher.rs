@@ -4,10 +4,10 @@ use std::ops::{ControlFlow, Deref};
 use std::time::Duration;
 
 use tokio::sync::watch;
-use tokio::time::{sleep, timeout};
 
 use super::PlaceHandle;
 use crate::client::NoAnswer;
+use crate::executor::{sleep, timeout};
 use crate::id::Version;
 
 /// The pauses between two questions that nobody answers: doubled from the first up to the second.

@@ -12,6 +12,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::status::Status;
 use super::{ClaimId, Failure, Outcome, Tasks};
+use crate::executor::sleep;
 use crate::id::Version;
 use crate::server::RENEW_MS;
 use crate::state_machine::task;
@@ -115,7 +116,7 @@ impl Attempt {
         let this = self.clone();
         let renewing = async move {
             loop {
-                tokio::time::sleep(Duration::from_millis(RENEW_MS)).await;
+                sleep(Duration::from_millis(RENEW_MS)).await;
                 if let Ok(false) = this.tasks.renew(&this.name, this.claim, None).await {
                     this.superseded.send_replace(true);
                     return;

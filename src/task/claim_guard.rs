@@ -5,12 +5,12 @@
 
 use std::time::Duration;
 
-use tokio::time::sleep;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use super::attempt::Claimed;
 use super::steps::{Steps, reply_of};
 use super::{ClaimId, Outcome, TaskError};
+use crate::executor::sleep;
 use crate::id::Version;
 use crate::node::{Network, UpgradeError};
 use crate::server::{Response, TasksAnswer};

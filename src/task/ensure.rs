@@ -4,7 +4,7 @@ use std::fmt;
 use std::future::Future;
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::Instant;
 
 use super::attempt::{Attempt, Here, Ran};
 use super::claim_guard::ClaimGuard;
@@ -12,6 +12,7 @@ use super::run::run;
 use super::status::{State, Status};
 use super::steps::{AGAIN_MS, Steps};
 use super::{Outcome, TaskError};
+use crate::executor::{sleep, timeout};
 use crate::server::{Response, StateQuery, TasksAnswer};
 
 /// How long the leader may take to say how the task stands, before this node looks at its own disk.

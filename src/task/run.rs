@@ -5,7 +5,7 @@ use std::future::Future;
 use std::time::Duration;
 
 use tokio::sync::oneshot;
-use tokio::time::{Instant, timeout};
+use tokio::time::Instant;
 use tokio_util::sync::DropGuard;
 
 use super::attempt::{Attempt, Claimed, Here, Ran};
@@ -13,6 +13,7 @@ use super::claim_guard::ClaimGuard;
 use super::status::{State, Status};
 use super::steps::Steps;
 use super::{ClaimId, Outcome, Policy, TaskError};
+use crate::executor::timeout;
 use crate::server::RENEW_MS;
 
 /// How long the caller waits until an outcome is recorded.

@@ -2,13 +2,12 @@
 
 use std::time::Duration;
 
-use tokio::time::{sleep, timeout};
-
 use super::attempt::{Attempt, Claimed};
 use super::error::invalid;
 use super::status::{State, Status};
 use super::{ClaimId, HistoryEntry, Outcome, Policy, TaskError, Tasks};
 use crate::client::NoAnswer;
+use crate::executor::{sleep, timeout};
 use crate::id::Version;
 use crate::server::{RENEW_MS, Response, SILENT_MS, Seen, TasksAnswer, TasksQuery};
 use crate::state_machine::task::{

@@ -1,7 +1,11 @@
-//! For tests of services built on this crate: a simulated network, [`SimNet`], and a record of what
-//! clients did and saw, [`History`], which says whether the cells kept their promises.
+//! For tests of services built on this crate, with the feature `testing`.
+//!
+//! Start with [`Cluster`]: real voters on a simulated network, which a test can kill, restart and
+//! partition. [`SimNet`] offers finer faults, and [`History`] checks what clients saw against the
+//! guarantees.
 
 mod check;
+mod cluster;
 #[cfg(all(test, feature = "own-tests"))]
 mod cross_check;
 mod history;
@@ -14,6 +18,7 @@ mod versions;
 mod violation;
 
 pub use self::check::Checked;
+pub use self::cluster::Cluster;
 pub use self::history::{History, OpId};
 pub use self::lines::LineError;
 pub use self::operation::{Call, Outcome};

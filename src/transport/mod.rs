@@ -27,6 +27,7 @@ mod relay;
 mod relay_resolver;
 #[cfg(any(test, feature = "testing"))]
 pub(crate) mod sim;
+mod spans;
 mod stream;
 #[cfg(feature = "testing")]
 mod testing;
@@ -43,6 +44,7 @@ pub(crate) use places::NewcomerPermits;
 #[cfg(test)]
 pub(crate) use quic::IrohTransport;
 pub(crate) use relay::RelayUrl;
+pub(crate) use spans::without_spans;
 pub(crate) use stream::{Incoming, WireReceiver, WireSender, WireStream};
 #[cfg(feature = "testing")]
 pub(crate) use testing::CuttableTransport as MultiTransport;

@@ -1,29 +1,26 @@
 //! Describing a node before it starts.
 
+mod environment;
+mod launch;
+
+use std::borrow::Borrow;
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::time::Duration;
 
-use super::addresses;
-use super::start::{Node, StartPlan};
-use super::thread::NodeThread;
 use super::voter_store::DataLocation;
 use super::{Network, NetworkError};
 use crate::clock::Clock;
-use crate::id::NodeId;
+use crate::executor::in_runtime;
 use crate::limits::{JobRules, Limits};
-use crate::metrics::Counts;
-use crate::network::voter_list::{VoterList, check_network_name};
-use crate::network::{Access, Contact, Secret, SecretError, Ticket, TicketScope};
+use crate::network::voter_list::VoterList;
+use crate::network::{Contact, Secret, SecretError, Ticket, TicketScope};
 use crate::raft::Timing;
 use crate::storage::LogConfig;
-use crate::transport::{LinkConfig, MultiTransport, RelayUrl, Transport, public_key};
+use crate::transport::{LinkConfig, RelayUrl, public_key};
 
-/// What a network without a secret uses. It keeps nobody out, so it works on loopback only.
-const LOOPBACK_SECRET: &[u8] = b"raft-once: loopback, no secret";
-
-/// Describes a node and starts it. Made by [`Network::builder`].
+/// Describes a node and starts it. Made by [`Network::builder`], [`from_env`](Self::from_env) or
+/// [`from_ticket`](Self::from_ticket).
 ///
 /// ```
 /// use raft_once::Network;
@@ -42,6 +39,7 @@ const LOOPBACK_SECRET: &[u8] = b"raft-once: loopback, no secret";
 #[must_use = "a builder does nothing until start() is awaited"]
 pub struct NetworkBuilder {
     network: String,
+    joins_with: Option<Ticket>,
     voters: Vec<(String, String)>,
     name: Option<String>,
     secret: Option<Result<Secret, SecretError>>,
@@ -64,6 +62,7 @@ impl NetworkBuilder {
     pub(super) fn new(network: String) -> Self {
         Self {
             network,
+            joins_with: None,
             voters: Vec::new(),
             name: None,
             secret: None,
@@ -81,6 +80,40 @@ impl NetworkBuilder {
             #[cfg(any(test, feature = "testing"))]
             sim: None,
         }
+    }
+
+    /// Describes the node that [`Network::from_env`] would start, so that settings can be added.
+    ///
+    /// ```no_run
+    /// // no_run: it needs the environment.
+    /// # async fn run() -> Result<(), raft_once::NetworkError> {
+    /// let network = raft_once::NetworkBuilder::from_env()?.write_timeout_ms(2_000).start().await?;
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// [`NetworkError::Environment`] names the variable that is missing or wrong.
+    pub fn from_env() -> Result<Self, NetworkError> {
+        environment::builder()
+    }
+
+    /// Describes an observer that joins with a ticket, and so needs no disk, name or secret. Unlike
+    /// [`Network::join`], this reads no environment variable.
+    ///
+    /// [`start`](Self::start) refuses the settings that a ticket replaces: voters, name, secrets and
+    /// data directory.
+    pub fn from_ticket(ticket: impl Borrow<Ticket>) -> Self {
+        let ticket = ticket.borrow();
+        Self {
+            joins_with: Some(ticket.clone()),
+            ..Self::new(ticket.network().into())
+        }
+    }
+
+    /// Returns the relay that the environment names.
+    pub(super) fn relay_from_env() -> Result<Option<RelayUrl>, NetworkError> {
+        environment::relay()
     }
 
     /// The voters: 1, 3 or 5 names, each with the `host:port` at which the others reach it. Start
@@ -189,7 +222,7 @@ impl NetworkBuilder {
     }
 
     /// The wall clock of this node, for tests of what depends on the time.
-    #[cfg(test)]
+    #[cfg(any(test, feature = "testing"))]
     pub(crate) fn clock(mut self, clock: Clock) -> Self {
         self.clock = clock;
         self
@@ -234,7 +267,7 @@ impl NetworkBuilder {
     }
 
     /// This voter keeps its log on a simulated disk.
-    #[cfg(test)]
+    #[cfg(any(test, feature = "testing"))]
     pub(crate) fn on_disk(mut self, disk: &crate::storage::SimDisk) -> Self {
         self.storage = Some(DataLocation::Simulated(disk.clone()));
         self
@@ -259,70 +292,22 @@ impl NetworkBuilder {
     /// Dropping the future stops what was started. A data directory may be in use until a
     /// recovery that had begun has ended.
     pub async fn start(self) -> Result<Network, NetworkError> {
-        check_network_name(&self.network)?;
-        self.limits.check()?;
-        let mut voters = VoterList::new(self.voters.clone())?;
-        let secret = self.secret.clone().transpose()?;
-        let is_listed = |name: &String| voters.by_name(name).is_some();
-        let voter = match (&self.name, &self.storage) {
-            (None, None | Some(DataLocation::Memory)) => None,
-            (None, Some(_)) => return Err(NetworkError::StorageOfObserver),
-            (Some(name), None) if !is_listed(name) => None,
-            (Some(name), Some(_)) if !is_listed(name) => {
-                let names = voters.names().into_iter().map(Into::into).collect();
-                let name = name.clone();
-                return Err(NetworkError::UnknownVoter { name, names });
-            }
-            (Some(name), None) => return Err(NetworkError::NoStorage { name: name.clone() }),
-            (Some(name), Some(place)) => Some((name.clone(), place.clone())),
-        };
-        let addrs = self.addrs_to_bind(&voters).await?;
-        let open = addrs.iter().find(|addr| !addr.ip().is_loopback());
-        let secret = match (secret, open) {
-            (Some(secret), _) => secret,
-            // Through a relay, other machines reach even a loopback address.
-            (None, _) if self.relay.is_some() => return Err(NetworkError::relay_needs_secret()),
-            (None, None) => {
-                tracing::warn!(
-                    "this network has no secret, so every user of this machine can read, write and \
-                     vote: give all its nodes a secret"
-                );
-                Secret::try_from(LOOPBACK_SECRET)?
-            }
-            (None, Some(addr)) => return Err(NetworkError::SecretMissing { addr: *addr }),
-        };
-        let seed = match &voter {
-            Some((name, _)) => secret.voter_key_seed(&self.network, name),
-            None => self.random(),
-        };
-        let other = self.other_secret.clone().transpose()?;
-        let access = Access::Secret(secret.clone(), other.clone());
-        let (network, name) = (self.network.clone(), self.name.clone());
-        let is_voter = voter.is_some();
-        let ticket = move |bound| {
-            if let Some(name) = name.filter(|_| is_voter) {
-                voters.bound(&name, bound);
-            }
-            ticket_of(
-                &network,
-                &voters,
-                &secret,
-                other.as_ref(),
-                TicketScope::run(),
-            )
-        };
-        self.run(voter, access, (seed, addrs), ticket).await
+        in_runtime(Box::pin(launch::start(self))).await
     }
 
     /// A ticket of the network that is described, for applications: with [`TicketScope::run`].
-    /// Nothing is started: the list of voters and the secret are enough.
+    /// Nothing is started: the list of voters and the secret are enough. A builder that was made
+    /// from a ticket returns that ticket.
     ///
     /// # Errors
     ///
     /// A [`NetworkError`] that says what is wrong with them; without a secret,
     /// [`SecretMissing`](NetworkError::SecretMissing).
     pub fn ticket(&self) -> Result<Ticket, NetworkError> {
-        self.ticket_for(TicketScope::run())
+        match &self.joins_with {
+            Some(ticket) => Ok(ticket.clone()),
+            None => self.ticket_for(TicketScope::run()),
+        }
     }
 
     /// A ticket that allows more, or less.
@@ -332,6 +317,9 @@ impl NetworkBuilder {
     /// As [`ticket`](Self::ticket), and if the name or the namespace is impossible.
     pub fn ticket_for(&self, scope: TicketScope) -> Result<Ticket, NetworkError> {
         scope.check()?;
+        if self.joins_with.is_some() {
+            return Err(NetworkError::NoSecret);
+        }
         let voters = VoterList::new(self.voters.clone())?;
         let secret = self.secret.clone().transpose()?;
         let addr = SocketAddr::from(([0, 0, 0, 0], 0));
@@ -344,128 +332,6 @@ impl NetworkBuilder {
             other.as_ref(),
             scope,
         ))
-    }
-
-    /// Joins as an observer with what a ticket says.
-    pub(super) async fn join(ticket: Ticket, base: Self) -> Result<Network, NetworkError> {
-        let voters = ticket.voter_list()?;
-        let addrs = base.addrs_to_bind(&voters).await?;
-        let access = Access::Ticket(ticket.key, ticket.scope.clone());
-        let seed = base.random();
-        base.run(None, access, (seed, addrs), |_| ticket).await
-    }
-
-    /// Starts the node on a thread of its own. `ticket`: that of a node that is bound there.
-    async fn run(
-        self,
-        voter: Option<(String, DataLocation)>,
-        access: Access,
-        (seed, addrs): ([u8; 32], Vec<SocketAddr>),
-        ticket: impl FnOnce(SocketAddr) -> Ticket + Send + 'static,
-    ) -> Result<Network, NetworkError> {
-        let label = match &voter {
-            Some((name, _)) => name.clone(),
-            None => NodeId::of_key(&public_key(&seed).0).to_string(),
-        };
-        // Here, since the program may count by thread.
-        let counts = Arc::new(Counts::new(&self.network, &label));
-        // A network of one voter in memory is one for tests, and nobody waits for its heartbeats.
-        let is_for_tests =
-            matches!(voter, Some((_, DataLocation::Memory))) && self.voters.len() == 1;
-        let addr = addrs[0];
-        let no_thread = |reason: String| NetworkError::Bind { addr, reason };
-        let thread = if is_for_tests || self.is_simulated() {
-            NodeThread::here()
-        } else {
-            let thread = NodeThread::start().await;
-            thread.map_err(|error| no_thread(format!("there is no thread for it: {error}")))?
-        };
-        let there = thread.clone();
-        let start = async move {
-            let transport = self.bind_at(seed, &addrs).await?;
-            let random = self.random();
-            let ticket = ticket(transport.local_addr());
-            let started = Node::start(StartPlan {
-                network: self.network,
-                voter,
-                voters: ticket.voters.clone(),
-                access,
-                ticket,
-                transport: transport.clone(),
-                write_timeout: self.write_timeout,
-                timing: self.timing,
-                log_config: self.log_config,
-                limits: self.limits,
-                job_rules: self.job_rules,
-                clock: self.clock,
-                counts,
-                thread: there,
-                random,
-            });
-            if started.is_err() {
-                transport.close().await;
-            }
-            Ok::<_, NetworkError>(Network { node: started? })
-        };
-        let started = thread.run(start).await;
-        let started = started.unwrap_or_else(|| Err(no_thread("its thread has ended".into())));
-        if started.is_err() {
-            thread.close().await;
-        }
-        started
-    }
-
-    fn is_simulated(&self) -> bool {
-        #[cfg(any(test, feature = "testing"))]
-        return self.sim.is_some();
-        #[cfg(not(any(test, feature = "testing")))]
-        false
-    }
-
-    /// Seeded where the network is simulated: one seed, one history.
-    fn random(&self) -> [u8; 32] {
-        #[cfg(any(test, feature = "testing"))]
-        if let Some(net) = &self.sim {
-            return net.random();
-        }
-        rand::random()
-    }
-
-    async fn bind_at(
-        &self,
-        seed: [u8; 32],
-        addrs: &[SocketAddr],
-    ) -> Result<Arc<dyn Transport>, NetworkError> {
-        let [first, others @ ..] = addrs else {
-            unreachable!("`addrs_to_bind` returns at least one");
-        };
-        let first = *first;
-        let failed = |error| NetworkError::of_bind(first, error);
-        let relay = self.relay.clone().transpose();
-        let relay = relay.map_err(|reason| NetworkError::Relay { reason })?;
-        #[cfg(any(test, feature = "testing"))]
-        if let Some(net) = &self.sim {
-            // A simulated node has one address.
-            let bound = net.bind(seed, first).map_err(failed)?;
-            // Elections, too, follow from the seed of the network.
-            let [a, b, c, d, e, f, g, h, ..] = net.random();
-            crate::raft::seed_elections(u64::from_le_bytes([a, b, c, d, e, f, g, h]));
-            return Ok(Arc::new(bound));
-        }
-        let bound = MultiTransport::bind(seed, first, others, self.link_config, relay).await;
-        Ok(Arc::new(bound.map_err(failed)?))
-    }
-
-    /// What was asked for, or else the voter's own addresses, or any port of an observer. There is
-    /// at least one address.
-    async fn addrs_to_bind(&self, voters: &VoterList) -> Result<Vec<SocketAddr>, NetworkError> {
-        if let Some(addr) = self.bind {
-            return Ok(addresses::of_bind(addr));
-        }
-        match self.name.as_ref().and_then(|name| voters.by_name(name)) {
-            Some(own) => addresses::of_voter(&own.addr, voters).await,
-            None => Ok(addresses::of_observer(voters).await),
-        }
     }
 }
 

@@ -1,0 +1,74 @@
+//! Lets the public futures run on any executor.
+//!
+//! tokio's timers, sockets and blocking pool need a runtime's context when they are created, but not
+//! when they are polled. A caller inside a tokio runtime keeps its own, so paused time works. Any other
+//! caller borrows a process-wide runtime that starts on first use. It is not the node's, because a
+//! timer panics if it is polled after its runtime has shut down.
+
+use std::future::{pending, poll_fn};
+use std::pin::Pin;
+use std::sync::{OnceLock, mpsc};
+use std::time::Duration;
+use std::{io, thread};
+
+use tokio::runtime::{Builder, EnterGuard, Handle};
+use tokio::time::{Instant, Sleep, Timeout};
+
+static FALLBACK: OnceLock<Handle> = OnceLock::new();
+
+/// Provides a runtime context until the guard is dropped, unless the thread has one.
+fn enter() -> Option<EnterGuard<'static>> {
+    if Handle::try_current().is_ok() {
+        return None;
+    }
+    if FALLBACK.get().is_none()
+        && let Err(error) = start_fallback()
+    {
+        tracing::error!(%error, "cannot start a runtime for calls from outside tokio");
+    }
+    FALLBACK.get().map(Handle::enter)
+}
+
+#[cold]
+fn start_fallback() -> io::Result<()> {
+    let (tx, rx) = mpsc::channel();
+    let run = move || match Builder::new_current_thread().enable_all().build() {
+        Ok(runtime) => {
+            // Of several threads that race to start it, one stays.
+            let is_first = FALLBACK.set(runtime.handle().clone()).is_ok();
+            let _ = tx.send(Ok(()));
+            if is_first {
+                runtime.block_on(pending::<()>());
+            }
+        }
+        Err(error) => _ = tx.send(Err(error)),
+    };
+    thread::Builder::new()
+        .name("once-timers".into())
+        .spawn(run)?;
+    rx.recv().map_err(io::Error::other)?
+}
+
+/// Polls `future` in a runtime context. It must not contain code of the user, which should keep its
+/// caller's context.
+pub(crate) fn in_runtime<F: Future + Unpin>(mut future: F) -> impl Future<Output = F::Output> {
+    poll_fn(move |cx| {
+        let _context = enter();
+        Pin::new(&mut future).poll(cx)
+    })
+}
+
+pub(crate) fn sleep(duration: Duration) -> Sleep {
+    let _context = enter();
+    tokio::time::sleep(duration)
+}
+
+pub(crate) fn sleep_until(deadline: Instant) -> Sleep {
+    let _context = enter();
+    tokio::time::sleep_until(deadline)
+}
+
+pub(crate) fn timeout<F: Future>(duration: Duration, future: F) -> Timeout<F> {
+    let _context = enter();
+    tokio::time::timeout(duration, future)
+}

@@ -1,0 +1,305 @@
+//! A node as the environment of its process describes it.
+
+use std::net::SocketAddr;
+use std::str::FromStr;
+
+use super::NetworkBuilder;
+use crate::network::Ticket;
+use crate::node::{Network, NetworkError};
+#[cfg(unix)]
+use crate::storage::private;
+use crate::transport::RelayUrl;
+
+const VOTERS: &str = "RAFT_ONCE_VOTERS";
+const NAME: &str = "RAFT_ONCE_NAME";
+const SECRET_FILE: &str = "RAFT_ONCE_SECRET_FILE";
+const OTHER_SECRET_FILE: &str = "RAFT_ONCE_OTHER_SECRET_FILE";
+const TICKET: &str = "RAFT_ONCE_TICKET";
+const TICKET_FILE: &str = "RAFT_ONCE_TICKET_FILE";
+const ROUND_TRIP_MS: &str = "RAFT_ONCE_ROUND_TRIP_MS";
+const DATA_DIR: &str = "RAFT_ONCE_DATA_DIR";
+const BIND: &str = "RAFT_ONCE_BIND";
+const NETWORK: &str = "RAFT_ONCE_NETWORK";
+const RELAY: &str = "RAFT_ONCE_RELAY";
+
+const VOTERS_EXAMPLE: &str = "list the voters as a=10.0.0.1:7400,b=10.0.0.2:7400,c=10.0.0.3:7400";
+
+/// The name of a network whose environment names none.
+const DEFAULT_NETWORK: &str = "once";
+
+pub(super) fn builder() -> Result<NetworkBuilder, NetworkError> {
+    let value = |variable: &str| std::env::var(variable).ok();
+    describe(value, host_name())
+}
+
+/// Returns the relay for a node that joins with a ticket.
+pub(super) fn relay() -> Result<Option<RelayUrl>, NetworkError> {
+    parse_relay(std::env::var(RELAY).ok())
+}
+
+fn parse_relay(value: Option<String>) -> Result<Option<RelayUrl>, NetworkError> {
+    let value = value.filter(|value| !value.trim().is_empty());
+    let parsed = value.map(|url| url.parse()).transpose();
+    parsed.map_err(|reason| NetworkError::Environment {
+        variable: RELAY,
+        reason,
+    })
+}
+
+fn invalid(variable: &'static str, reason: impl ToString) -> NetworkError {
+    let reason = reason.to_string();
+    NetworkError::Environment { variable, reason }
+}
+
+/// Reads variables. Empty ones count as missing, because templates can hardly leave one out.
+struct Variables<F>(F);
+
+impl<F: Fn(&str) -> Option<String>> Variables<F> {
+    fn get(&self, variable: &str) -> Option<String> {
+        (self.0)(variable).filter(|value| !value.trim().is_empty())
+    }
+
+    fn require(&self, variable: &'static str, remedy: &str) -> Result<String, NetworkError> {
+        let missing = || invalid(variable, format!("it is not set: {remedy}"));
+        self.get(variable).ok_or_else(missing)
+    }
+
+    fn parse<T: FromStr>(
+        &self,
+        variable: &'static str,
+        expected: &str,
+    ) -> Result<Option<T>, NetworkError> {
+        let parsed = self.get(variable).map(|value| value.trim().parse());
+        let wrong = |_| invalid(variable, format!("expected {expected}"));
+        parsed.transpose().map_err(wrong)
+    }
+
+    /// Returns the trimmed contents of the file that `variable` names.
+    fn credential(&self, variable: &'static str) -> Result<Option<String>, NetworkError> {
+        let Some(file) = self.get(variable) else {
+            return Ok(None);
+        };
+        let contents = std::fs::read_to_string(&file);
+        let contents = contents.map_err(|error| invalid(variable, format!("{file}: {error}")))?;
+        warn_if_open(&file);
+        Ok(Some(contents.trim().into()))
+    }
+
+    fn ticket(&self) -> Result<Option<Ticket>, NetworkError> {
+        let (variable, text) = match (self.get(TICKET), self.credential(TICKET_FILE)?) {
+            (None, None) => return Ok(None),
+            (Some(text), None) => (TICKET, text),
+            (None, Some(text)) => (TICKET_FILE, text),
+            (Some(_), Some(_)) => {
+                return Err(invalid(
+                    TICKET,
+                    format!("{TICKET_FILE} is set too: keep one"),
+                ));
+            }
+        };
+        let ticket = text.trim_start_matches('\u{feff}').parse();
+        ticket.map(Some).map_err(|error| invalid(variable, error))
+    }
+}
+
+fn parse_voters(listed: &str) -> Result<Vec<(&str, &str)>, NetworkError> {
+    let voters = listed.split(',').map(|voter| {
+        let parts = voter.trim().split_once('=');
+        let parts = parts.filter(|(name, addr)| !name.is_empty() && addr.contains(':'));
+        parts.ok_or_else(|| invalid(VOTERS, format!("{voter:?} is no voter: {VOTERS_EXAMPLE}")))
+    });
+    voters.collect()
+}
+
+/// All replicas may share one environment, so each takes the variables that its role needs.
+fn describe(
+    value: impl Fn(&str) -> Option<String>,
+    host: Option<String>,
+) -> Result<NetworkBuilder, NetworkError> {
+    let variables = Variables(value);
+    let listed = variables.get(VOTERS);
+    let voters = listed.as_deref().map(parse_voters).transpose()?;
+    let name = variables.get(NAME).or(host);
+    let is_voter = (voters.iter().flatten()).any(|(voter, _)| Some(*voter) == name.as_deref());
+    let relay = parse_relay(variables.get(RELAY))?.map(Ok);
+    if !is_voter && let Some(ticket) = variables.ticket()? {
+        tracing::info!(
+            name,
+            "this replica is no voter, so it joins with its ticket"
+        );
+        return Ok(NetworkBuilder {
+            relay,
+            ..NetworkBuilder::from_ticket(ticket)
+        });
+    }
+    let Some(voters) = voters else {
+        let reason = format!("it is not set: {VOTERS_EXAMPLE}, or set {TICKET_FILE}");
+        return Err(invalid(VOTERS, reason));
+    };
+    let name = match name {
+        Some(name) => name,
+        None => variables.require(NAME, "this machine has no host name, so name this replica")?,
+    };
+    let network = variables.get(NETWORK).unwrap_or(DEFAULT_NETWORK.into());
+    let mut builder = Network::builder(network).voters(voters).name(&name);
+    builder.relay = relay;
+    if is_voter {
+        let dir = variables.require(DATA_DIR, "a voter needs a folder for its data")?;
+        builder = builder.data_dir(dir);
+        builder.bind = variables.parse::<SocketAddr>(BIND, "an address such as 0.0.0.0:7400")?;
+        if let Some(ms) = variables.parse(ROUND_TRIP_MS, "milliseconds, such as 80")? {
+            builder = builder.round_trip_ms(ms);
+        }
+    } else {
+        let voters = listed.as_deref();
+        tracing::info!(name, voters, "this replica is no voter, so it observes");
+    }
+    if let Some(secret) = variables.credential(SECRET_FILE)? {
+        builder = builder.secret(secret.as_str());
+    }
+    if let Some(secret) = variables.credential(OTHER_SECRET_FILE)? {
+        builder = builder.other_secret(secret.as_str());
+    }
+    Ok(builder)
+}
+
+/// `once` refuses such a file. A service only says so: release 0.1.0 took the file, and Kubernetes
+/// mounts secrets with these rights if nobody says otherwise.
+#[cfg(unix)]
+fn warn_if_open(file: &str) {
+    if std::fs::metadata(file).is_ok_and(|about| private::is_open_to_others(&about)) {
+        tracing::warn!(
+            file,
+            "other users can read a credential of this cluster: run `chmod 600` on this file; in \
+             Kubernetes, set `defaultMode: 0440` and an `fsGroup`"
+        );
+    }
+}
+
+#[cfg(not(unix))]
+fn warn_if_open(_: &str) {}
+
+fn host_name() -> Option<String> {
+    let name = std::fs::read_to_string("/proc/sys/kernel/hostname").ok();
+    let name = name.or_else(|| std::env::var("HOSTNAME").ok())?;
+    Some(name.trim().to_owned()).filter(|name| !name.is_empty())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const ALL: [(&str, &str); 3] = [
+        (
+            VOTERS,
+            "a=127.0.0.1:7400, b=127.0.0.2:7400,c=127.0.0.3:7400",
+        ),
+        (DATA_DIR, "/tmp/data"),
+        (BIND, "127.0.0.1:0"),
+    ];
+
+    fn described(more: &[(&str, &str)], host: &str) -> Result<String, NetworkError> {
+        let value = |variable: &str| {
+            let mut all = more.iter().chain(&ALL);
+            let found = all.find(|(known, _)| *known == variable);
+            found.map(|(_, value)| value.to_string())
+        };
+        let host = Some(host.to_owned()).filter(|host| !host.is_empty());
+        Ok(format!("{:?}", describe(value, host)?))
+    }
+
+    #[test]
+    fn a_listed_replica_votes_and_any_other_one_observes() {
+        let voter = described(&[], "b").unwrap();
+        assert!(
+            voter.contains("/tmp/data") && voter.contains("127.0.0.1:0"),
+            "{voter}"
+        );
+        let named = described(&[(NAME, "a")], "web-7").unwrap();
+        assert!(named.contains("/tmp/data"), "{named}");
+        let observer = described(&[], "web-7").unwrap();
+        assert!(!observer.contains("/tmp/data"), "{observer}");
+        assert!(observer.contains("web-7"), "{observer}");
+    }
+
+    #[test]
+    fn ticket_is_for_replicas_that_are_not_listed() {
+        let cluster = Network::builder("orders").voters([("a", "127.0.0.1:7400")]);
+        let ticket = cluster.secret("a secret of the tests").ticket().unwrap();
+        let text = ticket.to_string();
+        for (more, host, joins) in [
+            (&[(TICKET, &*text), (VOTERS, "")][..], "", true),
+            (&[(TICKET, &text)], "web-7", true),
+            (&[(TICKET, &text)], "a", false),
+        ] {
+            let node = described(more, host).unwrap();
+            assert_eq!(!node.contains("joins_with: None"), joins, "{node}");
+            assert_eq!(node.contains("/tmp/data"), !joins, "{node}");
+        }
+    }
+
+    #[test]
+    fn voter_takes_the_round_trip_and_a_second_secret() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, "the next secret of the tests\n").unwrap();
+        let path = file.path().to_str().unwrap();
+        let node = described(&[(OTHER_SECRET_FILE, path), (ROUND_TRIP_MS, "80")], "a").unwrap();
+        assert!(node.contains("other_secret: Some(Ok("), "{node}");
+        assert!(node.contains("heartbeat_ms: 320"), "{node}");
+    }
+
+    #[test]
+    fn voters_and_observers_take_the_relay() {
+        for host in ["a", "web-7"] {
+            let node = described(&[(RELAY, "https://relay.test")], host).unwrap();
+            assert!(node.contains("relay.test"), "{node}");
+            let node = described(&[(RELAY, "")], host).unwrap();
+            assert!(node.contains("relay: None"), "{node}");
+        }
+    }
+
+    /// Services of 0.1.0 start with such a file.
+    #[cfg(unix)]
+    #[test]
+    fn secret_that_others_can_read_is_taken_with_a_warning() {
+        use std::fs::{self, File, Permissions};
+        use std::os::unix::fs::PermissionsExt;
+
+        let folder = tempfile::tempdir().unwrap();
+        let (secret, log) = (folder.path().join("secret"), folder.path().join("log"));
+        fs::write(&secret, "a secret of the tests").unwrap();
+        for (mode, is_open) in [(0o600, false), (0o644, true)] {
+            fs::set_permissions(&secret, Permissions::from_mode(mode)).unwrap();
+            let subscriber = tracing_subscriber::fmt().with_writer(File::create(&log).unwrap());
+            tracing::subscriber::with_default(subscriber.finish(), || {
+                described(&[(SECRET_FILE, secret.to_str().unwrap())], "a").unwrap();
+            });
+            let said = fs::read_to_string(&log).unwrap();
+            assert_eq!(said.contains("chmod 600"), is_open, "{mode:o}: {said}");
+        }
+    }
+
+    #[test]
+    fn an_error_names_the_variable() {
+        for (more, host, variable) in [
+            (&[(VOTERS, " ")], "a", VOTERS),
+            (&[(VOTERS, "a=1,b")], "a", VOTERS),
+            (&[(DATA_DIR, "")], "a", DATA_DIR),
+            (&[(BIND, "7400")], "a", BIND),
+            (&[(RELAY, "relay.test")], "web-7", RELAY),
+            (&[(SECRET_FILE, "/no/such/file")], "a", SECRET_FILE),
+            (
+                &[(OTHER_SECRET_FILE, "/no/such/file")],
+                "a",
+                OTHER_SECRET_FILE,
+            ),
+            (&[(TICKET, "once")], "web-7", TICKET),
+            (&[(TICKET_FILE, "/no/such/file")], "web-7", TICKET_FILE),
+            (&[(ROUND_TRIP_MS, "80ms")], "a", ROUND_TRIP_MS),
+            (&[(NAME, "")], "", NAME),
+        ] {
+            let error = described(more, host).unwrap_err().to_string();
+            assert!(error.starts_with(variable), "{variable}: {error}");
+        }
+    }
+}
