@@ -49,8 +49,7 @@ fn start_fallback() -> io::Result<()> {
     rx.recv().map_err(io::Error::other)?
 }
 
-/// Polls `future` in a runtime context. It must not contain code of the user, which should keep its
-/// caller's context.
+/// Polls `future` in a runtime context.
 pub(crate) fn in_runtime<F: Future + Unpin>(mut future: F) -> impl Future<Output = F::Output> {
     poll_fn(move |cx| {
         let _context = enter();

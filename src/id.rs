@@ -3,6 +3,8 @@
 use std::fmt;
 use std::str::FromStr;
 
+use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
+
 use crate::codec::{Decode, Encode};
 
 mod store_id;
@@ -159,6 +161,11 @@ impl GroupId {
         Self::marked(derived, MAP_MARK)
     }
 
+    /// Returns the internal map that holds the first type name of each map's store ID.
+    pub(crate) fn map_types() -> Self {
+        Self::of_map("raft-once/map-types", "type name")
+    }
+
     /// The id of the tasks of a namespace. Its last bytes say so, as those of a map.
     pub(crate) fn of_tasks(namespace: &str) -> Self {
         let derived = UniqueId::from("raft_once_tasks").derive(namespace);
@@ -305,11 +312,51 @@ impl fmt::Debug for NodeId {
     }
 }
 
+/// Serializes types as their hexadecimal `Display` form, which survives JSON's 53-bit numbers.
+macro_rules! serde_as_hex {
+    ($($type:ty: $parse:expr;)+) => {$(
+        impl Serialize for $type {
+            fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+                serializer.collect_str(self)
+            }
+        }
+
+        impl<'de> Deserialize<'de> for $type {
+            fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+                let parse: fn(&str) -> Option<Self> = $parse;
+                let id = parse(&String::deserialize(deserializer)?);
+                id.ok_or_else(|| de::Error::custom("expected an ID in hexadecimal digits"))
+            }
+        }
+    )+};
+}
+
+serde_as_hex! {
+    UniqueId: |text| unhex(text).map(Self);
+    GroupId: |text| unhex(text).map(Self::from_bytes);
+    NodeId: |text| u64::from_str_radix(text, 16).ok().filter(|id| *id > 0).map(Self);
+}
+
 /// A position in the history of one cell: the log index of a committed command.
 ///
 /// Every acknowledged write has one, whether it won or was ignored; a later write has a greater
 /// one. [`Version::ZERO`] stands for a cell to which nothing was written yet.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
+#[derive(
+    Clone,
+    Copy,
+    Debug,
+    Default,
+    PartialEq,
+    Eq,
+    PartialOrd,
+    Ord,
+    Hash,
+    Encode,
+    Decode,
+    Serialize,
+    Deserialize,
+)]
+#[serde(transparent)]
 pub struct Version(u64);
 
 impl Version {
@@ -378,57 +425,4 @@ impl fmt::Debug for ProposalId {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_group_id_is_byte_for_byte_that_of_the_reference() {
-        let id = GroupId::of_once(StoreId::from("cell-0"), "u64");
-        assert_eq!(
-            id.to_string(),
-            "acab3b27c7fd6bc2548bc4b45163c63059a1ac2981ea52cb8ccf3818555cefab"
-        );
-    }
-
-    #[test]
-    fn a_map_is_another_group_than_a_cell_and_known_as_one() {
-        let (id, name) = (UniqueId::from("slots"), "u64");
-        assert!(GroupId::of_map(id, name).is_map());
-        assert!(!GroupId::of_once(id, name).is_map());
-        assert_ne!(GroupId::of_map(id, name), GroupId::of_map(id, "u32"));
-        let vector = "a8879bca";
-        assert_eq!(&GroupId::of_map(id, name).to_string()[..8], vector);
-    }
-
-    #[test]
-    fn a_namespace_of_tasks_is_a_group_of_its_own_and_known_as_one() {
-        let id = GroupId::of_tasks("default");
-        assert!(id.is_tasks() && !id.is_map() && !id.is_cell());
-        let jobs = GroupId::of_jobs("default");
-        assert!(jobs.is_jobs() && !jobs.is_tasks() && !jobs.is_cell() && !id.is_jobs());
-        assert!(GroupId::of_leases("default").is_leases() && !id.is_leases());
-        assert_ne!(id, GroupId::of_tasks("other"));
-        assert_eq!(&id.to_string()[..8], "2fa89d5f");
-    }
-
-    #[test]
-    fn sixty_four_hex_digits_are_the_bytes_themselves() {
-        let text = "00ff".repeat(16);
-        assert_eq!(UniqueId::from(text.as_str()).to_string(), text);
-        assert_eq!(UniqueId::from(text.to_uppercase()).to_string(), text);
-        let not_hex = "zz".repeat(32);
-        assert_ne!(UniqueId::from(not_hex.as_str()).to_string(), not_hex);
-        // 64 bytes, but not 64 digits: hashed, and no panic on the character boundary.
-        let wide = "é".repeat(32);
-        assert_eq!(
-            UniqueId::from(wide.as_str()).as_bytes(),
-            blake3::hash(wide.as_bytes()).as_bytes()
-        );
-    }
-
-    #[test]
-    fn a_node_id_is_never_zero() {
-        assert_eq!(NodeId::from_random([0; 8]).as_u64(), 1);
-        assert_eq!(NodeId::from_hash(&[0; 32]).as_u64(), 1);
-    }
-}
+mod tests;

@@ -11,6 +11,7 @@
 //! | You want | Use |
 //! |---|---|
 //! | one value that all replicas agree on | [`Once::get_or_init`] |
+//! | a value that one replica creates, while the others wait | [`Once::get_or_init_exclusive`] |
 //! | to know who was first | [`Once::claim`] |
 //! | an owner for each of many things, for ever | [`OnceMap`] |
 //! | an action that one process runs, while the others wait | [`task`] |
@@ -19,6 +20,7 @@
 //! | calls and commands on a schedule | `job`, with the feature `jobs` |
 //! | to wait for a value | [`Once::wait`] |
 //! | to join a network from another process | [`Network::join`] with a [`Ticket`] |
+//! | to test your service under crashes and partitions | `testing::Cluster`, with the feature `testing` |
 //!
 //! # Start
 //!
@@ -41,7 +43,8 @@
 //! }
 //! ```
 //!
-//! In a service, give all replicas the same environment: see [`Network::from_env`].
+//! In a service, give all replicas the same environment: see [`Network::from_env`]. This sample
+//! tolerates replicas that start minutes apart, and a restart during an outage.
 //!
 //! ```no_run
 //! // no_run: it needs the environment.
@@ -50,13 +53,12 @@
 //! # async fn run() -> Result<(), Box<dyn std::error::Error>> {
 //! let network = Network::from_env().await?;
 //! let seed = Once::<u64>::writer(&network, "cluster-seed");
-//! let seed = seed.get_or_init(|| async { 42 }).await?; // the same on every replica
+//! let seed = seed.get_or_init_exclusive(|| async { 42 }).await?; // the same on every replica
 //! # Ok(())
 //! # }
 //! ```
 //!
-//! [`Network::builder`] does the same in code. A process without the secret joins by a [`Ticket`]:
-//! [`Network::join`].
+//! [`NetworkBuilder`] does the same in code. A stateless replica needs only a [`Ticket`].
 //!
 //! # Waiting for events
 //!
@@ -101,7 +103,7 @@
 //! Each node offers its own configuration. All nodes get the first one that is committed.
 //!
 //! ```
-//! # use raft_once::{Network, Once, OnceConfig};
+//! use raft_once::{Encoding, Network, Once, OnceConfig};
 //! use serde::{Deserialize, Serialize};
 //!
 //! #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -113,8 +115,8 @@
 //! # #[tokio::main(flavor = "current_thread")]
 //! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
 //! # let network = Network::new("demo").await?;
-//! // The name keeps the cell the same when the type moves or the compiler changes.
-//! let config = OnceConfig::new().type_name("orders.Genesis.v1");
+//! // With these two settings, a later release can move the type and add fields to it.
+//! let config = OnceConfig::new().type_name("orders.Genesis").encoding(Encoding::SelfDescribing);
 //! let cell = Once::<Genesis>::writer_with_config(&network, "genesis", config);
 //!
 //! let mine = Genesis { chain: "main".into(), shards: 16 };
@@ -127,8 +129,8 @@
 //!
 //! ## A value that is made when it is first needed
 //!
-//! The initialiser runs only if the cell is empty. On several nodes it may run at the same time.
-//! All of them return the one value that won.
+//! The initializer runs only if the cell is empty, on one node at a time. If it fails or its node
+//! dies, another caller takes over.
 //!
 //! ```
 //! # use raft_once::{Network, Once};
@@ -137,7 +139,7 @@
 //! # let network = Network::new("demo").await?;
 //! # async fn fresh_seed() -> Result<u64, std::io::Error> { Ok(42) }
 //! let cell = Once::<u64>::writer(&network, "cluster-seed");
-//! let seed = *cell.get_or_try_init(fresh_seed).await?;
+//! let seed = *cell.get_or_try_init_exclusive(fresh_seed).await?;
 //! # assert_eq!(seed, 42);
 //! # network.shutdown().await;
 //! # Ok(())
@@ -262,8 +264,14 @@
 //! compiler, the new build may open a new, empty cell. In a rolling upgrade that is **two cells
 //! and two winners**. Set [`OnceConfig::type_name`] for every type of your own.
 //!
-//! **Can two types have the same id?** Yes: they are two cells. If both have the same `type_name`,
-//! they are one cell, and a reader that cannot decode the value gets a [`DecodeError`].
+//! **Can a stored type change?** Only if it was stored with [`Encoding::SelfDescribing`]. The default
+//! encoding identifies fields by position, so it misreads a value whose type has changed.
+//!
+//! **Can two types have the same id?** They are two cells, and the log has a warning. If both have the
+//! same `type_name`, they are one cell, and a reader that cannot decode the value gets a
+//! [`DecodeError`].
+//!
+//! **Do I need tokio?** No: calls work on any executor, and with `block_on` from a plain thread.
 //!
 //! **What does `None` mean?** No value is known *here, now*. The cell may be empty, or the value
 //! may be on its way, or this node cannot decode it ([`Once::is_some`] is true then). If something
@@ -360,6 +368,6 @@ pub use node::{
     UpgradeStatus, VoterHealth, VoterStatus,
 };
 pub use once::{
-    Claim, ClaimError, DecidedCell, DecidedCells, Decision, Error, InitError, Observed, Once,
-    OnceConfig, OnceReader, OnceWriter, Pending, READER, ReadError, WRITER, When,
+    Claim, ClaimError, DecidedCell, DecidedCells, Decision, Error, ExclusiveError, InitError,
+    Observed, Once, OnceConfig, OnceReader, OnceWriter, Pending, READER, ReadError, WRITER, When,
 };

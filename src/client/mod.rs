@@ -11,6 +11,7 @@
 mod disk_looks;
 mod follower;
 mod other_types;
+mod own_writes;
 mod probe;
 mod view;
 mod views;
@@ -25,6 +26,7 @@ use futures::stream::FuturesUnordered;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
+pub(crate) use other_types::{TypeCheck, TypeChecks};
 pub(crate) use view::View;
 pub(crate) use views::{Interest, LEASE_UNWATCHABLE};
 
@@ -41,8 +43,8 @@ use crate::network::{FrameStream, Permission};
 use crate::raft::Payload;
 use crate::raft::StreamKind;
 use crate::server::{
-    ATTEMPT, AsOf, Ask, BackupPages, HOPS_MAX, MembersAsk, Request, RequestQueue, Response, Server,
-    StateQuery, check_ask, check_place,
+    ATTEMPT, AsOf, Ask, BackupPages, HOPS_MAX, MembersAsk, PlaceState, Request, RequestQueue,
+    Response, Server, StateQuery, check_ask, check_place,
 };
 use crate::state_machine::{CellName, Command, Op, Place, level};
 use crate::sync::lock;
@@ -75,6 +77,7 @@ pub(crate) struct Client {
     last_refusal: Mutex<Option<String>>,
     can_write: watch::Receiver<bool>,
     pub(crate) counts: Arc<Counts>,
+    pub(crate) type_checks: TypeChecks,
 }
 
 impl Client {
@@ -101,6 +104,7 @@ impl Client {
             last_refusal: Mutex::default(),
             can_write,
             counts,
+            type_checks: TypeChecks::default(),
         });
         let follower = Follower {
             client: client.clone(),
@@ -124,6 +128,11 @@ impl Client {
 
     pub(crate) fn for_each_view(&self, look: impl FnMut(&View)) {
         self.views.for_each(look);
+    }
+
+    /// Records what a write has returned about a cell or a whole map.
+    pub(crate) fn remember_write(&self, place: Place, state: PlaceState) {
+        self.views.remember_write(place, state);
     }
 
     /// Commits a command.

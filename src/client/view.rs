@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Once, OnceLock, Weak};
 
-use tokio::sync::{Notify, watch};
+use tokio::sync::{Mutex, Notify, watch};
 use tokio_util::sync::CancellationToken;
 
 use super::disk_looks::DiskLooks;
@@ -44,6 +44,10 @@ pub(crate) struct View {
     is_wanted: AtomicBool,
     /// Why nothing is ever heard of the place: the ticket of this node does not allow it.
     pub(crate) denied: Option<Denied>,
+    /// Held by the one caller on this node that may run an initializer for this slot.
+    pub(crate) initializing: Mutex<()>,
+    /// Held by the one caller on this node that competes for the lease of an exclusive initializer.
+    pub(crate) contending: Mutex<()>,
 }
 
 impl View {
@@ -66,6 +70,8 @@ impl View {
             types_found: OnceLock::new(),
             is_wanted: AtomicBool::new(false),
             denied,
+            initializing: Mutex::new(()),
+            contending: Mutex::new(()),
         })
     }
 

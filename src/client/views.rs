@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep_until, timeout_at};
 
+use super::own_writes::OwnWrites;
 use super::view::{View, ViewContext};
 use crate::id::Version;
 use crate::network::Denied;
@@ -37,6 +38,7 @@ struct ViewTable {
     removed: BTreeSet<Place>,
     /// When the follower looks for changes by itself. `None`: it waits to be woken.
     looks_at: Option<Instant>,
+    own_writes: OwnWrites,
 }
 
 impl ViewTable {
@@ -111,13 +113,19 @@ impl Views {
         denied: Option<Denied>,
     ) -> Interest {
         let mut known = self.known();
-        let ViewTable { views, added, .. } = &mut *known;
+        let ViewTable {
+            views,
+            added,
+            own_writes,
+            ..
+        } = &mut *known;
         let held = views.entry(place.clone()).or_insert_with(|| {
             added.insert(place.clone(), Instant::now());
-            HeldView {
-                view: View::new(place, name, denied, self.context.clone()),
-                interests: 0,
+            let view = View::new(place, name, denied, self.context.clone());
+            if let Some(written) = own_writes.get(&view.place) {
+                view.observe(written);
             }
+            HeldView { view, interests: 0 }
         });
         held.interests += 1;
         let view = held.view.clone();
@@ -131,6 +139,15 @@ impl Views {
             views: Arc::downgrade(self),
             view,
         }
+    }
+
+    /// Makes the result of a write visible through every handle, including those opened later.
+    pub(super) fn remember_write(&self, place: Place, state: PlaceState) {
+        let mut known = self.known();
+        let view = known.views.get(&place).map(|held| held.view.clone());
+        known.own_writes.insert(place, state.clone());
+        drop(known);
+        view.inspect(|view| view.observe(&state));
     }
 
     fn leave(&self, place: &Place) {

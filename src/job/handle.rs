@@ -12,6 +12,7 @@ use super::leader::{JobsLeader, TRIES_MAX};
 use super::tick;
 use super::view::to_json;
 use super::{Execution, JobError, JobId, JobsError, Status, document, webhook, worker};
+use crate::executor::in_runtime;
 use crate::id::{GroupId, Version};
 use crate::node::Network;
 use crate::once::When;
@@ -384,7 +385,7 @@ impl Jobs {
         // Taken first: on a busy machine a `Caller` takes long to make, and ticks come meanwhile.
         let since = Instant::now();
         let caller = Caller::new(self.leader().hold.network().job_rules());
-        worker::work(self.leader(), caller, since, stop).await
+        in_runtime(Box::pin(worker::work(self.leader(), caller, since, stop))).await
     }
 
     #[cfg(test)]

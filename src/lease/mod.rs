@@ -117,17 +117,18 @@ mod tests;
 mod watch;
 
 use std::fmt;
-use std::ops::Range;
+use std::ops::{ControlFlow, Range};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use crate::client::NoAnswer;
+use crate::executor::sleep;
 use crate::id::{GroupId, Version};
 use crate::node::Network;
 use crate::server::{AsOf, LeasesAnswer, Response, StateQuery};
 use crate::state_machine::Place;
 use crate::state_machine::lease::{self, check_lease_name};
-use crate::subscription::{PlaceHandle, PlaceWatcher};
+use crate::subscription::PlaceHandle;
 use crate::sync::lock;
 
 pub use error::LeaseError;
@@ -140,6 +141,7 @@ pub use watch::{Holder, HolderWatch, Watch};
 
 use error::invalid;
 use session::Session;
+use subscription::LeaseSubscription;
 
 /// For how long the leader may hear nothing from a holder, unless it is said otherwise.
 const TTL: Duration = Duration::from_secs(15);
@@ -148,6 +150,9 @@ const TTL: Duration = Duration::from_secs(15);
 /// tells it may have stopped to apply them.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(15);
 const TRUSTED_FOR: Option<Duration> = Some(RECHECK_INTERVAL);
+
+/// The pause before a waiter retries a request that no quorum has confirmed.
+const RETRY_BACKOFF: Duration = Duration::from_millis(50);
 
 /// The leases of one namespace.
 ///
@@ -283,6 +288,8 @@ impl Leases {
     /// of the lease, and let them look at [`is_held`](Lease::is_held). The lease is released when
     /// the last clone is dropped.
     ///
+    /// If the work borrows mutably or consumes a value, use [`lead_once`](Self::lead_once).
+    ///
     /// # Errors
     ///
     /// As [`acquire`](Self::acquire). After a shutdown this is [`LeaseError::NetworkDown`].
@@ -305,13 +312,55 @@ impl Leases {
     {
         let name = name.into();
         loop {
-            // Held here, too: `work` may not keep it.
-            let lease = Arc::new(self.acquire(&*name).await?);
-            tokio::select! {
-                biased;
-                () = lease.lost() => {}
-                output = work(lease.clone()) => return Ok(output),
+            if let Some(output) = self.lead_once(&*name, &mut work).await? {
+                return Ok(output);
             }
+        }
+    }
+
+    /// Works like [`lead`](Self::lead) for a single term, and returns `None` if the lease is lost.
+    ///
+    /// `work` is called once, so it can borrow mutably or consume what it captures. To lead again,
+    /// call this in a loop:
+    ///
+    /// ```
+    /// # use raft_once::{Network, lease::Leases};
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let network = Network::new("demo").await?;
+    /// # let (_, mut orders) = tokio::sync::mpsc::channel::<u64>(1);
+    /// # let leases = Leases::new(&network, "shop");
+    /// loop {
+    ///     let work = async |_lease| {
+    ///         while let Some(order) = orders.recv().await {
+    ///             println!("shipping {order}");
+    ///         }
+    ///     };
+    ///     if leases.lead_once("shipper", work).await?.is_some() {
+    ///         break;
+    ///     }
+    /// }
+    /// # network.shutdown().await;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// Errors, panics and cancel safety are those of `lead`.
+    pub async fn lead_once<F, Fut>(
+        &self,
+        name: impl Into<String>,
+        work: F,
+    ) -> Result<Option<Fut::Output>, LeaseError>
+    where
+        F: FnOnce(Arc<Lease>) -> Fut,
+        Fut: Future,
+    {
+        // Held here too, because `work` may drop its clone.
+        let lease = Arc::new(self.acquire(name).await?);
+        tokio::select! {
+            biased;
+            () = lease.lost() => Ok(None),
+            output = work(lease.clone()) => Ok(Some(output)),
         }
     }
 
@@ -407,10 +456,13 @@ impl Leases {
 
     /// Acquires a lease of any name.
     async fn wait_for(&self, name: &str) -> Result<Lease, LeaseError> {
-        let mut watcher = PlaceWatcher::new(&**self.hold(), TRUSTED_FOR);
+        let mut subscription = LeaseSubscription::new(self.hold());
         loop {
-            if let Some(lease) = watcher.found(Lease::attempt(self, name).await).await? {
-                return Ok(lease);
+            match Lease::attempt(self, name).await {
+                Ok(ControlFlow::Break(lease)) => return Ok(lease),
+                Ok(ControlFlow::Continue(held)) => subscription.changed_after(name, held).await?,
+                Err(LeaseError::Offline) => sleep(RETRY_BACKOFF).await,
+                Err(error) => return Err(error),
             }
         }
     }

@@ -9,10 +9,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
-use std::time::Duration;
 
 use super::subscription::LeaseSubscription;
-use super::{Holder, Lease, LeaseError, Leases, watch};
+use super::{Holder, Lease, LeaseError, Leases, RETRY_BACKOFF, watch};
 use crate::client::NoAnswer;
 use crate::executor::sleep;
 use crate::id::Version;
@@ -63,9 +62,6 @@ fn entry_prefix(lease: &str) -> String {
 /// At its largest, more than half of it is free.
 const ENTRY_NAMES_MIN: u128 = 16;
 const ENTRY_NAMES_MAX: u128 = ENTRY_NAMES_MIN + 2 * HELD_MAX as u128;
-
-/// The pause before a waiter retries a request that no quorum has confirmed.
-const RETRY_BACKOFF: Duration = Duration::from_millis(50);
 
 /// The queue for one lease.
 pub(crate) struct LeaseQueue<'a> {

@@ -6,13 +6,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::future::poll_fn;
 use std::ops::{ControlFlow, Range};
+use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard};
+use std::task::{Context, Poll};
 use std::time::Duration;
 
-use futures::StreamExt;
 use futures::stream::iter;
-use tokio::sync::Notify;
+use futures::task::AtomicWaker;
+use futures::{Stream, StreamExt};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::division::{Moves, divide, member_name};
@@ -62,7 +65,7 @@ pub struct Share {
 #[derive(Default)]
 struct Slots {
     state: Mutex<ShareState>,
-    changed: Notify,
+    changed: AtomicWaker,
 }
 
 #[derive(Default)]
@@ -110,19 +113,7 @@ impl Share {
     ///
     /// Cancel safe: no change is lost.
     pub async fn next(&mut self) -> Option<Change> {
-        // The program has stopped to use it.
-        self.leaving = None;
-        loop {
-            // The end comes together with the last losses. So look at the end first.
-            let is_over = self.slots.lock().is_over;
-            if let Some(change) = self.find() {
-                return Some(change);
-            }
-            if is_over {
-                return None;
-            }
-            self.slots.changed.notified().await;
-        }
+        poll_fn(|cx| Pin::new(&mut *self).poll_next(cx)).await
     }
 
     /// Whether a slot may be relied on at this moment. It sends no message.
@@ -158,6 +149,23 @@ impl Share {
     }
 }
 
+/// Yields what [`Share::next`] returns. Polling it confirms that you have stopped working on the last
+/// lost slot, so do not put it behind a buffer.
+impl Stream for Share {
+    type Item = Change;
+
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Change>> {
+        self.leaving = None;
+        self.slots.changed.register(cx.waker());
+        // The end is set together with the last losses, so it must be read before them.
+        let is_over = self.slots.lock().is_over;
+        match self.find() {
+            None if !is_over => Poll::Pending,
+            change => Poll::Ready(change),
+        }
+    }
+}
+
 impl Slots {
     /// Every change under this lock is whole.
     fn lock(&self) -> MutexGuard<'_, ShareState> {
@@ -170,7 +178,7 @@ impl Slots {
         change(&mut state);
         state.news.insert(slot);
         drop(state);
-        self.changed.notify_one();
+        self.changed.wake();
     }
 
     /// All slots may soon be somebody else's. They are held until the program knows it.
@@ -181,7 +189,7 @@ impl Slots {
         state.leaving.extend(held);
         state.is_over |= is_over;
         drop(state);
-        self.changed.notify_one();
+        self.changed.wake();
     }
 }
 

@@ -24,7 +24,7 @@ pub(crate) struct LimitError {
 /// let limits = Limits::default().observer_links_max(64);
 /// let builder = Network::builder("orders").limits(limits);
 /// ```
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize)]
 #[non_exhaustive]
 pub struct Limits {
     /// Observers that are linked at once: 1,024, from 0 to 65,536.

@@ -1,27 +1,26 @@
 //! The handle on a map.
 
-use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::fmt;
 use std::future::Future;
 use std::marker::PhantomData;
 use std::ops::RangeBounds;
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::Arc;
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::client::NoAnswer;
+use crate::codec::DecodeError;
 use crate::id::{GroupId, StoreId, Version};
 use crate::node::Network;
 use crate::once::{
-    Claim, ClaimError, Error, InitError, OnceConfig, Pending, READER, ReadError, SlotWriter,
-    WRITER, When,
+    BoxError, Claim, ClaimError, Error, ExclusiveError, InitError, OnceConfig, Pending, READER,
+    ReadError, SlotOwner, SlotWriter, WRITER, When, exclusive, init,
 };
 use crate::server::{AsOf, Response, StateQuery};
 use crate::state_machine::{Place, Record, SlotKey};
 use crate::subscription::PlaceHandle;
-use crate::sync::lock;
 
 use super::changes::Changes;
 use super::entries::Entries;
@@ -36,8 +35,7 @@ use super::{OnceMapReader, decode, value_of};
 ///
 /// So reading is `async` here: a voter reads its disk, and any other node asks a voter. A value
 /// that you read is final. If you find none, the slot may have been decided elsewhere;
-/// [`get_linearizable`](Self::get_linearizable) is sure. A handle and its clones always find what
-/// they have written.
+/// [`get_linearizable`](Self::get_linearizable) is sure. A node always finds what it has written.
 ///
 /// ```
 /// use raft_once::{Claim, Network, OnceMap};
@@ -101,9 +99,7 @@ struct SharedMap {
     hold: Arc<PlaceHandle>,
     when: When,
     config: OnceConfig,
-    /// One caller at a time runs an initialiser of a slot, and holds the slot's lock. Locks that
-    /// nobody holds or waits for are removed.
-    initialising: Mutex<BTreeMap<SlotKey, Weak<tokio::sync::Mutex<()>>>>,
+    store_id: StoreId,
 }
 
 /// Opening a map to write. All of these return at once: the node connects in the background, see
@@ -111,7 +107,7 @@ struct SharedMap {
 impl<K, V> OnceMap<K, V, WRITER>
 where
     K: MapKey,
-    V: Clone + Serialize + DeserializeOwned + Send + Sync + 'static,
+    V: Serialize + DeserializeOwned + Send + Sync + 'static,
 {
     /// Opens a map to read and write.
     ///
@@ -150,7 +146,7 @@ where
 impl<K, V, const IS_WRITER: bool> OnceMap<K, V, IS_WRITER>
 where
     K: MapKey,
-    V: Clone + Serialize + DeserializeOwned + Send + Sync + 'static,
+    V: Serialize + DeserializeOwned + Send + Sync + 'static,
 {
     /// Opens a map to read.
     pub fn reader(network: &Network, store_id: impl Into<StoreId>) -> OnceMapReader<K, V> {
@@ -174,7 +170,7 @@ where
                 when: When::new(hold.view().clone(), hold.clone()),
                 hold,
                 config,
-                initialising: Mutex::default(),
+                store_id,
             }),
             types: PhantomData,
         }
@@ -222,6 +218,14 @@ where
     pub async fn get(&self, key: &K) -> Result<Option<V>, ReadError> {
         let record = self.record(key, self.seen()).await?;
         record.as_deref().map(value_of).transpose()
+    }
+
+    /// Works like [`get`](Self::get) with a borrowed key, such as a `&str` for `String` keys.
+    pub async fn get_by<Q>(&self, key: &Q) -> Result<Option<V>, ReadError>
+    where
+        Q: ToOwned<Owned = K> + ?Sized,
+    {
+        self.get(&key.to_owned()).await
     }
 
     /// The value of a slot as of now: `None` means that no claim had been acknowledged anywhere
@@ -290,11 +294,20 @@ where
     /// [`ReadError::Decode`], [`ReadError::Key`], [`ReadError::NetworkDown`]. Never
     /// [`ReadError::Offline`].
     pub async fn wait(&self, key: &K) -> Result<V, ReadError> {
-        let place = Place::new(self.group_id(), slot_of(key).map_err(ReadError::Key)?);
-        let hold = PlaceHandle::new(self.hold().network(), place);
+        let hold = self.subscribe(slot_of(key).map_err(ReadError::Key)?);
         let record = hold.unless_down(hold.view().decided()).await?;
+        self.take_in(record).map_err(ReadError::Decode)
+    }
+
+    fn subscribe(&self, slot: SlotKey) -> Arc<PlaceHandle> {
+        let place = Place::new(self.group_id(), slot);
+        Arc::new(PlaceHandle::new(self.hold().network(), place))
+    }
+
+    /// Decodes a record that came through a slot's own subscription. Later reads include it.
+    fn take_in(&self, record: &Record) -> Result<V, DecodeError> {
         self.hold().observe_version(record.version, None);
-        value_of(record)
+        decode(record)
     }
 
     /// All decided slots, ordered by key. The stream reads them page by page. It has every slot
@@ -363,7 +376,11 @@ where
     ) -> Result<Claim<V>, ClaimError<V>> {
         let pending = value.into();
         match slot_of(&key) {
-            Ok(slot) => self.slot_writer(slot).claim(pending, decode).await,
+            Ok(slot) => {
+                self.slot_writer(&self.shared.hold, slot)
+                    .claim(pending, decode)
+                    .await
+            }
             Err(error) => Err(ClaimError::Encoding(pending.into_value(), error)),
         }
     }
@@ -371,7 +388,7 @@ where
     /// Offers a value for a slot, as [`Once::write`](crate::Once::write).
     pub async fn write(&self, key: K, value: V) -> Result<Version, Error<V>> {
         match slot_of(&key) {
-            Ok(slot) => self.slot_writer(slot).write(value).await,
+            Ok(slot) => self.slot_writer(&self.shared.hold, slot).write(value).await,
             Err(error) => Err(Error::Encoding(value, error)),
         }
     }
@@ -399,66 +416,75 @@ where
         F: FnOnce() -> Fut,
         Fut: Future<Output = Result<V, E>>,
     {
-        // A value that is known needs neither a turn nor a majority. A key that is too long goes
-        // on: `init` runs, and the caller gets its value back.
-        match self.get(&key).await {
-            Ok(Some(value)) => return Ok(value),
-            Ok(None) | Err(ReadError::Key(_)) => {}
-            Err(error) => return Err(InitError::unread(error)),
-        }
-        let turn = self.turn(&key);
-        let decided = async {
-            match self.wait(&key).await {
-                Err(ReadError::Key(_)) => std::future::pending().await,
-                decided => decided,
-            }
-        };
-        let _one_at_a_time = tokio::select! {
-            biased;
-            begun = self.hold().unless_down(turn.lock()) => match begun {
-                Ok(guard) => guard,
-                Err(error) => return Err(InitError::unread(error.into())),
-            },
-            // Another node was faster than the caller whose turn it is.
-            value = decided => return value.map_err(InitError::unread),
-        };
-        match self.get_linearizable(&key).await {
-            Ok(Some(value)) => return Ok(value),
-            Ok(None) | Err(ReadError::Key(_)) => {}
-            Err(error) => return Err(InitError::unread(error)),
-        }
-        let value = init().await.map_err(InitError::Init)?;
         let slot = match slot_of(&key) {
             Ok(slot) => slot,
-            Err(error) => return Err(InitError::Claim(ClaimError::Encoding(value, error))),
+            // This error has to return a value, so `init` runs.
+            Err(error) => {
+                let value = init().await.map_err(InitError::Init)?;
+                return Err(InitError::Claim(ClaimError::Encoding(value, error)));
+            }
         };
-        let offered = self.slot_writer(slot).offer(Pending::from(value)).await;
-        let offered = offered.map_err(InitError::Claim)?;
-        // Also the winner gets what others read: serde may leave something out.
-        value_of(&offered.record).map_err(InitError::unread)
-    }
-
-    fn slot_writer(&self, slot: SlotKey) -> SlotWriter<'_> {
-        SlotWriter {
-            hold: self.hold(),
-            slot,
-            config: &self.shared.config,
-            name: None,
+        // A decided slot needs neither the lock nor a quorum.
+        if let Some(value) = self.get(&key).await.map_err(InitError::unread)? {
+            return Ok(value);
         }
+        let hold = self.subscribe(slot.clone());
+        let record = init::get_or_init(self.slot_writer(&hold, slot), init).await?;
+        // Even the winner gets what others read, because serde may leave something out.
+        let value = self.take_in(&record);
+        value.map_err(|error| InitError::Claim(ClaimError::Decode(error)))
     }
 
-    /// The lock of those who initialise this slot through this handle.
-    fn turn(&self, key: &K) -> Arc<tokio::sync::Mutex<()>> {
-        let mut slot = SlotKey::new();
-        key.encode(&mut slot);
-        let mut turns = lock(&self.shared.initialising);
-        turns.retain(|_, turn| turn.strong_count() > 0);
-        let known = turns.get(&slot).and_then(Weak::upgrade);
-        known.unwrap_or_else(|| {
-            let turn = Arc::default();
-            turns.insert(slot, Arc::downgrade(&turn));
-            turn
-        })
+    /// Returns the value of a slot, running `init` if the slot is empty and no other caller in the
+    /// cluster is initializing it: see [`Once::get_or_init_exclusive`](crate::Once::get_or_init_exclusive).
+    ///
+    /// A voter finds a decided slot on its own disk. An observer needs a voter, but no quorum.
+    pub async fn get_or_init_exclusive<F, Fut>(
+        &self,
+        key: K,
+        init: F,
+    ) -> Result<V, ExclusiveError<V>>
+    where
+        F: FnOnce() -> Fut,
+        Fut: Future<Output = V>,
+    {
+        let init = || async { Ok::<V, Infallible>(init().await) };
+        self.get_or_try_init_exclusive(key, init).await
+    }
+
+    /// Works like [`get_or_init_exclusive`](Self::get_or_init_exclusive) with an initializer that can
+    /// fail: see [`Once::get_or_try_init_exclusive`](crate::Once::get_or_try_init_exclusive).
+    pub async fn get_or_try_init_exclusive<E, F, Fut>(
+        &self,
+        key: K,
+        init: F,
+    ) -> Result<V, ExclusiveError<V>>
+    where
+        E: Into<BoxError>,
+        F: FnOnce() -> Fut,
+        Fut: Future<Output = Result<V, E>>,
+    {
+        let slot = slot_of(&key).map_err(ExclusiveError::Key)?;
+        // One read is cheaper than a subscription. What follows handles its errors.
+        if let Ok(Some(record)) = self.record(&key, self.seen()).await {
+            return decode(&record).map_err(ExclusiveError::Decode);
+        }
+        let hold = self.subscribe(slot.clone());
+        let record = exclusive::get_or_init(self.slot_writer(&hold, slot), init).await?;
+        self.take_in(&record).map_err(ExclusiveError::Decode)
+    }
+
+    fn slot_writer<'a>(&'a self, hold: &'a Arc<PlaceHandle>, slot: SlotKey) -> SlotWriter<'a> {
+        let config = &self.shared.config;
+        SlotWriter {
+            hold,
+            slot,
+            config,
+            owner: SlotOwner::Map {
+                store_id: &self.shared.store_id,
+                type_name: config.type_name_of::<(K, V)>(),
+            },
+        }
     }
 }
 

@@ -10,8 +10,8 @@ use crate::state_machine::{Range, SLOT_BYTES_MAX, SlotKey};
 /// What can be a key of an [`OnceMap`](crate::OnceMap).
 ///
 /// It is there for integers, `bool`, `char`, `String`, `Vec<u8>`, arrays of bytes, [`UniqueId`],
-/// [`Version`] and tuples of up to four of them. Build your own key types from these types.
-/// Encoded keys take 1,024 bytes at most.
+/// [`Version`], `uuid::Uuid` (with the feature `uuid`) and tuples of up to four of them. Build your
+/// own key types from these types. Encoded keys take 1,024 bytes at most.
 ///
 /// ```
 /// use raft_once::MapKey;
@@ -203,6 +203,18 @@ impl MapKey for String {
 }
 
 impl MapKey for UniqueId {
+    fn encode(&self, bytes: &mut Vec<u8>) {
+        self.as_bytes().encode(bytes);
+    }
+
+    fn decode(bytes: &mut &[u8]) -> Option<Self> {
+        take(bytes).map(Self::from_bytes)
+    }
+}
+
+/// Needs the feature `uuid`.
+#[cfg(feature = "uuid")]
+impl MapKey for uuid::Uuid {
     fn encode(&self, bytes: &mut Vec<u8>) {
         self.as_bytes().encode(bytes);
     }

@@ -55,7 +55,7 @@ macro_rules! figures {
         /// What a node has counted since it started, and what it has now. The same figures go to
         /// the [`metrics`](https://docs.rs/metrics) facade, under the names that the operations
         /// manual lists. Each is exact; all together are not of one moment.
-        #[derive(Debug, Clone, Default, PartialEq, Eq)]
+        #[derive(Debug, Clone, Default, PartialEq, Eq, serde::Serialize)]
         #[non_exhaustive]
         pub struct Metrics {
             $($(#[doc = $doc])+ pub $field: shown!($series),)+

@@ -176,7 +176,7 @@ impl Latencies {
 
 /// The sizes or durations that this node has seen since it started. In a field whose name ends in
 /// `_us`, they are microseconds.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, serde::Serialize)]
 #[non_exhaustive]
 pub struct Histogram {
     /// How many there were.

@@ -6,6 +6,8 @@ use std::sync::LazyLock;
 
 use data_encoding::{Encoding, Specification};
 
+use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
+
 use super::contacts::Contact;
 use super::scope::{ScopeError, TicketScope};
 use super::secret::Secret;
@@ -219,6 +221,20 @@ impl FromStr for Ticket {
         })?;
         ticket.check()?;
         Ok(ticket)
+    }
+}
+
+/// Serializes the ticket as its text, which is a credential.
+impl Serialize for Ticket {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_str(self)
+    }
+}
+
+impl<'de> Deserialize<'de> for Ticket {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let text = String::deserialize(deserializer)?;
+        text.parse().map_err(de::Error::custom)
     }
 }
 

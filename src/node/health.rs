@@ -28,7 +28,7 @@ const TRANSIT_TIMEOUT: Duration = Duration::from_secs(3);
 const SLOW_ROUND_TRIP: Duration = Duration::from_millis(100);
 
 /// How well a voter keeps up. See [`VoterStatus::health`](crate::VoterStatus::health).
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, serde::Serialize)]
 #[non_exhaustive]
 pub struct VoterHealth {
     /// The committed log entries that it has not applied. In a busy cluster this is rarely zero.

@@ -23,7 +23,7 @@ use crate::server::{Ask, Response};
 const SAY_AFTER: Duration = Duration::from_secs(1);
 
 /// What a node does on its network.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, serde::Serialize)]
 #[non_exhaustive]
 pub enum Role {
     /// It keeps logs and decides.
@@ -33,7 +33,7 @@ pub enum Role {
 }
 
 /// A node's view of its network at one moment. See [`Network::status`](crate::Network::status).
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, serde::Serialize)]
 #[non_exhaustive]
 pub struct NetworkStatus {
     /// The network's name.
@@ -74,7 +74,7 @@ pub struct NetworkStatus {
 }
 
 /// A voter, as this node sees it.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, serde::Serialize)]
 #[non_exhaustive]
 pub struct VoterStatus {
     /// Its name.
@@ -93,7 +93,7 @@ pub struct VoterStatus {
 }
 
 /// A cell, as this node sees it.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, serde::Serialize)]
 #[non_exhaustive]
 pub struct CellStatus {
     /// The cell's group.

@@ -3,17 +3,15 @@
 use std::sync::{Arc, OnceLock};
 
 use serde::de::DeserializeOwned;
-use tokio::sync::Mutex;
 
 use crate::client::{NoAnswer, View};
 use crate::codec::{DecodeError, decode_value};
 use crate::id::{GroupId, StoreId};
 use crate::node::Network;
-use crate::server::{AsOf, Response, StateQuery};
 use crate::state_machine::{CellName, Place, Record, SlotKey};
 
 use super::config::OnceConfig;
-use super::slot::SlotWriter;
+use super::slot::{SlotOwner, SlotWriter, catch_up};
 use super::when::When;
 use crate::subscription::PlaceHandle;
 
@@ -25,8 +23,6 @@ pub(super) struct Cell<T> {
     /// First, so that a read touches as little memory as possible.
     value: OnceLock<T>,
     decoded: OnceLock<Result<(), DecodeError>>,
-    /// Held by the one caller that runs an initialiser.
-    pub(super) initialising: Mutex<()>,
     decode: fn(&[u8]) -> Result<T, DecodeError>,
     hold: Arc<PlaceHandle>,
     pub(super) when: When,
@@ -45,7 +41,6 @@ impl<T> Cell<T> {
         Self {
             value: OnceLock::new(),
             decoded: OnceLock::new(),
-            initialising: Mutex::new(()),
             decode: decode_value::<T>,
             when: When::new(hold.view().clone(), hold.clone()),
             hold,
@@ -58,7 +53,7 @@ impl<T> Cell<T> {
             hold: &self.hold,
             slot: SlotKey::new(),
             config: &self.config,
-            name: self.view().name.as_ref(),
+            owner: SlotOwner::Cell,
         }
     }
 
@@ -81,6 +76,11 @@ impl<T> Cell<T> {
             Some(value) => Some(value),
             None => self.get_slow(),
         }
+    }
+
+    /// Returns the value if this handle has decoded it. Never touches the disk.
+    pub(super) fn cached(&self) -> Option<&T> {
+        self.value.get()
     }
 
     #[cold]
@@ -129,14 +129,7 @@ impl<T> Cell<T> {
 
     /// Everything that was committed before the call is known here after it.
     pub(super) async fn catch_up(&self) -> Result<(), NoAnswer> {
-        let place = self.view().place.clone();
-        match self.hold.read(AsOf::Now, StateQuery::Place(place)).await? {
-            Response::Place(standing) => {
-                self.view().observe(&standing);
-                Ok(())
-            }
-            _ => Err(NoAnswer::Offline),
-        }
+        catch_up(&self.hold).await
     }
 
     /// The result of `work`, unless the network goes down before there is one.

@@ -5,10 +5,10 @@ use std::fmt;
 use crate::codec::{DecodeError, EncodeError};
 
 use super::claim::Pending;
-use crate::client::from_no_answer;
+use crate::client::{NoAnswer, from_no_answer};
 use crate::network::Denied;
 
-// No variant has a `source`: its words are in the message already.
+pub(crate) type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
 const NETWORK_DOWN: &str = "the network was shut down; start a new one and open the cell there";
 
@@ -54,7 +54,8 @@ pub enum ClaimError<T> {
     /// [`get_or_try_init`](crate::Once::get_or_try_init): no majority of the voters answered in
     /// time whether the cell has a value. The initialiser did not run.
     #[error(
-        "no majority of the voters answered in time, so the initialiser did not run; try again"
+        "no majority of the voters answered in time, so the initialiser did not run; find the cause \
+         with Network::status, then try again"
     )]
     Unreached,
     /// The value could not be encoded, or is too large. Nothing was sent.
@@ -74,15 +75,82 @@ pub enum ClaimError<T> {
 
 /// Why [`get_or_try_init`](crate::Once::get_or_try_init) has no value.
 ///
+/// `E` need not implement `Error`, so it cannot be the [`source`](std::error::Error::source). The
+/// message includes its alternate form (`{:#}`), which for `anyhow::Error` is the whole chain. To pass
+/// the error on intact, use [`flatten`](Self::flatten).
+///
 /// Exhaustive, so that a `match` handles every case.
 #[derive(thiserror::Error)]
 pub enum InitError<T, E> {
     /// The initialiser failed with this error. Nothing was offered.
-    #[error("the initialiser failed: {0}")]
+    #[error("the initialiser failed: {0:#}")]
     Init(E),
     /// The initialiser was not run, or the cell did not take its value.
     #[error("{0}")]
     Claim(ClaimError<T>),
+}
+
+/// Why [`get_or_init_exclusive`](crate::Once::get_or_init_exclusive) has no value.
+///
+/// An outage is no error, because the call waits for a quorum.
+#[derive(thiserror::Error)]
+#[non_exhaustive]
+pub enum ExclusiveError<T> {
+    /// This caller's initializer failed, and the next caller runs its own. Use `downcast` to recover
+    /// the original error.
+    #[error("the initializer failed: {0}")]
+    Init(#[source] BoxError),
+    /// The initializer was dropped unfinished, because this node was paused or without a quorum for 12
+    /// seconds. It may have had effects, and another caller may be running its own.
+    #[error(
+        "the initializer was stopped because this node could not reach a quorum for 12 seconds; check \
+         what it has done, then call again"
+    )]
+    Interrupted,
+    /// The initializer succeeded, but its value, which is returned, cannot be stored.
+    #[error("{1}")]
+    Encoding(T, EncodeError),
+    /// The key of a map is too long. The initializer did not run.
+    #[error(transparent)]
+    Key(EncodeError),
+    /// The cell is decided, with a value that is not a `T` here.
+    #[error(transparent)]
+    Decode(DecodeError),
+    /// The ticket of this node does not allow the write. The initializer did not run.
+    #[error(transparent)]
+    Denied(Denied),
+    /// Most voters reject this node, for example because of a wrong secret or a revoked ticket.
+    /// Retrying does not help.
+    #[error("the voters reject this node: {0}")]
+    Refused(String),
+    /// The cluster is running 20,000 exclusive initializers. This one did not run.
+    #[error("20,000 exclusive initializers are running in the cluster; try again later")]
+    Full,
+    /// The node was shut down. If the initializer had succeeded, its value may still win.
+    #[error("{}", NETWORK_DOWN)]
+    NetworkDown,
+}
+
+impl<T> From<NoAnswer> for ExclusiveError<T> {
+    fn from(error: NoAnswer) -> Self {
+        match error {
+            NoAnswer::Denied(denied) => Self::Denied(denied),
+            NoAnswer::NetworkDown => Self::NetworkDown,
+            NoAnswer::Offline => Self::Interrupted,
+        }
+    }
+}
+
+/// Prints the message and its causes, because `main` and `unwrap` show this form.
+impl<T> fmt::Debug for ExclusiveError<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{self}")?;
+        let Self::Init(error) = self else {
+            return Ok(());
+        };
+        let mut causes = std::iter::successors(error.source(), |cause| cause.source());
+        causes.try_for_each(|cause| write!(f, ": {cause}"))
+    }
 }
 
 /// Why a value could not be waited for or read.
@@ -92,7 +160,7 @@ pub enum InitError<T, E> {
 pub enum ReadError {
     /// No majority of the voters answered within the network's write timeout. `wait` never returns
     /// this error.
-    #[error("no majority of the voters answered in time; try again")]
+    #[error("no majority of the voters answered in time; see Network::status, then try again")]
     Offline,
     /// The cell is decided, with a value that is not a `T` here.
     #[error("{0}")]
@@ -111,6 +179,15 @@ pub enum ReadError {
 debug_is_display!(ReadError);
 
 impl<T, E> InitError<T, E> {
+    /// Converts either case into your own error type, so that the initializer's error keeps its type
+    /// and its causes: `.map_err(InitError::flatten::<anyhow::Error>)?`.
+    pub fn flatten<F: From<E> + From<ClaimError<T>>>(self) -> F {
+        match self {
+            Self::Init(error) => error.into(),
+            Self::Claim(error) => error.into(),
+        }
+    }
+
     /// There is no value, since the cell could not be read.
     pub(crate) fn unread(error: ReadError) -> Self {
         Self::Claim(match error {

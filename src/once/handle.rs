@@ -8,7 +8,6 @@ use std::sync::Arc;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::codec::DecodeError;
 use crate::id::{GroupId, StoreId, Version};
 use crate::node::Network;
 
@@ -16,9 +15,9 @@ use super::cell::Cell;
 use super::claim::{Claim, Pending};
 use super::config::OnceConfig;
 use super::decision::Decision;
-use super::error::{ClaimError, Error, InitError, ReadError};
+use super::error::{BoxError, ClaimError, Error, ExclusiveError, InitError, ReadError};
 use super::when::When;
-use super::{OnceReader, READER, WRITER};
+use super::{OnceReader, READER, WRITER, exclusive, init};
 
 /// A cell that can be written only once, shared by all nodes of a network.
 ///
@@ -76,7 +75,7 @@ pub struct Once<T, const IS_WRITER: bool = WRITER> {
 /// [`When::online`].
 impl<T> Once<T, WRITER>
 where
-    T: Clone + Serialize + DeserializeOwned + Send + Sync + 'static,
+    T: Serialize + DeserializeOwned + Send + Sync + 'static,
 {
     /// Opens a cell to read and write.
     ///
@@ -115,7 +114,7 @@ where
 /// `Once::<T>::reader(..)`.
 impl<T, const IS_WRITER: bool> Once<T, IS_WRITER>
 where
-    T: Clone + Serialize + DeserializeOwned + Send + Sync + 'static,
+    T: Serialize + DeserializeOwned + Send + Sync + 'static,
 {
     /// Opens a cell to read.
     pub fn reader(network: &Network, store_id: impl Into<StoreId>) -> OnceReader<T> {
@@ -270,13 +269,13 @@ impl<T, const IS_WRITER: bool> Once<T, IS_WRITER> {
 /// Writing.
 impl<T> Once<T, WRITER>
 where
-    T: Clone + Serialize + DeserializeOwned,
+    T: Serialize + DeserializeOwned,
 {
     /// Offers a value. The first committed value stays for good; the cell ignores all later ones.
     ///
     /// Returns the version at which the write was committed, **also if the cell ignored it**. To
     /// learn whether your value won, use [`claim`](Self::claim). When this returns,
-    /// [`read`](Once::read) on this handle and its clones sees the cell's value.
+    /// [`read`](Once::read) on any handle of this node sees the cell's value.
     ///
     /// ```
     /// # use raft_once::{Network, Once};
@@ -347,18 +346,20 @@ where
     /// # Cancel safety
     ///
     /// A dropped claim may still win, and nobody is told then. Nothing else is left half done.
-    pub async fn claim(&self, value: impl Into<Pending<T>>) -> Result<Claim<T>, ClaimError<T>> {
+    pub async fn claim(&self, value: impl Into<Pending<T>>) -> Result<Claim<T>, ClaimError<T>>
+    where
+        T: Clone,
+    {
         let decode = |record: &_| self.cell.decide(record).cloned().map_err(Clone::clone);
         self.cell.writer().claim(value.into(), decode).await
     }
 
-    /// The cell's value; if the cell has none, `init` makes a value and the node offers it.
+    /// Returns the cell's value, running `init` and proposing the result if the cell is empty.
     ///
-    /// Every caller on every node gets the one value that won. Before `init` runs, a majority of
-    /// the voters confirms that the cell is empty. One handle and its clones run one initialiser
-    /// at a time. **Several nodes may run their initialisers at the same time**; the cell takes
-    /// the value of one. To run something once, use [`claim`](Self::claim) or
-    /// [`task`](crate::task).
+    /// A quorum confirms that the cell is empty before `init` runs, and a node runs one initializer
+    /// at a time, however many handles it has. Unlike with tokio's `OnceCell`, **several nodes may run
+    /// theirs concurrently**; all receive the winning value. If the initializer has side effects, or
+    /// the call should wait out an outage, use [`get_or_init_exclusive`](Self::get_or_init_exclusive).
     ///
     /// ```
     /// # use raft_once::{Network, Once};
@@ -384,7 +385,7 @@ where
     /// A dropped call drops the future of `init`; a value that was offered may still win. Another
     /// waiting call goes on with its own initialiser.
     ///
-    /// An initialiser that initialises the same handle waits for itself for ever.
+    /// An initializer that initializes the same cell deadlocks, as with tokio.
     pub async fn get_or_init<F, Fut>(&self, init: F) -> Result<&T, ClaimError<T>>
     where
         F: FnOnce() -> Fut,
@@ -399,8 +400,9 @@ where
             })
     }
 
-    /// The same as [`get_or_init`](Self::get_or_init) with an initialiser that can fail. If it
-    /// fails, the cell stays empty, and another call may try.
+    /// Works like [`get_or_init`](Self::get_or_init) with an initializer that can fail. After a
+    /// failure, this returns the value that another node has decided meanwhile, if it is known here.
+    /// Otherwise the cell stays empty, and another call may try.
     ///
     /// # Errors
     ///
@@ -415,36 +417,96 @@ where
         F: FnOnce() -> Fut,
         Fut: Future<Output = Result<T, E>>,
     {
-        let cell = &*self.cell;
-        cell.view().looked().await;
-        if let Some(outcome) = cell.outcome() {
-            return read(outcome);
+        if let Some(value) = self.cell.cached() {
+            return Ok(value);
         }
-        let turn = async {
-            tokio::select! {
-                biased;
-                outcome = cell.decided() => Err(outcome),
-                guard = cell.initialising.lock() => Ok(guard),
-            }
-        };
-        let _one_at_a_time = match cell.unless_down(turn).await {
-            Ok(Ok(guard)) => guard,
-            Ok(Err(outcome)) => return read(outcome),
-            Err(error) => return Err(InitError::unread(error.into())),
-        };
-        let caught_up = cell.catch_up().await;
-        if let Some(outcome) = cell.outcome() {
-            return read(outcome);
-        }
-        caught_up.map_err(|error| InitError::unread(error.into()))?;
-        let value = init().await.map_err(InitError::Init)?;
-        let offered = cell.writer().offer(Pending::from(value)).await;
-        read(cell.decide(&offered.map_err(InitError::Claim)?.record))
+        let record = init::get_or_init(self.cell.writer(), init).await?;
+        let value = self.cell.decide(&record);
+        value.map_err(|error| InitError::Claim(ClaimError::Decode(error.clone())))
     }
-}
 
-fn read<'a, T, E>(outcome: Result<&'a T, &DecodeError>) -> Result<&'a T, InitError<T, E>> {
-    outcome.map_err(|error| InitError::Claim(ClaimError::Decode(error.clone())))
+    /// Returns the cell's value, running `init` if the cell is empty and no other caller in the
+    /// cluster is running its own. These are the semantics of tokio's `OnceCell`, across machines.
+    ///
+    /// The first initializer to finish decides the cell, and all callers return its value. If it
+    /// panics, is cancelled or its node dies, a waiting caller runs its own: immediately, or after 15
+    /// seconds in the case of a dead node.
+    ///
+    /// If this node knows the value, the call returns without a message, even during an outage.
+    /// Otherwise it waits for a quorum for as long as that takes, so replicas may start in any order.
+    ///
+    /// ```
+    /// # use raft_once::{Network, Once};
+    /// # async fn create_bucket() -> String { "bucket-17".into() }
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let network = Network::new("demo").await?;
+    /// let bucket = Once::<String>::writer(&network, "orders/bucket");
+    ///
+    /// // One replica creates the bucket, and every replica gets its name.
+    /// let name = bucket.get_or_init_exclusive(create_bucket).await?;
+    /// # assert_eq!(name, "bucket-17");
+    /// # network.shutdown().await;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Paused and partitioned nodes
+    ///
+    /// The initializer runs under a [lease](crate::lease). If its node cannot reach a quorum for 12
+    /// seconds, its future is dropped, three seconds before another may start. An initializer can
+    /// therefore still run twice, and should be idempotent or tolerate what an earlier one has left:
+    ///
+    /// * A node can die, or stay partitioned for 15 seconds, after its initializer has had effects and
+    ///   before the value is committed.
+    /// * A process that is paused for longer, or an initializer that blocks its thread, continues up to
+    ///   its next `.await` while another one runs. If it finishes there, it proposes its value.
+    /// * Tasks and requests that an initializer has started are not stopped with it.
+    ///
+    /// The cell takes one value in every case. [`write`](Self::write), [`claim`](Self::claim) and
+    /// [`get_or_init`](Self::get_or_init) do not wait for the lease. For an action that must never start
+    /// twice, use a [`task`](crate::task).
+    ///
+    /// # Errors
+    ///
+    /// See [`ExclusiveError`].
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future drops the initializer and lets the next caller in. Once the initializer has
+    /// returned, its value is committed in the background regardless.
+    ///
+    /// An initializer that initializes the same cell deadlocks, as with tokio.
+    pub async fn get_or_init_exclusive<F, Fut>(&self, init: F) -> Result<&T, ExclusiveError<T>>
+    where
+        F: FnOnce() -> Fut,
+        Fut: Future<Output = T>,
+    {
+        let init = || async { Ok::<T, Infallible>(init().await) };
+        self.get_or_try_init_exclusive(init).await
+    }
+
+    /// Works like [`get_or_init_exclusive`](Self::get_or_init_exclusive) with an initializer that can
+    /// fail. Only its own caller gets the error; the cell stays empty, and a waiting caller takes over.
+    ///
+    /// `E` can be any `Error + Send + Sync`, `anyhow::Error`, `Box<dyn Error + Send + Sync>` or a
+    /// string. It becomes the [`source`](std::error::Error::source) of [`ExclusiveError::Init`].
+    pub async fn get_or_try_init_exclusive<E, F, Fut>(
+        &self,
+        init: F,
+    ) -> Result<&T, ExclusiveError<T>>
+    where
+        E: Into<BoxError>,
+        F: FnOnce() -> Fut,
+        Fut: Future<Output = Result<T, E>>,
+    {
+        if let Some(value) = self.cell.cached() {
+            return Ok(value);
+        }
+        let record = exclusive::get_or_init(self.cell.writer(), init).await?;
+        let value = self.cell.decide(&record);
+        value.map_err(|error| ExclusiveError::Decode(error.clone()))
+    }
 }
 
 /// Another handle on the same cell that shares the decoded value.

@@ -13,7 +13,9 @@ mod config;
 mod decided;
 mod decision;
 mod error;
+pub(crate) mod exclusive;
 mod handle;
+pub(crate) mod init;
 mod slot;
 mod when;
 
@@ -24,11 +26,12 @@ pub use claim::{Claim, Pending};
 pub use config::OnceConfig;
 pub use decided::{DecidedCell, DecidedCells};
 pub use decision::Decision;
-pub use error::{ClaimError, Error, InitError, ReadError};
+pub use error::{ClaimError, Error, ExclusiveError, InitError, ReadError};
 pub use handle::Once;
 pub use when::{Observed, When};
 
-pub(crate) use slot::SlotWriter;
+pub(crate) use error::BoxError;
+pub(crate) use slot::{SlotOwner, SlotWriter};
 
 /// The parameter of a [`Once`] that reads and writes.
 pub const WRITER: bool = true;

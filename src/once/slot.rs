@@ -5,10 +5,10 @@ use std::sync::Arc;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::client::NoAnswer;
+use crate::client::{NoAnswer, TypeCheck, TypeChecks};
 use crate::codec::{DecodeError, EncodeError};
-use crate::id::Version;
-use crate::server::Response;
+use crate::id::{StoreId, Version};
+use crate::server::{AsOf, PlaceState, Response, StateQuery};
 use crate::state_machine::{CellName, Op, Place, Proposal, Record, Reply, SlotKey};
 
 use super::claim::{Claim, Pending};
@@ -17,11 +17,21 @@ use super::error::{ClaimError, Error};
 use crate::subscription::PlaceHandle;
 
 pub(crate) struct SlotWriter<'a> {
-    pub(crate) hold: &'a PlaceHandle,
+    pub(crate) hold: &'a Arc<PlaceHandle>,
     pub(crate) slot: SlotKey,
     pub(crate) config: &'a OnceConfig,
-    /// What the cell is called, for operators.
-    pub(crate) name: Option<&'a CellName>,
+    pub(crate) owner: SlotOwner<'a>,
+}
+
+/// What a slot belongs to.
+#[derive(Clone, Copy)]
+pub(crate) enum SlotOwner<'a> {
+    /// A cell, whose name is in its view.
+    Cell,
+    Map {
+        store_id: &'a StoreId,
+        type_name: &'a str,
+    },
 }
 
 /// What became of an offered value.
@@ -54,7 +64,7 @@ impl SlotWriter<'_> {
             None => Op::Set {
                 slot,
                 proposal,
-                name: self.name.cloned().map(Box::new),
+                name: self.cell_name(),
             },
         };
         match (self.commit(op).await, self.known()) {
@@ -112,7 +122,7 @@ impl SlotWriter<'_> {
         let answer = match self.known() {
             Some(record) => Ok(Some(record.clone())),
             None => {
-                let op = offer.op(self.name.cloned().map(Box::new));
+                let op = offer.op(self.cell_name());
                 self.commit(op).await.map(|reply| reply.record)
             }
         };
@@ -141,12 +151,45 @@ impl SlotWriter<'_> {
 
     /// Commits an operation. Reads on this node are no older than its effect from then on.
     async fn commit(&self, op: Op) -> Result<Reply, NoAnswer> {
-        let Response::Committed { reply, .. } = self.hold.commit(op).await? else {
-            return Err(NoAnswer::Offline);
-        };
-        let record = reply.record.clone().filter(|_| self.is_followed());
-        self.hold.observe_version(reply.version, record);
+        let reply = commit(self.hold, op).await?;
+        self.after_decision(reply.record.as_deref(), reply.version);
         Ok(reply)
+    }
+
+    /// Checks in the background that the store ID has no other type, if the command at `version` was
+    /// the one that decided the slot.
+    pub(super) fn after_decision(&self, record: Option<&Record>, version: Version) {
+        if record.is_none_or(|record| record.version != version) {
+            return;
+        }
+        match (self.owner, &self.hold.view().name) {
+            (SlotOwner::Cell, None) => {}
+            (SlotOwner::Cell, Some(name)) => {
+                self.check_type(|| TypeCheck::Cell(name.clone(), version));
+            }
+            (
+                SlotOwner::Map {
+                    store_id,
+                    type_name,
+                },
+                _,
+            ) => self.check_type(|| {
+                TypeCheck::Map(store_id.clone(), self.hold.proposal(type_name.into()))
+            }),
+        }
+    }
+
+    fn check_type(&self, check: impl FnOnce() -> TypeCheck) {
+        let network = self.hold.network();
+        let group = self.hold.group();
+        if let Some(worker) = TypeChecks::push(network.client(), group, network.shuts_down(), check)
+        {
+            network.spawn_awaited(worker);
+        }
+    }
+
+    pub(super) fn cell_name(&self) -> Option<Box<CellName>> {
+        self.hold.view().name.clone().map(Box::new)
     }
 
     /// The decision of the slot, if this node knows it already.
@@ -165,4 +208,39 @@ impl SlotWriter<'_> {
     fn is_followed(&self) -> bool {
         self.hold.view().place.slot == self.slot
     }
+}
+
+/// Commits a write to a slot of `hold`'s group, and makes it visible through every handle of this node.
+pub(super) async fn commit(hold: &PlaceHandle, op: Op) -> Result<Reply, NoAnswer> {
+    let Response::Committed { reply, leader } = hold.commit(op).await? else {
+        return Err(NoAnswer::Offline);
+    };
+    let place = &hold.view().place;
+    let is_cell = place.group.is_cell();
+    let is_whole_map = !is_cell && place.slot.is_empty();
+    hold.observe_version(
+        reply.version,
+        reply.record.clone().filter(|_| !is_whole_map),
+    );
+    // The leader responds after applying the write, so its own state has it.
+    let network = hold.network();
+    if leader != network.node_id() {
+        let state = PlaceState {
+            version: reply.version,
+            record: reply.record.clone().filter(|_| is_cell),
+        };
+        let group = Place::of_group(place.group);
+        network.client().remember_write(group, state);
+    }
+    Ok(reply)
+}
+
+/// Brings the view of a single slot up to date with everything that was committed before the call.
+pub(super) async fn catch_up(hold: &PlaceHandle) -> Result<(), NoAnswer> {
+    let query = StateQuery::Place(hold.view().place.clone());
+    let Response::Place(state) = hold.read(AsOf::Now, query).await? else {
+        return Err(NoAnswer::Offline);
+    };
+    hold.view().observe(&state);
+    Ok(())
 }

@@ -1,5 +1,7 @@
 //! What single rows say, for backups: there each row is checked before anybody relies on it.
 
+use std::sync::LazyLock;
+
 use super::job::{JobId, JobRow};
 use super::lease::LeaseRow;
 use super::level;
@@ -9,6 +11,9 @@ use super::slots::Record;
 use super::task::TaskRow;
 use crate::codec::MalformedError;
 use crate::id::GroupId;
+
+/// The group whose slots are bookkeeping, and no user's values.
+static MAP_TYPES: LazyLock<[u8; 32]> = LazyLock::new(|| *GroupId::map_types().as_bytes());
 
 /// What a row is about.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -32,10 +37,12 @@ pub(crate) fn inspect(key: &[u8], value: &[u8]) -> Result<InspectedRow, Malforme
     match key.first() {
         Some(&RECORD) => {
             let record: Record = unpack(value)?;
-            if record.proposal.id.is_of(&record.proposal.value) {
-                Ok(InspectedRow::Decided)
-            } else {
+            if !record.proposal.id.is_of(&record.proposal.value) {
                 broken("a value is not the one that was decided")
+            } else if key[1..].starts_with(&*MAP_TYPES) {
+                Ok(InspectedRow::Other)
+            } else {
+                Ok(InspectedRow::Decided)
             }
         }
         Some(&NAME) => CellName::of_key(key).map(|_| InspectedRow::Other),

@@ -147,7 +147,7 @@ impl Attempt {
         let failed = |reason: String| Outcome::Failed(Failure::Error(reason));
         let outcome = match &ended {
             Ok(Ok(_)) => Outcome::SUCCESS,
-            Ok(Err(error)) => failed(error.to_string()),
+            Ok(Err(error)) => failed(format!("{error:#}")),
             Err(panic) => failed(format!("panic: {panic}")),
         };
         (ended, outcome)

@@ -1,5 +1,6 @@
 //! The call for actions that must have succeeded before a program goes on: migrations, first data.
 
+use std::convert::Infallible;
 use std::fmt;
 use std::future::Future;
 use std::time::Duration;
@@ -8,7 +9,7 @@ use tokio::time::Instant;
 
 use super::attempt::{Attempt, Here, Ran};
 use super::claim_guard::ClaimGuard;
-use super::run::run;
+use super::run::{RunOptions, run};
 use super::status::{State, Status};
 use super::steps::{AGAIN_MS, Steps};
 use super::{Outcome, TaskError};
@@ -22,11 +23,15 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(1);
 const REMEDY: &str = "repair the cause, then reset the task";
 
 /// Why [`Task::ensure`](super::Task::ensure) cannot say that the task has succeeded.
+///
+/// `E` need not implement `Error`, so it cannot be the [`source`](std::error::Error::source). The
+/// message includes its alternate form (`{:#}`), which for `anyhow::Error` is the whole chain. To pass
+/// the error on intact, use [`flatten`](Self::flatten).
 #[derive(thiserror::Error)]
 pub enum EnsureError<E> {
     /// The action failed here. This is recorded: [`reset`](super::Task::reset) the task to run it
     /// again.
-    #[error("the action failed ({0}): {REMEDY}")]
+    #[error("the action failed ({0:#}): {REMEDY}")]
     Failed(E),
     /// The task has failed on another node, nobody knows how it ended, or it still runs and the
     /// wait is over.
@@ -35,6 +40,18 @@ pub enum EnsureError<E> {
     /// The cluster could not be asked, or the action could not be started.
     #[error(transparent)]
     Task(#[from] TaskError),
+}
+
+impl<E> EnsureError<E> {
+    /// Converts every case into your own error type, so that the action's error keeps its type and its
+    /// causes: `.map_err(EnsureError::flatten::<anyhow::Error>)?`.
+    pub fn flatten<F: From<E> + From<EnsureError<Infallible>>>(self) -> F {
+        match self {
+            Self::Failed(error) => error.into(),
+            Self::Elsewhere(status) => EnsureError::<Infallible>::Elsewhere(status).into(),
+            Self::Task(error) => EnsureError::<Infallible>::Task(error).into(),
+        }
+    }
 }
 
 /// In words, as all errors. But the error of an action may have no `Display`.
@@ -65,7 +82,7 @@ fn in_words(status: &Status) -> String {
 
 pub(super) async fn ensure<T, E, F, Fut>(
     steps: &Steps,
-    patience: Option<Duration>,
+    mut options: RunOptions,
     mut action: F,
 ) -> Result<(), EnsureError<E>>
 where
@@ -73,7 +90,9 @@ where
     Fut: Future<Output = Result<T, E>>,
     E: fmt::Display,
 {
-    let until = patience.and_then(|patience| Instant::now().checked_add(patience));
+    let until = options
+        .timeout
+        .and_then(|timeout| Instant::now().checked_add(timeout));
     let is_over = || until.is_some_and(|until| until <= Instant::now());
     // One id until an action starts: a claim may hold although its answer was lost.
     let mut guard = ClaimGuard::new(steps);
@@ -82,12 +101,14 @@ where
             return Ok(());
         }
         let left = until.map(|until| until.saturating_duration_since(Instant::now()));
-        let ran = run(steps, left, &mut guard, &mut action).await;
+        options.timeout = left;
+        let ran = run(steps, &mut options, &mut guard, &mut action).await;
         match &ran {
             // Nothing was started here. The voters of a new service start one after the other.
             Err(TaskError::Offline | TaskError::InDoubt(_)) => {}
             // It failed here, and no majority answered when the next attempt was due.
-            Ok(Ran::Here(here)) if is_pending(here) && !is_over() => {}
+            Ok(Ran::Here(here)) if is_pending(here) && !is_over() && !options.is_single_attempt => {
+            }
             _ => break ran,
         }
         if left == Some(Duration::ZERO) || steps.tasks.hold().network().is_refused() {

@@ -7,7 +7,7 @@ use std::time::Duration;
 use super::attempt::{Attempt, Claimed, Ran};
 use super::claim_guard::ClaimGuard;
 use super::ensure::{EnsureError, ensure};
-use super::run::run;
+use super::run::{Reset, RunOptions, run, single_attempt};
 use super::status::Status;
 use super::steps::Steps;
 use super::{ClaimId, Outcome, Policy, TaskError, Tasks};
@@ -32,8 +32,7 @@ use crate::state_machine::task::{TaskSpec, TaskStep};
 #[derive(Clone)]
 pub struct Task {
     steps: Steps,
-    /// How long a run waits for others.
-    patience: Option<Duration>,
+    options: RunOptions,
 }
 
 impl Task {
@@ -41,7 +40,7 @@ impl Task {
         let steps = Steps::new(tasks, name, TaskSpec::default());
         Self {
             steps,
-            patience: None,
+            options: RunOptions::default(),
         }
     }
 
@@ -78,7 +77,20 @@ impl Task {
     /// the task, and `ensure` for a majority of the voters. The default is for ever.
     #[must_use]
     pub fn wait_at_most(mut self, patience: Duration) -> Self {
-        self.patience = Some(patience);
+        self.options.timeout = Some(patience);
+        self
+    }
+
+    /// Makes [`run`](Self::run) and [`ensure`](Self::ensure) start over if the task had already failed
+    /// when they were called, so that the next deployment retries a failed migration without an operator.
+    ///
+    /// Each call [resets](Self::reset) the task at most once, and keeps its policy. An abandoned task is
+    /// not reset, because its action may still be running; [`at_least_once`](Self::at_least_once) covers
+    /// that case. A reset needs the secret or an admin ticket, and otherwise fails with
+    /// [`TaskError::Denied`].
+    #[must_use]
+    pub fn retry_failed(mut self) -> Self {
+        self.options.reset = Reset::IfFailed;
         self
     }
 
@@ -119,8 +131,19 @@ impl Task {
         E: fmt::Display,
     {
         let mut guard = ClaimGuard::new(&self.steps);
-        let ran = run(&self.steps, self.patience, &mut guard, action).await;
+        let ran = run(&self.steps, &mut { self.options }, &mut guard, action).await;
         ran.map_err(|error| guard.returning(error))
+    }
+
+    /// Works like [`run`](Self::run) with an action that is called at most once, and can therefore
+    /// borrow mutably or consume what it captures. See [`ensure_once`](Self::ensure_once).
+    pub async fn run_once<T, E, F, Fut>(&self, action: F) -> Result<Ran<T, E>, TaskError>
+    where
+        F: FnOnce(Attempt) -> Fut,
+        Fut: Future<Output = Result<T, E>>,
+        E: fmt::Display,
+    {
+        self.with_single_attempt().run(single_attempt(action)).await
     }
 
     /// Returns `Ok` when the task has succeeded, here or on another node. Runs the action if nobody
@@ -144,6 +167,9 @@ impl Task {
     /// # }
     /// ```
     ///
+    /// If the action needs a `&mut` connection or consumes a value, use
+    /// [`ensure_once`](Self::ensure_once).
+    ///
     /// If no majority of the voters answers within a second, a voter looks at its own disk. So a
     /// replica can start again in an outage, if the task had succeeded before. It may miss a reset
     /// that others have made since. Otherwise this waits until a majority answers, for as long as
@@ -164,7 +190,44 @@ impl Task {
         Fut: Future<Output = Result<T, E>>,
         E: fmt::Display,
     {
-        ensure(&self.steps, self.patience, action).await
+        ensure(&self.steps, self.options, action).await
+    }
+
+    /// Works like [`ensure`](Self::ensure) with an action that is called at most once, and can
+    /// therefore borrow mutably or consume what it captures.
+    ///
+    /// If an at-least-once task fails here, this returns the error and leaves the remaining attempts to
+    /// other replicas or to your next call, which waits for the backoff.
+    ///
+    /// ```
+    /// # use raft_once::{Network, task::Tasks};
+    /// # struct Connection;
+    /// # async fn migrate(_: &mut Connection) -> Result<(), std::io::Error> { Ok(()) }
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let network = Network::new("demo").await?;
+    /// # let mut connection = Connection;
+    /// let task = Tasks::new(&network, "shop").task("migrate to 7");
+    /// task.ensure_once(|_| migrate(&mut connection)).await?;
+    /// # network.shutdown().await;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub async fn ensure_once<T, E, F, Fut>(&self, action: F) -> Result<(), EnsureError<E>>
+    where
+        F: FnOnce(Attempt) -> Fut,
+        Fut: Future<Output = Result<T, E>>,
+        E: fmt::Display,
+    {
+        self.with_single_attempt()
+            .ensure(single_attempt(action))
+            .await
+    }
+
+    fn with_single_attempt(&self) -> Self {
+        let mut task = self.clone();
+        task.options.is_single_attempt = true;
+        task
     }
 
     /// Claims the task, and creates it if it does not exist. For each attempt, one caller gets

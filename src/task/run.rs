@@ -14,7 +14,9 @@ use super::status::{State, Status};
 use super::steps::Steps;
 use super::{ClaimId, Outcome, Policy, TaskError};
 use crate::executor::timeout;
+use crate::id::Version;
 use crate::server::RENEW_MS;
+use crate::state_machine::task::TaskStep;
 
 /// How long the caller waits until an outcome is recorded.
 const RECORD_WITHIN: Duration = Duration::from_secs(60);
@@ -22,11 +24,58 @@ const RECORD_WITHIN: Duration = Duration::from_secs(60);
 /// The failure of an attempt whose future was dropped.
 const CANCELLED: &str = "cancelled while the action was running; it may have had effects";
 
-/// `patience` bounds the wait for other processes. On return, `guard` owns any claim that may hold
-/// although no action was started for it.
+/// How one call treats a task.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct RunOptions {
+    /// Bounds the wait for other processes.
+    pub(super) timeout: Option<Duration>,
+    pub(super) reset: Reset,
+    /// The action can be called only once.
+    pub(super) is_single_attempt: bool,
+}
+
+/// Whether a call resets the task before it claims it.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) enum Reset {
+    #[default]
+    No,
+    IfFailed,
+    /// The task was seen failed at this version. The reset is conditional on it, so it has no effect
+    /// if another replica was faster, or if it is repeated after a lost response.
+    At(Version),
+}
+
+/// Performs `reset`, and advances it so that a retry after an error continues where this left off.
+async fn reset_first(steps: &Steps, reset: &mut Reset) -> Result<(), TaskError> {
+    if let Reset::IfFailed = reset {
+        let failed = steps
+            .status()
+            .await?
+            .filter(|status| status.state == State::Failed);
+        *reset = failed.map_or(Reset::No, |status| Reset::At(status.version));
+    }
+    if let Reset::At(seen) = *reset {
+        steps
+            .commit(steps.tasks.new_claim_id(), seen, TaskStep::Reset)
+            .await?;
+        *reset = Reset::No;
+    }
+    Ok(())
+}
+
+/// Adapts an `FnOnce` for a call with [`RunOptions::is_single_attempt`].
+pub(super) fn single_attempt<Fut>(
+    action: impl FnOnce(Attempt) -> Fut,
+) -> impl FnMut(Attempt) -> Fut {
+    let mut action = Some(action);
+    move |attempt| action.take().expect("the call makes a single attempt")(attempt)
+}
+
+/// Claims the task and runs `action`, or waits for whoever does. On return, `guard` owns any
+/// claim that may hold although no action was started for it.
 pub(super) async fn run<T, E, F, Fut>(
     steps: &Steps,
-    patience: Option<Duration>,
+    options: &mut RunOptions,
     guard: &mut ClaimGuard<'_>,
     mut action: F,
 ) -> Result<Ran<T, E>, TaskError>
@@ -36,8 +85,13 @@ where
     E: fmt::Display,
 {
     steps.check()?;
+    reset_first(steps, &mut options.reset).await?;
     // A deadline that is too far away to be told is none.
-    let deadline = || patience.and_then(|patience| Instant::now().checked_add(patience));
+    let deadline = || {
+        options
+            .timeout
+            .and_then(|timeout| Instant::now().checked_add(timeout))
+    };
     let mut until = deadline();
     // The last attempt that was made here, where another may follow.
     let mut last = None;
@@ -60,7 +114,7 @@ where
                 // would neither release the claim nor start the action.
                 let _shutdown_delay = guard.hand_over();
                 let (ran, may_follow) = start(steps, attempt, &mut action).await;
-                if !may_follow {
+                if !may_follow || options.is_single_attempt {
                     return ran;
                 }
                 last = Some(ran);

@@ -198,7 +198,7 @@ fn every_cargo_feature_is_listed() {
 #[apply(test_case!)]
 fn every_setting_is_listed() {
     for (heading, file) in [
-        ("`NetworkBuilder`", "src/node/builder.rs"),
+        ("`NetworkBuilder`", "src/node/builder/mod.rs"),
         ("Limits of a voter", "src/limits/mod.rs"),
         ("`OnceConfig`", "src/once/config.rs"),
         ("`JobRules`", "src/limits/job_rules.rs"),

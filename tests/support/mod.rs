@@ -18,6 +18,7 @@ pub mod container;
 #[cfg(all(unix, feature = "own-tests"))]
 #[macro_use]
 pub mod harness;
+pub mod logs;
 #[cfg(target_os = "linux")]
 pub mod netns;
 #[cfg(all(unix, feature = "cli", feature = "own-tests"))]

@@ -3,9 +3,9 @@ use raft_once::{Network, Once};
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let network = Network::from_env().await?;
-    network.ready().await; // until a majority of the voters is up
-    let seed = Once::<u64>::writer(&network, "cluster-seed");
-    let seed = *seed.get_or_init(|| async { rand::random() }).await?;
+    let cell = Once::<u64>::writer(&network, "cluster-seed");
+    // Waits for a quorum, unless this replica already has the seed on its disk.
+    let seed = cell.get_or_init_exclusive(async || rand::random()).await?;
     println!("the seed is {seed}");
     network.shutdown().await;
     Ok(())

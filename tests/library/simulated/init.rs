@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 use crate::support::simulated::*;
 use futures::future::join_all;
-use raft_once::{ClaimError, InitError, Once, Version};
+use raft_once::{ClaimError, InitError, Once, OnceMap, Version, testing};
 
 #[tokio::test(start_paused = true)]
 async fn the_closure_is_not_run_when_the_cell_is_set_anywhere() {
@@ -235,4 +235,65 @@ async fn in_a_minority_the_closure_is_not_run() {
     }
     assert_eq!(cells[3].get_or_init(async || 1).await.unwrap(), &1);
     assert_eq!(agreed(&cells).await, 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_runs_one_initializer_however_many_handles_it_has() {
+    let cluster = testing::Cluster::start(3).await.unwrap();
+    let node = cluster.observer().await.unwrap();
+    let runs = std::cell::Cell::new(0_u32);
+    let init = async || {
+        tokio::time::sleep(ms(50)).await;
+        runs.replace(runs.get() + 1)
+    };
+    let requests = (0..50).map(async |_| {
+        let cell = Once::<u32>::writer(&node, "cell");
+        let map = OnceMap::<u8, u32>::writer(&node, "map");
+        let first = *cell.get_or_init(init).await.unwrap();
+        (first, map.get_or_init(1, init).await.unwrap())
+    });
+    assert_eq!(join_all(requests).await, [(0, 1); 50]);
+    assert_eq!(runs.get(), 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn initializer_that_fails_after_another_node_has_won_returns_the_winner() {
+    let cluster = testing::Cluster::start(3).await.unwrap();
+    let observer = cluster.observer().await.unwrap();
+    let [winner, loser] =
+        [cluster.voter(0), &observer].map(|node| Once::<u32>::writer(node, "cell"));
+    let init = async || {
+        winner.write(1).await.unwrap();
+        tokio::time::sleep(ms(10)).await;
+        Err("the bucket already exists")
+    };
+    assert_eq!(loser.get_or_try_init(init).await.unwrap(), &1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn callers_on_one_node_time_out_side_by_side_even_beside_an_exclusive_one() {
+    let cluster = testing::Cluster::start(3).await.unwrap();
+    cluster.partition(&[0]);
+    let cell = || Once::<u32>::writer(cluster.voter(0), "cell");
+    let exclusive = cell();
+    tokio::spawn(async move { exclusive.get_or_init_exclusive(async || 1).await.is_ok() });
+    tokio::task::yield_now().await;
+    let requests = (0..50).map(async |_| {
+        let result = cell().get_or_init(async || 2).await.copied();
+        assert!(matches!(result, Err(ClaimError::Unreached)));
+    });
+    within("all fail", WRITE_TIMEOUT + ms(100), join_all(requests)).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn error_of_an_initializer_need_not_be_send() {
+    let cluster = testing::Cluster::start(1).await.unwrap();
+    let cell = Once::<u32>::writer(cluster.voter(0), "cell");
+    let map = OnceMap::<u8, u32>::writer(cluster.voter(0), "map");
+    let fail = || async { Err::<u32, Box<dyn std::error::Error>>("no key".into()) };
+    let spawned = tokio::spawn(async move {
+        let has_cell_failed = cell.get_or_try_init(fail).await.is_err();
+        has_cell_failed && map.get_or_try_init(1, fail).await.is_err()
+    });
+    assert!(spawned.await.unwrap());
 }

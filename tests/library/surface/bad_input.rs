@@ -124,15 +124,9 @@ async fn a_panic_in_deserialize_is_a_decode_error_and_the_node_lives_on() {
 #[tokio::test]
 async fn value_that_no_node_could_read_is_refused() {
     #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-    #[serde(untagged)]
-    enum Port {
-        Number(u16),
-        Name(String),
-    }
-    #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
     struct Skips {
-        #[serde(skip_serializing_if = "Option::is_none")]
-        first: Option<u8>,
+        #[serde(skip_serializing_if = "Vec::is_empty")]
+        first: Vec<u8>,
         second: String,
     }
     async fn refused<T>(network: &Network, value: T)
@@ -155,9 +149,7 @@ async fn value_that_no_node_could_read_is_refused() {
         assert!(cell.is_none());
     }
     let network = network().await;
-    refused(&network, serde_json::json!({"port": 80})).await;
-    refused(&network, Port::Number(80)).await;
-    let (first, second) = (None, "b".into());
+    let (first, second) = (Vec::new(), "b".into());
     refused(&network, Skips { first, second }).await;
     let odd = Odd::PanicsOnDecode;
     refused(&network, odd).await;

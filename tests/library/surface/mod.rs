@@ -1,11 +1,17 @@
 //! Every operation of the public surface, on a network of one.
 
 mod bad_input;
+mod builders;
 mod claims;
+mod encoding;
 mod endings;
+mod error_causes;
+mod executors;
+mod interop;
 mod many_waits;
 mod operations;
 mod round_trip;
+mod spans;
 mod type_names;
 
 use raft_once::Network;

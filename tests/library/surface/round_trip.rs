@@ -5,7 +5,7 @@ use std::fmt::Debug;
 use std::net::SocketAddr;
 use std::ops::Not;
 
-use raft_once::{ClaimError, EncodeError, Error, Network, Once, OnceMap};
+use raft_once::{EncodeError, Encoding, Error, Network, Once, OnceConfig, OnceMap};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer, Serialize};
 
@@ -39,37 +39,30 @@ enum Role {
 }
 
 #[tokio::test]
-async fn variant_after_a_skipped_variant_is_refused_on_every_write_path() {
-    fn is_refused<R>(result: &Result<R, ClaimError<Role>>) -> bool {
-        matches!(
-            result,
-            Err(ClaimError::Encoding(
-                Role::Guest,
-                EncodeError::Unreadable(_)
-            ))
-        )
-    }
+async fn variant_after_a_skipped_variant_survives_on_every_write_path() {
     let network = network().await;
-    let reason = store(&network, Role::Guest).await.unwrap_err();
-    assert!(reason.contains("variant `Guest`"), "{reason}");
+    assert_eq!(store(&network, Role::Guest).await, Ok(Role::Guest));
 
-    let cell = Once::<Role>::writer(&network, "role");
-    assert!(is_refused(&cell.claim(Role::Guest).await));
-    assert!(is_refused(&cell.get_or_init(async || Role::Guest).await));
-    let init = async || Ok::<_, std::io::Error>(Role::Guest);
-    assert!(cell.get_or_try_init(init).await.is_err());
-    assert_eq!(cell.read_linearizable().await.unwrap(), None);
+    let cells = ["claim", "init", "exclusive"].map(|id| Once::<Role>::writer(&network, id));
+    let init = async || Role::Guest;
+    cells[0].claim(Role::Guest).await.unwrap();
+    cells[1].get_or_init(init).await.unwrap();
+    cells[2].get_or_init_exclusive(init).await.unwrap();
+    assert!(cells.iter().all(|cell| cell.read() == Some(Role::Guest)));
 
     let map = OnceMap::<u8, Role>::writer(&network, "roles");
-    assert!(map.write(1, Role::Guest).await.is_err());
-    assert!(is_refused(&map.claim(1, Role::Guest).await));
-    assert!(is_refused(&map.get_or_init(1, async || Role::Guest).await));
-    assert_eq!(map.get(&1).await.unwrap(), None);
+    map.write(0, Role::Guest).await.unwrap();
+    map.claim(1, Role::Guest).await.unwrap();
+    map.get_or_init(2, init).await.unwrap();
+    map.get_or_init_exclusive(3, init).await.unwrap();
+    for key in 0..4 {
+        assert_eq!(map.get(&key).await, Ok(Some(Role::Guest)));
+    }
     network.shutdown().await;
 }
 
 #[tokio::test]
-async fn omitted_field_is_refused_even_if_the_bytes_encode_the_same_again() {
+async fn omitted_field_survives_even_if_its_misreading_encodes_the_same() {
     #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
     struct Account {
         #[serde(default, skip_serializing_if = "Not::not")]
@@ -81,16 +74,15 @@ async fn omitted_field_is_refused_even_if_the_bytes_encode_the_same_again() {
         admin,
         quota: Some(0),
     };
-    let reason = store(&network, account(false)).await.unwrap_err();
-    assert!(reason.contains("field `admin`"), "{reason}");
+    assert_eq!(store(&network, account(false)).await, Ok(account(false)));
     assert_eq!(store(&network, account(true)).await, Ok(account(true)));
     network.shutdown().await;
 }
 
 #[tokio::test]
-async fn other_disagreements_about_positions_and_types_are_refused() {
+async fn other_disagreements_about_positions_and_types_survive_or_are_refused() {
     /// The alias puts `Guest` at its written index in the list of names that serde reports.
-    #[derive(Clone, Debug, Serialize, Deserialize)]
+    #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
     enum Aliased {
         #[serde(skip)]
         #[expect(dead_code, reason = "it only shifts the other variants")]
@@ -99,21 +91,20 @@ async fn other_disagreements_about_positions_and_types_are_refused() {
         Guest,
         Admin,
     }
-    #[derive(Clone, Debug, Serialize, Deserialize)]
+    #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
     enum WriteOnly {
         #[serde(skip_deserializing)]
         Legacy,
         Current,
     }
-    #[derive(Clone, Debug, Serialize, Deserialize)]
+    #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
     struct OneWay {
         #[serde(skip_serializing)]
-        #[expect(dead_code, reason = "it takes the bytes of the next field")]
         password: u8,
         #[serde(skip_deserializing)]
         uses: u8,
     }
-    #[derive(Clone, Debug, Serialize, Deserialize)]
+    #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
     #[serde(from = "Reversed")]
     struct Range {
         min: u8,
@@ -129,26 +120,26 @@ async fn other_disagreements_about_positions_and_types_are_refused() {
             Self { min, max }
         }
     }
-    #[derive(Clone, Debug, Serialize, Deserialize)]
+    #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
     struct Count(#[serde(deserialize_with = "from_signed")] u64);
     fn from_signed<'de, D: Deserializer<'de>>(from: D) -> Result<u64, D::Error> {
         i64::deserialize(from).map(i64::unsigned_abs)
     }
 
     let network = network().await;
-    store(&network, Aliased::Guest).await.unwrap_err();
+    assert_eq!(store(&network, Aliased::Guest).await, Ok(Aliased::Guest));
     store(&network, WriteOnly::Legacy).await.unwrap_err();
-    store(&network, Count(4)).await.unwrap_err();
+    assert_eq!(store(&network, Count(4)).await, Ok(Count(4)));
     let one_way = OneWay {
         password: 1,
         uses: 2,
     };
     store(&network, one_way).await.unwrap_err();
-    // Read back, the list has the same elements in another order.
+    // Read by position, the list would have the same elements in another order.
     let ranges = vec![Range { min: 1, max: 2 }, Range { min: 2, max: 1 }];
-    store(&network, ranges).await.unwrap_err();
+    assert_eq!(store(&network, ranges.clone()).await, Ok(ranges));
     let roles: HashMap<_, _> = (0..20).map(|user| (user, Role::Guest)).collect();
-    store(&network, roles).await.unwrap_err();
+    assert_eq!(store(&network, roles.clone()).await, Ok(roles));
     network.shutdown().await;
 }
 
@@ -237,6 +228,10 @@ async fn types_that_normalize_when_deserialized_are_stored() {
         age: 150,
         features: vec![Feature::Search],
     };
+    let config = OnceConfig::new().encoding(Encoding::SelfDescribing);
+    let named = Once::<User>::writer_with_config(&network, "named", config);
+    named.write(written.clone()).await.unwrap();
+    assert_eq!(named.get_ref(), Some(&normalized));
     assert_eq!(store(&network, written).await, Ok(normalized));
     network.shutdown().await;
 }
