@@ -1,103 +1,79 @@
-//! A service that makes its configuration once, whichever of its replicas comes first.
+//! Cluster-wide initialization: one replica creates a bucket, and all replicas get its name.
 //!
 //! ```console
 //! $ cargo run --example get_or_init
 //! ```
 //!
-//! Three replicas start at the same moment, find no configuration, and each begins to make one.
-//! All of them end up with the same one: the first that was committed. A fourth replica that comes
-//! later gets it too, and does not even begin. The program ends with status 0 if it was so.
+//! Each replica runs `serve`. The rest starts three of them, kills them all, and restarts one.
+
+mod replicas;
 
 use std::error::Error;
-use std::net::UdpSocket;
 use std::time::Duration;
 
-use raft_once::{Network, Once, OnceConfig, Secret};
+use raft_once::{Encoding, Network, Once, OnceConfig};
+use replicas::Replicas;
 use serde::{Deserialize, Serialize};
 
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-struct ServiceConfig {
-    made_by: String,
+#[derive(Serialize, Deserialize)]
+struct Storage {
+    bucket: String,
     shards: u32,
-    token_salt: u64,
 }
 
-/// What every replica does when it starts.
-async fn configure(replica: &str, network: &Network) -> Result<ServiceConfig, Box<dyn Error>> {
-    // The type name keeps the cell the same when the type moves or the compiler changes.
-    let settings = OnceConfig::new().type_name("shop.ServiceConfig.v1");
-    let config = Once::<ServiceConfig>::writer_with_config(network, "service-config", settings);
+async fn serve(name: &str, network: &Network) -> Result<(), Box<dyn Error>> {
+    // With these two settings, a later release can move `Storage` and add fields to it.
+    let config = OnceConfig::new()
+        .type_name("shop.Storage")
+        .encoding(Encoding::SelfDescribing);
+    let cell = Once::<Storage>::writer_with_config(network, "storage", config);
+    let storage = cell.get_or_try_init_exclusive(|| create(name)).await?;
+    println!(
+        "{name} uses {} with {} shards",
+        storage.bucket, storage.shards
+    );
+    // This replica is a voter, which the others need.
+    network.stopped().await;
+    Ok(())
+}
 
-    // Guaranteed: every caller, on every node, gets the one value that won; and where a value is
-    // decided already, the closure is not run. *Not* guaranteed: that only one closure runs. Here
-    // up to three do, and the configurations of two are thrown away. So the closure may be
-    // expensive, but must do no harm when it is run for nothing. If it would: `claim` first, then
-    // act (see the example `election`).
-    let make = || async {
-        println!("{replica}: no configuration yet, making one ...");
-        tokio::time::sleep(Duration::from_millis(300)).await;
-        ServiceConfig {
-            made_by: replica.to_string(),
-            shards: 16,
-            token_salt: rand::random(),
-        }
-    };
-    let decided = config.get_or_init(make).await?.clone();
-    println!("{replica}: runs with {decided:?}");
-    Ok(decided)
+/// Stands for a request to an object store.
+async fn create(name: &str) -> std::io::Result<Storage> {
+    println!("{name} creates the bucket");
+    tokio::time::sleep(Duration::from_millis(300)).await;
+    let bucket = format!("bucket-{:08x}", rand::random::<u32>());
+    Ok(Storage { bucket, shards: 16 })
 }
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
-    let voters = three_voters("shop").await?;
-
-    let (a, b, c) = tokio::try_join!(
-        configure("replica a", &voters[0]),
-        configure("replica b", &voters[1]),
-        configure("replica c", &voters[2]),
-    )?;
-
-    // More replicas need no more voters: they join with a ticket, which is itself a secret.
-    let observer = Network::join(voters[0].ticket()).await?;
-    let late = configure("replica d, late", &observer).await?;
-
-    for node in voters.iter().chain([&observer]) {
-        node.shutdown().await;
+    if let Some((name, network)) = replicas::start().await? {
+        return serve(&name, &network).await;
     }
-    if [&b, &c, &late] != [&a; 3] {
-        return Err(format!(
-            "expected four equal configurations, saw {:?}",
-            [a, b, c, late]
-        )
-        .into());
+    let mut replicas = Replicas::new()?;
+    for name in ["a", "b", "c"] {
+        replicas.start(name)?;
     }
-    if late.made_by.contains("late") {
-        return Err("the late replica made a configuration although there was one".into());
+    let (mut creations, mut used) = (0, Vec::new());
+    replicas.until(|line| {
+        creations += u32::from(line.contains("creates"));
+        used.extend(storage_in(line));
+        (used.len() == 3).then_some(())
+    })?;
+
+    // The value is on the disk, so a replica can restart without a quorum.
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    for name in ["a", "b", "c"] {
+        replicas.kill(name)?;
     }
-    println!("four replicas, one configuration, made by {}", a.made_by);
+    replicas.start("a")?;
+    used.push(replicas.until(storage_in)?);
+    if creations != 1 || used.iter().any(|storage| *storage != used[0]) {
+        return Err(format!("{creations} buckets were created, and {used:?} are used").into());
+    }
     Ok(())
 }
 
-/// Three voters in this one process, in memory, on free loopback ports. A real service has one
-/// voter per machine, with a `data_dir`, and the addresses and the secret in its settings.
-async fn three_voters(network: &str) -> Result<Vec<Network>, Box<dyn Error>> {
-    let bind = || UdpSocket::bind("127.0.0.1:0");
-    // All three are bound before any is released, so that no two ports are the same.
-    let sockets = [bind()?, bind()?, bind()?];
-    let mut list = Vec::new();
-    for (name, socket) in ["a", "b", "c"].into_iter().zip(&sockets) {
-        list.push((name, socket.local_addr()?.to_string()));
-    }
-    drop(sockets);
-    let secret = Secret::generate();
-    let mut voters = Vec::new();
-    for (name, _) in &list {
-        let voter = Network::builder(network)
-            .voters(list.clone())
-            .name(*name)
-            .secret(secret.clone())
-            .in_memory();
-        voters.push(voter.start().await?);
-    }
-    Ok(voters)
+fn storage_in(line: &str) -> Option<String> {
+    Some(line.split_once(" uses ")?.1.into())
 }

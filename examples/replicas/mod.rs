@@ -1,6 +1,8 @@
 //! Three replicas of a service as three processes on this machine, so that an example can kill
 //! them. Real ones run on three machines, with the same environment.
 
+#![allow(dead_code, reason = "each example uses its own part")]
+
 use std::error::Error;
 use std::io::{BufRead, BufReader};
 use std::net::UdpSocket;

@@ -171,8 +171,9 @@ impl Task {
     /// [`ensure_once`](Self::ensure_once).
     ///
     /// If no majority of the voters answers within a second, a voter looks at its own disk. So a
-    /// replica can start again in an outage, if the task had succeeded before. It may miss a reset
-    /// that others have made since. Otherwise this waits until a majority answers, for as long as
+    /// replica can start again in an outage, if the task had succeeded before. (The disk learns that
+    /// with the next write, at shutdown, or after ten idle seconds.) It may miss a reset that others
+    /// have made since. Otherwise this waits until a majority answers, for as long as
     /// [`wait_at_most`](Self::wait_at_most) allows. A ticket that the voters refuse ends the wait.
     ///
     /// # Errors

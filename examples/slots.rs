@@ -1,0 +1,75 @@
+//! Slot elections: three replicas compete for six slots, and each slot gets exactly one owner.
+//!
+//! ```console
+//! $ cargo run --example slots
+//! ```
+//!
+//! Each replica runs `serve`. The rest starts three of them, and counts the owners.
+
+mod replicas;
+
+use std::error::Error;
+use std::time::Duration;
+
+use raft_once::{Claim, ClaimError, Network, OnceConfig, OnceMap, Pending, Version};
+use replicas::Replicas;
+
+const SLOTS: u64 = 6;
+
+async fn serve(name: &str, network: &Network) -> Result<(), Box<dyn Error>> {
+    let config = OnceConfig::new().type_name("chain.Proposers");
+    let proposers = OnceMap::<u64, String>::writer_with_config(network, "proposers", config);
+    for slot in 0..SLOTS {
+        if let Some(token) = elect(&proposers, slot, name).await? {
+            println!("{name} owns slot {slot}, with fencing token {token}");
+            // The work of a slot, during which another replica takes the next one.
+            tokio::time::sleep(Duration::from_millis(200)).await;
+        }
+    }
+    println!("{name} is done");
+    // This replica is a voter, which the others need.
+    network.stopped().await;
+    Ok(())
+}
+
+/// Returns the fencing token if this replica owns the slot.
+async fn elect(
+    proposers: &OnceMap<u64, String>,
+    slot: u64,
+    me: &str,
+) -> Result<Option<Version>, ClaimError<String>> {
+    let mut pending = Pending::from(me.to_string());
+    loop {
+        match proposers.claim(slot, pending).await {
+            Ok(Claim::Won(version)) => return Ok(Some(version)),
+            // After a restart, a replica loses to its own earlier claim.
+            Ok(Claim::Lost {
+                winner, version, ..
+            }) => return Ok((winner == me).then_some(version)),
+            // The claim may have won, which retrying the same proposal reveals.
+            Err(ClaimError::Offline(same)) => pending = same,
+            Err(error) => return Err(error),
+        }
+    }
+}
+
+#[tokio::main]
+async fn main() -> Result<(), Box<dyn Error>> {
+    if let Some((name, network)) = replicas::start().await? {
+        return serve(&name, &network).await;
+    }
+    let mut replicas = Replicas::new()?;
+    for name in ["a", "b", "c"] {
+        replicas.start(name)?;
+    }
+    let (mut owners, mut done) = (0, 0);
+    replicas.until(|line| {
+        owners += u64::from(line.contains(" owns "));
+        done += u32::from(line.ends_with(" is done"));
+        (done == 3).then_some(())
+    })?;
+    if owners != SLOTS {
+        return Err(format!("{SLOTS} slots have {owners} owners").into());
+    }
+    Ok(())
+}
