@@ -131,7 +131,8 @@ debug_is_display!(EncodeError);
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
     "the committed value ({bytes} bytes) is not a {type_name}: {reason}; \
-     open the cell with the type that wrote it"
+     open the cell with the type that wrote it. A type can change only if it was stored with \
+     Encoding::SelfDescribing, and a new field needs #[serde(default)]"
 )]
 pub struct DecodeError {
     /// The name of the type that was asked for.
@@ -226,7 +227,7 @@ pub(crate) fn encode_readable_value<T: Serialize + DeserializeOwned>(
             round_trip::verify_named(&normalized, &decoded)
         })
     })?;
-    let is_misread = |bytes: &[u8]| catch_panic(|| decode_positional::<T>(bytes)).is_ok();
+    let is_misread = |stored: &[u8]| catch_panic(|| decode_positional::<T>(stored)).is_ok();
     self_describing::disambiguate(&mut bytes, bytes_max, is_misread)?;
     Ok(bytes)
 }

@@ -11,6 +11,7 @@ use std::sync::{OnceLock, mpsc};
 use std::time::Duration;
 use std::{io, thread};
 
+use futures::future::BoxFuture;
 use tokio::runtime::{Builder, EnterGuard, Handle};
 use tokio::time::{Instant, Sleep, Timeout};
 
@@ -55,6 +56,15 @@ pub(crate) fn in_runtime<F: Future + Unpin>(mut future: F) -> impl Future<Output
         let _context = enter();
         Pin::new(&mut future).poll(cx)
     })
+}
+
+/// Like [`in_runtime`], and erases the future's type. That keeps the caller's future small, and spares
+/// the user's compiler from proving `Send` through iroh, which can exceed its recursion limit.
+pub(crate) fn boxed_in_runtime<'a, T: 'a>(
+    future: impl Future<Output = T> + Send + 'a,
+) -> impl Future<Output = T> + Send + 'a {
+    let erased: BoxFuture<'a, T> = Box::pin(future);
+    in_runtime(erased)
 }
 
 pub(crate) fn sleep(duration: Duration) -> Sleep {

@@ -37,7 +37,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use futures::executor::block_on;
 
-use crate::executor::in_runtime;
+use crate::executor::boxed_in_runtime;
 use crate::id::Version;
 use crate::network::Denied;
 use crate::network::voter_list::check_voter_name;
@@ -127,7 +127,7 @@ pub async fn save(network: &Network, file: &File) -> Result<Backup, BackupError>
     let mut last = BackupError::Offline;
     for _ in 0..TRIES_MAX {
         // It may have broken off: each begins anew.
-        match in_runtime(Box::pin(receive(network, file))).await {
+        match boxed_in_runtime(receive(network, file)).await {
             Ok(true) => return check(file).await,
             Ok(false) => {}
             Err(error @ BackupError::Voter(_)) => last = error,
@@ -255,6 +255,6 @@ pub async fn restore(
 async fn on_disk<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, BackupError> + Send + 'static,
 ) -> Result<T, BackupError> {
-    let done = in_runtime(Box::pin(async { tokio::task::spawn_blocking(work).await })).await;
+    let done = boxed_in_runtime(async { tokio::task::spawn_blocking(work).await }).await;
     done.unwrap_or_else(|ended| Err(BackupError::File(ended.into())))
 }

@@ -35,7 +35,7 @@ use follower::Follower;
 use view::ViewContext;
 use views::Views;
 
-use crate::executor::in_runtime;
+use crate::executor::{boxed_in_runtime, in_runtime};
 use crate::id::{GroupId, NodeId};
 use crate::metrics::Counts;
 use crate::network::{Denied, Links, responds, until_sure, until_voter_linked};
@@ -208,10 +208,10 @@ impl Client {
             let command = ask.check().unwrap_or(None);
             check_ask(&ask, command.as_ref(), scope).map_err(NoAnswer::Denied)?;
         }
-        // In a box, so that the futures of programs stay small.
-        let answer =
-            Box::pin(async { timeout_at(deadline, self.ask_in_turn(&ask, deadline)).await });
-        in_runtime(answer).await.unwrap_or(Err(NoAnswer::Offline))
+        let answer = async { timeout_at(deadline, self.ask_in_turn(&ask, deadline)).await };
+        boxed_in_runtime(answer)
+            .await
+            .unwrap_or(Err(NoAnswer::Offline))
     }
 
     /// Asks one voter after the other, again and again: the next one also if this one is silent. A

@@ -324,19 +324,20 @@ impl Leases {
     /// call this in a loop:
     ///
     /// ```
-    /// # use raft_once::{Network, lease::Leases};
+    /// # use std::sync::Arc;
+    /// # use raft_once::{Network, lease::{Lease, Leases}};
     /// # #[tokio::main(flavor = "current_thread")]
     /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// # let network = Network::new("demo").await?;
     /// # let (_, mut orders) = tokio::sync::mpsc::channel::<u64>(1);
     /// # let leases = Leases::new(&network, "shop");
     /// loop {
-    ///     let work = async |_lease| {
+    ///     let term = leases.lead_once("shipper", async |lease: Arc<Lease>| {
     ///         while let Some(order) = orders.recv().await {
-    ///             println!("shipping {order}");
+    ///             println!("shipping {order} with fencing token {}", lease.token());
     ///         }
-    ///     };
-    ///     if leases.lead_once("shipper", work).await?.is_some() {
+    ///     });
+    ///     if term.await?.is_some() {
     ///         break;
     ///     }
     /// }

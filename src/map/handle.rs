@@ -365,7 +365,8 @@ where
     V: Serialize + DeserializeOwned + Send + 'static,
 {
     /// Offers a value for a slot and says whether it won, as [`Once::claim`](crate::Once::claim).
-    /// A [`Pending`] belongs to its key.
+    /// A [`Pending`] belongs to its key. A claim needs a quorum even if the slot is decided, so call
+    /// [`get`](Self::get) first if a replica must find its slots again during an outage.
     ///
     /// The version is a fencing token: of two decisions of one map the later one has the greater
     /// version.

@@ -36,7 +36,7 @@ use tokio_util::task::task_tracker::TaskTrackerToken;
 use crate::client::Client;
 use crate::clock::Clock;
 use crate::codec::AtMost;
-use crate::executor::in_runtime;
+use crate::executor::boxed_in_runtime;
 #[cfg(feature = "jobs")]
 use crate::id::NetworkId;
 use crate::id::{NodeId, ProposalId};
@@ -295,7 +295,7 @@ impl Network {
     /// The voters that do not reach each other, as they say themselves: each that is linked to this
     /// node, and runs a later release than 0.1.0. Cancel safe.
     pub async fn broken_links(&self) -> Vec<BrokenLink> {
-        in_runtime(Box::pin(network::broken_links(&self.node.links))).await
+        boxed_in_runtime(network::broken_links(&self.node.links)).await
     }
 
     /// The members of the network, as its leader sees them now.
@@ -403,7 +403,7 @@ impl Network {
     ///
     /// Call it again to finish what a dropped call began.
     pub async fn shutdown(&self) {
-        in_runtime(Box::pin(self.node.shut_down())).await;
+        boxed_in_runtime(self.node.shut_down()).await;
     }
 
     /// Cuts this node off from a voter, or ends that: on a real network, at this end. Links to and

@@ -10,13 +10,14 @@ use super::health::VoterHealth;
 use super::start::Node;
 use super::{MembersError, Network};
 use crate::client::NoAnswer;
-use crate::executor::{in_runtime, timeout};
+use crate::executor::{boxed_in_runtime, timeout};
 use crate::id::{GroupId, NodeId, Version};
 use crate::limits::Limits;
 use crate::metrics::Metrics;
 use crate::network::first_start::{
     MOST_LOST, Waiting, guest_remedy, have_most_lost, is_bootstrapping, seen_by_observer,
 };
+use crate::network::{Links, Peer};
 use crate::server::{Ask, Response};
 
 /// How long a node that is not ready waits before it says what it waits for.
@@ -143,7 +144,7 @@ impl NetworkStatus {
             committed
         };
         let probed = network.down().run_until_cancelled(probe);
-        let probed = in_runtime(Box::pin(probed)).await;
+        let probed = boxed_in_runtime(probed).await;
         probed.unwrap_or(Err(NoAnswer::NetworkDown))?;
         Ok(network.status())
     }
@@ -199,6 +200,17 @@ impl fmt::Debug for Network {
     }
 }
 
+/// Explains a voter that is connected but not part of the cluster.
+fn why_not_joined(links: &Links, peer: &Peer, name: &str) -> String {
+    if is_bootstrapping(links, peer) {
+        "it is still joining the cluster".into()
+    } else if have_most_lost(links) {
+        "its data directory is empty".into()
+    } else {
+        format!("its data directory is empty; {}", guest_remedy(name))
+    }
+}
+
 pub(super) fn of(node: &Node) -> NetworkStatus {
     let links = &node.links;
     let raft = node.server.as_ref().and_then(|server| server.raft());
@@ -224,15 +236,9 @@ pub(super) fn of(node: &Node) -> NetworkStatus {
             node_id,
             health: node_id.and_then(|id| health.get(&id).copied()),
             linked: is_own || (peer.is_some() && !is_guest),
-            error: if !is_guest {
-                trouble.map(|trouble| trouble.to_string())
-            } else if peer.is_some_and(|peer| is_bootstrapping(links, &peer)) {
-                Some("it is still joining the cluster".into())
-            } else if have_most_lost {
-                Some("its data directory is empty".into())
-            } else {
-                let remedy = guest_remedy(&contact.name);
-                Some(format!("its data directory is empty; {remedy}"))
+            error: match peer.filter(|_| is_guest) {
+                Some(peer) => Some(why_not_joined(links, &peer, &contact.name)),
+                None => trouble.map(|trouble| trouble.to_string()),
             },
             name: contact.name,
             addr: contact.addr,

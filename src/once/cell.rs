@@ -110,7 +110,8 @@ impl<T> Cell<T> {
                     Ok(())
                 }
                 Err(error) => {
-                    tracing::warn!(group = ?self.group(), %error, "a cell cannot be read here");
+                    let store_id = self.view().name.as_ref().map(CellName::store);
+                    tracing::warn!(store_id, group = ?self.group(), %error, "a cell cannot be read here");
                     Err(error)
                 }
             }

@@ -96,6 +96,7 @@ where
     let is_over = || until.is_some_and(|until| until <= Instant::now());
     // One id until an action starts: a claim may hold although its answer was lost.
     let mut guard = ClaimGuard::new(steps);
+    let mut has_logged_wait = false;
     let ran = loop {
         if has_succeeded(steps).await {
             return Ok(());
@@ -113,6 +114,10 @@ where
         }
         if left == Some(Duration::ZERO) || steps.tasks.hold().network().is_refused() {
             break ran;
+        }
+        if !std::mem::replace(&mut has_logged_wait, true) {
+            let reason = steps.tasks.hold().network().status().reason();
+            tracing::warn!(task = steps.name, reason, "waiting for a quorum");
         }
         sleep(Duration::from_millis(AGAIN_MS)).await;
     };

@@ -168,7 +168,8 @@ impl Task {
     /// ```
     ///
     /// If the action needs a `&mut` connection or consumes a value, use
-    /// [`ensure_once`](Self::ensure_once).
+    /// [`ensure_once`](Self::ensure_once). A failure is permanent until the task is reset, unless you
+    /// choose [`retry_failed`](Self::retry_failed).
     ///
     /// If no majority of the voters answers within a second, a voter looks at its own disk. So a
     /// replica can start again in an outage, if the task had succeeded before. (The disk learns that

@@ -44,6 +44,9 @@
 //! process does not report for 15 seconds. That process may still run, so attempts can overlap.
 //! Each attempt has a number, and a version that you can use as a fencing token.
 //!
+//! A task that has failed stays so until it is reset, which [`Task::retry_failed`] does at the next
+//! deployment.
+//!
 //! A *generation* begins when a task is created or reset. A process that was paused before a
 //! reset may still start the action once. The voters refuse its outcome.
 //!

@@ -21,7 +21,8 @@ const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
 ///
 /// They use no sockets, files or threads, so tests can run in parallel. All timers and the cluster's
 /// clock follow tokio's, so with `#[tokio::test(start_paused = true)]` elections and TTLs take no real
-/// time. Voters are numbered from 0 and named `a`, `b`, `c` and so on.
+/// time. (Paused time stands still during `spawn_blocking`, so call the cluster from `thread::spawn`
+/// instead.) Voters are numbered from 0 and named `a`, `b`, `c` and so on.
 ///
 /// ```
 /// use raft_once::Once;

@@ -151,8 +151,11 @@ fn describe(
             builder = builder.round_trip_ms(ms);
         }
     } else {
-        let voters = listed.as_deref();
-        tracing::info!(name, voters, "this replica is no voter, so it observes");
+        tracing::info!(
+            name,
+            voters = listed,
+            "this replica is no voter, so it observes"
+        );
     }
     if let Some(secret) = variables.credential(SECRET_FILE)? {
         builder = builder.secret(secret.as_str());

@@ -11,7 +11,7 @@ use std::time::Duration;
 use super::voter_store::DataLocation;
 use super::{Network, NetworkError};
 use crate::clock::Clock;
-use crate::executor::in_runtime;
+use crate::executor::boxed_in_runtime;
 use crate::limits::{JobRules, Limits};
 use crate::network::voter_list::VoterList;
 use crate::network::{Contact, Secret, SecretError, Ticket, TicketScope};
@@ -292,7 +292,7 @@ impl NetworkBuilder {
     /// Dropping the future stops what was started. A data directory may be in use until a
     /// recovery that had begun has ended.
     pub async fn start(self) -> Result<Network, NetworkError> {
-        in_runtime(Box::pin(launch::start(self))).await
+        boxed_in_runtime(launch::start(self)).await
     }
 
     /// A ticket of the network that is described, for applications: with [`TicketScope::run`].

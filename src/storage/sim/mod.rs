@@ -170,7 +170,7 @@ impl SimDisk {
         if state.held && tokio::runtime::Handle::try_current().is_err() {
             state.syncing += 1;
             self.tell();
-            let held = |state: &mut State| state.held;
+            let held = |now: &mut State| now.held;
             state = self.0.changed.wait_while(state, held).unwrap();
             state.syncing -= 1;
         }
