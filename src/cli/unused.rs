@@ -25,6 +25,11 @@ const JSON: Setting = Setting("json", "--json", "");
 const TTL: Setting = Setting("ttl", "--ttl", "");
 const PASS_TICKET: Setting = Setting("pass_ticket", "--pass-ticket", "");
 const VOTERS: Setting = Setting("voters", "--voters", "ONCE_VOTERS");
+const OTHER_SECRET: Setting = Setting(
+    "other_secret_file",
+    "--other-secret-file",
+    "ONCE_OTHER_SECRET_FILE",
+);
 const COMMAND_USER: Setting = Setting("command_user", "--command-user", "ONCE_COMMAND_USER");
 
 /// The options of `once serve` that only a worker uses.
@@ -172,6 +177,10 @@ impl<'a> OptionCheck<'a> {
             }
             Verb::ApiService(args) => {
                 self.unused(&[VOTERS], "the APIService names a Service");
+                self.unused(
+                    &[OTHER_SECRET],
+                    "only the main secret signs the certificate",
+                );
                 self.shadowed_secret(&args.cluster);
             }
             Verb::Secret(_) | Verb::Completions { .. } | Verb::Man { .. } => {

@@ -44,6 +44,7 @@ ONCE_TICKET_FILE=none once secret -v => ONCE_TICKET_FILE
 once completions bash --as web => --as
 once secret --out secret && ONCE_SECRET=other once ticket --secret-file secret => ONCE_SECRET
 once ticket --secret-file secret -n shop =>
+once apiservice --secret-file secret --other-secret-file secret => --other-secret-file
 koncli once check a --as web => --as
 once get b -o yaml | once apply -n shop -f - => shop";
     check(&Lab::new(), cases);
