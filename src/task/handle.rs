@@ -7,7 +7,7 @@ use std::time::Duration;
 use super::attempt::{Attempt, Claimed, Ran};
 use super::claim_guard::ClaimGuard;
 use super::ensure::{EnsureError, ensure};
-use super::run::{Reset, RunOptions, run, single_attempt};
+use super::run::{PendingReset, RunOptions, run, single_attempt};
 use super::status::Status;
 use super::steps::Steps;
 use super::{ClaimId, Outcome, Policy, TaskError, Tasks};
@@ -90,7 +90,7 @@ impl Task {
     /// [`TaskError::Denied`].
     #[must_use]
     pub fn retry_failed(mut self) -> Self {
-        self.options.reset = Reset::IfFailed;
+        self.options.reset = PendingReset::IfFailed;
         self
     }
 

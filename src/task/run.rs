@@ -29,14 +29,14 @@ const CANCELLED: &str = "cancelled while the action was running; it may have had
 pub(super) struct RunOptions {
     /// Bounds the wait for other processes.
     pub(super) timeout: Option<Duration>,
-    pub(super) reset: Reset,
+    pub(super) reset: PendingReset,
     /// The action can be called only once.
     pub(super) is_single_attempt: bool,
 }
 
 /// Whether a call resets the task before it claims it.
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) enum Reset {
+pub(super) enum PendingReset {
     #[default]
     No,
     IfFailed,
@@ -46,19 +46,19 @@ pub(super) enum Reset {
 }
 
 /// Performs `reset`, and advances it so that a retry after an error continues where this left off.
-async fn reset_first(steps: &Steps, reset: &mut Reset) -> Result<(), TaskError> {
-    if let Reset::IfFailed = reset {
+async fn reset_first(steps: &Steps, reset: &mut PendingReset) -> Result<(), TaskError> {
+    if let PendingReset::IfFailed = reset {
         let failed = steps
             .status()
             .await?
             .filter(|status| status.state == State::Failed);
-        *reset = failed.map_or(Reset::No, |status| Reset::At(status.version));
+        *reset = failed.map_or(PendingReset::No, |status| PendingReset::At(status.version));
     }
-    if let Reset::At(seen) = *reset {
+    if let PendingReset::At(seen) = *reset {
         steps
             .commit(steps.tasks.new_claim_id(), seen, TaskStep::Reset)
             .await?;
-        *reset = Reset::No;
+        *reset = PendingReset::No;
     }
     Ok(())
 }
