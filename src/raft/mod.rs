@@ -291,7 +291,19 @@ impl Raft {
             let confirmed = raft.get_read_linearizer(ReadPolicy::ReadIndex).await;
             confirmed.ok().map(|read| read.read_log_id().index())
         };
-        self.call(confirm).await?
+        // openraft leaves a read waiting for voters that have been removed meanwhile, until its
+        // timeout, and all later reads of this voter queue behind it.
+        let mut status = self.status.clone();
+        loop {
+            let members_at = status.borrow().members.at;
+            tokio::select! {
+                biased;
+                index = self.call(confirm) => return index?,
+                true = async {
+                    status.wait_for(|now| now.members.at != members_at).await.is_ok()
+                } => {}
+            }
+        }
     }
 
     /// Resolves when the log is applied here up to `index`. `None` if this voter stops before.

@@ -51,3 +51,24 @@ async fn leader_that_reaches_one_of_five_lets_the_others_elect_a_leader() {
     let written = async { while cell.write(1).await.is_err() {} };
     within("the majority writes", PATIENCE, written).await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn reads_in_flight_survive_a_change_to_a_single_voter() {
+    let mut cluster = raft_once::testing::Cluster::start(3).await.unwrap();
+    cluster.net().set_delay(ms(20), ms(20));
+    let leader = cluster.leader().await;
+    let node = cluster.voter(leader).clone();
+    let empty = Once::<u32>::reader(&node, "empty");
+    let reads = tokio::spawn(async move {
+        for _ in 0..100 {
+            let read = tokio::time::timeout(ms(500), empty.read_linearizable()).await;
+            assert_eq!(read, Ok(Ok(None)));
+        }
+    });
+    let voter = (["a", "b", "c"][leader], node.local_addr().to_string());
+    node.set_voters([voter]).await.unwrap();
+    for removed in (0..3).filter(|voter| *voter != leader) {
+        cluster.kill(removed);
+    }
+    reads.await.unwrap();
+}
