@@ -3,7 +3,7 @@
 use std::io::Write;
 use std::process::Stdio;
 
-use raft_once::{Network, Once, OnceConfig, Ticket};
+use raft_once::{Encoding, Network, Once, OnceConfig, Ticket};
 
 use super::voter::Voter;
 use crate::support::once::{Lab, ended};
@@ -88,6 +88,32 @@ async fn first_value_of_a_cell_stays_in_a_cluster_and_rust_programs_read_it() {
         .await
         .unwrap();
     assert_eq!(voter.lab.once("cell by-rust no").expect(0), "yes");
+    network.shutdown().await;
+}
+
+#[tokio::main(flavor = "current_thread")]
+#[apply(test_case!)]
+async fn self_describing_values_are_shown_as_json() {
+    let mut voter = Voter::start(":", "");
+    let line = format!("ticket --may admin {} --secret-file secret", voter.voters);
+    let admin = voter.lab.once(&line).expect(0);
+    voter.lab.write_private("admin", &admin);
+    voter.lab.ticket = Some(voter.lab.path("admin"));
+    let network = Network::join(admin.parse::<Ticket>().unwrap());
+    let network = network.await.unwrap();
+    let config = OnceConfig::new().encoding(Encoding::SelfDescribing);
+
+    let value = std::collections::BTreeMap::from([((1, 2), ("\u{9b}2J".to_string(), 0.5))]);
+    let cell = Once::writer_with_config(&network, "config", config.clone());
+    cell.write(value).await.unwrap();
+    let shown = voter.lab.once("cells get config").expect(0);
+    assert!(shown.contains(r#"{"[1,2]":["\u009b2J",0.5]}"#), "{shown}");
+    let json = voter.lab.json("cells get config --json");
+    assert_eq!(json["json"]["[1,2]"][1], 0.5);
+
+    let text = Once::<String>::writer_with_config(&network, "text", config);
+    text.write("yes".into()).await.unwrap();
+    assert_eq!(voter.lab.once("cell text no").expect(0), "yes");
     network.shutdown().await;
 }
 
