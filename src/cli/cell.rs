@@ -12,7 +12,7 @@ use tokio::time::{sleep, timeout};
 
 use super::args::Common;
 use super::cell_args::CellArgs;
-use super::cell_value::{self, BYTES_MAX, CELL_TYPE};
+use super::cell_value::{self, BYTES_MAX, CELL_TYPE, CellBytes};
 use super::cluster::{Cluster, ask_again};
 use super::embedded::LocalCells;
 use super::problem::{ExitResult, FAILED, Problem, RUNNING, UNAVAILABLE};
@@ -67,7 +67,7 @@ fn value_of(given: &OsStr) -> Result<Vec<u8>, Problem> {
     Ok(value)
 }
 
-fn open(cluster: &Cluster, name: &str) -> Once<Vec<u8>> {
+fn open(cluster: &Cluster, name: &str) -> Once<CellBytes> {
     let config = OnceConfig::new().type_name(CELL_TYPE);
     Once::writer_with_config(&cluster.network, name, config)
 }
@@ -76,7 +76,7 @@ async fn write(cluster: &Cluster, name: &str, value: Vec<u8>) -> Result<Vec<u8>,
     let cell = open(cluster, name);
     let offline = Problem::new(UNAVAILABLE, "no majority of the voters answers");
     let offer = || async {
-        let written = cell.write(value.clone()).await;
+        let written = cell.write(CellBytes(value.clone())).await;
         written.map_err(|error| match error {
             Error::Offline(_) => offline.clone(),
             Error::Encoding(_, error) => Problem::usage(error.to_string()),
@@ -88,14 +88,15 @@ async fn write(cluster: &Cluster, name: &str, value: Vec<u8>) -> Result<Vec<u8>,
     cluster.unless_refused(cluster.saying(writing)).await??;
     // What was written, or what was there before, is known here now.
     let known = cell.read_linearizable().await?;
-    known.ok_or(offline)
+    Ok(known.ok_or(offline)?.0)
 }
 
 async fn read(cluster: &Cluster, name: &str) -> Result<Option<Vec<u8>>, Problem> {
     let cell = open(cluster, name);
     let look = || cell.read_linearizable();
     let looking = ask_again(cluster.answer_within, ReadError::Offline, look);
-    Ok(cluster.unless_refused(cluster.saying(looking)).await??)
+    let value = cluster.unless_refused(cluster.saying(looking)).await??;
+    Ok(value.map(|value| value.0))
 }
 
 async fn wait(store: &TaskStore, name: &str) -> Result<Vec<u8>, Problem> {
@@ -103,7 +104,7 @@ async fn wait(store: &TaskStore, name: &str) -> Result<Vec<u8>, Problem> {
         TaskStore::Cluster(cluster) => {
             let cell = open(cluster, name);
             tokio::select! {
-                value = cell.await_value() => Ok(value?),
+                value = cell.await_value() => Ok(value?.0),
                 refused = cluster.say_outages() => Err(refused),
             }
         }
@@ -114,7 +115,10 @@ async fn wait(store: &TaskStore, name: &str) -> Result<Vec<u8>, Problem> {
 /// Only a quorum can confirm that the cell is empty.
 async fn after_timeout(store: &TaskStore, name: &str) -> Result<Vec<u8>, Problem> {
     let value = match store {
-        TaskStore::Cluster(cluster) => open(cluster, name).read_linearizable().await?,
+        TaskStore::Cluster(cluster) => {
+            let value = open(cluster, name).read_linearizable().await?;
+            value.map(|value| value.0)
+        }
         TaskStore::Local(here) => LocalCells(here).read(name)?,
     };
     let empty = format!("nobody has written the cell {name}: use a longer --timeout");

@@ -5,6 +5,8 @@
 //! another type would be another cell, and so have a second winner. A Rust program reads it as
 //! `Once<Vec<u8>>` with the type name of a `String`.
 
+use serde::{Deserialize, Deserializer, Serialize};
+
 use crate::codec::{VALUE_BYTES_CAP, decode_value, encode_value};
 
 /// What the compiler calls their types. They are written down, so that no compiler can change where
@@ -38,10 +40,31 @@ pub(super) fn encode(value: &[u8]) -> Vec<u8> {
 /// The value that a cell holds. If a Rust program has written another type under this name, these are
 /// the bytes of that.
 pub(super) fn decode(encoded: &[u8]) -> Vec<u8> {
-    // The self-describing format distinguishes text from a list of bytes.
-    let text = || decode_value::<String>(encoded).map(String::into_bytes);
-    let decoded = decode_value(encoded).or_else(|_| text());
-    decoded.unwrap_or_else(|_| encoded.into())
+    decode_value(encoded).map_or_else(|_| encoded.into(), |CellBytes(value)| value)
+}
+
+/// A value that is written as a `String` is, and read from text or bytes in either encoding.
+#[derive(Clone, Serialize)]
+#[serde(transparent)]
+pub(super) struct CellBytes(pub(super) Vec<u8>);
+
+impl<'de> Deserialize<'de> for CellBytes {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        #[derive(Deserialize)]
+        #[serde(untagged)]
+        enum TextOrBytes {
+            Text(String),
+            Bytes(Vec<u8>),
+        }
+        // Only the self-describing encoding distinguishes the two.
+        if !deserializer.is_human_readable() {
+            return Vec::deserialize(deserializer).map(Self);
+        }
+        Ok(Self(match TextOrBytes::deserialize(deserializer)? {
+            TextOrBytes::Text(text) => text.into(),
+            TextOrBytes::Bytes(bytes) => bytes,
+        }))
+    }
 }
 
 #[cfg(test)]
