@@ -353,7 +353,7 @@ fn what_a_job_says_does_not_reach_the_terminal_as_it_is() {
 }
 
 #[apply(test_case!)]
-fn history_names_jobs_as_long_as_they_are_there() {
+fn history_names_jobs_also_after_their_deletion() {
     let cluster = Cluster::start();
     let lab = &cluster.lab;
     let job = r#"{"name": "report", "schedule": "0 0 0 1 1 *", "type": "AT_MOST_ONCE",
@@ -366,5 +366,5 @@ fn history_names_jobs_as_long_as_they_are_there() {
     };
     assert_eq!(entry(0), ("job created".into(), "report".into()));
     lab.once(&format!("jobs delete {id}")).expect(0);
-    assert_eq!(entry(1), ("job deleted".into(), id.trim().into()));
+    assert_eq!(entry(1), ("job deleted".into(), "report".into()));
 }
