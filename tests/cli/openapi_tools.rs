@@ -3,6 +3,7 @@
 use serde_json::json;
 
 use super::web::{Node, TOKEN};
+use crate::support::wait::SESSION_TIMEOUT;
 
 const TOOLS: &str = concat!(env!("CARGO_TARGET_TMPDIR"), "/../openapi-tools/bin");
 const FILES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cli/openapi_tools");
@@ -18,7 +19,9 @@ fn run(node: &Node, script: &str) -> String {
     let url = format!("http://{}", node.addr);
     let setup =
         format!("set -e; export PATH='{TOOLS}':$PATH NO_PROXY=127.0.0.1 URL={url} TOKEN={TOKEN}");
-    let went = node.lab.script(&format!("{setup}\n{script}"));
+    let went = node
+        .lab
+        .script_within(&format!("{setup}\n{script}"), SESSION_TIMEOUT);
     assert_eq!(went.code, Some(0), "{}{}", went.out, went.err);
     went.out
 }
@@ -41,7 +44,6 @@ fn schemathesis_finds_nothing_on_any_route() {
     let node = idle_voter();
     let job = json!({"name": "existing", "schedule": "@yearly", "type": "AT_MOST_ONCE", "command": ["true"]});
     node.create(&job).expect(201);
-    // Separate runs keep each below the deadline for one command.
     for phases in ["examples,coverage", "fuzzing", "stateful"] {
         let script = format!(
             "schemathesis --config-file '{FILES}/schemathesis.toml' \

@@ -13,7 +13,10 @@ pub struct Polling {
     pub timeout: Duration,
 }
 
-const REAL_TIME: Polling = Polling {
+/// The same for a script that runs hundreds of commands of a slow tool.
+pub const SESSION_TIMEOUT: Duration = Duration::from_secs(600);
+
+pub const REAL_TIME: Polling = Polling {
     interval: Duration::from_millis(5),
     timeout: HANG_TIMEOUT,
 };

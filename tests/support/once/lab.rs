@@ -8,14 +8,14 @@ use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
 use std::thread::JoinHandle;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use tempfile::TempDir;
 
 use super::build::Build;
 use crate::support::output::Finished;
 use crate::support::ports::free_addr;
-use crate::support::wait::until;
+use crate::support::wait::{HANG_TIMEOUT, Polling, REAL_TIME, until};
 
 /// In a script: waits until there is a file `go`; for ever it does not, so that nothing is left of
 /// a test that failed.
@@ -153,6 +153,10 @@ impl Lab {
 
     /// Runs a script in which `koncli` and `once` are this binary.
     pub fn script(&self, text: &str) -> Finished {
+        self.script_within(text, HANG_TIMEOUT)
+    }
+
+    pub fn script_within(&self, text: &str, timeout: Duration) -> Finished {
         let bin = self.path("bin");
         if fs::create_dir(&bin).is_ok() {
             for name in ["koncli", "once"] {
@@ -166,7 +170,7 @@ impl Lab {
             .arg("-c")
             .arg(text)
             .env("PATH", paths.expect("paths"));
-        ended(command.spawn().expect("sh starts"))
+        ended_within(command.spawn().expect("sh starts"), timeout)
     }
 
     /// Makes a program of this name on the PATH of scripts.
@@ -206,11 +210,19 @@ fn words(line: &str) -> Vec<String> {
     words
 }
 
-pub fn ended(mut child: Child) -> Finished {
+pub fn ended(child: Child) -> Finished {
+    ended_within(child, HANG_TIMEOUT)
+}
+
+pub fn ended_within(mut child: Child, timeout: Duration) -> Finished {
     // Meanwhile: what it says may be more than fits into a pipe.
     let out = child.stdout.take().map(read);
     let err = child.stderr.take().map(read);
-    let code = until("a command ends", || {
+    let polling = Polling {
+        timeout,
+        ..REAL_TIME
+    };
+    let code = polling.until("a command ends", || {
         child
             .try_wait()
             .expect("a child")

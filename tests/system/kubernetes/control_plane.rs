@@ -8,9 +8,9 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use crate::support::netns::{self, Netns};
-use crate::support::once::{Lab, ended};
+use crate::support::once::{Lab, ended_within};
 use crate::support::output::Finished;
-use crate::support::wait::{HANG_TIMEOUT, Polling};
+use crate::support::wait::{HANG_TIMEOUT, Polling, SESSION_TIMEOUT};
 
 /// Endpoints cannot be on 127.0.0.0/8, so the namespace's loopback device gets these addresses.
 const API_SERVER: &str = "192.0.2.1";
@@ -221,7 +221,8 @@ impl ControlPlane {
     }
 
     pub fn try_run(&self, script: &str) -> Finished {
-        ended(self.command(script).spawn().expect("ip starts"))
+        let child = self.command(script).spawn().expect("ip starts");
+        ended_within(child, SESSION_TIMEOUT)
     }
 
     /// Runs a script that must succeed, and returns its output.
