@@ -22,6 +22,20 @@ const UNTOLD: [&str; 5] = [
     "bincode::",
 ];
 
+/// Returns what a released line has become where a bound was relaxed, which breaks no program: the
+/// values of cells and maps need `Clone` only in the methods that copy them.
+fn with_relaxed_bounds(line: &str) -> String {
+    let has_values = line.contains("> raft_once::Once<") || line.contains("> raft_once::OnceMap<");
+    if line.starts_with("impl") && has_values {
+        line.replace("core::clone::Clone + ", "")
+    } else if line.contains("raft_once::Once<T, WRITER>::claim(") {
+        // Its `impl` block had this bound.
+        format!("{line} where T: core::clone::Clone")
+    } else {
+        line.to_owned()
+    }
+}
+
 fn target() -> &'static Path {
     let tmp = Path::new(env!("CARGO_TARGET_TMPDIR"));
     tmp.parent().expect("it is in the target folder")
@@ -115,7 +129,9 @@ fn nothing_public_has_vanished_since_any_release() {
             continue;
         };
         assert!(!before.is_empty());
-        let missing = before.lines().filter(|line| !now.contains(*line));
+        let missing = before
+            .lines()
+            .filter(|line| !now.contains(*line) && !now.contains(&with_relaxed_bounds(line)));
         let name = release.file_name().into_string().unwrap();
         gone.extend(missing.map(|line| format!("{name}: {line}")));
     }

@@ -70,7 +70,13 @@ fn finalize_upgrade_from(old: Build) {
     let lab = cluster.lab.clone();
     let finalize = std::thread::spawn(move || lab.once("upgrade --finalize"));
     cluster.kill_and_change(leader, Current);
-    finalize.join().expect("no panic").expect(0);
+    let finalized = finalize.join().expect("no panic");
+    if finalized.code != Some(0) {
+        // The new leader responded before the old one was back, and finalizing needs every voter.
+        let refusal = format!("these voters do not answer: {}", NAMES[leader]);
+        assert!(finalized.err.contains(&refusal), "{finalized:?}");
+        cluster.lab.once("upgrade --finalize").expect(0);
+    }
     assert_eq!(upgrade(&cluster)["level"], 3);
     cluster.lab.once("apply -f ttl.yaml").expect(0);
     let kept = cluster.lab.using(old).json("get kept -o json");
