@@ -29,12 +29,14 @@ where
     let hold = writer.hold;
     let view = hold.view();
     let unread = |error: NoAnswer| InitError::unread(error.into());
+    // Taken before the first await, so that the first caller initializes first, as with tokio.
+    let uncontended = view.initializing.try_lock();
     view.looked().await;
-    // Before the lock, so that callers time out side by side in an outage, not one after the other.
+    // Before waiting for the lock, so that in an outage callers time out together, not in turn.
     if let Some(record) = confirm(hold).await.map_err(unread)? {
         return Ok(record);
     }
-    let _one_at_a_time = match view.initializing.try_lock() {
+    let _one_at_a_time = match uncontended {
         Ok(guard) => guard,
         Err(_) => {
             let guard = tokio::select! {
