@@ -15,11 +15,7 @@ pub(crate) const LOG_BYTES_KEPT: u64 = 64 * 1024 * 1024;
 pub(crate) const SNAPSHOT_AFTER_IDLE: Duration = Duration::from_secs(10);
 
 /// Entries in one message to a follower, at most.
-pub(super) const ENTRIES_A_MESSAGE: u64 = 4_096;
-
-/// How far one of openraft's probes may reach: in effect, to the end of the log (see
-/// [`first_append`](super::first_append)). Our log reader bounds the messages instead.
-pub(super) const PROBE_ENTRIES_MAX: u64 = u32::MAX as u64;
+const ENTRIES_A_MESSAGE: u64 = 4_096;
 
 /// The bytes of entries in one message, unless a single one is larger.
 pub(super) const MESSAGE_BYTES_MAX: usize = 1024 * 1024;
@@ -126,7 +122,7 @@ impl Timing {
             // on as if it had them.
             enable_leader_restore: Some(false),
             allow_log_reversion: Some(false),
-            max_payload_entries: PROBE_ENTRIES_MAX,
+            max_payload_entries: ENTRIES_A_MESSAGE,
             snapshot_policy: SnapshotPolicy::LogsSinceLast(LOG_ENTRIES_KEPT),
             max_in_snapshot_log_to_keep: LOG_ENTRIES_KEPT,
             state_machine_channel_size: Some(APPLIES_WAITING_MAX),

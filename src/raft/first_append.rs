@@ -1,19 +1,20 @@
-//! Skips a new leader's search for the end of a follower's log.
+//! Shortens a new leader's search for the end of a follower's log to one round trip.
 //!
-//! openraft finds that point by binary search, and each probe resends up to a megabyte that the
-//! follower already has. No write commits meanwhile, which costs seconds on a long link. But a
-//! granted vote names the voter's last entry. If the leader has that entry too, their logs match up
-//! to it, so one request can replace the search.
+//! openraft finds that point by binary search. Each probe costs a round trip and resends entries
+//! that the follower already has, and no write commits meanwhile. But a granted vote names the
+//! voter's last entry. If the leader has that entry too, one empty AppendEntries request confirms
+//! that their logs match up to it, and the leader answers the remaining probes itself.
 //!
-//! The follower checks this request like any other, so a wrong hint cannot affect safety.
+//! Two invariants keep this safe. A local response reports only what the follower has confirmed in
+//! this term. It also acknowledges no entry of its probe, because openraft would count that as a
+//! fresh heartbeat response, and a linearizable read could be stale.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
-use openraft::raft::AppendEntriesRequest;
+use openraft::raft::{AppendEntriesRequest, StreamAppendError, StreamAppendResult};
 
-use super::config::MESSAGE_BYTES_MAX;
-use super::types::{Types, decode_entry, log_id, position, vote_of};
+use super::types::{LogId, Types, log_id, vote_of};
 use crate::id::NodeId;
 use crate::storage::{Log, LogPosition};
 use crate::sync::lock;
@@ -40,40 +41,20 @@ impl VoterLogEnds {
         }
     }
 
-    /// Returns a request to send instead of `probe`, at most once per vote.
-    ///
-    /// openraft requires the response to lie between the start of its probe and the end of the log at
-    /// that time. The request therefore ends with the first entry of this term, which precedes every
-    /// probe, and [`PROBE_ENTRIES_MAX`](super::config::PROBE_ENTRIES_MAX) lets a probe reach that far.
-    pub(super) fn replace_probe(
+    /// Returns the request that confirms the log end in `voter`'s vote, at most once per vote, and
+    /// only if `log` has that entry.
+    pub(super) fn confirmation(
         &self,
         log: &Log,
         voter: NodeId,
         probe: &AppendEntriesRequest<Types>,
     ) -> Option<AppendEntriesRequest<Types>> {
-        let term = vote_of(&probe.vote).term;
-        let first = position(&probe.entries.first()?.log_id);
-        if first.term >= term {
-            return None;
-        }
-        let end = self
-            .take(term, voter)
-            .filter(|end| end.index >= first.index)?;
-        let stored = log.read(end.index, u64::MAX, MESSAGE_BYTES_MAX).ok()?;
-        let mut stored = stored.into_iter();
-        let prev = stored.next().filter(|entry| entry.at == end)?;
-        let mut entries = Vec::new();
-        for entry in stored {
-            let begins_term = entry.at.term >= term;
-            entries.push(decode_entry(entry).ok()?);
-            if begins_term {
-                break;
-            }
-        }
-        Some(AppendEntriesRequest {
+        let end = self.take(vote_of(&probe.vote).term, voter)?;
+        let stored = log.read(end.index, end.index.checked_add(1)?, 1).ok()?;
+        (stored.first()?.at == end).then(|| AppendEntriesRequest {
             vote: probe.vote,
-            prev_log_id: Some(log_id(prev.at)),
-            entries,
+            prev_log_id: Some(log_id(end)),
+            entries: Vec::new(),
             leader_commit: probe.leader_commit,
         })
     }
@@ -82,5 +63,87 @@ impl VoterLogEnds {
         let mut current = lock(&self.0);
         let is_of_term = current.term == term;
         is_of_term.then(|| current.ends.remove(&voter))?
+    }
+}
+
+/// The part of the leader's log that one follower has confirmed in the leader's term.
+#[derive(Clone, Copy)]
+pub(super) struct ConfirmedPrefix {
+    end: LogId,
+    /// The highest entry that openraft knows to match.
+    reported: Option<LogId>,
+    is_searching: bool,
+}
+
+impl ConfirmedPrefix {
+    pub(super) fn new(end: LogId) -> Self {
+        Self {
+            end,
+            reported: None,
+            is_searching: true,
+        }
+    }
+
+    /// Responds locally to a probe that starts after `prev`, or returns `None` once the search is
+    /// over.
+    ///
+    /// A match at `prev` raises the lower bound of the search. When that makes no more progress, a
+    /// conflict just above it lowers the upper bound, and openraft begins to stream entries.
+    pub(super) fn respond(&mut self, prev: Option<LogId>) -> Option<StreamAppendResult<Types>> {
+        if !self.is_searching {
+            return None;
+        }
+        let upper_bound = if prev > Some(self.end) {
+            self.end.index() + 1
+        } else if prev > self.reported {
+            self.reported = prev;
+            return Some(Ok(prev));
+        } else {
+            self.is_searching = false;
+            self.reported.map_or(0, |reported| reported.index() + 1)
+        };
+        // openraft searches by the index alone. The term puts the conflict outside of every
+        // request, so that it does not count as a response to one.
+        let conflict = log_id(LogPosition {
+            term: u64::MAX,
+            index: upper_bound,
+        });
+        Some(Err(StreamAppendError::Conflict(conflict)))
+    }
+
+    /// Removes the entries that the follower has from `request`, which keeps its last log ID.
+    pub(super) fn trim(&self, request: &mut AppendEntriesRequest<Types>) {
+        let entries = &mut request.entries;
+        let confirmed = entries.partition_point(|entry| entry.log_id <= self.end);
+        if let Some(last) = entries.drain(..confirmed).next_back() {
+            request.prev_log_id = Some(last.log_id);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn at(index: u64) -> LogId {
+        log_id(LogPosition { term: 1, index })
+    }
+
+    fn conflict_index(response: Option<StreamAppendResult<Types>>) -> u64 {
+        let Some(Err(StreamAppendError::Conflict(conflict))) = response else {
+            panic!("not a conflict: {response:?}");
+        };
+        assert!(conflict > at(u64::MAX), "it lies within a request");
+        conflict.index()
+    }
+
+    #[test]
+    fn local_responses_acknowledge_no_entry_and_end_the_search() {
+        let mut prefix = ConfirmedPrefix::new(at(70));
+        assert_eq!(prefix.respond(Some(at(47))), Some(Ok(Some(at(47)))));
+        assert_eq!(conflict_index(prefix.respond(Some(at(71)))), 71);
+        assert_eq!(prefix.respond(Some(at(55))), Some(Ok(Some(at(55)))));
+        assert_eq!(conflict_index(prefix.respond(Some(at(55)))), 56);
+        assert_eq!(prefix.respond(Some(at(55))), None);
     }
 }

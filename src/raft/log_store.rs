@@ -10,7 +10,7 @@ use openraft::OptionalSend;
 use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
 use tokio::sync::oneshot;
 
-use super::config::{APPLY_BYTES, ENTRIES_A_MESSAGE, MESSAGE_BYTES_MAX};
+use super::config::{APPLY_BYTES, MESSAGE_BYTES_MAX};
 use super::election::ElectionTimer;
 use super::types::{
     LogId, RaftEntry, RaftVote, Types, decode_entry, encode_entry, log_id, position, raft_vote,
@@ -113,7 +113,6 @@ impl RaftLogReader<Types> for LogStore {
     /// would have a hole in its log. An error would stop this voter, though a replication that a
     /// new leader has ended may still ask for purged entries.
     async fn limited_get_log_entries(&mut self, from: u64, to: u64) -> io::Result<Vec<RaftEntry>> {
-        let to = to.min(from.saturating_add(ENTRIES_A_MESSAGE));
         let mut entries = self.read(from, to, MESSAGE_BYTES_MAX)?;
         if entries
             .first()

@@ -14,8 +14,8 @@ use openraft::errors::{RPCError, ReplicationClosed, StreamingError};
 use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2};
 use openraft::raft::TransferLeaderError;
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest,
-    TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult,
+    TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use tokio::time::{sleep, timeout};
 
@@ -24,7 +24,7 @@ use super::blocking::Blocking;
 use super::catch_up;
 use super::config::{RPC_TIMEOUT, Timing};
 use super::election::ElectionTimer;
-use super::first_append::VoterLogEnds;
+use super::first_append::{ConfirmedPrefix, VoterLogEnds};
 use super::heartbeat::retransmit;
 use super::messages::{RaftRequest, RaftResponse, StreamKind, ask, unreachable};
 use super::sending::Sending;
@@ -61,6 +61,7 @@ impl RaftNetworkFactory<Types> for Peers {
             state: self.state.clone(),
             blocking: self.blocking.clone(),
             sending: self.sending.clone(),
+            confirmed: None,
             idle: Idle::default(),
             is_for_heartbeats: false,
         }
@@ -84,6 +85,8 @@ pub(super) struct RaftPeer {
     state: VoterState,
     blocking: Blocking,
     sending: Sending,
+    /// openraft creates its peers anew for each term, so this never outlives one.
+    confirmed: Option<ConfirmedPrefix>,
     idle: Idle,
     is_for_heartbeats: bool,
 }
@@ -114,6 +117,29 @@ impl RaftPeer {
         let (idle, sending) = (self.idle.clone(), self.sending.clone());
         let appends = AppendStream::new(stream, requests, idle, sending);
         Ok(stream::unfold(appends, AppendStream::next))
+    }
+
+    /// Returns the response to `probe` if the follower's vote makes it unnecessary to send it.
+    async fn shorten_search(
+        &mut self,
+        probe: &AppendEntriesRequest<Types>,
+    ) -> Rpc<Option<StreamAppendResult<Types>>> {
+        if probe.entries.is_empty() {
+            return Ok(None);
+        }
+        if let Some(request) = self.log_ends.confirmation(&self.log, self.to, probe) {
+            let end = request.prev_log_id;
+            let responses = self.append(stream::iter([request])).await?;
+            // Reading to the end returns the stream to `idle`.
+            for response in responses.collect::<Vec<_>>().await {
+                // After a refusal the probe is sent as it is, and openraft sees its own refusal.
+                if response?.is_ok_and(|matching| matching == end) {
+                    self.confirmed = end.map(ConfirmedPrefix::new);
+                }
+            }
+        }
+        let confirmed = self.confirmed.as_mut();
+        Ok(confirmed.and_then(|prefix| prefix.respond(probe.prev_log_id)))
     }
 
     async fn heartbeat(&self, request: AppendEntriesRequest<Types>) -> Rpc<Vec<Answered>> {
@@ -197,10 +223,19 @@ impl RaftNetworkV2<Types> for RaftPeer {
                 Some(request) if self.is_for_heartbeats => {
                     Ok(stream::iter(self.heartbeat(request.clone()).await?).boxed())
                 }
-                Some(request) => match self.log_ends.replace_probe(&self.log, self.to, request) {
-                    Some(first) => Ok(self.append(stream::iter([first])).await?.boxed()),
-                    None => Ok(self.append(input).await?.boxed()),
-                },
+                Some(request) => {
+                    if let Some(response) = self.shorten_search(request).await? {
+                        return Ok(stream::iter([Ok(response)]).boxed());
+                    }
+                    let confirmed = self.confirmed;
+                    let input = input.map(move |mut next| {
+                        if let Some(confirmed) = confirmed {
+                            confirmed.trim(&mut next);
+                        }
+                        next
+                    });
+                    Ok(self.append(input).await?.boxed())
+                }
             }
         }
         .boxed()

@@ -110,7 +110,13 @@ async fn leader_is_elected_and_commits_when_an_fsync_takes_seconds() {
     for disk in machines.disks.values() {
         disk.set_sync_ms(2_500, 2_500);
     }
-    failover(&mut machines).await;
+    machines.kill(machines.leader().await);
+    let cell = Once::<u64>::writer(machines.nodes.values().next().unwrap(), "failover");
+    // A write that waits behind another fsync takes the whole write timeout, so it may commit
+    // without returning `Ok`.
+    let commit = async { while cell.write(1).await.is_err() && cell.read().is_none() {} };
+    timeout(ms(60_000), commit).await.expect("a new leader");
+    assert_eq!(cell.read(), Some(1));
 }
 
 #[tokio::test(start_paused = true)]
