@@ -8,13 +8,16 @@
 //! Two invariants keep this safe. A local response reports only what the follower has confirmed in
 //! this term. It also acknowledges no entry of its probe, because openraft would count that as a
 //! fresh heartbeat response, and a linearizable read could be stale.
+//!
+//! Local responses stop as soon as openraft may know more than the vote did, through a real response
+//! or a snapshot. A conflict below its known match would be retried without end.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
 use openraft::raft::{AppendEntriesRequest, StreamAppendError, StreamAppendResult};
 
-use super::types::{LogId, Types, log_id, vote_of};
+use super::types::{LogId, Types, log_id, position, vote_of};
 use crate::id::NodeId;
 use crate::storage::{Log, LogPosition};
 use crate::sync::lock;
@@ -26,23 +29,30 @@ pub(super) struct VoterLogEnds(Arc<Mutex<TermLogEnds>>);
 #[derive(Default)]
 struct TermLogEnds {
     term: u64,
-    ends: BTreeMap<NodeId, LogPosition>,
+    /// `None` once replication to the voter has started, after which its vote is out of date.
+    ends: BTreeMap<NodeId, Option<LogPosition>>,
+}
+
+impl TermLogEnds {
+    /// Returns the log ends of `term`, or `None` if a later term has begun.
+    fn of_term(&mut self, term: u64) -> Option<&mut BTreeMap<NodeId, Option<LogPosition>>> {
+        if term > self.term {
+            self.term = term;
+            self.ends.clear();
+        }
+        (term == self.term).then_some(&mut self.ends)
+    }
 }
 
 impl VoterLogEnds {
     pub(super) fn on_vote_granted(&self, term: u64, voter: NodeId, last: LogPosition) {
-        let mut current = lock(&self.0);
-        if term > current.term {
-            current.term = term;
-            current.ends.clear();
-        }
-        if term == current.term {
-            current.ends.insert(voter, last);
+        if let Some(ends) = lock(&self.0).of_term(term) {
+            ends.entry(voter).or_insert(Some(last));
         }
     }
 
-    /// Returns the request that confirms the log end in `voter`'s vote, at most once per vote, and
-    /// only if `log` has that entry.
+    /// Returns the request that confirms the log end in `voter`'s vote, if `probe` is the term's
+    /// first request to `voter` and `log` has that entry.
     pub(super) fn confirmation(
         &self,
         log: &Log,
@@ -60,9 +70,7 @@ impl VoterLogEnds {
     }
 
     fn take(&self, term: u64, voter: NodeId) -> Option<LogPosition> {
-        let mut current = lock(&self.0);
-        let is_of_term = current.term == term;
-        is_of_term.then(|| current.ends.remove(&voter))?
+        lock(&self.0).of_term(term)?.insert(voter, None)?
     }
 }
 
@@ -70,15 +78,20 @@ impl VoterLogEnds {
 #[derive(Clone, Copy)]
 pub(super) struct ConfirmedPrefix {
     end: LogId,
+    leader_term: u64,
+    /// Whether openraft has been told that the follower's log ends at `end`.
+    is_end_reported: bool,
     /// The highest entry that openraft knows to match.
     reported: Option<LogId>,
     is_searching: bool,
 }
 
 impl ConfirmedPrefix {
-    pub(super) fn new(end: LogId) -> Self {
+    pub(super) fn new(end: LogId, leader_term: u64) -> Self {
         Self {
             end,
+            leader_term,
+            is_end_reported: false,
             reported: None,
             is_searching: true,
         }
@@ -94,6 +107,14 @@ impl ConfirmedPrefix {
             return None;
         }
         let upper_bound = if prev > Some(self.end) {
+            // No probe starts in the leader's own term or above a reported conflict, so such a
+            // request follows a snapshot.
+            let is_of_own_term = prev.is_some_and(|prev| position(&prev).term == self.leader_term);
+            if is_of_own_term || self.is_end_reported {
+                self.is_searching = false;
+                return None;
+            }
+            self.is_end_reported = true;
             self.end.index() + 1
         } else if prev > self.reported {
             self.reported = prev;
@@ -139,11 +160,36 @@ mod tests {
 
     #[test]
     fn local_responses_acknowledge_no_entry_and_end_the_search() {
-        let mut prefix = ConfirmedPrefix::new(at(70));
+        let mut prefix = ConfirmedPrefix::new(at(70), 2);
         assert_eq!(prefix.respond(Some(at(47))), Some(Ok(Some(at(47)))));
         assert_eq!(conflict_index(prefix.respond(Some(at(71)))), 71);
         assert_eq!(prefix.respond(Some(at(55))), Some(Ok(Some(at(55)))));
         assert_eq!(conflict_index(prefix.respond(Some(at(55)))), 56);
         assert_eq!(prefix.respond(Some(at(55))), None);
+    }
+
+    #[test]
+    fn request_after_a_snapshot_is_sent_to_the_follower() {
+        let mut prefix = ConfirmedPrefix::new(at(70), 2);
+        assert_eq!(conflict_index(prefix.respond(Some(at(80)))), 71);
+        assert_eq!(prefix.respond(Some(at(90))), None);
+
+        let mut prefix = ConfirmedPrefix::new(at(70), 2);
+        let own_entry = log_id(LogPosition { term: 2, index: 95 });
+        assert_eq!(prefix.respond(Some(own_entry)), None);
+    }
+
+    #[test]
+    fn vote_that_arrives_after_replication_has_started_is_ignored() {
+        let ends = VoterLogEnds::default();
+        let early = NodeId::from_u64(1);
+        let late = NodeId::from_u64(2);
+        let last = LogPosition { term: 1, index: 70 };
+        ends.on_vote_granted(2, early, last);
+        assert_eq!(ends.take(2, late), None);
+        ends.on_vote_granted(2, late, last);
+        assert_eq!(ends.take(2, late), None);
+        assert_eq!(ends.take(2, early), Some(last));
+        assert_eq!(ends.take(2, early), None);
     }
 }

@@ -124,17 +124,19 @@ impl RaftPeer {
         &mut self,
         probe: &AppendEntriesRequest<Types>,
     ) -> Rpc<Option<StreamAppendResult<Types>>> {
+        let confirmation = self.log_ends.confirmation(&self.log, self.to, probe);
         if probe.entries.is_empty() {
             return Ok(None);
         }
-        if let Some(request) = self.log_ends.confirmation(&self.log, self.to, probe) {
+        if let Some(request) = confirmation {
+            let term = vote_of(&probe.vote).term;
             let end = request.prev_log_id;
             let responses = self.append(stream::iter([request])).await?;
             // Reading to the end returns the stream to `idle`.
             for response in responses.collect::<Vec<_>>().await {
                 // After a refusal the probe is sent as it is, and openraft sees its own refusal.
                 if response?.is_ok_and(|matching| matching == end) {
-                    self.confirmed = end.map(ConfirmedPrefix::new);
+                    self.confirmed = end.map(|end| ConfirmedPrefix::new(end, term));
                 }
             }
         }
