@@ -61,7 +61,7 @@ pub(crate) mod view;
 mod webhook;
 mod worker;
 
-#[cfg(feature = "cli")]
+#[cfg(all(feature = "cli", unix))]
 pub(crate) use command::OUTER_CLUSTER;
 pub use document::check;
 pub use error::JobsError;
