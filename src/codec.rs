@@ -4,7 +4,7 @@
 //! our own (wire and disk) through bincode's own traits, with a version byte in front and no byte
 //! allowed after.
 
-mod grown;
+mod extended;
 #[cfg(test)]
 pub(crate) mod released;
 mod round_trip;
@@ -14,7 +14,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use bincode::config::{Configuration, Limit, LittleEndian, Varint};
 pub(crate) use bincode::{Decode, Encode};
-pub(crate) use grown::Grown;
+pub(crate) use extended::Grown;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 

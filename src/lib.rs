@@ -322,9 +322,9 @@ pub mod backup;
 #[cfg(all(feature = "cli", unix))]
 #[doc(hidden)]
 pub mod cli;
-mod client;
 mod clock;
 mod codec;
+mod engine;
 mod executor;
 #[cfg(any(test, all(fuzzing, feature = "testing")))]
 #[doc(hidden)]
@@ -337,31 +337,25 @@ mod limits;
 mod log_filter;
 mod map;
 mod metrics;
-mod network;
 mod node;
 mod once;
-mod raft;
-mod server;
 #[cfg(test)]
 mod simulation;
-mod state_machine;
-mod storage;
 mod subscription;
 mod sync;
 pub mod task;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
-mod transport;
 
 pub use codec::{DecodeError, EncodeError, Encoding};
+pub use engine::peer::{
+    BrokenLink, Denied, Permission, ScopeError, Secret, SecretError, Ticket, TicketError,
+    TicketScope, VoterListError,
+};
 pub use id::{GroupId, NodeId, StoreId, UniqueId, Version};
 pub use limits::{JobRules, Limits};
 pub use map::{Change, Changes, Entries, MapKey, OnceMap, OnceMapReader, OnceMapWriter};
 pub use metrics::{Histogram, Metrics};
-pub use network::{
-    BrokenLink, Denied, Permission, ScopeError, Secret, SecretError, Ticket, TicketError,
-    TicketScope, VoterListError,
-};
 pub use node::{
     CellStatus, MemberRole, MemberStatus, MembersError, MembersRefused, Network, NetworkBuilder,
     NetworkError, NetworkStatus, Role, TicketRefused, TicketStatus, TicketsError, UpgradeError,

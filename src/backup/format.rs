@@ -10,10 +10,10 @@ use std::io::{self, BufReader, Read, Seek, Write};
 
 use super::BackupError;
 use crate::codec::FRAME_BYTES_MAX;
+use crate::engine::server::{BackupHead, BackupPiece, tickets};
+use crate::engine::state_machine::inspect::{InspectedRow, inspect};
+use crate::engine::state_machine::job::JobId;
 use crate::id::GroupId;
-use crate::server::{BackupHead, BackupPiece, tickets};
-use crate::state_machine::inspect::{InspectedRow, inspect};
-use crate::state_machine::job::JobId;
 
 const MAGIC: &[u8; 8] = b"oncebak1";
 

@@ -37,14 +37,14 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use futures::executor::block_on;
 
+use crate::engine::peer::Denied;
+use crate::engine::peer::voter_list::check_voter_name;
+use crate::engine::server::{BackupPages, BackupPiece};
+use crate::engine::storage::StorageFailed;
 use crate::executor::boxed_in_runtime;
 use crate::id::Version;
-use crate::network::Denied;
-use crate::network::voter_list::check_voter_name;
 use crate::node::stopped::{NewVoter, StoppedVoter};
 use crate::node::{Network, NetworkError};
-use crate::server::{BackupPages, BackupPiece};
-use crate::storage::StorageFailed;
 
 use format::{BackupContents, BackupWriter, read};
 

@@ -17,8 +17,8 @@ use super::task_args::{
     Apply, Check, ClaimArgs, Create, Delete, Finish, Get, KoncliName, List, Reset, Resolve, Run,
     Wait, WatchArgs,
 };
+use crate::engine::transport::RelayUrl;
 use crate::job::duration::parse as duration;
-use crate::transport::RelayUrl;
 
 /// Run a command at most once, on one machine or across a cluster.
 #[derive(Debug, Parser)]

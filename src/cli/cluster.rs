@@ -12,7 +12,7 @@ use super::dial_turn::DialTurn;
 use super::problem::{Problem, UNAVAILABLE};
 use super::say;
 use super::task_steps::new_id;
-use crate::network::Ticket;
+use crate::engine::peer::Ticket;
 use crate::node::{self, Network};
 use crate::task::steps::{Steps, TaskClaim};
 use crate::task::{ClaimId, TaskError, Tasks};

@@ -8,8 +8,8 @@ use clap::builder::BoolishValueParser;
 use clap::{Args, Subcommand};
 use url::Url;
 
+use crate::engine::peer::Permission;
 use crate::job::duration::parse as duration;
-use crate::network::Permission;
 
 /// The voters of a cluster, and its secret.
 #[derive(Debug, Args)]

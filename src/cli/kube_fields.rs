@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use crate::state_machine::task::TaskMetadata;
+use crate::engine::state_machine::task::TaskMetadata;
 
 pub(super) const ANNOTATION: &str = "konductor.io/server-fields";
 

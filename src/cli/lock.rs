@@ -15,16 +15,15 @@ use super::child::{self, Signals};
 use super::cluster::{Cluster, ask_again};
 use super::embedded::name_lock::{LockFiles, LockUser, NameLock, Waits, lock_users};
 use super::embedded::state_dir;
-use super::inside;
 use super::lock_args::Lock;
 use super::problem::{ExitResult, NOT_EXECUTABLE, Problem, RUNNING, code_of, of_signal, signal_of};
 use super::program::Program;
-use super::say;
 use super::startup::open_store;
 use super::task_store::{TaskStore, who};
+use super::{inside, say};
+use crate::engine::state_machine::lease::{check_holder, check_lease_name};
 use crate::id::Version;
 use crate::lease::{Lease, LeaseError, LeaseQueue, Leases, Queue};
-use crate::state_machine::lease::{check_holder, check_lease_name};
 use crate::task::{Failure, Outcome};
 
 /// What holds the lock while the command runs.

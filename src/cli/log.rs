@@ -9,7 +9,7 @@ use tracing_subscriber::util::SubscriberInitExt;
 
 use super::args::Common;
 use super::say;
-use crate::server::{HISTORY, LEADER_CHANGES};
+use crate::engine::server::{HISTORY, LEADER_CHANGES};
 
 /// Says what to log, as in other programs of Rust: `debug`, or `raft_once=debug`.
 const VARIABLE: &str = "RUST_LOG";

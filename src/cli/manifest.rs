@@ -10,8 +10,8 @@ use serde_json::Value;
 use super::input::{files_of, read_input};
 use super::problem::{Problem, USAGE};
 use super::resource::{KIND, Resource};
+use crate::engine::state_machine::task::TASKS_MAX;
 use crate::job::json::without_rust_types;
-use crate::state_machine::task::TASKS_MAX;
 
 /// The largest manifest, in bytes.
 const MANIFEST_BYTES_MAX: u64 = 4 * 1024 * 1024;

@@ -13,7 +13,7 @@ use super::node_status::{StatusView, millis};
 use super::problem::{ExitResult, FAILED, Problem, UNAVAILABLE};
 use super::task_store::TaskStore;
 use super::{confirm, say};
-use crate::network::BrokenLink;
+use crate::engine::peer::BrokenLink;
 use crate::node::{MemberRole, MemberStatus, MembersError, NetworkStatus, VoterHealth};
 
 /// How long `status` waits until a majority answers.

@@ -5,9 +5,9 @@ use std::path::Path;
 
 use nix::sys::signal::Signal;
 
+use crate::engine::peer::{Denied, TicketError};
 use crate::job::JobsError;
 use crate::lease::LeaseError;
-use crate::network::{Denied, TicketError};
 use crate::node::{MembersError, Network, NetworkError, TicketsError, UpgradeError};
 use crate::once::ReadError;
 use crate::task::{ClaimId, Failure, Outcome, State, Status, TaskError};

@@ -9,9 +9,9 @@ use serde_json::{Value, json};
 
 use super::problem::{Problem, words};
 use super::{kube_fields, say};
+use crate::engine::protocol::Process;
+use crate::engine::state_machine::task::{self, TaskSpec, check_name};
 use crate::job::duration;
-use crate::server::Process;
-use crate::state_machine::task::{self, TaskSpec, check_name};
 use crate::task::{Failure, Outcome, Policy, Status};
 
 pub(super) const API_VERSION: &str = "konductor.io/v1";

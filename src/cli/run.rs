@@ -15,22 +15,21 @@ use tokio_util::sync::CancellationToken;
 use super::args::Common;
 use super::child::{self, Signals};
 use super::embedded::{Keeper, note};
-use super::inside;
 use super::problem::{
     ExitResult, FAILED, IN_DOUBT, NOT_EXECUTABLE, Problem, RUNNING, UNAVAILABLE, code_elsewhere,
     code_of, of_signal, signal_of, words,
 };
 use super::program::Program;
-use super::say;
 use super::startup::open_store;
 use super::task_args::Run;
 use super::task_names::warn_if_listed;
 use super::task_steps::new_id;
 use super::task_store::{Held, TaskStore};
 use super::tick::Every;
+use super::{inside, say};
+use crate::engine::protocol::Process;
+use crate::engine::state_machine::task::{AttemptRow, TaskSpec};
 use crate::job::duration;
-use crate::server::Process;
-use crate::state_machine::task::{AttemptRow, TaskSpec};
 use crate::task::steps::TaskClaim;
 use crate::task::{ClaimId, Failure, Outcome, Policy, State, Status};
 

@@ -9,7 +9,7 @@ use jiff::Timestamp;
 use serde::Serialize;
 
 use super::problem::{ExitResult, Problem};
-use crate::storage::private;
+use crate::engine::storage::permissions;
 use crate::task::State;
 
 /// How often it is looked whether somebody reads.
@@ -67,7 +67,7 @@ pub(super) fn print_json(value: &impl Serialize) -> ExitResult {
 pub(super) fn print_secret(json: bool, text: &str) -> ExitResult {
     let out = io::stdout().as_fd().try_clone_to_owned().map(File::from);
     let about = out.and_then(|out| out.metadata());
-    if about.is_ok_and(|about| private::is_open_to_others(&about)) {
+    if about.is_ok_and(|about| permissions::is_open_to_others(&about)) {
         let warning = "other users can read this file, and it holds a secret: run `umask 077` first, \
                        and make a new file";
         note(json, warning);

@@ -9,7 +9,7 @@ use nix::fcntl::OFlag;
 use nix::unistd::geteuid;
 
 use super::problem::{FAILED, Problem};
-use crate::storage::private;
+use crate::engine::storage::permissions;
 
 /// What the mode of a file may not have: rights of others than its owner and its group.
 const OTHERS: u32 = 0o007;
@@ -63,7 +63,7 @@ fn read_from(file: &File, path: &Path, bytes_max: u64) -> Result<String, Problem
         )));
     }
     // A pipe, as of `<(..)`, is there for one reader.
-    if private::is_open_to_others(&about) {
+    if permissions::is_open_to_others(&about) {
         return Err(Problem::usage(format!(
             "other users can read the secret in {path} (mode {mode:o}): run `chmod 600 {path}`. If \
              somebody may have read it, make a new one",

@@ -27,9 +27,9 @@ use super::http::{self, Aggregator, Api, Authority, Port};
 use super::problem::{ExitResult, FAILED, Problem, UNAVAILABLE};
 use super::resource::API_VERSION;
 use super::{say, secret_file, trusted_dir};
+use crate::engine::peer::{Permission, Secret, Ticket, TicketScope};
 use crate::job::Jobs;
 use crate::limits::{JobRules, Limits};
-use crate::network::{Permission, Secret, Ticket, TicketScope};
 use crate::node::{Network, NetworkBuilder, NetworkError};
 
 /// Holds the secret, in place of a file.

@@ -11,8 +11,8 @@ use super::format::Output;
 use super::problem::Problem;
 use super::say;
 use super::tick::{self, Every};
+use crate::engine::state_machine::task::REASON_BYTES_MAX;
 use crate::job::duration::parse as duration;
-use crate::state_machine::task::REASON_BYTES_MAX;
 use crate::task::{ClaimId, Failure, Outcome, Policy};
 
 /// A period of `once run --every`.

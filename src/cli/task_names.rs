@@ -13,7 +13,7 @@ use super::cluster::AGAIN;
 use super::problem::{Problem, UNAVAILABLE};
 use super::say;
 use super::task_store::TaskStore;
-use crate::state_machine::task::check_name;
+use crate::engine::state_machine::task::check_name;
 
 pub(super) const PREFIX: &str = "once/";
 

@@ -4,11 +4,11 @@ use std::time::{Duration, SystemTime};
 
 use tokio::time::sleep;
 
-use crate::id::Version;
-use crate::node::{Network, UpgradeError};
-use crate::state_machine::task::{
+use crate::engine::state_machine::task::{
     AttemptResult, REASON_BYTES_MAX, TaskMetadata, TaskRefusal, TaskSpec, TaskStep,
 };
+use crate::id::Version;
+use crate::node::{Network, UpgradeError};
 use crate::task::steps::Steps;
 use crate::task::{ClaimId, Outcome, Status, TaskError, TaskLink};
 

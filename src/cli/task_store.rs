@@ -18,11 +18,12 @@ use super::task_steps::{new_id, release};
 use super::undelivered::{KEEP_AFTER, deliver, deliver_or_save};
 use super::wanted::{AppliedTask, WantedTask};
 use super::{inside, say, secret_file};
-use crate::client::NoAnswer;
+use crate::engine::client::NoAnswer;
+use crate::engine::peer::Ticket;
+use crate::engine::protocol::{Process, Response, TasksAnswer, TasksQuery};
+use crate::engine::server::RENEW_MS;
+use crate::engine::state_machine::task::{AttemptRow, TaskCommand, TaskSpec};
 use crate::job::{Jobs, JobsError};
-use crate::network::Ticket;
-use crate::server::{Process, RENEW_MS, Response, TasksAnswer, TasksQuery};
-use crate::state_machine::task::{AttemptRow, TaskCommand, TaskSpec};
 use crate::task::steps::{Steps, TaskClaim};
 use crate::task::{
     ClaimId, HistoryEntry, Outcome, State, Status, TaskError, TaskLink, Tasks, history, page_at,

@@ -12,7 +12,7 @@ use super::members::cluster;
 use super::problem::{ExitResult, Problem};
 use super::task_store::TaskStore;
 use super::{say, serve};
-use crate::network::TicketScope;
+use crate::engine::peer::TicketScope;
 use crate::node::{TicketStatus, TicketsError};
 
 /// Prints a new ticket. No voter is asked.

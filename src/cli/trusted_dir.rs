@@ -9,7 +9,7 @@ use std::path::Path;
 use nix::unistd::{User, geteuid};
 
 use super::problem::Problem;
-use crate::storage::private;
+use crate::engine::storage::permissions;
 
 /// Refuses a folder that belongs to another user, or that all users can write to.
 ///
@@ -60,7 +60,7 @@ pub(super) fn create_dir_all(dir: &Path) -> io::Result<()> {
     {
         create_dir_all(parent)?;
     }
-    private::create_dir(dir)
+    permissions::create_dir(dir)
 }
 
 #[cfg(test)]

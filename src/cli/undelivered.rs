@@ -16,8 +16,8 @@ use super::cluster::{AGAIN, Cluster};
 use super::embedded::{make_anywhere, state_dir};
 use super::problem::{FAILED, IN_DOUBT, Problem, code_of, words};
 use super::say;
+use crate::engine::storage::permissions;
 use crate::node::Network;
-use crate::storage::private;
 use crate::task::{ClaimId, Failure, Outcome, Status, TaskError, Tasks};
 
 /// An outcome that is not recorded by then is kept on this machine meanwhile.
@@ -93,7 +93,7 @@ impl SavedOutcome {
         // This one is root's own, also where the state is that of another user.
         let folder = folder()?;
         if !folder.is_dir() {
-            private::create_dir(&folder)
+            permissions::create_dir(&folder)
                 .and_then(|()| File::open(&state)?.sync_all())
                 .map_err(|error| Problem::io("cannot make the folder", &folder, &error))?;
         }
@@ -111,7 +111,7 @@ impl SavedOutcome {
         }
         let new = path.with_extension("new");
         let mut options = File::options();
-        let mut file = private::open(options.write(true).create(true).truncate(true), &new)?;
+        let mut file = permissions::open(options.write(true).create(true).truncate(true), &new)?;
         file.write_all(&serde_json::to_vec(self)?)?;
         file.sync_all()?;
         fs::rename(&new, path)?;

@@ -22,7 +22,7 @@ use super::task_steps::new_id;
 use super::task_store::{LOOK_AGAIN, TaskStore};
 use super::wanted::{AppliedTask, WantedTask};
 use super::{output, run, say, task_names};
-use crate::state_machine::task::{TaskSpec, TaskStep};
+use crate::engine::state_machine::task::{TaskSpec, TaskStep};
 use crate::task::steps::{Steps, TaskClaim};
 use crate::task::{HistoryAction, HistoryEntry, State, Status, TaskChange, TaskError};
 

@@ -9,8 +9,8 @@ use super::say;
 use super::task_steps::{
     TTL_NEEDS_UPGRADE, can_change_ttl, create, expiry_warning, ttl_of, update,
 };
+use crate::engine::state_machine::task::{TaskMetadata, TaskSpec};
 use crate::node::Network;
-use crate::state_machine::task::{TaskMetadata, TaskSpec};
 use crate::task::steps::Steps;
 use crate::task::{Status, TaskError, TaskLink};
 

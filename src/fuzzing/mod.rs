@@ -16,7 +16,7 @@ mod value;
 pub(crate) use tests::damaged_requests;
 
 use crate::codec::{DECODE_BYTES_MAX, SMALL_VALUE_DECODE_BYTES_MAX};
-use crate::{network, raft, server, storage, transport};
+use crate::engine::{peer, raft, server, storage, transport};
 
 /// What a fuzzer runs.
 #[derive(Debug, Clone, Copy)]
@@ -53,9 +53,9 @@ fn log_recovery(bytes: &[u8]) {
 /// All targets.
 pub const TARGETS: &[Target] = &[
     target("frame", transport::fuzzing::frame, ROOM_BYTES),
-    target("admission", network::fuzzing::admission, CLAIMED_BYTES_MAX),
-    target("identity", network::fuzzing::identity, CLAIMED_BYTES_MAX),
-    target("ticket", network::fuzzing::ticket, CLAIMED_BYTES_MAX),
+    target("admission", peer::fuzzing::admission, CLAIMED_BYTES_MAX),
+    target("identity", peer::fuzzing::identity, CLAIMED_BYTES_MAX),
+    target("ticket", peer::fuzzing::ticket, CLAIMED_BYTES_MAX),
     target("requests", server::fuzzing::requests, CLAIMED_BYTES_MAX),
     target("answers", server::fuzzing::answers, CLAIMED_BYTES_MAX),
     target("raft", raft::fuzzing::messages, CLAIMED_BYTES_MAX),

@@ -7,14 +7,16 @@ use rand::{RngExt, SeedableRng};
 use serde_json::json;
 
 use crate::codec::{AtMost, encode_value, self_describing};
-use crate::id::{GroupId, NodeId};
-use crate::server::{
+use crate::engine::protocol::{
     AsOf, Ask, Follow, JobsQuery, LeasesQuery, News, PlaceNews, PlaceState, Request, Response,
     StateQuery, TasksQuery,
 };
-use crate::state_machine::generate::{self, job, lease, list, maybe, number, task, version};
-use crate::state_machine::{Place, Range};
-use crate::{network, raft};
+use crate::engine::state_machine::generate::{
+    self, job, lease, list, maybe, number, task, version,
+};
+use crate::engine::state_machine::{Place, Range};
+use crate::engine::{peer, raft};
+use crate::id::{GroupId, NodeId};
 
 /// How many samples are drawn for a target.
 const DRAWN: usize = 60;
@@ -32,7 +34,7 @@ pub(super) fn of(target: &str) -> Vec<Vec<u8>> {
         "log_recovery" => drawn(|rng| generate::bytes(rng, 200)),
         "raft" => raft::fuzzing::samples::all(),
         target => {
-            let all = network::fuzzing::samples::all().into_iter();
+            let all = peer::fuzzing::samples::all().into_iter();
             let own = all.filter(|(of, _)| *of == target);
             own.map(|(_, bytes)| bytes).collect()
         }

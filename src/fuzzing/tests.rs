@@ -6,8 +6,8 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
 use super::{PER_INPUT_BYTE, TARGETS, Target, memory, samples};
-use crate::server::{Follow, News, Request, Response};
-use crate::state_machine::generate;
+use crate::engine::protocol::{Follow, News, Request, Response};
+use crate::engine::state_machine::generate;
 
 /// Names a folder. If it is set, the samples are written there, for `tests/fuzz`.
 const CORPUS: &str = "RAFT_ONCE_CORPUS";

@@ -15,13 +15,13 @@ use url::Url;
 
 use super::command::command;
 use super::delivery::DeliveryError;
-use super::ended::{EndedExecution, Tail};
 use super::failure_report::FailureReport;
+use super::outcome::{EndedExecution, Tail};
 use super::targets::Targets;
-use super::{answer, crypto, duration, headers, webhook};
+use super::{crypto, duration, headers, response, webhook};
+use crate::engine::state_machine::job::{Action, Call, JobSpec};
+use crate::engine::state_machine::task::{Failure, Outcome};
 use crate::limits::JobRules;
-use crate::state_machine::job::{Action, Call, JobSpec};
-use crate::state_machine::task::{Failure, Outcome};
 
 /// How many redirects are followed.
 const REDIRECTS_MAX: usize = 5;
@@ -135,10 +135,10 @@ impl Caller {
             Action::Call(call) => {
                 let until = Instant::now() + within;
                 match timeout_at(until, self.call(&self.client, call, key)).await {
-                    Ok(Ok(response)) => answer::succeeded(response, until).await,
+                    Ok(Ok(response)) => response::succeeded(response, until).await,
                     // Its status counts, however long its body takes.
                     Ok(Err(RequestFailure::Rejected(reason, response))) => {
-                        answer::failed(*response, reason).await
+                        response::failed(*response, reason).await
                     }
                     Ok(Err(
                         RequestFailure::NotSent(reason) | RequestFailure::NoResponse(reason),
@@ -246,7 +246,7 @@ impl Caller {
             RequestFailure::NoResponse(reason) => DeliveryError::Unconfirmed(reason),
             // Without the body, which may quote the URL.
             RequestFailure::Rejected(reason, response) => {
-                let retry_after = answer::retry_after(&response);
+                let retry_after = response::retry_after(&response);
                 DeliveryError::of_response(response.status(), reason, retry_after)
             }
         })

@@ -6,10 +6,10 @@ use std::sync::Arc;
 use futures::future::BoxFuture;
 
 use super::leader::JobsLeader;
-use crate::client::NoAnswer;
+use crate::engine::client::NoAnswer;
+use crate::engine::protocol::{JobsAnswer, Response, StateQuery};
+use crate::engine::state_machine::job::{self, JobRow};
 use crate::id::Version;
-use crate::server::{JobsAnswer, Response, StateQuery};
-use crate::state_machine::job::{self, JobRow};
 use crate::subscription::PlaceWatcher;
 
 /// The version up to which the list of changes is complete, and the changed jobs.

@@ -6,9 +6,9 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::clock::Clock;
+use crate::engine::storage::SimDisk;
+use crate::engine::transport::sim::SimNet;
 use crate::node::{Network, NetworkBuilder};
-use crate::storage::SimDisk;
-use crate::transport::sim::SimNet;
 
 const NAMES: [&str; 3] = ["a", "b", "c"];
 

@@ -13,8 +13,8 @@ use process_wrap::tokio::{CommandWrap, CommandWrapper, ProcessSession};
 use tokio::net::unix::pipe::Receiver;
 use tokio::process::{Child, Command};
 
-use super::ended::Tail;
-use crate::state_machine::task::{Failure, Outcome};
+use super::outcome::Tail;
+use crate::engine::state_machine::task::{Failure, Outcome};
 
 /// Settings of the voter, its secrets among them: none is for commands.
 const SETTINGS: &str = "ONCE_";

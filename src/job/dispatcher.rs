@@ -16,13 +16,13 @@ use super::delivery::{self, DeliveryError, SEND_INTERVAL};
 use super::failure_report::Incident;
 use super::leader::{JobStepped, until_known};
 use super::notifier::Notifier;
-use crate::id::Version;
-use crate::server::NotificationPage;
-use crate::state_machine::job::{
+use crate::engine::protocol::NotificationPage;
+use crate::engine::state_machine::job::{
     Action, DeliveryResult, DestinationId, ERROR_BYTES_MAX, JobRow, JobStep, NotificationRow,
     NotifyCommand, NotifyStep, QueuedNotification,
 };
-use crate::state_machine::task::ClaimId;
+use crate::engine::state_machine::task::ClaimId;
+use crate::id::Version;
 
 /// The pause between two listings of the queue. It grows with the queue, to spare the leader.
 const LIST_INTERVAL: Duration = Duration::from_millis(500);

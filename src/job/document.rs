@@ -14,11 +14,11 @@ use super::new_job::{
 };
 use super::schedule::Schedule;
 use super::{duration, webhook};
-use crate::state_machine::job::{
+use crate::engine::state_machine::job::{
     ARGUMENTS_MAX, Action, Call, FirstSpec, JobOptions, JobSpec, NO_TIMEOUT_MS, Overlap,
     TIMEOUT_MS_MAX, TIMEOUT_MS_MIN, check_name,
 };
-use crate::state_machine::task::Policy;
+use crate::engine::state_machine::task::Policy;
 
 /// What `type` may be.
 pub(crate) const AT_MOST_ONCE: &str = "AT_MOST_ONCE";

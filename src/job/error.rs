@@ -1,9 +1,9 @@
 //! Why something about a job could not be done.
 
 use super::new_job::JobError;
-use crate::client::from_no_answer;
-use crate::network::Denied;
-use crate::state_machine::job::JobRefusal;
+use crate::engine::client::from_no_answer;
+use crate::engine::peer::Denied;
+use crate::engine::state_machine::job::JobRefusal;
 
 /// Why something about a job was not done, or is not known to be.
 ///

@@ -5,8 +5,8 @@ use std::time::{Duration, SystemTime};
 use serde_json::Value;
 
 use super::view::{ExecutionView, time, to_json};
+use crate::engine::state_machine::job::{JobId, Slot};
 use crate::id::Version;
-use crate::state_machine::job::{JobId, Slot};
 
 /// The state of an execution.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -12,16 +12,17 @@ use tokio::time::sleep;
 use super::Slot;
 use super::call::Caller;
 use super::document::{AT_LEAST_ONCE, AT_MOST_ONCE};
-use super::ended::EndedExecution;
 use super::failure_report::Incident;
+use super::heartbeat::LeaderTime;
 use super::leader::{JobsLeader, until_known};
 use super::notifier::Notifier;
-use super::presence::LeaderTime;
+use super::outcome::EndedExecution;
 use super::tick::{self, ClaimedTick, key};
+use crate::engine::protocol::JobsQuery;
+use crate::engine::server::{RENEW_MS, SILENT_MS};
+use crate::engine::state_machine::job::{ExecutionRow, FailureKind, JobRow, Retry, SkippedTicks};
+use crate::engine::state_machine::task::{ClaimId, Outcome};
 use crate::metrics::{Counter, Counts};
-use crate::server::{JobsQuery, RENEW_MS, SILENT_MS};
-use crate::state_machine::job::{ExecutionRow, FailureKind, JobRow, Retry, SkippedTicks};
-use crate::state_machine::task::{ClaimId, Outcome};
 
 /// What the answer to a claim may take without being late, in milliseconds.
 const ANSWER_MS: u64 = 10_000;

@@ -4,7 +4,7 @@ use serde_json::json;
 
 use super::Slot;
 use super::tick::key;
-use crate::state_machine::job::{FailureKind, JobRow};
+use crate::engine::state_machine::job::{FailureKind, JobRow};
 
 /// An execution that failed after its retries, was missed or was abandoned.
 pub(super) struct Incident {

@@ -12,14 +12,14 @@ use super::leader::{JobsLeader, TRIES_MAX};
 use super::tick;
 use super::view::to_json;
 use super::{Execution, JobError, JobId, JobsError, Status, document, webhook, worker};
+use crate::engine::protocol::{JobsAnswer, JobsQuery};
+use crate::engine::state_machine::Place;
+use crate::engine::state_machine::job::{ALL_JOBS, JobStep};
+use crate::engine::state_machine::task::WHO_BYTES_MAX;
 use crate::executor::in_runtime;
 use crate::id::{GroupId, Version};
 use crate::node::Network;
 use crate::once::When;
-use crate::server::{JobsAnswer, JobsQuery};
-use crate::state_machine::Place;
-use crate::state_machine::job::{ALL_JOBS, JobStep};
-use crate::state_machine::task::WHO_BYTES_MAX;
 use crate::subscription::PlaceHandle;
 use crate::task::HistoryEntry;
 

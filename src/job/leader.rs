@@ -10,14 +10,16 @@ use tokio::time::sleep;
 use super::document::{self, JobDocument};
 use super::schedule::timestamp;
 use super::{JobId, JobsError, Status};
-use crate::client::NoAnswer;
-use crate::id::{GroupId, Version};
-use crate::server::{
+use crate::engine::client::NoAnswer;
+use crate::engine::protocol::{
     Ask, JobMore, JobSeen, JobWorkers, JobsAnswer, JobsQuery, NotificationPage, Response,
 };
-use crate::state_machine::job::{Action, JobCommand, JobRefusal, JobReply, JobStep, QUEUE_LEVEL};
-use crate::state_machine::task::ClaimId;
-use crate::state_machine::{Op, level};
+use crate::engine::state_machine::job::{
+    Action, JobCommand, JobRefusal, JobReply, JobStep, QUEUE_LEVEL,
+};
+use crate::engine::state_machine::task::ClaimId;
+use crate::engine::state_machine::{Op, level};
+use crate::id::{GroupId, Version};
 use crate::subscription::PlaceHandle;
 
 /// How often something is tried on a job that changes all the time.

@@ -25,7 +25,6 @@
 //! # }
 //! ```
 
-mod answer;
 mod call;
 mod changes;
 #[cfg(test)]
@@ -37,7 +36,6 @@ mod delivery;
 mod dispatcher;
 mod document;
 pub(crate) mod duration;
-mod ended;
 mod error;
 mod execution;
 mod executor;
@@ -45,12 +43,14 @@ pub(crate) mod explain;
 mod failure_report;
 mod handle;
 mod headers;
+mod heartbeat;
 pub(crate) mod json;
 mod leader;
 pub(crate) mod new_job;
 mod notifier;
+mod outcome;
 mod plan;
-mod presence;
+mod response;
 mod schedule;
 mod status;
 mod targets;
@@ -73,4 +73,4 @@ pub use status::{NextRun, Status};
 #[cfg(test)]
 pub(crate) use tick::ClaimedTick;
 
-pub use crate::state_machine::job::{JobId, Slot, Tick, TickError};
+pub use crate::engine::state_machine::job::{JobId, Slot, Tick, TickError};

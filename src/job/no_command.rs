@@ -1,7 +1,7 @@
 //! Commands of jobs on systems that are no Unix: there are none.
 
-use super::ended::Tail;
-use crate::state_machine::task::Outcome;
+use super::outcome::Tail;
+use crate::engine::state_machine::task::Outcome;
 
 pub(super) async fn command(
     _: &[String],

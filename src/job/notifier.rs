@@ -16,13 +16,13 @@ use super::delivery::{self, DeliveryError};
 use super::failure_report::{FailureReport, Incident};
 use super::leader::{JobsLeader, until_known};
 use super::{JobId, JobsError};
-use crate::client::NoAnswer;
-use crate::id::Version;
-use crate::metrics::Counts;
-use crate::server::NotificationPage;
-use crate::state_machine::job::{
+use crate::engine::client::NoAnswer;
+use crate::engine::protocol::NotificationPage;
+use crate::engine::state_machine::job::{
     Action, FailureKind, JobRefusal, JobRow, JobStep, TOLD_PAUSE_MS, failure_of,
 };
+use crate::id::Version;
+use crate::metrics::Counts;
 use crate::sync::lock;
 
 const QUIET_PERIOD: Duration = Duration::from_millis(TOLD_PAUSE_MS);

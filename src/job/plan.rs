@@ -2,7 +2,9 @@
 //! nothing else.
 
 use super::schedule::{Schedule, timestamp};
-use crate::state_machine::job::{ExecutionPhase, JobRow, Overlap, SkippedTicks, Slot, Tick, Why};
+use crate::engine::state_machine::job::{
+    ExecutionPhase, JobRow, Overlap, SkippedTicks, Slot, Tick, Why,
+};
 
 /// For how long a tick of a job that runs at most once may be late, in milliseconds, if the job
 /// says nothing else.

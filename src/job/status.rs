@@ -12,13 +12,14 @@ use super::new_job::JobError;
 use super::schedule::{Schedule, timestamp};
 use super::view::{JobView, RunView, reason_of_skip, time, to_json};
 use super::{duration, headers, webhook};
-use crate::id::Version;
-use crate::server::{JobMore, JobSeen, JobWorkers, SILENT_MS};
-use crate::state_machine::job::{
+use crate::engine::protocol::{JobMore, JobSeen, JobWorkers};
+use crate::engine::server::SILENT_MS;
+use crate::engine::state_machine::job::{
     self, Action, ExecutionEnd, ExecutionPhase, ExecutionResult, JobId, JobSpec, NO_TIMEOUT_MS,
     NotificationRow, Overlap, Slot, Tick, Why,
 };
-use crate::state_machine::task::{Outcome, Policy};
+use crate::engine::state_machine::task::{Outcome, Policy};
+use crate::id::Version;
 
 /// The most executions that a job shows at once.
 const RECENT_MAX: usize = 10;

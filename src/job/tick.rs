@@ -3,16 +3,16 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::ended::EndedExecution;
 use super::leader::{JobStepped, JobsLeader};
+use super::outcome::EndedExecution;
 use super::{JobId, JobsError, Slot};
-use crate::client::NoAnswer;
-use crate::id::Version;
-use crate::server::{JobsAnswer, JobsQuery};
-use crate::state_machine::job::{
+use crate::engine::client::NoAnswer;
+use crate::engine::protocol::{JobsAnswer, JobsQuery};
+use crate::engine::state_machine::job::{
     self as machine, ExecutionRow, JobReply, JobRow, JobStep, SkippedTicks,
 };
-use crate::state_machine::task::{ClaimId, Outcome};
+use crate::engine::state_machine::task::{ClaimId, Outcome};
+use crate::id::Version;
 
 /// One job, for a worker.
 #[derive(Clone)]

@@ -11,7 +11,7 @@ use utoipa::ToSchema;
 
 use super::new_job::{HeaderValue, OnFailure};
 use super::plan::COUNTED_MAX;
-use crate::state_machine::job::Why;
+use crate::engine::state_machine::job::Why;
 
 /// A job: what it was created with, and how it stands.
 #[derive(Debug, Serialize, ToSchema)]

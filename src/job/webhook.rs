@@ -7,7 +7,7 @@ use url::Url;
 
 use super::headers::{self, HIDDEN};
 use super::new_job::{OnFailure, WebhookUrl};
-use crate::state_machine::job::{Action, URL_FROM_FILE};
+use crate::engine::state_machine::job::{Action, URL_FROM_FILE};
 
 /// Returns the URL as a job stores it. `check` validates a literal one.
 pub(super) fn read(

@@ -19,16 +19,16 @@ use super::call::Caller;
 use super::changes::changes;
 use super::dispatcher::dispatch;
 use super::executor::{ExecutionClaim, Executor, Progress, Todo};
+use super::heartbeat::LeaderTime;
 use super::leader::JobsLeader;
 use super::notifier::{Notifier, abandoned};
 use super::plan::{LATE_MS_MAX, LeaderClock, Plan, plan, start_by_ms};
-use super::presence::LeaderTime;
 use super::schedule::Schedule;
 use super::{JobId, JobsError, Slot};
-use crate::client::NoAnswer;
+use crate::engine::client::NoAnswer;
+use crate::engine::server::SILENT_MS;
+use crate::engine::state_machine::job::{JobRow, TOLD_PAUSE_MS};
 use crate::id::Version;
-use crate::server::SILENT_MS;
-use crate::state_machine::job::{JobRow, TOLD_PAUSE_MS};
 
 /// The clock is looked at this often at least, in milliseconds: the leader's may be set.
 const LOOK_MS_MAX: u64 = 1_000;

@@ -1,7 +1,7 @@
 //! Why something about leases could not be done.
 
-use crate::client::from_no_answer;
-use crate::network::Denied;
+use crate::engine::client::from_no_answer;
+use crate::engine::peer::Denied;
 
 /// Why a lease was not acquired or released, or is not known to be.
 ///

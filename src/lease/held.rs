@@ -9,13 +9,13 @@ use tokio::time::Instant;
 use super::error::invalid;
 use super::session::Session;
 use super::{LeaseError, LeaseOptions, Leases};
-use crate::id::Version;
-use crate::server::{LeasesAnswer, Response};
-use crate::state_machine::Op;
-use crate::state_machine::lease::{
+use crate::engine::protocol::{LeasesAnswer, Response};
+use crate::engine::state_machine::Op;
+use crate::engine::state_machine::lease::{
     Acquire, LeaseCommand, LeaseStanding, LeaseStep, check_holder, check_ttl,
 };
-use crate::state_machine::task::ClaimId;
+use crate::engine::state_machine::task::ClaimId;
+use crate::id::Version;
 
 /// A lease that this process holds: see [`Leases::acquire`](super::Leases::acquire).
 ///

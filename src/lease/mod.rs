@@ -104,7 +104,7 @@
 //! # }
 //! ```
 
-mod division;
+mod assignment;
 mod error;
 mod held;
 mod queue;
@@ -121,13 +121,13 @@ use std::ops::{ControlFlow, Range};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
-use crate::client::NoAnswer;
+use crate::engine::client::NoAnswer;
+use crate::engine::protocol::{AsOf, LeasesAnswer, Response, StateQuery};
+use crate::engine::state_machine::Place;
+use crate::engine::state_machine::lease::{self, check_lease_name};
 use crate::executor::sleep;
 use crate::id::{GroupId, Version};
 use crate::node::Network;
-use crate::server::{AsOf, LeasesAnswer, Response, StateQuery};
-use crate::state_machine::Place;
-use crate::state_machine::lease::{self, check_lease_name};
 use crate::subscription::PlaceHandle;
 use crate::sync::lock;
 

@@ -12,11 +12,11 @@ use std::ops::ControlFlow;
 
 use super::subscription::LeaseSubscription;
 use super::{Holder, Lease, LeaseError, Leases, RETRY_BACKOFF, watch};
-use crate::client::NoAnswer;
+use crate::engine::client::NoAnswer;
+use crate::engine::protocol::AsOf;
+use crate::engine::state_machine::lease::{HELD_MAX, INTERNAL, LeaseRow};
 use crate::executor::sleep;
 use crate::id::Version;
-use crate::server::AsOf;
-use crate::state_machine::lease::{HELD_MAX, INTERNAL, LeaseRow};
 
 /// A lease that is held, and who waits for it: see [`Leases::queues`].
 #[derive(Debug, Clone, PartialEq, Eq)]

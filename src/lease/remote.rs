@@ -15,15 +15,15 @@ use tokio::time::Instant;
 
 use super::error::invalid;
 use super::{Holder, LeaseError, Leases};
-use crate::executor::sleep;
-use crate::id::{NodeId, Version};
-use crate::server::{AsOf, Ask, LeasesAnswer, LeasesQuery, Response};
-use crate::state_machine::Op;
-use crate::state_machine::lease::{
+use crate::engine::protocol::{AsOf, Ask, LeasesAnswer, LeasesQuery, Response};
+use crate::engine::state_machine::Op;
+use crate::engine::state_machine::lease::{
     Acquire, HeldLease, LeaseCommand, LeaseStanding, LeaseStep, SessionId, check_holder,
     check_lease_name, check_ttl,
 };
-use crate::state_machine::task::ClaimId;
+use crate::engine::state_machine::task::ClaimId;
+use crate::executor::sleep;
+use crate::id::{NodeId, Version};
 
 /// How often `hold` checks whether the leader has freed the client's expired lease.
 const EXPIRY_POLL_INTERVAL: Duration = Duration::from_millis(20);

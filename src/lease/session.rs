@@ -19,11 +19,11 @@ use futures::stream::FuturesUnordered;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use crate::client::NoAnswer;
+use crate::engine::client::NoAnswer;
+use crate::engine::protocol::{Ask, LeasesAnswer, LeasesQuery, Response};
+use crate::engine::state_machine::Op;
+use crate::engine::state_machine::lease::{LeaseCommand, LeaseStep, SessionId};
 use crate::executor::{sleep, sleep_until};
-use crate::server::{Ask, LeasesAnswer, LeasesQuery, Response};
-use crate::state_machine::Op;
-use crate::state_machine::lease::{LeaseCommand, LeaseStep, SessionId};
 use crate::subscription::PlaceHandle;
 use crate::sync::lock;
 

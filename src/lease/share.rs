@@ -18,13 +18,13 @@ use futures::task::AtomicWaker;
 use futures::{Stream, StreamExt};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use super::division::{Moves, divide, member_name};
+use super::assignment::{Moves, divide, member_name};
 use super::error::invalid;
 use super::{Lease, LeaseError, Leases, TRUSTED_FOR};
-use crate::client::NoAnswer;
+use crate::engine::client::NoAnswer;
+use crate::engine::state_machine::task::ClaimId;
 use crate::executor::sleep;
 use crate::id::Version;
-use crate::state_machine::task::ClaimId;
 use crate::subscription::PlaceWatcher;
 use crate::sync::lock;
 

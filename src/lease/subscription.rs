@@ -1,10 +1,10 @@
 //! Waiting for one lease to change, without being woken by the others of its namespace.
 
 use super::RECHECK_INTERVAL;
-use crate::client::{LEASE_UNWATCHABLE, NoAnswer};
+use crate::engine::client::{LEASE_UNWATCHABLE, NoAnswer};
+use crate::engine::state_machine::Place;
 use crate::executor::timeout;
 use crate::id::Version;
-use crate::state_machine::Place;
 use crate::subscription::PlaceHandle;
 
 /// A subscription to one lease at a time.

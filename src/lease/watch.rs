@@ -6,10 +6,10 @@ use std::sync::Arc;
 use futures::stream::{BoxStream, StreamExt, try_unfold};
 
 use super::{LeaseError, Leases, TRUSTED_FOR};
-use crate::client::NoAnswer;
+use crate::engine::client::NoAnswer;
+use crate::engine::protocol::AsOf;
+use crate::engine::state_machine::lease::{INTERNAL, LeaseRow};
 use crate::id::Version;
-use crate::server::AsOf;
-use crate::state_machine::lease::{INTERNAL, LeaseRow};
 use crate::subscription::{PlaceHandle, PlaceWatcher, stream_of};
 
 /// Who holds a lease.

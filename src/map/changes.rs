@@ -9,11 +9,11 @@ use serde::de::DeserializeOwned;
 
 use super::key::{MapKey, key_of};
 use super::value_of;
-use crate::client::NoAnswer;
+use crate::engine::client::NoAnswer;
+use crate::engine::protocol::{Response, StateQuery};
+use crate::engine::state_machine::{Decided, Range};
 use crate::id::Version;
 use crate::once::{Decision, ReadError};
-use crate::server::{Response, StateQuery};
-use crate::state_machine::{Decided, Range};
 use crate::subscription::{PlaceHandle, PlaceWatcher, stream_of};
 
 /// A slot that was decided.

@@ -8,10 +8,10 @@ use serde::de::DeserializeOwned;
 
 use super::key::{MapKey, key_of};
 use super::value_of;
-use crate::client::NoAnswer;
+use crate::engine::client::NoAnswer;
+use crate::engine::protocol::{AsOf, Response, StateQuery};
+use crate::engine::state_machine::{Decided, Range};
 use crate::once::ReadError;
-use crate::server::{AsOf, Response, StateQuery};
-use crate::state_machine::{Decided, Range};
 use crate::subscription::{PlaceHandle, stream_of};
 
 /// Decided slots in the order of their keys: see [`OnceMap::iter`](crate::OnceMap::iter).

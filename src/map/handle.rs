@@ -10,16 +10,16 @@ use std::sync::Arc;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::client::NoAnswer;
 use crate::codec::DecodeError;
+use crate::engine::client::NoAnswer;
+use crate::engine::protocol::{AsOf, Response, StateQuery};
+use crate::engine::state_machine::{Place, Record, SlotKey};
 use crate::id::{GroupId, StoreId, Version};
 use crate::node::Network;
 use crate::once::{
     BoxError, Claim, ClaimError, Error, ExclusiveError, InitError, OnceConfig, Pending, READER,
     ReadError, SlotOwner, SlotWriter, WRITER, When, exclusive, init,
 };
-use crate::server::{AsOf, Response, StateQuery};
-use crate::state_machine::{Place, Record, SlotKey};
 use crate::subscription::PlaceHandle;
 
 use super::changes::Changes;

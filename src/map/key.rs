@@ -4,8 +4,8 @@ use std::any::type_name;
 use std::ops::RangeBounds;
 
 use crate::codec::{DecodeError, EncodeError};
+use crate::engine::state_machine::{Range, SLOT_BYTES_MAX, SlotKey};
 use crate::id::{UniqueId, Version};
-use crate::state_machine::{Range, SLOT_BYTES_MAX, SlotKey};
 
 /// What can be a key of an [`OnceMap`](crate::OnceMap).
 ///

@@ -13,8 +13,8 @@ mod key;
 use serde::de::DeserializeOwned;
 
 use crate::codec::{DecodeError, decode_value};
+use crate::engine::state_machine::Record;
 use crate::once::{READER, ReadError, WRITER};
-use crate::state_machine::Record;
 
 pub use changes::{Change, Changes};
 pub use entries::Entries;

@@ -8,8 +8,8 @@ use futures::future::join_all;
 use tokio::time::timeout;
 
 use super::NetworkError;
-use crate::network::lookup;
-use crate::network::voter_list::VoterList;
+use crate::engine::peer::lookup;
+use crate::engine::peer::voter_list::VoterList;
 
 /// How long an observer waits for DNS before it binds. The lookups only let it bind fewer addresses.
 const OBSERVER_LOOKUP_TIMEOUT: Duration = Duration::from_millis(200);

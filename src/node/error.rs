@@ -4,10 +4,10 @@ use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
+use crate::engine::peer::{ScopeError, SecretError, TicketError, VoterListError};
+use crate::engine::storage::OpenError;
+use crate::engine::transport::TransportError;
 use crate::limits::LimitError;
-use crate::network::{ScopeError, SecretError, TicketError, VoterListError};
-use crate::storage::OpenError;
-use crate::transport::TransportError;
 
 /// Why a node could not be started. Nothing of it is left running, and no data was changed.
 #[derive(thiserror::Error)]

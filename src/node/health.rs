@@ -10,11 +10,11 @@ use std::time::Duration;
 use futures::future::join_all;
 use tokio::time::{Instant, sleep, timeout};
 
+use crate::engine::peer::Links;
+use crate::engine::server::{HealthReport, HealthRequest, PROBE_TIMEOUT, Server, health_report};
+use crate::engine::storage::SLOW_SYNC;
 use crate::id::NodeId;
 use crate::metrics::Counts;
-use crate::network::Links;
-use crate::server::{HealthReport, HealthRequest, PROBE_TIMEOUT, Server, health_report};
-use crate::storage::SLOW_SYNC;
 use crate::sync::lock;
 
 /// The pause between a voter's polls. It exceeds `PROBE_TIMEOUT`, so a poll never calls a voter

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use super::{Network, NetworkBuilder, NetworkError};
-use crate::network::Ticket;
-use crate::transport::{LinkConfig, RelayUrl};
+use crate::engine::peer::Ticket;
+use crate::engine::transport::{LinkConfig, RelayUrl};
 
 /// Implements [`Network::join`].
 pub(super) async fn from_env(ticket: &Ticket) -> Result<Network, NetworkError> {

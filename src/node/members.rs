@@ -5,12 +5,12 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::Network;
-use crate::client::{NoAnswer, from_no_answer};
+use crate::engine::client::{NoAnswer, from_no_answer};
+use crate::engine::peer::bootstrap::{MOST_LOST, have_most_lost};
+use crate::engine::peer::{Denied, VoterListError};
+use crate::engine::protocol::{Ask, MemberStatus, MembersAsk, Response};
+use crate::engine::raft::MembersRefused;
 use crate::executor::sleep;
-use crate::network::first_start::{MOST_LOST, have_most_lost};
-use crate::network::{Denied, VoterListError};
-use crate::raft::MembersRefused;
-use crate::server::{Ask, MemberStatus, MembersAsk, Response};
 
 /// How long a new voter may take to answer after a start, the first or one while it catches up.
 const START: Duration = Duration::from_secs(5);

@@ -8,12 +8,12 @@
 //! Start reading at [`start::Node::start`].
 
 mod addresses;
-mod alone;
 mod builder;
 mod error;
 mod health;
 pub(crate) mod join;
 mod members;
+mod split_brain;
 mod start;
 mod status;
 pub(crate) mod stopped;
@@ -33,18 +33,18 @@ use futures::FutureExt;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
-use crate::client::Client;
 use crate::clock::Clock;
 use crate::codec::AtMost;
+use crate::engine::client::Client;
+use crate::engine::peer::voter_list::VoterList;
+use crate::engine::peer::{self, BrokenLink, Secret, Ticket, TicketScope};
+use crate::engine::protocol::MembersAsk;
 use crate::executor::boxed_in_runtime;
 #[cfg(feature = "jobs")]
 use crate::id::NetworkId;
 use crate::id::{NodeId, ProposalId};
 #[cfg(feature = "jobs")]
 use crate::limits::JobRules;
-use crate::network::voter_list::VoterList;
-use crate::network::{self, BrokenLink, Secret, Ticket, TicketScope};
-use crate::server::MembersAsk;
 
 pub use builder::NetworkBuilder;
 pub use error::NetworkError;
@@ -54,8 +54,8 @@ pub use status::{CellStatus, NetworkStatus, Role, VoterStatus};
 pub use tickets::{TicketRefused, TicketStatus, TicketsError};
 pub use upgrade::{UpgradeError, UpgradeStatus};
 
-pub use crate::raft::MembersRefused;
-pub use crate::server::{MemberRole, MemberStatus};
+pub use crate::engine::protocol::{MemberRole, MemberStatus};
+pub use crate::engine::raft::MembersRefused;
 
 use start::Node;
 
@@ -189,7 +189,7 @@ impl Network {
     #[cfg(any(test, feature = "testing"))]
     pub async fn join_simulated(
         ticket: impl Borrow<Ticket>,
-        net: &crate::transport::sim::SimNet,
+        net: &crate::engine::transport::sim::SimNet,
     ) -> Result<Self, NetworkError> {
         let builder = NetworkBuilder::from_ticket(ticket);
         builder.simulated(net).start().await
@@ -295,7 +295,7 @@ impl Network {
     /// The voters that do not reach each other, as they say themselves: each that is linked to this
     /// node, and runs a later release than 0.1.0. Cancel safe.
     pub async fn broken_links(&self) -> Vec<BrokenLink> {
-        boxed_in_runtime(network::broken_links(&self.node.links)).await
+        boxed_in_runtime(peer::broken_links(&self.node.links)).await
     }
 
     /// The members of the network, as its leader sees them now.

@@ -13,20 +13,20 @@ use tokio_util::task::TaskTracker;
 use super::health::HealthMonitor;
 use super::thread::NodeThread;
 use super::voter_store::{DataLocation, Store};
-use super::{NetworkError, alone, voter_store};
-use crate::client::{Client, View};
+use super::{NetworkError, split_brain, voter_store};
 use crate::clock::Clock;
+use crate::engine::client::{Client, View};
+use crate::engine::peer::bootstrap::{self, Begin, Waiting};
+use crate::engine::peer::{self, Access, Contact, Links, Ticket, VoterSetup, VoterStore};
+use crate::engine::raft::{self, Blocking, Raft, Timing};
+use crate::engine::server::Server;
+use crate::engine::state_machine::level::LEVEL;
+use crate::engine::storage::LogConfig;
+use crate::engine::transport::Transport;
 use crate::id::NodeId;
 use crate::limits::{JobRules, Limits};
 use crate::metrics::Counts;
-use crate::network::first_start::{self, Begin, Waiting};
-use crate::network::{self, Access, Contact, Links, Ticket, VoterSetup, VoterStore};
-use crate::raft::{self, Blocking, Raft, Timing};
-use crate::server::Server;
-use crate::state_machine::level::LEVEL;
-use crate::storage::LogConfig;
 use crate::sync::lock;
-use crate::transport::Transport;
 
 /// How long a shutdown waits for those who say goodbye.
 const GOODBYES_WITHIN: Duration = Duration::from_secs(1);
@@ -93,7 +93,7 @@ impl Node {
             Some((_, DataLocation::Folder(dir))) => Some(dir.clone()),
             _ => None,
         };
-        let links = network::start(network::Config {
+        let links = peer::start(peer::Config {
             network: plan.network.clone(),
             network_id: plan.ticket.id,
             access: plan.access,
@@ -218,7 +218,7 @@ impl Node {
         tokio::select! {
             biased;
             () = self.links.down().cancelled() => self.failure(),
-            refusal = network::until_linked_or_refused(&self.links) => refusal,
+            refusal = peer::until_linked_or_refused(&self.links) => refusal,
         }
     }
 
@@ -297,7 +297,7 @@ fn open(plan: &StartPlan) -> Result<(Option<Arc<Store>>, Option<VoterSetup>), Ne
 
 /// Stops an observer that can do nothing more.
 async fn observe(node: Weak<Node>, links: Arc<Links>) {
-    let why = network::until_astray(&links).await;
+    let why = peer::until_astray(&links).await;
     if let Some(node) = node.upgrade() {
         node.fail(why);
     }
@@ -313,7 +313,7 @@ async fn vote(node: Weak<Node>, timing: Timing) {
     let blocking = this.thread.blocking();
     // Do not hold the node here. Otherwise a node without handles would run for ever.
     drop(this);
-    let begun = first_start::run(&links, &waiting).await;
+    let begun = bootstrap::run(&links, &waiting).await;
     let stopped = match begun {
         Ok(begin) => {
             let timing = (timing, blocking);
@@ -336,7 +336,7 @@ async fn run_raft(
     (timing, blocking): (Timing, Blocking),
 ) -> String {
     let members = raft::stored_members(&store.log, &store.state);
-    if let Some(reason) = alone::ask_others(links, &members, waiting).await {
+    if let Some(reason) = split_brain::ask_others(links, &members, waiting).await {
         return reason;
     }
     let started = Raft::start(raft::Parts {
@@ -382,7 +382,7 @@ async fn run_raft(
         failed = store.log.failed() => failed.to_string(),
         failed = store.state.failed() => failed.to_string(),
         stopped = raft.stopped() => stopped.to_string(),
-        reason = alone::found(links, &raft) => reason,
+        reason = split_brain::found(links, &raft) => reason,
         _ = identity.wait_for(|identity| identity.is_removed) => REMOVED.into(),
         () = follow_members => "the consensus of this voter has ended".into(),
     }

@@ -9,16 +9,16 @@ use tokio::time::Instant;
 use super::health::VoterHealth;
 use super::start::Node;
 use super::{MembersError, Network};
-use crate::client::NoAnswer;
+use crate::engine::client::NoAnswer;
+use crate::engine::peer::bootstrap::{
+    MOST_LOST, Waiting, guest_remedy, have_most_lost, is_bootstrapping, seen_by_observer,
+};
+use crate::engine::peer::{Links, Peer};
+use crate::engine::protocol::{Ask, Response};
 use crate::executor::{boxed_in_runtime, timeout};
 use crate::id::{GroupId, NodeId, Version};
 use crate::limits::Limits;
 use crate::metrics::Metrics;
-use crate::network::first_start::{
-    MOST_LOST, Waiting, guest_remedy, have_most_lost, is_bootstrapping, seen_by_observer,
-};
-use crate::network::{Links, Peer};
-use crate::server::{Ask, Response};
 
 /// How long a node that is not ready waits before it says what it waits for.
 const SAY_AFTER: Duration = Duration::from_secs(1);

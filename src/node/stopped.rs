@@ -12,18 +12,18 @@ use tokio::sync::oneshot;
 use super::NetworkError;
 use super::voter_store::{IDENTITY, Store, UNFINISHED, is_data};
 use crate::clock::Clock;
-use crate::id::{GroupId, NetworkId, NodeId, Version};
-use crate::network::{Identity, Member};
-use crate::raft::{Members, apply_whole_log};
-use crate::server::{BackupHead, BackupPages};
-use crate::state_machine::job::{self, JobId, JobStep, Retry, Slot};
-use crate::state_machine::task::{ClaimId, Failure};
-use crate::state_machine::{self, Command, Op};
-use crate::storage::{
+use crate::engine::peer::{Identity, Member};
+use crate::engine::raft::{Members, apply_whole_log};
+use crate::engine::server::{BackupHead, BackupPages};
+use crate::engine::state_machine::job::{self, JobId, JobStep, Retry, Slot};
+use crate::engine::state_machine::task::{ClaimId, Failure};
+use crate::engine::state_machine::{self, Command, Op};
+use crate::engine::storage::{
     Disk, DiskFolder, Log, LogConfig, LogPosition, LogWriter, OpenError, SmallFile, StateConfig,
     StatePage, StorageFailed, Vote, VoterState,
 };
-use crate::transport::PeerKey;
+use crate::engine::transport::PeerKey;
+use crate::id::{GroupId, NetworkId, NodeId, Version};
 
 /// A voter that does not run, opened to be read.
 pub(crate) struct StoppedVoter {
@@ -257,8 +257,8 @@ impl NewVoter {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::state_machine::job::{Action, FirstSpec, Tick};
-    use crate::state_machine::task::Policy;
+    use crate::engine::state_machine::job::{Action, FirstSpec, Tick};
+    use crate::engine::state_machine::task::Policy;
 
     const CREATED: Version = Version::new(1 << 60);
     const CLAIM: ClaimId = ClaimId([1; 16]);

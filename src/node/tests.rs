@@ -1,18 +1,18 @@
 //! Whole nodes on a simulated network, in paused time.
 
-mod changes;
-mod clocks;
+mod clock_skew;
 mod disks;
 mod health;
 mod hostile;
 pub(crate) mod machines;
 mod members;
-mod networks;
-mod reach;
+mod membership_races;
+mod partitions;
 mod refusals;
 mod requests;
-mod secrets;
+mod secret_rotation;
 mod slow;
+mod split_brain;
 mod tickets;
 mod timing;
 pub(crate) mod tuned;
@@ -24,9 +24,9 @@ use futures::StreamExt;
 use futures::future::join_all;
 
 use super::*;
+use crate::engine::transport::sim::SimNet;
 use crate::map::OnceMap;
 use crate::once::Once;
-use crate::transport::sim::SimNet;
 
 const NAMES: [&str; 3] = ["a", "b", "c"];
 

@@ -17,9 +17,9 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use tracing::dispatcher;
 use tracing::subscriber::NoSubscriber;
 
-use crate::raft::Blocking;
+use crate::engine::raft::Blocking;
+use crate::engine::transport::without_spans;
 use crate::sync::lock;
-use crate::transport::without_spans;
 
 /// Threads that wait for the disk are kept: later the process may be allowed no new one.
 const KEEP_ALIVE: Duration = Duration::from_secs(365 * 24 * 60 * 60);

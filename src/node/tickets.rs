@@ -6,10 +6,13 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use tokio::time::Instant;
 
 use super::Network;
-use crate::client::{NoAnswer, from_no_answer};
-use crate::network::{Denied, Links, Refusal, ScopeError, Ticket, TicketScope, check_shown_ticket};
-use crate::server::{AsOf, Ask, Response, StateQuery, tickets};
-use crate::state_machine::{Op, Proposal, Range};
+use crate::engine::client::{NoAnswer, from_no_answer};
+use crate::engine::peer::{
+    Denied, Links, Refusal, ScopeError, Ticket, TicketScope, check_shown_ticket,
+};
+use crate::engine::protocol::{AsOf, Ask, Response, StateQuery};
+use crate::engine::server::tickets;
+use crate::engine::state_machine::{Op, Proposal, Range};
 
 /// Why the tickets are not known, or a ticket was not revoked.
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]

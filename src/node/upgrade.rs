@@ -6,11 +6,11 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::Network;
-use crate::client::{NoAnswer, from_no_answer};
+use crate::engine::client::{NoAnswer, from_no_answer};
+use crate::engine::peer::Denied;
+use crate::engine::protocol::{Ask, MembersAsk, Response};
+use crate::engine::state_machine::level::{FIRST, LEVEL};
 use crate::executor::{sleep, timeout};
-use crate::network::Denied;
-use crate::server::{Ask, MembersAsk, Response};
-use crate::state_machine::level::{FIRST, LEVEL};
 
 /// How long a new observer may need to meet all voters.
 const MEET_WITHIN: Duration = Duration::from_secs(2);

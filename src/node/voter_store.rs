@@ -8,12 +8,12 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 use super::NetworkError;
-use crate::id::NodeId;
-use crate::network::{Identity, VoterStore};
-use crate::storage::{
+use crate::engine::peer::{Identity, VoterStore};
+use crate::engine::storage::{
     Disk, DiskFolder, Log, LogConfig, LogWriter, MemoryDisk, OpenError, SmallFile, StateConfig,
     VoterState,
 };
+use crate::id::NodeId;
 
 pub(super) const IDENTITY: &str = "identity";
 
@@ -39,7 +39,7 @@ pub(super) enum DataLocation {
     #[cfg(feature = "testing")]
     Aborting(PathBuf, u64),
     #[cfg(any(test, feature = "testing"))]
-    Simulated(crate::storage::SimDisk),
+    Simulated(crate::engine::storage::SimDisk),
 }
 
 pub(super) struct Store {
@@ -66,7 +66,7 @@ impl DataLocation {
             Self::Folder(dir) => (Arc::new(DiskFolder::open(dir)?), LogWriter::Thread),
             #[cfg(feature = "testing")]
             Self::Aborting(dir, changes) => {
-                let folder = crate::storage::AbortingFolder::open(dir, *changes)?;
+                let folder = crate::engine::storage::AbortingFolder::open(dir, *changes)?;
                 (Arc::new(folder), LogWriter::Thread)
             }
             #[cfg(any(test, feature = "testing"))]

@@ -4,11 +4,11 @@ use std::sync::{Arc, OnceLock};
 
 use serde::de::DeserializeOwned;
 
-use crate::client::{NoAnswer, View};
 use crate::codec::{DecodeError, decode_value};
+use crate::engine::client::{NoAnswer, View};
+use crate::engine::state_machine::{CellName, Place, Record, SlotKey};
 use crate::id::{GroupId, StoreId};
 use crate::node::Network;
-use crate::state_machine::{CellName, Place, Record, SlotKey};
 
 use super::config::OnceConfig;
 use super::slot::{SlotOwner, SlotWriter, catch_up};

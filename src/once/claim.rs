@@ -3,8 +3,8 @@
 use std::fmt;
 use std::sync::Arc;
 
+use crate::engine::state_machine::{CellName, Op, Place, Proposal};
 use crate::id::{ProposalId, Version};
-use crate::state_machine::{CellName, Op, Place, Proposal};
 
 /// The answer to a [`claim`](crate::Once::claim).
 #[derive(Debug, Clone, PartialEq, Eq)]

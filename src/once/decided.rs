@@ -7,10 +7,10 @@ use futures::stream::{BoxStream, StreamExt, unfold};
 use tokio::time::Instant;
 
 use super::ReadError;
+use crate::engine::protocol::{AsOf, Response, StateQuery};
+use crate::engine::state_machine::{CellName, NamedCell, Place};
 use crate::id::{GroupId, NodeId, StoreId, Version};
 use crate::node::Network;
-use crate::server::{AsOf, Response, StateQuery};
-use crate::state_machine::{CellName, NamedCell, Place};
 use crate::subscription::stream_of;
 
 /// A cell that is decided: see [`DecidedCells`].

@@ -2,8 +2,8 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use crate::engine::state_machine::Record;
 use crate::id::{NodeId, Version};
-use crate::state_machine::Record;
 
 /// What is known of a decided cell besides its value: see [`Once::decision`].
 ///

@@ -5,8 +5,8 @@ use std::fmt;
 use crate::codec::{DecodeError, EncodeError};
 
 use super::claim::Pending;
-use crate::client::{NoAnswer, from_no_answer};
-use crate::network::Denied;
+use crate::engine::client::{NoAnswer, from_no_answer};
+use crate::engine::peer::Denied;
 
 pub(crate) type BoxError = Box<dyn std::error::Error + Send + Sync>;
 

@@ -14,11 +14,11 @@ use tokio::sync::{MutexGuard, oneshot};
 
 use super::error::{BoxError, ExclusiveError};
 use super::slot::{self, SlotWriter};
-use crate::client::NoAnswer;
+use crate::engine::client::NoAnswer;
+use crate::engine::state_machine::{Op, Place, Record};
 use crate::executor::sleep;
 use crate::lease::{Lease, LeaseError, Leases};
 use crate::node::Network;
-use crate::state_machine::{Op, Place, Record};
 use crate::subscription::PlaceHandle;
 
 /// The namespace of the leases. All releases must agree on it, and on [`lease_name`].

@@ -10,8 +10,8 @@ use serde::de::DeserializeOwned;
 use super::claim::Pending;
 use super::error::InitError;
 use super::slot::{SlotWriter, catch_up};
-use crate::client::NoAnswer;
-use crate::state_machine::Record;
+use crate::engine::client::NoAnswer;
+use crate::engine::state_machine::Record;
 use crate::subscription::PlaceHandle;
 
 /// Returns the slot's decision, running `init` and proposing its result if there is none.

@@ -5,11 +5,11 @@ use std::sync::Arc;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::client::{NoAnswer, TypeCheck, TypeChecks};
 use crate::codec::{DecodeError, EncodeError};
+use crate::engine::client::{NoAnswer, TypeCheck, TypeChecks};
+use crate::engine::protocol::{AsOf, PlaceState, Response, StateQuery};
+use crate::engine::state_machine::{CellName, Op, Place, Proposal, Record, Reply, SlotKey};
 use crate::id::{StoreId, Version};
-use crate::server::{AsOf, PlaceState, Response, StateQuery};
-use crate::state_machine::{CellName, Op, Place, Proposal, Record, Reply, SlotKey};
 
 use super::claim::{Claim, Pending};
 use super::config::OnceConfig;

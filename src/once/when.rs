@@ -5,7 +5,7 @@ use std::fmt;
 use std::future::Future;
 use std::sync::Arc;
 
-use crate::client::View;
+use crate::engine::client::View;
 use crate::id::Version;
 
 /// How a future of [`When`] ended.
@@ -186,9 +186,9 @@ impl fmt::Debug for When {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::engine::protocol::PlaceState;
+    use crate::engine::state_machine::Place;
     use crate::id::GroupId;
-    use crate::server::PlaceState;
-    use crate::state_machine::Place;
 
     fn when() -> When {
         let place = Place::of_group(GroupId::from_bytes([1; 32]));

@@ -8,9 +8,9 @@ use rand::RngExt;
 use rand::rngs::StdRng;
 use tokio::time::timeout;
 
-use super::follower::Followed;
 use super::handle::{Handle, is_slot, open};
 use super::leases::Held;
+use super::subscriber::Followed;
 use super::tasks::Started;
 use crate::sync::lock;
 use crate::testing::{Call, History, OpId, Outcome};

@@ -8,7 +8,7 @@ use rand::RngExt;
 
 use super::world::World;
 use crate::NodeId;
-use crate::storage::{Log, LogConfig, LogWriter, SimDisk};
+use crate::engine::storage::{Log, LogConfig, LogWriter, SimDisk};
 
 /// What is in the place of a voter's disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -9,8 +9,8 @@ use rand::rngs::StdRng;
 use tokio::time::sleep;
 
 use super::client::{Board, on};
+use crate::engine::state_machine::task::{ClaimId, Outcome};
 use crate::job::{ClaimedTick, JobId, Jobs, Slot, State, Tick};
-use crate::state_machine::task::{ClaimId, Outcome};
 use crate::{Network, Version};
 
 const JOB: &str = r#"{

@@ -8,7 +8,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::disks::has_log;
 use super::world::{NAMES, World, addr};
-use crate::storage::SimDisk;
+use crate::engine::storage::SimDisk;
 use crate::{MemberRole, MemberStatus, MembersError, Network};
 
 /// How long an operator waits for a change.

@@ -13,7 +13,6 @@
 mod client;
 mod disks;
 mod faults;
-mod follower;
 mod handle;
 #[cfg(feature = "jobs")]
 mod jobs;
@@ -23,6 +22,7 @@ mod plan;
 mod polls;
 mod run;
 mod slow;
+mod subscriber;
 mod tasks;
 mod tests;
 mod world;

@@ -9,14 +9,11 @@ use tokio::time::Instant;
 
 use super::client::{Board, on};
 use super::handle::{Handle, is_slot, open};
-use super::leases;
 use super::plan::Plan;
-use super::polls;
-use super::slow;
-use super::tasks;
 use super::world::{RECOVER, World, until};
+use super::{leases, polls, slow, tasks};
 use crate::Error;
-use crate::raft::seed_elections;
+use crate::engine::raft::seed_elections;
 use crate::testing::{Call, Checked, Outcome};
 
 /// How long the nodes may take to find each other once all is well.

@@ -14,14 +14,14 @@ use tokio::time::Instant;
 
 use super::client::{Board, Client, on, watch};
 use super::disks::Away;
-use super::follower::follow;
 use super::leases;
 use super::plan::Plan;
 use super::polls::Death;
+use super::subscriber::follow;
 use super::tasks::work;
 use crate::clock::Clock;
-use crate::storage::SimDisk;
-use crate::transport::sim::SimNet;
+use crate::engine::storage::SimDisk;
+use crate::engine::transport::sim::SimNet;
 use crate::{Network, NetworkBuilder, NetworkError, Role};
 
 pub(super) const NAMES: [&str; 5] = ["a", "b", "c", "d", "e"];

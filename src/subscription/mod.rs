@@ -9,11 +9,11 @@ use std::sync::Arc;
 
 use tokio::time::Instant;
 
-use crate::client::{Interest, NoAnswer, View};
+use crate::engine::client::{Interest, NoAnswer, View};
+use crate::engine::protocol::{AsOf, Ask, PlaceState, Response, StateQuery};
+use crate::engine::state_machine::{CellName, Op, Place, Proposal, Record, Reply};
 use crate::id::{GroupId, Version};
 use crate::node::Network;
-use crate::server::{AsOf, Ask, PlaceState, Response, StateQuery};
-use crate::state_machine::{CellName, Op, Place, Proposal, Record, Reply};
 
 pub(crate) use stream::stream_of;
 pub(crate) use watcher::PlaceWatcher;

@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 use super::PlaceHandle;
-use crate::client::NoAnswer;
+use crate::engine::client::NoAnswer;
 use crate::executor::{sleep, timeout};
 use crate::id::Version;
 

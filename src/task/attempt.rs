@@ -12,10 +12,10 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::status::Status;
 use super::{ClaimId, Failure, Outcome, Tasks};
+use crate::engine::server::RENEW_MS;
+use crate::engine::state_machine::task;
 use crate::executor::sleep;
 use crate::id::Version;
-use crate::server::RENEW_MS;
-use crate::state_machine::task;
 
 /// The answer to a [`claim`](super::Task::claim).
 #[derive(Debug, Clone)]

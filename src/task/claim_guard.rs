@@ -10,12 +10,12 @@ use tokio_util::task::task_tracker::TaskTrackerToken;
 use super::attempt::Claimed;
 use super::steps::{Steps, reply_of};
 use super::{ClaimId, Outcome, TaskError};
+use crate::engine::protocol::{Response, TasksAnswer};
+use crate::engine::state_machine::level;
+use crate::engine::state_machine::task::TaskStep;
 use crate::executor::sleep;
 use crate::id::Version;
 use crate::node::{Network, UpgradeError};
-use crate::server::{Response, TasksAnswer};
-use crate::state_machine::level;
-use crate::state_machine::task::TaskStep;
 
 /// The failure that a cluster at feature level 1 records, because it cannot release a claim.
 const NOT_STARTED: &str = "cancelled before the action started";

@@ -13,8 +13,8 @@ use super::run::{RunOptions, run};
 use super::status::{State, Status};
 use super::steps::{AGAIN_MS, Steps};
 use super::{Outcome, TaskError};
+use crate::engine::protocol::{Response, StateQuery, TasksAnswer};
 use crate::executor::{sleep, timeout};
-use crate::server::{Response, StateQuery, TasksAnswer};
 
 /// How long the leader may take to say how the task stands, before this node looks at its own disk.
 const ANSWER_WITHIN: Duration = Duration::from_secs(1);

@@ -2,8 +2,8 @@
 
 use super::ClaimId;
 use super::status::Status;
-use crate::client::from_no_answer;
-use crate::network::Denied;
+use crate::engine::client::from_no_answer;
+use crate::engine::peer::Denied;
 
 /// Why something about a task was not done, or is not known to be.
 ///

@@ -11,7 +11,7 @@ use super::run::{PendingReset, RunOptions, run, single_attempt};
 use super::status::Status;
 use super::steps::Steps;
 use super::{ClaimId, Outcome, Policy, TaskError, Tasks};
-use crate::state_machine::task::{TaskSpec, TaskStep};
+use crate::engine::state_machine::task::{TaskSpec, TaskStep};
 
 /// A task by its name.
 ///

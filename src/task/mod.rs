@@ -133,16 +133,16 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use crate::client::NoAnswer;
+use crate::engine::client::NoAnswer;
+use crate::engine::protocol::{Ask, Process, Response, TasksAnswer, TasksQuery};
+use crate::engine::state_machine::task::{self, TaskCommand};
+use crate::engine::state_machine::{Op, Place};
 use crate::id::{GroupId, Version};
 use crate::node::Network;
 use crate::once::When;
-use crate::server::{Ask, Process, Response, TasksAnswer, TasksQuery};
-use crate::state_machine::task::{self, TaskCommand};
-use crate::state_machine::{Op, Place};
 use crate::subscription::PlaceHandle;
 
-pub use crate::state_machine::task::{
+pub use crate::engine::state_machine::task::{
     ClaimId, ClaimIdError, Failure, HistoryAction, Outcome, Policy,
 };
 pub use attempt::{Attempt, Claimed, Here, Ran};

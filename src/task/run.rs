@@ -13,10 +13,10 @@ use super::claim_guard::ClaimGuard;
 use super::status::{State, Status};
 use super::steps::Steps;
 use super::{ClaimId, Outcome, Policy, TaskError};
+use crate::engine::server::RENEW_MS;
+use crate::engine::state_machine::task::TaskStep;
 use crate::executor::timeout;
 use crate::id::Version;
-use crate::server::RENEW_MS;
-use crate::state_machine::task::TaskStep;
 
 /// How long the caller waits until an outcome is recorded.
 const RECORD_WITHIN: Duration = Duration::from_secs(60);

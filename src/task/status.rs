@@ -3,9 +3,10 @@
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use super::{Failure, Outcome, Policy};
+use crate::engine::protocol::{Process, Seen};
+use crate::engine::server::SILENT_MS;
+use crate::engine::state_machine::task::{self, AttemptResult, TaskMetadata, TaskPhase};
 use crate::id::Version;
-use crate::server::{Process, SILENT_MS, Seen};
-use crate::state_machine::task::{self, AttemptResult, TaskMetadata, TaskPhase};
 
 /// The state of a task.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]

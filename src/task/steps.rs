@@ -6,14 +6,15 @@ use super::attempt::{Attempt, Claimed};
 use super::error::invalid;
 use super::status::{State, Status};
 use super::{ClaimId, HistoryEntry, Outcome, Policy, TaskError, Tasks};
-use crate::client::NoAnswer;
-use crate::executor::{sleep, timeout};
-use crate::id::Version;
-use crate::server::{RENEW_MS, Response, SILENT_MS, Seen, TasksAnswer, TasksQuery};
-use crate::state_machine::task::{
+use crate::engine::client::NoAnswer;
+use crate::engine::protocol::{Response, Seen, TasksAnswer, TasksQuery};
+use crate::engine::server::{RENEW_MS, SILENT_MS};
+use crate::engine::state_machine::task::{
     self, REASON_BYTES_MAX, TaskCommand, TaskRefusal, TaskReply, TaskSpec, TaskStep, check_name,
     check_outcome, check_who,
 };
+use crate::executor::{sleep, timeout};
+use crate::id::Version;
 
 /// How often a step is tried on a task that others change at the same time.
 const TRIES_MAX: u32 = 64;

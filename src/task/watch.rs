@@ -7,9 +7,9 @@ use futures::stream::{BoxStream, StreamExt, try_unfold};
 
 use super::status::Status;
 use super::{TaskError, Tasks};
+use crate::engine::protocol::{Response, Seen, StateQuery, TasksAnswer};
+use crate::engine::state_machine::task;
 use crate::id::Version;
-use crate::server::{Response, Seen, StateQuery, TasksAnswer};
-use crate::state_machine::task;
 use crate::subscription::{PlaceWatcher, stream_of};
 
 /// Something that has changed.

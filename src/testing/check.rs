@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::fmt;
 use std::ops::AddAssign;
 
-use super::linear::{self, linearizability};
+use super::linearizability::{self, linearizability};
 use super::operation::{Call, Operation, Outcome};
 use super::versions::versions;
 use super::violation::Violation;
@@ -246,7 +246,7 @@ fn stability(cell: &Cell) -> Result<(), Violation> {
 
 fn count(cell: &Cell, checked: &mut Checked) {
     checked.cells += 1;
-    checked.cells_decided += u64::from(linear::decided(cell).is_some());
+    checked.cells_decided += u64::from(linearizability::decided(cell).is_some());
     for op in cell.iter() {
         match op.call {
             Call::Read => checked.observations += 1,

@@ -6,10 +6,10 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 use crate::clock::Clock;
+use crate::engine::protocol::Ask;
+use crate::engine::storage::SimDisk;
+use crate::engine::transport::sim::SimNet;
 use crate::node::{Network, NetworkBuilder, NetworkError};
-use crate::server::Ask;
-use crate::storage::SimDisk;
-use crate::transport::sim::SimNet;
 
 const FIRST_PORT: u16 = 7400;
 const POLL_INTERVAL: Duration = Duration::from_millis(10);

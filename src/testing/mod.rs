@@ -9,7 +9,7 @@ mod cluster;
 #[cfg(all(test, feature = "own-tests"))]
 mod cross_check;
 mod history;
-mod linear;
+mod linearizability;
 mod lines;
 mod operation;
 #[cfg(test)]
@@ -23,4 +23,4 @@ pub use self::history::{History, OpId};
 pub use self::lines::LineError;
 pub use self::operation::{Call, Outcome};
 pub use self::violation::Violation;
-pub use crate::transport::sim::{SimCounts, SimNet};
+pub use crate::engine::transport::sim::{SimCounts, SimNet};

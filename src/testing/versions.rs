@@ -20,7 +20,7 @@
 use std::collections::{BTreeMap, HashMap};
 
 use super::check::Cell;
-use super::linear::last_empty;
+use super::linearizability::last_empty;
 use super::operation::{Operation, Outcome};
 use super::violation::Violation;
 

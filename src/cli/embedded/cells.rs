@@ -5,9 +5,9 @@ use super::database::Table;
 use crate::cli::cell_value::{CELL_TYPE, decode, encode};
 use crate::cli::problem::Problem;
 use crate::clock::Clock;
+use crate::engine::state_machine::{self, CellName, Command, Op, Proposal, SlotKey, slots};
+use crate::engine::storage::StorageFailed;
 use crate::id::{GroupId, NodeId, ProposalId, StoreId, Version};
-use crate::state_machine::{self, CellName, Command, Op, Proposal, SlotKey, slots};
-use crate::storage::StorageFailed;
 use crate::task::TaskError;
 
 pub(in crate::cli) struct LocalCells<'a>(pub(in crate::cli) &'a LocalTasks);

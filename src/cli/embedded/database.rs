@@ -1,7 +1,7 @@
 //! The tasks of one machine in one SQLite file: rows, as the voters of a cluster keep them.
 //!
 //! Each step is a short transaction, by the same rules as in a cluster
-//! ([`apply`](crate::state_machine::apply)). None is open while a command runs.
+//! ([`apply`](crate::engine::state_machine::apply)). None is open while a command runs.
 
 use std::cell::RefCell;
 use std::fs;
@@ -16,8 +16,8 @@ use super::locks::CLAIMS;
 use super::place::Folder;
 use crate::cli::problem::{IN_DOUBT, Problem, UNAVAILABLE};
 use crate::codec::MalformedError;
-use crate::state_machine::{KeyRange, Rows, RowsMut};
-use crate::storage::StorageFailed;
+use crate::engine::state_machine::{KeyRange, Rows, RowsMut};
+use crate::engine::storage::StorageFailed;
 
 const FILE: &str = "once.db";
 

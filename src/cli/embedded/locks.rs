@@ -12,7 +12,7 @@ use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::path::PathBuf;
 
 use super::place::Folder;
-use crate::server::Process;
+use crate::engine::protocol::Process;
 use crate::task::ClaimId;
 
 /// The folder of these files.

@@ -36,10 +36,10 @@ use tasks::Transaction;
 use super::problem::{IN_DOUBT, Problem};
 use super::task_steps::new_id;
 use super::wanted::{AppliedTask, WantedTask};
-use crate::client::NoAnswer;
+use crate::engine::client::NoAnswer;
+use crate::engine::protocol::{Response, TasksAnswer, TasksQuery};
+use crate::engine::state_machine::task::{self, TaskCommand};
 use crate::id::{GroupId, NodeId, Version};
-use crate::server::{Response, TasksAnswer, TasksQuery};
-use crate::state_machine::task::{self, TaskCommand};
 use crate::sync::lock;
 use crate::task::{ClaimId, TaskError, TaskLink};
 
@@ -287,7 +287,7 @@ fn at_once<T>(answer: impl Future<Output = Result<T, NoAnswer>>) -> Result<T, Pr
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::state_machine::task::{AttemptRow, TaskSpec};
+    use crate::engine::state_machine::task::{AttemptRow, TaskSpec};
     use crate::task::steps::{Steps, TaskClaim};
     use crate::task::{Outcome, Policy, State};
 

@@ -11,15 +11,16 @@ use super::database::Table;
 use super::locks::{self, Keeper};
 use super::place::Folder;
 use crate::cli::task_steps::new_id;
-use crate::client::NoAnswer;
 use crate::clock::Clock;
+use crate::engine::client::NoAnswer;
+use crate::engine::protocol::{Process, Response, TasksAnswer, TasksQuery};
+use crate::engine::server::SILENT_MS;
+use crate::engine::server::leader::Failed;
+use crate::engine::server::leader::tasks::{TaskBackend, TaskLeader};
+use crate::engine::state_machine::task::{self, TaskCommand, TaskRow};
+use crate::engine::state_machine::{self, Command, Op, Reply, Rows};
+use crate::engine::storage::StorageFailed;
 use crate::id::{GroupId, NodeId, Version};
-use crate::server::leader::Failed;
-use crate::server::tasks::{TaskBackend, TaskLeader};
-use crate::server::{Process, Response, SILENT_MS, TasksAnswer, TasksQuery};
-use crate::state_machine::task::{self, TaskCommand, TaskRow};
-use crate::state_machine::{self, Command, Op, Reply, Rows};
-use crate::storage::StorageFailed;
 use crate::task::{ClaimId, TaskLink};
 
 /// How often, in changes, files of claims that were left behind are looked for.

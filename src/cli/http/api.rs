@@ -17,8 +17,8 @@ use super::query::{OfNamespace, Query};
 use super::rights::Rights;
 use crate::cli::node_status::StatusView;
 use crate::cli::resource::Resource;
+use crate::engine::peer::Permission;
 use crate::lease::Leases;
-use crate::network::Permission;
 use crate::node::Network;
 use crate::task::{Status, Tasks};
 

@@ -14,8 +14,8 @@ use rcgen::{
 use rustls::pki_types::{PrivateKeyDer, PrivatePkcs8KeyDer};
 use rustls::sign::CertifiedKey;
 
+use crate::engine::peer::Secret;
 use crate::job::crypto;
-use crate::network::Secret;
 
 /// What stands before the 32 bytes of an ed25519 key in its usual file (RFC 8410, section 7).
 const KEY_HEAD: [u8; 16] = [

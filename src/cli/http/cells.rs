@@ -23,12 +23,12 @@ use super::parameters::{Parameters, check_name};
 use super::place::RequestPlace;
 use super::rights::Rights;
 use crate::cli::cell_value::{self, BYTES_MAX, CELL_TYPE, MAP_TYPE};
+use crate::engine::peer::Permission;
+use crate::engine::protocol::{AsOf, Response as VoterResponse, StateQuery};
+use crate::engine::state_machine::{CellName, Op, Place, Proposal, Record, SlotKey};
 use crate::id::{GroupId, ProposalId, StoreId, Version};
 use crate::map::MapKey;
-use crate::network::Permission;
 use crate::node::Network;
-use crate::server::{AsOf, Response as VoterResponse, StateQuery};
-use crate::state_machine::{CellName, Op, Place, Proposal, Record, SlotKey};
 use crate::subscription::PlaceHandle;
 
 /// Whether the request has decided the value.

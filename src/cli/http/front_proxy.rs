@@ -12,7 +12,7 @@ use rustls::pki_types::pem::PemObject;
 use serde_json::Value;
 
 use super::client_certificate::{CertificateRefusals, ProxyVerifier, parse};
-use crate::state_machine::task::WHO_BYTES_MAX;
+use crate::engine::state_machine::task::WHO_BYTES_MAX;
 
 /// Who forwards requests, as the API server tells it to all servers behind it.
 #[derive(Debug, Clone)]

@@ -14,7 +14,7 @@ use super::Api;
 use super::answer::ApiError;
 use super::rights::Rights;
 use super::token::Token;
-use crate::network::Ticket;
+use crate::engine::peer::Ticket;
 use crate::node::{Network, TicketRefused};
 
 const SITE: HeaderName = HeaderName::from_static("sec-fetch-site");

@@ -18,13 +18,12 @@ use super::api::{Api, ApiResult, ok};
 use super::body;
 use super::query::{OfNamespace, Query};
 use super::rights::Rights;
-use crate::cli::input::DOCUMENT_BYTES_MAX;
-use crate::cli::input::decode;
+use crate::cli::input::{DOCUMENT_BYTES_MAX, decode};
+use crate::engine::peer::Permission;
 use crate::id::Version;
 use crate::job::new_job::NewJob;
 use crate::job::view::{ExecutionView, JobView};
 use crate::job::{Applied, Execution, JobId, Jobs, JobsError, Status, explain};
-use crate::network::Permission;
 
 /// With the same key a job is created once.
 const KEY: &str = "idempotency-key";

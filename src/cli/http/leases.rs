@@ -20,10 +20,10 @@ use super::parameters::Parameters;
 use super::place::RequestPlace;
 use super::query::OfNamespace;
 use super::rights::Rights;
+use crate::engine::peer::Permission;
+use crate::engine::state_machine::lease::{check_holder, check_lease_name};
 use crate::id::Version;
 use crate::lease::{Holder, LeaseError, Leases, RemoteHolder, RemoteLease};
-use crate::network::Permission;
-use crate::state_machine::lease::{check_holder, check_lease_name};
 
 /// The longest body that is read, in bytes: more than the name of any holder.
 const BODY_BYTES_MAX: usize = 1024;

@@ -61,7 +61,7 @@ pub(super) use routes::answer as answer_api;
 pub(super) use tls::{CERTIFIED_NAME, Certificate};
 pub(super) use token::Token;
 
-use crate::transport::NewcomerPermits;
+use crate::engine::transport::NewcomerPermits;
 use client_certificate::CertificateRefusals;
 use front_proxy::FrontProxy;
 use place::{RequestPermits, RequestPlace};

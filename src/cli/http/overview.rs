@@ -16,9 +16,9 @@ use super::answer::{Always, ApiError, Offline};
 use super::api::{Api, ApiResult, ok, resource};
 use super::query::{OfNamespace, Query};
 use super::rights::Rights;
+use crate::engine::peer::Permission;
 use crate::job::view::JobView;
 use crate::job::{self, Jobs};
-use crate::network::Permission;
 use crate::task::{self, Tasks};
 
 /// How many jobs are looked at in a row. Other requests are answered in between.

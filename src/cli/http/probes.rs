@@ -15,8 +15,8 @@ use super::aggregator::Aggregator;
 use super::answer::{json, text};
 use super::{Port, Within, guard};
 use crate::cli::node_status::StatusView;
+use crate::engine::server::QUORUM_TIMEOUT;
 use crate::node::{Network, NetworkStatus};
-use crate::server::QUORUM_TIMEOUT;
 
 const WITHIN: Within = Within {
     head: Duration::from_millis(500),

@@ -3,8 +3,8 @@
 use hyper::StatusCode;
 
 use super::answer::ApiError;
+use crate::engine::peer::{Denied, Permission, Ticket, TicketScope};
 use crate::id::{GroupId, GroupKind};
-use crate::network::{Denied, Permission, Ticket, TicketScope};
 
 /// In a request that was let in. `None`: its client has the token of this voter.
 #[derive(Clone)]

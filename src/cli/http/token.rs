@@ -4,7 +4,7 @@ use std::path::Path;
 
 use crate::cli::problem::Problem;
 use crate::cli::secret_file;
-use crate::network::Secret;
+use crate::engine::peer::Secret;
 
 /// The longest file of a token, in bytes.
 const TOKEN_BYTES_MAX: u64 = 1_024;

@@ -8,8 +8,8 @@ use rustls::pki_types::PrivateKeyDer;
 use rustls::{ServerConfig, ServerConnection, StreamOwned};
 
 use super::*;
+use crate::engine::state_machine::job::Retry;
 use crate::job::document;
-use crate::state_machine::job::Retry;
 
 type Heads = Arc<Mutex<Vec<String>>>;
 

@@ -6,10 +6,10 @@ use std::sync::Arc;
 use jiff::Timestamp;
 
 use super::*;
+use crate::engine::state_machine::job::{self, ExecutionResult, JobCommand, JobId, JobStep};
+use crate::engine::state_machine::task::{ClaimId, Failure, Outcome};
 use crate::id::{GroupId, Version};
 use crate::job::document;
-use crate::state_machine::job::{self, ExecutionResult, JobCommand, JobId, JobStep};
-use crate::state_machine::task::{ClaimId, Failure, Outcome};
 
 const NOON_MS: u64 = 1_704_110_400_000;
 const SECOND: u64 = 1_000;

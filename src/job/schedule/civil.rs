@@ -3,7 +3,7 @@
 use croner::{Cron, Direction};
 use jiff::civil::DateTime;
 
-use crate::state_machine::job::Tick;
+use crate::engine::state_machine::job::Tick;
 
 /// The first time of a schedule from this one on, or the last one until this one.
 pub(super) fn find(cron: &Cron, from: DateTime, direction: Direction) -> Option<DateTime> {

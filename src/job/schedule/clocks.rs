@@ -6,7 +6,7 @@ use jiff::tz::{AmbiguousOffset, TimeZone};
 use jiff::{SignedDuration, Timestamp};
 
 use super::civil;
-use crate::state_machine::job::Tick;
+use crate::engine::state_machine::job::Tick;
 
 const SECOND: SignedDuration = SignedDuration::from_secs(1);
 

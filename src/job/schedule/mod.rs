@@ -28,7 +28,7 @@ use jiff::{SignedDuration, Timestamp};
 
 use self::clocks::Clocks;
 use self::syntax::Times;
-use crate::state_machine::job::{JobSpec, Tick};
+use crate::engine::state_machine::job::{JobSpec, Tick};
 
 const SECOND: SignedDuration = SignedDuration::from_secs(1);
 

@@ -5,8 +5,8 @@ use croner::parser::{CronParser, Seconds, Year};
 use jiff::Timestamp;
 
 use super::clocks::Clocks;
+use crate::engine::state_machine::job::{Tick, TickError};
 use crate::job::duration;
-use crate::state_machine::job::{Tick, TickError};
 
 /// What a text says.
 #[derive(Debug, Clone)]

@@ -5,8 +5,8 @@ use std::time::Duration;
 use super::super::cluster::JobCluster;
 use super::super::{Applied, ClaimedTick, JobsError, Slot, State};
 use super::cluster::{create, failed, jobs, tick};
-use crate::state_machine::job::{JobRefusal, JobStep};
-use crate::state_machine::task::{ClaimId, Outcome};
+use crate::engine::state_machine::job::{JobRefusal, JobStep};
+use crate::engine::state_machine::task::{ClaimId, Outcome};
 
 /// A document of a job that is due once, at `tick(1)`.
 fn single(api: &str) -> String {

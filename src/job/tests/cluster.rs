@@ -7,12 +7,11 @@ use tokio::time::Instant;
 
 use super::super::cluster::{JobCluster, START_MS, addr};
 use super::super::{Applied, ClaimedTick, JobId, Jobs, JobsError, Slot, State, Tick};
-use crate::network::TicketScope;
+use crate::engine::peer::TicketScope;
+use crate::engine::server::SILENT_MS;
+use crate::engine::state_machine::job::{SkippedTicks, Why};
+use crate::engine::state_machine::task::{ClaimId, Failure, Outcome};
 use crate::node::Network;
-use crate::server::SILENT_MS;
-use crate::state_machine::job::SkippedTicks;
-use crate::state_machine::job::Why;
-use crate::state_machine::task::{ClaimId, Failure, Outcome};
 
 pub(super) fn jobs(node: &Network) -> Jobs {
     Jobs::new(node, "tests")

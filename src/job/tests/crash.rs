@@ -14,8 +14,8 @@ use rand::{RngExt, SeedableRng};
 use super::super::cluster::{JobCluster, addr};
 use super::super::{ClaimedTick, JobId, Jobs, Slot, State};
 use super::cluster::{create, tick};
+use crate::engine::state_machine::task::{ClaimId, Failure, Outcome};
 use crate::node::Network;
-use crate::state_machine::task::{ClaimId, Failure, Outcome};
 
 const SEEDS: u64 = 1;
 const STEPS: usize = 80;

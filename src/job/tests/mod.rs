@@ -15,9 +15,9 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 
 use super::{Execution, JobId, Jobs, Slot, State, Status};
+use crate::engine::transport::sim::SimNet;
 use crate::limits::JobRules;
 use crate::node::Network;
-use crate::transport::sim::SimNet;
 
 /// What was called: by path the idempotency keys, in order.
 type Calls = Arc<Mutex<BTreeMap<String, Vec<String>>>>;

@@ -7,11 +7,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use super::*;
 use crate::Network;
 use crate::clock::Clock as WallClock;
+use crate::engine::state_machine::job::{Action, ExecutionRow};
+use crate::engine::state_machine::task::{ClaimId, Failure, Outcome};
 use crate::job::tick::key;
 use crate::job::{Jobs, State};
 use crate::limits::JobRules;
-use crate::state_machine::job::{Action, ExecutionRow};
-use crate::state_machine::task::{ClaimId, Failure, Outcome};
 
 const ONCE: &str = r#"{"schedule": "0 0 0 1 1 *", "api": "http://x/", "type": "AT_MOST_ONCE"}"#;
 

@@ -6,11 +6,11 @@
 
 use std::ops::Range;
 
-use super::super::division::{divide, member_name};
+use super::super::assignment::{divide, member_name};
 use crate::codec::released::{Line, check};
+use crate::engine::state_machine::lease::{HeldLease, LeaseRow, SessionId};
+use crate::engine::state_machine::task::ClaimId;
 use crate::id::{NodeId, Version};
-use crate::state_machine::lease::{HeldLease, LeaseRow, SessionId};
-use crate::state_machine::task::ClaimId;
 
 fn session(name: &str) -> SessionId {
     let [node, boot] = *name.as_bytes() else {

@@ -4,11 +4,11 @@ use std::net::SocketAddr;
 use std::str::FromStr;
 
 use super::NetworkBuilder;
-use crate::network::Ticket;
-use crate::node::{Network, NetworkError};
+use crate::engine::peer::Ticket;
 #[cfg(unix)]
-use crate::storage::private;
-use crate::transport::RelayUrl;
+use crate::engine::storage::permissions;
+use crate::engine::transport::RelayUrl;
+use crate::node::{Network, NetworkError};
 
 const VOTERS: &str = "RAFT_ONCE_VOTERS";
 const NAME: &str = "RAFT_ONCE_NAME";
@@ -170,7 +170,7 @@ fn describe(
 /// mounts secrets with these rights if nobody says otherwise.
 #[cfg(unix)]
 fn warn_if_open(file: &str) {
-    if std::fs::metadata(file).is_ok_and(|about| private::is_open_to_others(&about)) {
+    if std::fs::metadata(file).is_ok_and(|about| permissions::is_open_to_others(&about)) {
         tracing::warn!(
             file,
             "other users can read a credential of this cluster: run `chmod 600` on this file; in \

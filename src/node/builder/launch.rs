@@ -4,15 +4,15 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use super::{NetworkBuilder, ticket_of};
+use crate::engine::peer::voter_list::{VoterList, check_network_name};
+use crate::engine::peer::{Access, Secret, Ticket, TicketScope};
+use crate::engine::transport::{MultiTransport, Transport, public_key};
 use crate::id::NodeId;
 use crate::metrics::Counts;
-use crate::network::voter_list::{VoterList, check_network_name};
-use crate::network::{Access, Secret, Ticket, TicketScope};
 use crate::node::start::{Node, StartPlan};
 use crate::node::thread::{NodeThread, dropped_nodes_closed};
 use crate::node::voter_store::DataLocation;
 use crate::node::{Network, NetworkError, addresses};
-use crate::transport::{MultiTransport, Transport, public_key};
 
 /// What a network without a secret uses. It keeps nobody out, so it works on loopback only.
 const LOOPBACK_SECRET: &[u8] = b"raft-once: loopback, no secret";
@@ -211,7 +211,7 @@ async fn bind_at(
         let bound = net.bind(seed, first).map_err(failed)?;
         // Elections, too, follow from the seed of the network.
         let [a, b, c, d, e, f, g, h, ..] = net.random();
-        crate::raft::seed_elections(u64::from_le_bytes([a, b, c, d, e, f, g, h]));
+        crate::engine::raft::seed_elections(u64::from_le_bytes([a, b, c, d, e, f, g, h]));
         return Ok(Arc::new(bound));
     }
     let bound = MultiTransport::bind(seed, first, others, builder.link_config, relay).await;

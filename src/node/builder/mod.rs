@@ -11,13 +11,13 @@ use std::time::Duration;
 use super::voter_store::DataLocation;
 use super::{Network, NetworkError};
 use crate::clock::Clock;
+use crate::engine::peer::voter_list::VoterList;
+use crate::engine::peer::{Contact, Secret, SecretError, Ticket, TicketScope};
+use crate::engine::raft::Timing;
+use crate::engine::storage::LogConfig;
+use crate::engine::transport::{LinkConfig, RelayUrl, public_key};
 use crate::executor::boxed_in_runtime;
 use crate::limits::{JobRules, Limits};
-use crate::network::voter_list::VoterList;
-use crate::network::{Contact, Secret, SecretError, Ticket, TicketScope};
-use crate::raft::Timing;
-use crate::storage::LogConfig;
-use crate::transport::{LinkConfig, RelayUrl, public_key};
 
 /// Describes a node and starts it. Made by [`Network::builder`], [`from_env`](Self::from_env) or
 /// [`from_ticket`](Self::from_ticket).
@@ -55,7 +55,7 @@ pub struct NetworkBuilder {
     clock: Clock,
     pub(super) link_config: LinkConfig,
     #[cfg(any(test, feature = "testing"))]
-    sim: Option<crate::transport::sim::SimNet>,
+    sim: Option<crate::engine::transport::sim::SimNet>,
 }
 
 impl NetworkBuilder {
@@ -268,14 +268,14 @@ impl NetworkBuilder {
 
     /// This voter keeps its log on a simulated disk.
     #[cfg(any(test, feature = "testing"))]
-    pub(crate) fn on_disk(mut self, disk: &crate::storage::SimDisk) -> Self {
+    pub(crate) fn on_disk(mut self, disk: &crate::engine::storage::SimDisk) -> Self {
         self.storage = Some(DataLocation::Simulated(disk.clone()));
         self
     }
 
     /// Puts the node on a simulated network, whose links can be cut and healed.
     #[cfg(any(test, feature = "testing"))]
-    pub fn simulated(mut self, net: &crate::transport::sim::SimNet) -> Self {
+    pub fn simulated(mut self, net: &crate::engine::transport::sim::SimNet) -> Self {
         self.sim = Some(net.clone());
         self
     }

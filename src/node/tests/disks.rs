@@ -8,13 +8,13 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::machines::{Machines, addr_of};
-use crate::client::NoAnswer;
-use crate::once::Once;
-use crate::raft::fuzzing::samples;
-use crate::server::Ask;
-use crate::storage::{
+use crate::engine::client::NoAnswer;
+use crate::engine::protocol::Ask;
+use crate::engine::raft::fuzzing::samples;
+use crate::engine::storage::{
     Disk, Log, LogConfig, LogPosition, LogWriter, SimDisk, StateConfig, VoterState,
 };
+use crate::once::Once;
 
 fn applied(disk: &SimDisk) -> Option<LogPosition> {
     let disk: Arc<dyn Disk> = Arc::new(disk.clone());

@@ -8,13 +8,13 @@ use tokio::time::{sleep, timeout};
 use super::machines::{Machines, addr_of, raft};
 use super::*;
 use crate::codec::{self, AtMost, VALUE_BYTES_CAP};
+use crate::engine::protocol::{AsOf, Ask, Follow, PLACES_A_FRAME, Request, Response, StateQuery};
+use crate::engine::raft::StreamKind;
+use crate::engine::state_machine::{Command, Op, Place, SLOT_BYTES_MAX, generate, task};
+use crate::engine::storage::ENTRY_BYTES_MAX;
 use crate::fuzzing;
 use crate::id::{GroupId, Version};
 use crate::once::{Once, OnceReader};
-use crate::raft::StreamKind;
-use crate::server::{AsOf, Ask, Follow, PLACES_A_FRAME, Request, Response, StateQuery};
-use crate::state_machine::{Command, Op, Place, SLOT_BYTES_MAX, generate, task};
-use crate::storage::ENTRY_BYTES_MAX;
 
 /// A voter alone, and an observer that attacks it.
 struct Attack {
@@ -89,7 +89,7 @@ async fn raft_messages_of_an_observer_change_nothing() {
         (status, attack.voter.status().metrics.commands_applied)
     };
     let before = standing();
-    for frame in crate::raft::fuzzing::samples::all() {
+    for frame in crate::engine::raft::fuzzing::samples::all() {
         assert!(attack.send(frame.clone()).await.is_empty(), "{frame:?}");
         let links = &attack.attacker.node.links;
         let mut stream = links.open(attack.voter.node_id()).await.unwrap();
@@ -117,7 +117,7 @@ async fn requests_that_no_honest_node_makes_are_refused() {
     let value = vec![7; VALUE_BYTES_CAP + 1];
     let set = Op::Set {
         slot: vec![],
-        proposal: crate::state_machine::Proposal {
+        proposal: crate::engine::state_machine::Proposal {
             id: attack.attacker.proposal_id(&value),
             value: value.into(),
             proposed_at_ms: 0,

@@ -7,10 +7,10 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::super::{MembersError, Network, NetworkError};
+use crate::engine::raft::Raft;
+use crate::engine::storage::SimDisk;
+use crate::engine::transport::sim::SimNet;
 use crate::once::Once;
-use crate::raft::Raft;
-use crate::storage::SimDisk;
-use crate::transport::sim::SimNet;
 
 /// Voters are called by a letter.
 pub(crate) struct Machines {

@@ -7,9 +7,9 @@ use tokio::time::{sleep, timeout};
 
 use super::super::{MemberRole, MembersError, MembersRefused, Network, NetworkError};
 use super::machines::{Machines, addr_of, raft};
+use crate::engine::raft::RaftStatus;
+use crate::engine::storage::SimDisk;
 use crate::once::Once;
-use crate::raft::RaftStatus;
-use crate::storage::SimDisk;
 use crate::task::{State, Tasks};
 
 fn refused(why: MembersRefused) -> Result<(), MembersError> {

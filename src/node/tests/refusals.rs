@@ -5,11 +5,11 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::voters;
-use crate::client::NoAnswer;
+use crate::engine::client::NoAnswer;
+use crate::engine::protocol::Ask;
+use crate::engine::transport::sim::SimNet;
 use crate::node::Network;
-use crate::server::Ask;
 use crate::task::{TaskError, Tasks};
-use crate::transport::sim::SimNet;
 
 #[tokio::test(start_paused = true)]
 async fn retry_loop_on_a_refused_request_backs_off_and_the_status_names_the_cause() {

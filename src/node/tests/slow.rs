@@ -6,7 +6,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::super::Network;
 use super::machines::{Machines, addr_of, raft};
-use crate::network::TicketScope;
+use crate::engine::peer::TicketScope;
 use crate::once::Once;
 
 /// More than the log keeps: a voter that lacks the first value needs the state.

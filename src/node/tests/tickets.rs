@@ -5,11 +5,12 @@ use std::time::SystemTime;
 use tokio::time::{Instant, timeout};
 
 use super::*;
+use crate::engine::peer::{Denied, Permission, TicketScope};
+use crate::engine::protocol::{AsOf, Ask, HOPS_MAX, LeasesQuery, Request, Response, StateQuery};
+use crate::engine::server::tickets;
+use crate::engine::state_machine::{Command, Op, Place, Range, lease, task};
 use crate::id::{GroupId, Version};
-use crate::network::{Denied, Permission, TicketScope};
 use crate::once::{ClaimError, Error, Observed, ReadError};
-use crate::server::{AsOf, Ask, HOPS_MAX, LeasesQuery, Request, Response, StateQuery, tickets};
-use crate::state_machine::{Command, Op, Place, Range, lease, task};
 use crate::task::{ClaimId, TaskError, Tasks};
 
 const NEEDS_ADMIN: Denied = Denied::Permission(Permission::Admin);

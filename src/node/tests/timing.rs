@@ -5,9 +5,9 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::machines::{Machines, addr_of};
+use crate::engine::storage::SimDisk;
 use crate::lease::Leases;
 use crate::once::Once;
-use crate::storage::SimDisk;
 
 fn ms(ms: u64) -> Duration {
     Duration::from_millis(ms)

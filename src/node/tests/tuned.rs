@@ -8,10 +8,11 @@ use tokio::time::{Instant, sleep};
 use super::super::{Network, NetworkBuilder};
 use super::machines::{Machines, addr_of, raft};
 use crate::clock::Clock;
-use crate::raft::Raft;
-use crate::server::{Ask, Response, Server};
-use crate::state_machine::Command;
-use crate::storage::SimDisk;
+use crate::engine::protocol::{Ask, Response};
+use crate::engine::raft::Raft;
+use crate::engine::server::Server;
+use crate::engine::state_machine::Command;
+use crate::engine::storage::SimDisk;
 
 /// What the clocks say when the voters start.
 pub(crate) const START_MS: u64 = 1_704_067_200_000;

@@ -1,8 +1,8 @@
 //! The level of a network: from its first start to the end of an upgrade.
 
 use super::*;
+use crate::engine::state_machine::level::LEVEL;
 use crate::node::{UpgradeError, UpgradeStatus};
-use crate::state_machine::level::LEVEL;
 
 async fn has_begun(network: &Network) -> UpgradeStatus {
     loop {

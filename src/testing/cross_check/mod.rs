@@ -2,7 +2,7 @@
 //! that of stateright's search through all orders.
 
 mod generate;
-mod judges;
+mod oracles;
 
 use std::collections::BTreeMap;
 
@@ -28,8 +28,8 @@ impl Verdicts {
     /// All three judge `operations`.
     fn compare(&mut self, seed: u64, operations: &[Operation]) {
         let ours = ours(operations);
-        let by_search = judges::by_our_spec(operations);
-        let by_register = judges::by_their_register(operations);
+        let by_search = oracles::by_our_spec(operations);
+        let by_register = oracles::by_their_register(operations);
         let text = || {
             let lines: String = operations.iter().map(|op| format!("{op}\n")).collect();
             format!("seed {seed}, we say {ours:?} of\n{lines}")
@@ -117,8 +117,8 @@ fn what_never_was_a_history_is_judged_alike() {
 fn the_judges_tell_right_from_wrong() {
     let judge = |lines: &str| {
         let operations = History::from_lines(lines).unwrap().operations;
-        let verdict = judges::by_our_spec(&operations);
-        assert_eq!(judges::by_their_register(&operations), verdict);
+        let verdict = oracles::by_our_spec(&operations);
+        assert_eq!(oracles::by_their_register(&operations), verdict);
         verdict
     };
     let claim = "1..4 client 1 cell 0 claim 10: won at 1\n";

@@ -8,10 +8,10 @@ use std::sync::{Arc, Weak};
 use std::time::UNIX_EPOCH;
 
 use crate::cli::task_steps::expires_at;
+use crate::engine::protocol::Seen;
+use crate::engine::state_machine::Rows;
+use crate::engine::state_machine::task::listing::{self, NamespaceDelta};
 use crate::id::{GroupId, Version};
-use crate::server::Seen;
-use crate::state_machine::Rows;
-use crate::state_machine::task::listing::{self, NamespaceDelta};
 use crate::task::{Policy, State, Status};
 
 /// How many removed tasks are remembered for watches that resume from an earlier version.

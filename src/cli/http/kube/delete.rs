@@ -16,7 +16,7 @@ use super::selector::Selector;
 use super::table::Form;
 use super::{GROUP, KubeApi, OfUser, RESOURCE, TRIES_MAX, ok, read_task, tasks, warn};
 use crate::cli::task_steps;
-use crate::state_machine::task::TaskSpec;
+use crate::engine::state_machine::task::TaskSpec;
 use crate::task::steps::Steps;
 use crate::task::{State, Status};
 

@@ -13,10 +13,11 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::cache::{CacheChange, DueCheck, TaskCache};
 use super::failure::KubeFailure;
+use crate::engine::protocol::{Ask, Response, TasksAnswer, TasksQuery};
+use crate::engine::server::{Server, local_tasks};
+use crate::engine::state_machine::task::listing;
 use crate::id::{GroupId, Version};
 use crate::node::Network;
-use crate::server::{Ask, Response, Server, TasksAnswer, TasksQuery, local_tasks};
-use crate::state_machine::task::listing;
 use crate::task::{Status, TaskError};
 
 /// The shortest time between two comparisons. Changes of one task within it become one event.

@@ -11,10 +11,10 @@ use super::ownership;
 use crate::cli::kube_fields::{self, FieldManager, KubeFields};
 use crate::cli::resource::{KIND, Resource};
 use crate::cli::say;
+use crate::engine::protocol::Seen;
+use crate::engine::state_machine::task::{FirstTask, TaskOrigin, TaskSpec};
 use crate::id::Version;
 use crate::job::duration;
-use crate::server::Seen;
-use crate::state_machine::task::{FirstTask, TaskOrigin, TaskSpec};
 use crate::task::{ClaimId, State, Status};
 
 /// Fields that are not read through [`Resource`].

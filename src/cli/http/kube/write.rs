@@ -22,7 +22,7 @@ use crate::cli::http::answer;
 use crate::cli::http::front_proxy::ForwardedFor;
 use crate::cli::kube_fields::KubeFields;
 use crate::cli::task_steps::{self, TTL_NEEDS_UPGRADE};
-use crate::state_machine::task::TaskSpec;
+use crate::engine::state_machine::task::TaskSpec;
 use crate::task::steps::Steps;
 use crate::task::{State, Status, TaskError};
 

@@ -7,10 +7,10 @@ use super::super::tasks;
 use super::*;
 use crate::cli::http::Api;
 use crate::cli::task_steps::{create, update};
+use crate::engine::state_machine::task::{TaskMetadata, TaskSpec};
+use crate::engine::transport::sim::SimNet;
 use crate::node::Network;
-use crate::state_machine::task::{TaskMetadata, TaskSpec};
 use crate::task::steps::Steps;
-use crate::transport::sim::SimNet;
 
 async fn api() -> KubeApi {
     let voter = Network::builder("test")

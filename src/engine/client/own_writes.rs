@@ -1,0 +1,81 @@
+//! A bounded FIFO cache of what this node's latest writes returned, for read-your-writes.
+//!
+//! A view ends with its last handle. A new one would start from nothing on an observer, and from a
+//! state that may lack the write on a follower, so it starts from this cache instead.
+
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, VecDeque};
+
+use crate::engine::protocol::PlaceState;
+use crate::engine::state_machine::Place;
+
+const ENTRIES_MAX: usize = 8_192;
+const VALUE_BYTES_MAX: usize = 16 * 1024 * 1024;
+
+#[derive(Default)]
+pub(super) struct OwnWrites {
+    states: BTreeMap<Place, PlaceState>,
+    /// The keys of `states`, oldest first.
+    order: VecDeque<Place>,
+    value_bytes: usize,
+}
+
+fn value_bytes(state: &PlaceState) -> usize {
+    let record = state.record.as_ref();
+    record.map_or(0, |record| record.proposal.value.len())
+}
+
+impl OwnWrites {
+    pub(super) fn get(&self, place: &Place) -> Option<&PlaceState> {
+        self.states.get(place)
+    }
+
+    pub(super) fn insert(&mut self, place: Place, state: PlaceState) {
+        match self.states.entry(place) {
+            // The record cannot differ: every reply about a cell has it, and none about a map does.
+            Entry::Occupied(mut cached) => {
+                cached.get_mut().version = state.version.max(cached.get().version);
+            }
+            Entry::Vacant(vacant) => {
+                self.value_bytes += value_bytes(&state);
+                self.order.push_back(vacant.key().clone());
+                vacant.insert(state);
+            }
+        }
+        while (self.order.len() > ENTRIES_MAX || self.value_bytes > VALUE_BYTES_MAX)
+            && let Some(oldest) = self.order.pop_front()
+        {
+            self.value_bytes -= self.states.remove(&oldest).as_ref().map_or(0, value_bytes);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+    use crate::engine::state_machine::{Proposal, Record};
+    use crate::id::{GroupId, NodeId, ProposalId, Version};
+
+    #[test]
+    fn oldest_writes_are_evicted_at_either_bound() {
+        for (bytes, kept) in [(1, ENTRIES_MAX), (1 << 20, 16)] {
+            let proposal = Proposal {
+                id: ProposalId::new([1; 16], NodeId::from_u64(1), [0; 16], &[]),
+                value: vec![0; bytes].into(),
+                proposed_at_ms: 0,
+            };
+            let version = Version::new(1);
+            let record = Some(Arc::new(Record { proposal, version }));
+            let place = |n: usize| Place::of_group(GroupId::of_once(n.to_le_bytes(), "u8"));
+            let mut writes = OwnWrites::default();
+            for n in 0..=kept {
+                let record = record.clone();
+                writes.insert(place(n), PlaceState { version, record });
+            }
+            assert!(writes.get(&place(0)).is_none() && writes.get(&place(1)).is_some());
+            assert_eq!(writes.value_bytes, kept * bytes);
+        }
+    }
+}

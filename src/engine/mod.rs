@@ -1,0 +1,20 @@
+//! The private layers behind the public API. Each layer uses only those below it.
+//!
+//! ```text
+//! client               retries, subscriptions and cached views, on every node
+//! server               request routing, reads, watches and the leader's duties, on voters
+//! protocol             the messages between clients and servers
+//! raft                 consensus, through openraft
+//! peer                 authentication, bootstrap and the connections between nodes
+//! transport, storage   QUIC and the disk, each with a simulated implementation
+//! state_machine        the deterministic rules for cells, tasks, jobs and leases
+//! ```
+
+pub(crate) mod client;
+pub(crate) mod peer;
+pub(crate) mod protocol;
+pub(crate) mod raft;
+pub(crate) mod server;
+pub(crate) mod state_machine;
+pub(crate) mod storage;
+pub(crate) mod transport;

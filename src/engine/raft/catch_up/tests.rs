@@ -1,0 +1,191 @@
+use tokio::task::JoinHandle;
+use tokio::time::timeout;
+
+use super::super::tests::voters::{applied, set, voter, voters};
+use super::pipeline::{AWAY_MAX, PAGE_BYTES, WINDOW_BYTES_MAX};
+use super::*;
+use crate::engine::storage::{Disk, MemoryDisk, StateConfig};
+use crate::node::tests::machines::Machines;
+use crate::sync::lock;
+
+const SECOND: Duration = Duration::from_secs(1);
+
+/// Each of them fills a page.
+async fn write_values(leader: &Raft, count: u8) {
+    for slot in 0..count {
+        let value = vec![slot; PAGE_BYTES];
+        leader.write(set(slot, value)).await.unwrap();
+    }
+}
+
+/// Sends the leader's state as openraft would. The task says whether the follower took it over.
+async fn send_state(machines: &Machines, leader: char, to: char) -> JoinHandle<bool> {
+    let (leader, to) = (voter(machines, leader), voter(machines, to).me);
+    let snapshot = leader.raft.get_snapshot().await.unwrap().unwrap();
+    let vote = raft_vote(leader.log.vote().unwrap());
+    let (links, state) = (leader.links.clone(), leader.state.clone());
+    tokio::spawn(async move {
+        let blocking = Blocking::inline();
+        let sent = send(&links, to, (&state, &blocking), vote, snapshot).await;
+        sent.is_ok()
+    })
+}
+
+#[tokio::test(start_paused = true)]
+async fn follower_that_lacks_purged_entries_gets_the_state_and_then_entries_again() {
+    let (mut machines, [leader, behind, other]) = voters().await;
+    machines.kill(behind);
+    let raft = voter(&machines, leader);
+    write_values(raft, 2).await;
+    raft.raft.trigger().snapshot().await.unwrap();
+    sleep(SECOND).await;
+    raft.raft.trigger().purge_log(applied(raft)).await.unwrap();
+    sleep(SECOND).await;
+    assert!(raft.log.purged().is_some());
+    machines.start(behind, "abc").await;
+    machines.ready(behind).await;
+    machines.kill(other);
+    assert_eq!(machines.write(behind, "cell", 7).await, 7);
+    assert!(voter(&machines, behind).log.purged().is_some());
+}
+
+#[tokio::test(start_paused = true)]
+async fn pages_come_in_order_and_again_if_they_were_lost() {
+    let (machines, [name]) = voters().await;
+    let leader = voter(&machines, name);
+    write_values(leader, 3).await;
+    let rows = Arc::new(leader.read_stored().await.unwrap());
+    let (mut wanted, mut expected) = (vec![WantedPage::default()], Vec::new());
+    while let Some(page) = rows.next_page(&wanted[expected.len()], PAGE_BYTES).unwrap() {
+        wanted.push(page.following());
+        expected.push(page.encode());
+    }
+    let pages = SpooledPages::begin(&leader.state, &leader.blocking, rows, wanted[0].clone());
+    let mut pages = pages.unwrap();
+    // The second page is lost. Later the follower crashes and loses all.
+    for n in [0, 1, 1, 2].into_iter().chain(0..wanted.len()) {
+        assert_eq!(pages.index_of(&wanted[n]).unwrap(), n);
+        let page = pages.page(n).await.unwrap();
+        assert!(page.as_ref() == expected.get(n), "page {n}");
+    }
+}
+
+/// It has committed as much by the log, so openraft does not wait for its disk.
+#[tokio::test(start_paused = true)]
+async fn follower_confirms_a_state_only_when_all_of_it_is_on_its_disk() {
+    for disk_fails in [false, true] {
+        let (machines, [leader, follower, _]) = voters().await;
+        sleep(2 * SECOND).await;
+        machines.disks[&follower].hold_syncs();
+        machines.write(leader, "cell", 7).await;
+        sleep(SECOND / 10).await;
+        let mut sent = send_state(&machines, leader, follower).await;
+        assert!(timeout(SECOND / 10, &mut sent).await.is_err());
+        if disk_fails {
+            machines.disks[&follower].fail_after_syncs(0);
+        }
+        machines.disks[&follower].release_syncs();
+        assert_eq!(sent.await.unwrap(), !disk_fails);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn transfer_waits_for_a_follower_that_restarts_but_not_for_ever() {
+    for comes_back in [true, false] {
+        let (mut machines, [leader, follower, _]) = voters().await;
+        let delay = Duration::from_millis(10);
+        machines.net.set_delay(delay, delay);
+        let sent = send_state(&machines, leader, follower).await;
+        // It has said what it wants, and the first page is on its way.
+        sleep(5 * delay / 2).await;
+        machines.kill(follower);
+        sleep(5 * SECOND).await;
+        if comes_back {
+            machines.start(follower, "abc").await;
+        }
+        let sent = timeout(2 * AWAY_MAX, sent).await;
+        assert_eq!(sent.unwrap().unwrap(), comes_back);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn transfer_over_a_long_link_takes_fewer_round_trips_than_pages() {
+    const PAGES: u8 = 48;
+    let (machines, [leader, follower, _]) = voters().await;
+    write_values(voter(&machines, leader), PAGES).await;
+    let (leader, follower) = (voter(&machines, leader), voter(&machines, follower));
+    let rows = Arc::new(leader.read_stored().await.unwrap());
+    let at = rows.applied().at.unwrap();
+    let all = SpooledPages::begin(&leader.state, &leader.blocking, rows, WantedPage::default());
+    // The jitter makes pages overtake each other.
+    let delay = Duration::from_millis(20);
+    machines.net.set_delay(delay / 2, delay);
+    let request = |request| ask_wanted(leader.links.clone(), follower.me, request);
+    let start = Instant::now();
+    send_pages(all.unwrap(), request, || {}).await.unwrap();
+    let round_trips = start.elapsed().div_duration_f32(2 * delay);
+    assert!(round_trips < f32::from(PAGES) / 4.0, "{round_trips}");
+    assert!(follower.state.wanted().unwrap().has_all_of(at));
+}
+
+/// What a follower received during a transfer.
+#[derive(Default)]
+struct Received {
+    pages: usize,
+    in_flight: usize,
+    in_flight_max: usize,
+}
+
+/// Sends `count` pages to a follower that behaves like those of 0.1.1, which discard a page unless
+/// it is the next one. `latency` gets the number of pages that were sent before.
+async fn transfer_to_old_follower(count: u8, latency: fn(usize) -> Duration) -> Received {
+    let (machines, [name]) = voters().await;
+    let leader = voter(&machines, name);
+    write_values(leader, count).await;
+    let rows = Arc::new(leader.read_stored().await.unwrap());
+    let at = rows.applied().at.unwrap();
+    let disk: Arc<dyn Disk> = Arc::new(MemoryDisk::default());
+    let follower = VoterState::open(&disk, StateConfig::default(), None).unwrap();
+    let received = Arc::new(std::sync::Mutex::new(Received::default()));
+    let request = |request| {
+        let RaftRequest::Page(page) = request else {
+            panic!("no response was lost");
+        };
+        let mut counts = lock(&received);
+        let latency = latency(counts.pages);
+        counts.pages += 1;
+        counts.in_flight += 1;
+        counts.in_flight_max = counts.in_flight_max.max(counts.in_flight);
+        let (follower, received) = (follower.clone(), received.clone());
+        async move {
+            sleep(latency).await;
+            lock(&received).in_flight -= 1;
+            follower.put_page(&StatePage::decode(&page).unwrap()).ok()
+        }
+    };
+    let pages = SpooledPages::begin(&leader.state, &leader.blocking, rows, WantedPage::default());
+    send_pages(pages.unwrap(), request, || {}).await.unwrap();
+    assert!(follower.wanted().unwrap().has_all_of(at));
+    std::mem::take(&mut *lock(&received))
+}
+
+#[tokio::test(start_paused = true)]
+async fn old_follower_that_discards_reordered_pages_gets_few_of_them_twice() {
+    let each_overtakes = |sent| Duration::from_millis(500 - 5 * sent as u64);
+    let received = transfer_to_old_follower(24, each_overtakes).await;
+    assert!((26..32).contains(&received.pages), "{}", received.pages);
+}
+
+#[tokio::test(start_paused = true)]
+async fn pages_in_flight_are_bounded_and_go_one_at_a_time_on_a_slow_link() {
+    let in_order = |sent| Duration::from_millis(100 + sent as u64);
+    let fast = transfer_to_old_follower(48, in_order).await;
+    let bound = WINDOW_BYTES_MAX / PAGE_BYTES;
+    assert!(
+        (bound..=bound + 1).contains(&fast.in_flight_max),
+        "{}",
+        fast.in_flight_max
+    );
+    let slow = transfer_to_old_follower(8, |_| 3 * SECOND).await;
+    assert_eq!(slow.in_flight_max, 1);
+}

@@ -1,0 +1,291 @@
+//! Decides when this voter campaigns, and whether it lets others campaign.
+//!
+//! openraft has one fixed duration for three jobs: how long a follower trusts its leader, how long
+//! a vote may take, and how old a leader's last quorum may be before it refuses writes. Fast
+//! failover needs the first to be short; slow links and disks need the others to be long. So
+//! openraft gets a long one, and this module keeps the follower's lease and election timer:
+//!
+//! * The lease is short, because heartbeats arrive at a fixed rate whatever their latency (see
+//!   [`heartbeat`](super::heartbeat)). It grows when a silent leader turns out to be alive.
+//! * Once a term has a candidate, everyone waits long enough for a slow election to finish, with
+//!   exponential backoff over successive terms.
+//! * Long waits make split votes expensive, so rivals are ordered during the pre-vote, and the
+//!   lesser one yields.
+//!
+//! None of this affects safety: it only delays, repeats or drops messages.
+
+use std::sync::{Arc, Mutex, Weak};
+use std::time::Duration;
+
+use openraft::raft::TransferLeaderRequest;
+use openraft_rt::AsyncRuntime;
+use rand::RngExt;
+use tokio::time::{Instant, sleep_until};
+
+use super::config::Timing;
+use super::runtime::Runtime;
+use super::types::raft_vote;
+use super::{OpenRaft, Raft};
+use crate::engine::peer::responds;
+use crate::engine::storage::{LogPosition, Vote};
+use crate::id::NodeId;
+use crate::sync::lock;
+
+/// The time after which a lease that was extended for pauses has shrunk by half.
+const LEASE_HALF_LIFE: Duration = Duration::from_secs(600);
+
+/// How often the wait for a running election doubles.
+const BACKOFF_STEPS_MAX: u32 = 2;
+
+/// Orders rival candidates: by log, then by id.
+pub(super) type Rank = (Option<LogPosition>, NodeId);
+
+/// The election timer and the lease that this voter grants to its leader.
+pub(super) struct ElectionTimer {
+    timing: Timing,
+    state: Mutex<TimerState>,
+}
+
+struct TimerState {
+    /// When the next round of pre-votes begins.
+    deadline: Instant,
+    /// The random part of the election timeout. Drawn per round, not per heartbeat.
+    jitter: Duration,
+    /// The highest term seen.
+    term: u64,
+    /// The last message from the leader of `term`.
+    contact: Option<Heartbeat>,
+    /// Terms that have begun since this voter last knew a leader.
+    leaderless_terms: u32,
+    is_campaigning: bool,
+    /// A voter yields once per term. Otherwise a rival that cannot reach a quorum could hold back
+    /// the only voter that can.
+    has_yielded: bool,
+    /// The lease that past pauses called for, and when that was determined.
+    extended_lease: Option<(Duration, Instant)>,
+}
+
+#[derive(Clone, Copy)]
+struct Heartbeat {
+    leader: NodeId,
+    at: Instant,
+    is_probed: bool,
+}
+
+impl ElectionTimer {
+    pub(super) fn new(timing: Timing, term: u64) -> Self {
+        let jitter = random_up_to_twice(timing.lease() / 2);
+        let state = TimerState {
+            deadline: Instant::now() + jitter,
+            jitter,
+            term,
+            contact: None,
+            leaderless_terms: 0,
+            is_campaigning: false,
+            has_yielded: false,
+            extended_lease: None,
+        };
+        Self {
+            timing,
+            state: Mutex::new(state),
+        }
+    }
+
+    /// Records a heartbeat or log entries sent under `vote`.
+    pub(super) fn on_append(&self, vote: Vote) {
+        let mut state = lock(&self.state);
+        if vote.term < state.term {
+            return;
+        }
+        let at = Instant::now();
+        if let Some(previous) = state.contact.filter(|_| vote.term == state.term) {
+            self.learn_pause(&mut state, at - previous.at);
+        }
+        state.term = vote.term;
+        state.contact = Some(Heartbeat {
+            leader: vote.node,
+            at,
+            is_probed: false,
+        });
+        self.follow(&mut state);
+    }
+
+    /// Records a change of this voter's vote. Called before and after the fsync, so that neither
+    /// the disk's time nor the wait for it counts against the candidate.
+    pub(super) fn on_vote(&self, vote: Vote) {
+        let mut state = lock(&self.state);
+        if vote.term > state.term {
+            (state.term, state.contact) = (vote.term, None);
+            state.leaderless_terms = state.leaderless_terms.saturating_add(1);
+            state.has_yielded = false;
+        }
+        // The winner's first heartbeat can overtake the fsync.
+        if vote.term < state.term || state.contact.is_some() {
+            return;
+        }
+        if vote.committed {
+            self.follow(&mut state);
+        } else {
+            self.await_election(&mut state);
+        }
+    }
+
+    /// Records that this voter, ranked `own`, has granted a pre-vote to `rival`. Of two campaigns
+    /// that cross, the lower-ranked one is abandoned before its own grant arrives.
+    pub(super) fn on_pre_vote_granted(&self, own: Rank, rival: Rank) {
+        let mut state = lock(&self.state);
+        let outranks_rival = state.is_campaigning && own > rival;
+        if !outranks_rival && !state.has_yielded {
+            state.has_yielded = true;
+            self.await_election(&mut state);
+        }
+    }
+
+    /// Returns whether the leader's lease is still running, in which case candidates are refused.
+    pub(super) fn has_leader(&self) -> bool {
+        let state = lock(&self.state);
+        let is_recent = |contact: Heartbeat| contact.at.elapsed() < self.lease(&state);
+        state.contact.is_some_and(is_recent)
+    }
+
+    /// Returns whether this voter may send pre-votes and count their responses.
+    pub(super) fn is_campaigning(&self) -> bool {
+        lock(&self.state).is_campaigning
+    }
+
+    /// Returns whether the election of `term` is still open, as far as this voter knows.
+    pub(super) fn is_undecided(&self, term: u64) -> bool {
+        let state = lock(&self.state);
+        state.term == term && state.leaderless_terms > 0
+    }
+
+    fn lease(&self, state: &TimerState) -> Duration {
+        let extended = state.extended_lease.map(|(lease, since)| {
+            let half_lives = since.elapsed().div_duration_f64(LEASE_HALF_LIFE);
+            lease.mul_f64((-half_lives).exp2())
+        });
+        extended.unwrap_or_default().max(self.timing.lease())
+    }
+
+    /// Extends the lease after a live leader was silent for `pause`. Gaps too short to cause an
+    /// election are ignored, and so are outages that no lease may cover.
+    fn learn_pause(&self, state: &mut TimerState, pause: Duration) {
+        let longest = self.timing.lease_max();
+        if (self.timing.lease() * 3 / 2..=longest).contains(&pause) {
+            let lease = self.lease(state).max(pause * 3 / 2).min(longest);
+            tracing::debug!(?pause, ?lease, "the leader paused; extending its lease");
+            state.extended_lease = Some((lease, Instant::now()));
+        }
+    }
+
+    fn follow(&self, state: &mut TimerState) {
+        state.deadline = Instant::now() + self.lease(state) + state.jitter;
+        state.leaderless_terms = 0;
+        (state.is_campaigning, state.has_yielded) = (false, false);
+    }
+
+    fn await_election(&self, state: &mut TimerState) {
+        let failed = state.leaderless_terms.saturating_sub(1);
+        let wait = self.timing.election_duration() * (1 << failed.min(BACKOFF_STEPS_MAX));
+        state.deadline = Instant::now() + random_up_to_twice(wait);
+        state.is_campaigning = false;
+    }
+
+    /// Returns when to check the deadline next. A heartbeat can move the deadline forward, but
+    /// never to less than one lease from now, so nobody has to wake the timer's task.
+    fn next_check(&self) -> Instant {
+        let deadline = lock(&self.state).deadline;
+        deadline.min(Instant::now() + self.timing.lease())
+    }
+
+    fn is_due(&self) -> bool {
+        lock(&self.state).deadline <= Instant::now()
+    }
+
+    /// Returns the leader's last heartbeat, once.
+    fn take_unprobed(&self) -> Option<Heartbeat> {
+        let mut state = lock(&self.state);
+        let last = state.contact.as_mut().filter(|last| !last.is_probed)?;
+        last.is_probed = true;
+        Some(*last)
+    }
+
+    /// Begins a round of pre-votes.
+    ///
+    /// Rounds need no backoff: a pre-vote writes nothing, and its late response counts for the
+    /// round that is running by then.
+    fn begin_round(&self) {
+        let mut state = lock(&self.state);
+        state.jitter = random_up_to_twice(self.timing.lease() / 2);
+        state.deadline = Instant::now() + state.jitter;
+        state.is_campaigning = true;
+    }
+}
+
+fn random_up_to_twice(least: Duration) -> Duration {
+    Runtime::thread_rng().random_range(least..2 * least)
+}
+
+/// Starts a round of pre-votes whenever the timer expires, until the voter is gone.
+pub(super) async fn run(raft: Weak<Raft>, timer: Arc<ElectionTimer>) {
+    loop {
+        sleep_until(timer.next_check()).await;
+        let Some(raft) = raft.upgrade() else { return };
+        if raft.leads() {
+            timer.follow(&mut lock(&timer.state));
+        }
+        if !timer.is_due() {
+            continue;
+        }
+        // The core handles nothing while it syncs a vote. Rounds that queued up behind the fsync
+        // would disrupt the very election that the vote belongs to.
+        let sync = |core: OpenRaft| async move { core.with_raft_state(|_| ()).await };
+        let Some(Ok(())) = raft.call(sync).await else {
+            return;
+        };
+        if !timer.is_due() {
+            continue;
+        }
+        timer.begin_round();
+        suspect_leader(&raft).await;
+        let pre_vote = |core: OpenRaft| async move { core.trigger().elect(true).await };
+        raft.call(pre_vote).await;
+    }
+}
+
+/// Prepares this voter for an election, its own or another's, after the leader's lease has expired.
+pub(super) async fn suspect_leader(raft: &Raft) {
+    probe_leader(raft);
+    end_core_lease(raft).await;
+}
+
+/// Pings the suspected leader. A restarted process cannot respond on the old connection, so a
+/// response proves that the leader was merely paused, even if it has been replaced by then.
+fn probe_leader(raft: &Raft) {
+    let Some(last) = raft.election.take_unprobed() else {
+        return;
+    };
+    let (links, timer) = (raft.links.clone(), raft.election.clone());
+    raft.links.spawn(async move {
+        if responds(&links, last.leader).await {
+            timer.learn_pause(&mut lock(&timer.state), last.at.elapsed());
+        }
+    });
+}
+
+/// Ends the long lease that openraft grants to the leader, which would block pre-votes and votes
+/// in both directions.
+///
+/// A transfer of leadership is openraft's only way to end it. One that names the leader as its own
+/// successor has no other effect here, and none at all if the vote has changed meanwhile.
+async fn end_core_lease(raft: &Raft) {
+    let is_of_other_leader = |vote: &Vote| vote.committed && vote.node != raft.me;
+    if let Some(vote) = raft.log.vote().filter(is_of_other_leader) {
+        let request = TransferLeaderRequest::new(raft_vote(vote), vote.node.as_u64(), None);
+        let transfer = |core: OpenRaft| async move { core.handle_transfer_leader(request).await };
+        raft.call(transfer).await;
+    }
+}
+
+#[cfg(test)]
+mod tests;

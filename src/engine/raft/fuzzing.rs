@@ -1,0 +1,145 @@
+//! What a fuzzer does with the messages between voters, and with the state that a leader sends.
+
+use std::sync::Arc;
+
+use super::messages::{Append, Appended, RaftRequest, RaftResponse, StreamKind};
+use super::serve;
+use super::types::{Members, StoredMembership, encode_entry};
+use crate::engine::storage::{Disk, LogPosition, MemoryDisk, StateConfig, StatePage, VoterState};
+
+pub(crate) fn messages(bytes: &[u8]) {
+    if let Ok(append) = Append::decode(bytes) {
+        let entries = append.entries.clone();
+        if let Some(request) = serve::request(append) {
+            let again = request.entries.iter().map(encode_entry);
+            assert_eq!(again.count(), entries.len());
+        }
+    }
+    let _ = Appended::decode(bytes);
+    let _ = RaftResponse::decode(bytes);
+    let _ = StreamKind::decode(bytes);
+    match RaftRequest::decode(bytes) {
+        Ok(RaftRequest::Page(page)) => state_page(&page),
+        Ok(RaftRequest::Install { membership, .. }) => {
+            if let Ok(members) = Members::decode(&membership) {
+                let _ = StoredMembership::from(&members);
+            }
+        }
+        _ => {}
+    }
+}
+
+/// A follower with an empty state puts the page aside, and goes on whatever the page says.
+fn state_page(bytes: &[u8]) {
+    let Ok(page) = StatePage::decode(bytes) else {
+        return;
+    };
+    assert_eq!(StatePage::decode(&page.encode()).as_ref(), Ok(&page));
+    let disk: Arc<dyn Disk> = Arc::new(MemoryDisk::default());
+    let open = || VoterState::open(&disk, StateConfig::default(), None);
+    let state = open().expect("the disk is empty");
+    let wanted = state.put_page(&page).expect("any page can be put aside");
+    let next = state
+        .read_stored()
+        .and_then(|rows| rows.next_page(&wanted, 100));
+    assert_eq!(next, Ok(None), "an empty state has nothing to send");
+    let at = LogPosition { term: 1, index: 1 };
+    let is_installed = state.install(at, &[]).is_ok();
+    assert_eq!(
+        state.applied().is_ok_and(|applied| applied.at == Some(at)),
+        is_installed
+    );
+}
+
+#[cfg(test)]
+pub(crate) mod samples {
+    use super::*;
+    use crate::engine::state_machine::{Command, Op, RowsMut, generate};
+    use crate::engine::storage::Vote;
+    use crate::id::{GroupId, NodeId};
+
+    /// Good frames.
+    pub(crate) fn all() -> Vec<Vec<u8>> {
+        let (term, node) = (3, NodeId::from_u64(1));
+        let vote = Vote {
+            term,
+            node,
+            committed: true,
+        };
+        let at = LogPosition { term, index: 1 };
+        let last = Some(at);
+        let command = Command {
+            group: generate::map(),
+            op: Op::Touch {
+                slot: vec![1],
+                id: crate::id::ProposalId::new([1; 16], node, [2; 16], &[]),
+            },
+        };
+        let members = Members::default().encode();
+        let entries = [Arc::from([0]), command.encode(), members.clone().into()];
+        let entries = (2..).map(|index| LogPosition { term, index }).zip(entries);
+        let append = Append {
+            vote,
+            prev: last,
+            committed: last,
+            entries: entries.collect(),
+        };
+        let ask_for_vote = RaftRequest::Vote {
+            vote,
+            last,
+            transfer: false,
+            pre_vote: true,
+        };
+        let install = RaftRequest::Install {
+            vote,
+            at,
+            membership: members,
+        };
+        let mut frames = vec![
+            append.encode(),
+            Appended::UpTo(last).encode(),
+            StreamKind::Watch.encode(),
+            ask_for_vote.encode(),
+            install.encode(),
+        ];
+        let pages = pages(at).into_iter().map(RaftRequest::Page);
+        frames.extend(pages.map(|page| page.encode()));
+        frames
+    }
+
+    /// The leader of this term has sent a state up to `at`. None of its pages has arrived.
+    pub(crate) fn install_without_pages(leader: NodeId, term: u64, index: u64) -> Vec<u8> {
+        let vote = Vote {
+            term,
+            node: leader,
+            committed: true,
+        };
+        let install = RaftRequest::Install {
+            vote,
+            at: LogPosition { term, index },
+            membership: Members::default().encode(),
+        };
+        install.encode()
+    }
+
+    /// A state of some rows, in small pages.
+    fn pages(at: LogPosition) -> Vec<Vec<u8>> {
+        let open = || {
+            let disk: Arc<dyn Disk> = Arc::new(MemoryDisk::default());
+            VoterState::open(&disk, StateConfig::default(), None).unwrap()
+        };
+        let (leader, follower) = (open(), open());
+        let mut rows = leader.write().unwrap();
+        for n in 0..9 {
+            rows.put(vec![n], GroupId::from_bytes([n; 32]).as_bytes().to_vec());
+        }
+        rows.commit(at, None).unwrap();
+        let (mut pages, rows) = (Vec::new(), leader.read_stored().unwrap());
+        let mut wanted = follower.wanted().unwrap();
+        while let Some(page) = rows.next_page(&wanted, 100).unwrap() {
+            wanted = follower.put_page(&page).unwrap();
+            pages.push(page.encode());
+        }
+        pages
+    }
+}

@@ -1,0 +1,163 @@
+//! What voters of all releases say to each other about Raft, and what they log. See
+//! `codec/released.rs`.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use super::super::messages::{Append, Appended, RaftRequest, RaftResponse, StreamKind};
+use super::super::types::{Members, decode_entry, encode_entry};
+use crate::codec;
+use crate::codec::released::{Line, check, hex, line};
+use crate::engine::peer::Member;
+use crate::engine::storage::{LogEntry, LogPosition, StatePage, Vote, WantedPage};
+use crate::engine::transport::PeerKey;
+use crate::id::NodeId;
+
+const AT: LogPosition = LogPosition {
+    term: 3,
+    index: 70_000,
+};
+
+fn vote(committed: bool) -> Vote {
+    Vote {
+        term: 3,
+        node: NodeId::from_u64(300),
+        committed,
+    }
+}
+
+/// Three voters, one of which is about to be replaced by a learner.
+fn members() -> Members {
+    let ids = |ids: [u64; 3]| {
+        ids.map(NodeId::from_u64)
+            .into_iter()
+            .collect::<BTreeSet<_>>()
+    };
+    let node = |(id, name): (u64, &str)| {
+        let member = Member {
+            id: NodeId::from_u64(id),
+            name: name.into(),
+            addr: format!("{name}.example:7400"),
+            key: PeerKey([id as u8; 32]),
+        };
+        (member.id, member)
+    };
+    Members {
+        at: Some(AT),
+        voters: vec![ids([1, 2, 300]), ids([1, 2, 4])],
+        nodes: BTreeMap::from([(1, "a"), (2, "b"), (300, "c"), (4, "c")].map(node)),
+    }
+}
+
+/// Two rows of a whole state, one of them gone, and where the next page begins. Only the state can make
+/// a page, so this one is read.
+pub(crate) fn page() -> StatePage {
+    let place = |key: u8| (0_u64, vec![key]);
+    let stored = [&70_000_u64.to_be_bytes()[..], b"value"].concat();
+    let rows = vec![(vec![1_u8], stored), (vec![2], Vec::new())];
+    let of = (300_u64, AT, true);
+    let bytes = codec::encode(1, &(of, true, place(1), Some(place(3)), rows));
+    StatePage::decode(&bytes).unwrap()
+}
+
+fn of_requests() -> Vec<Line> {
+    let ask = |name: &str, request| {
+        let name = format!("request {name}");
+        line(&name, &request, RaftRequest::encode, RaftRequest::decode)
+    };
+    let answer = |name: &str, answer| {
+        let name = format!("response {name}");
+        line(&name, &answer, RaftResponse::encode, RaftResponse::decode)
+    };
+    let (last, from, to) = (Some(AT), vote(true), NodeId::from_u64(4));
+    let ask_for_vote = |transfer, pre_vote| RaftRequest::Vote {
+        vote: vote(false),
+        last,
+        transfer,
+        pre_vote,
+    };
+    let install = RaftRequest::Install {
+        vote: vote(true),
+        at: AT,
+        membership: members().encode(),
+    };
+    let granted = RaftResponse::Vote {
+        vote: vote(false),
+        granted: true,
+        last: None,
+    };
+    vec![
+        ask("Vote", ask_for_vote(false, false)),
+        ask("Vote before an election", ask_for_vote(false, true)),
+        ask("Vote after a transfer", ask_for_vote(true, false)),
+        ask("Transfer", RaftRequest::Transfer { from, to, last }),
+        ask("Wanted", RaftRequest::Wanted),
+        ask("Page", RaftRequest::Page(vec![1, 2, 3])),
+        ask("Install", install),
+        answer("Vote", granted),
+        answer("Transferred", RaftResponse::Transferred(true)),
+        answer("Wanted, all", RaftResponse::Wanted(WantedPage::default())),
+        answer("Wanted, more", RaftResponse::Wanted(page().following())),
+        answer("Installed", RaftResponse::Installed { vote: vote(true) }),
+        answer("Unavailable", RaftResponse::Unavailable),
+    ]
+}
+
+fn of_streams() -> Vec<Line> {
+    let kind = |name: &str, kind| {
+        let name = format!("stream {name}");
+        line(&name, &kind, StreamKind::encode, StreamKind::decode)
+    };
+    let appended = |name: &str, answer| {
+        let name = format!("appended {name}");
+        line(&name, &answer, Appended::encode, Appended::decode)
+    };
+    let append = Append {
+        vote: vote(true),
+        prev: Some(LogPosition { term: 2, index: 9 }),
+        committed: None,
+        entries: vec![(AT, Arc::from([0])), (AT, Arc::from([1, 2, 3]))],
+    };
+    vec![
+        kind("Appends", StreamKind::Appends),
+        kind("Watch", StreamKind::Watch),
+        kind("Backup", StreamKind::Backup),
+        kind("Requests", StreamKind::Requests),
+        line("append", &append, Append::encode, Append::decode),
+        appended("UpTo", Appended::UpTo(Some(AT))),
+        appended("UpTo nothing", Appended::UpTo(None)),
+        appended("Conflict", Appended::Conflict),
+        appended("HigherVote", Appended::HigherVote(vote(true))),
+    ]
+}
+
+/// The payloads of entries that are no commands. An entry does not say where it is itself.
+fn of_entries() -> Vec<Line> {
+    let entry = |name: &str, payload: Vec<u8>| {
+        let payload = Arc::from(payload);
+        let entry = decode_entry(LogEntry { at: AT, payload }).unwrap();
+        (name.into(), hex(&encode_entry(&entry).payload))
+    };
+    let logged = Members {
+        at: None,
+        ..members()
+    };
+    vec![
+        line("page", &page(), StatePage::encode, StatePage::decode),
+        line("members", &members(), Members::encode, Members::decode),
+        entry("entry, blank", vec![0]),
+        entry("entry, members", codec::encode(255, &logged)),
+    ]
+}
+
+#[test]
+fn voters_of_all_releases_replicate_to_each_other() {
+    let mut lines = of_requests();
+    lines.extend(of_streams());
+    lines.extend(of_entries());
+    check(
+        "src/engine/raft/released.txt",
+        include_str!("../released.txt"),
+        &lines,
+    );
+}

@@ -1,0 +1,75 @@
+//! What is made of the disk of a voter before it runs.
+
+use std::collections::BTreeSet;
+
+use futures::stream;
+use openraft::storage::RaftStateMachine;
+use openraft::{EntryPayload, Membership};
+
+use super::super::types::{encode_entry, position};
+use super::super::{apply_whole_log, stored_members};
+use super::*;
+use crate::engine::peer::Member;
+use crate::engine::transport::PeerKey;
+use crate::id::NodeId;
+
+fn blank(index: u64) -> RaftEntry {
+    let (log_id, payload) = (at(1, index), EntryPayload::Blank);
+    RaftEntry { log_id, payload }
+}
+
+async fn apply(disk: &Disk, entry: RaftEntry) {
+    let (_, mut state) = disk.stores();
+    let entries = stream::iter([Ok((entry, None))]);
+    state.apply(entries).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn members_are_found_in_the_log_alone_and_in_the_state_alone() {
+    let id = NodeId::from_u64(7);
+    let member = Member {
+        id,
+        name: "a".into(),
+        addr: "127.0.0.1:1".into(),
+        key: PeerKey([7; 32]),
+    };
+    let nodes = std::collections::BTreeMap::from([(7, member)]);
+    let members = Membership::new(vec![BTreeSet::from([7])], nodes).unwrap();
+    let entry = RaftEntry {
+        payload: EntryPayload::Membership(members),
+        ..blank(0)
+    };
+    let disk = Disk::open(&SimDisk::new(1)).unwrap();
+    disk.log.append(vec![encode_entry(&entry)], |_| ());
+    assert!(stored_members(&disk.log, &disk.state).is_voter(id));
+    apply(&disk, entry).await;
+    disk.log.purge(position(&at(1, 0)));
+    assert!(stored_members(&disk.log, &disk.state).is_voter(id));
+}
+
+#[tokio::test(start_paused = true)]
+async fn log_that_begins_right_after_the_state_is_kept() {
+    let disk = Disk::open(&SimDisk::new(1)).unwrap();
+    let entries = (0..10).map(|index| encode_entry(&blank(index)));
+    disk.log.append(entries.collect(), |_| ());
+    let applied = position(&at(1, 4));
+    disk.log.purge(applied);
+    disk.stores().0.drop_overtaken(Some(applied)).unwrap();
+    assert_eq!(disk.log.last(), Some(position(&at(1, 9))));
+}
+
+#[tokio::test(start_paused = true)]
+async fn stopped_voter_applies_no_entry_a_second_time() {
+    let disk = Disk::open(&SimDisk::new(1)).unwrap();
+    // It would be an error to apply this one.
+    let unknown = RaftEntry {
+        payload: EntryPayload::Normal(Payload(Arc::from([200]))),
+        ..blank(1)
+    };
+    let entries = [blank(0), unknown, blank(2)];
+    let entries = entries.iter().map(encode_entry);
+    disk.log.append(entries.collect(), |_| ());
+    apply(&disk, blank(1)).await;
+    apply_whole_log(&disk.log, &disk.state).unwrap();
+    assert_eq!(disk.state.applied().unwrap().at, disk.log.last());
+}

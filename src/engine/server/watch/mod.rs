@@ -1,0 +1,5 @@
+//! Watches: which nodes subscribe to which keys, and the updates that are pending for them.
+
+pub(crate) mod registry;
+pub(crate) mod session;
+pub(crate) mod subscribers;

@@ -1,0 +1,95 @@
+//! The decided cells by their names, for operators.
+
+use super::names::CellName;
+use super::rows::{self, NAME, Rows};
+use super::slots;
+use crate::codec::{Decode, Encode};
+use crate::id::{NodeId, Version};
+
+/// A page ends once the values of its cells add up to this size. A value is loaded only to learn its
+/// length, but that happens on the thread that also runs Raft, so a full page of the largest values
+/// would block heartbeats while the voter reads 1 GiB.
+const PAGE_VALUE_BYTES_MAX: usize = 4 * 1024 * 1024;
+
+/// A decided cell, without its value.
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub(crate) struct NamedCell {
+    pub(crate) name: CellName,
+    /// The size of the value, in bytes.
+    pub(crate) bytes: u64,
+    /// When it was proposed, by the clock of the proposer, in milliseconds since 1970.
+    pub(crate) proposed_at_ms: u64,
+    pub(crate) proposer: NodeId,
+    pub(crate) version: Version,
+}
+
+/// The first decided cells whose names are recorded, from a store id on, and where to go on if
+/// there are more.
+pub(crate) fn page<R: Rows>(
+    rows: &R,
+    from: &[u8],
+) -> Result<rows::Page<NamedCell, Vec<u8>>, R::Error> {
+    let keys = [&[NAME], from].concat()..rows::end_of(vec![NAME]);
+    let (found, mut next) = rows::page(rows, &keys)?;
+    let mut cells = Vec::new();
+    let mut value_bytes = 0;
+    for (key, _) in found {
+        if value_bytes >= PAGE_VALUE_BYTES_MAX {
+            next = Some(key);
+            break;
+        }
+        let name = CellName::of_key(&key)?;
+        let (_, record) = slots::cell(rows, name.group())?;
+        value_bytes += record
+            .as_ref()
+            .map_or(0, |record| record.proposal.value.len());
+        cells.extend(record.map(|record| NamedCell {
+            name,
+            bytes: record.proposal.value.len() as u64,
+            proposed_at_ms: record.proposal.proposed_at_ms,
+            proposer: record.proposer(),
+            version: record.version,
+        }));
+    }
+    Ok((cells, next.map(|key| key[1..].to_vec())))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use super::*;
+    use crate::engine::state_machine::{Command, Op, Proposal, apply};
+    use crate::id::{ProposalId, StoreId};
+
+    #[test]
+    fn page_of_large_values_ends_early_and_the_next_one_continues() {
+        let value = vec![7; PAGE_VALUE_BYTES_MAX / 8];
+        let ids: Vec<String> = (10..30).map(|n| format!("cell-{n}")).collect();
+        let mut state = BTreeMap::<Vec<u8>, Vec<u8>>::new();
+        for (id, index) in ids.iter().zip(1..) {
+            let name = CellName::new(StoreId::from(id.as_str()), "bytes").unwrap();
+            let group = name.group();
+            let op = Op::Set {
+                slot: Vec::new(),
+                proposal: Proposal {
+                    id: ProposalId::new([7; 16], NodeId::from_u64(1), [0; 16], &value),
+                    value: value.clone().into(),
+                    proposed_at_ms: 0,
+                },
+                name: Some(Box::new(name)),
+            };
+            apply(&mut state, Version::new(index), &Command { group, op }).unwrap();
+        }
+        let mut pages = Vec::new();
+        let mut next = Some(Vec::new());
+        while let Some(from) = next {
+            let (cells, rest) = page(&state, &from).unwrap();
+            pages.push(cells);
+            next = rest;
+        }
+        assert_eq!(pages.iter().map(Vec::len).collect::<Vec<_>>(), [8, 8, 4]);
+        let listed = pages.iter().flatten().map(|cell| cell.name.store());
+        assert!(listed.eq(&ids));
+    }
+}

@@ -1,0 +1,156 @@
+//! Jobs at random.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use rand::RngExt;
+use rand::rngs::StdRng;
+
+use super::task::{claim, name};
+use super::{list, maybe, number, version};
+use crate::engine::state_machine::job::{
+    self as machine, Action, Call, FirstSpec, JobCommand, JobId, JobOptions, JobRefusal, JobReply,
+    JobRow, JobSpec, JobStep, Overlap, Retry, SkippedTicks, Slot, Tick, Why,
+};
+use crate::engine::state_machine::task::{Failure, Outcome, Policy};
+use crate::id::{GroupId, Version};
+
+fn tick(rng: &mut StdRng) -> Tick {
+    Tick::of_utc(1_700_000_000_000 + 1_000 * rng.random_range(0..9)).expect("it is one")
+}
+
+pub(crate) fn slot(rng: &mut StdRng) -> Slot {
+    match rng.random_range(0..4) {
+        0 => Slot::Now(Version::new(rng.random_range(0..9))),
+        _ => Slot::Tick(tick(rng)),
+    }
+}
+
+pub(crate) fn id(rng: &mut StdRng) -> JobId {
+    JobId::of(Version::new(rng.random_range(0..4)))
+}
+
+fn spec(rng: &mut StdRng) -> JobSpec {
+    let more = JobOptions {
+        name: ["", "a", "b"][rng.random_range(0..3)].into(),
+        overlap: [Overlap::Allow, Overlap::Forbid, Overlap::Skip][rng.random_range(0..3)],
+        start_within_ms: maybe(rng, |rng| rng.random_range(1_000..100_000)),
+    };
+    let base = FirstSpec {
+        schedule: "0 0 12 * * *".into(),
+        zone: "UTC".into(),
+        after: Tick::of_utc(1_699_999_999_000).expect("it is one"),
+        policy: if rng.random() {
+            Policy::AtMostOnce
+        } else {
+            Policy::at_least_once()
+        },
+        is_recurring: rng.random(),
+        timeout_ms: rng.random_range(100..10_000),
+        description: name(rng),
+        action: if rng.random() {
+            Action::Command(vec![name(rng)])
+        } else {
+            Action::Call(Call {
+                method: "POST".into(),
+                url: name(rng),
+                headers: list(rng, |rng| (name(rng), name(rng))),
+                body: name(rng),
+            })
+        },
+    };
+    JobSpec { base, more }
+}
+
+pub(crate) fn command(rng: &mut StdRng) -> JobCommand {
+    JobCommand {
+        job: id(rng),
+        id: claim(rng),
+        by: name(rng),
+        seen: version(rng),
+        at_ms: number(rng),
+        step: match rng.random_range(0..15) {
+            0..2 => JobStep::Create(spec(rng).into()),
+            2 => JobStep::Pause,
+            3 => JobStep::ResumeFrom { after: tick(rng) },
+            4 => JobStep::Delete,
+            5 => JobStep::RunNow,
+            6..8 => JobStep::Claim {
+                slot: slot(rng),
+                attempt: rng.random_range(0..3),
+            },
+            8 => JobStep::Finish {
+                slot: slot(rng),
+                outcome: if rng.random() {
+                    Outcome::SUCCESS
+                } else {
+                    Outcome::Failed(Failure::Error("HTTP 503".into()))
+                },
+            },
+            9 => JobStep::Expire { slot: slot(rng) },
+            10 => JobStep::Change(spec(rng).into()),
+            11 => JobStep::Fail {
+                slot: slot(rng),
+                failure: Failure::Error("HTTP 404".into()),
+                retry: if rng.random() {
+                    Retry::Never
+                } else {
+                    Retry::After { pause_ms: 1_000 }
+                },
+            },
+            12 => JobStep::Abandon { slot: slot(rng) },
+            13 => JobStep::KeepFailures,
+            _ => {
+                let (one, other) = (tick(rng), tick(rng));
+                JobStep::Skip(SkippedTicks {
+                    first: one.min(other),
+                    last: one.max(other),
+                    ticks: rng.random_range(1..9),
+                    why: [Why::Late, Why::Overlap][rng.random_range(0..2)],
+                })
+            }
+        },
+    }
+}
+
+/// What may be in a log at `at`.
+pub(crate) fn sound_command(rng: &mut StdRng, at: u64) -> JobCommand {
+    JobCommand {
+        by: "host".into(),
+        seen: Version::new(at - 1),
+        at_ms: 1_700_000_000_000,
+        ..command(rng)
+    }
+}
+
+/// One that a log has made.
+pub(crate) fn job(rng: &mut StdRng) -> Arc<JobRow> {
+    let (mut rows, group) = (BTreeMap::new(), GroupId::of_jobs("any"));
+    for at in 1.. {
+        let command = sound_command(rng, at);
+        let answer = machine::apply(&mut rows, group, Version::new(at), &command);
+        let job = answer.expect("rows in memory can be read").job;
+        if let Some(job) = job.filter(|_| rng.random_range(0..9) == 0) {
+            return job;
+        }
+    }
+    unreachable!("the loop has no end")
+}
+
+pub(crate) fn answer(rng: &mut StdRng) -> JobReply {
+    JobReply {
+        refused: maybe(rng, |rng| {
+            [
+                JobRefusal::Missing,
+                JobRefusal::Full,
+                JobRefusal::Changed,
+                JobRefusal::Paused,
+                JobRefusal::Running,
+                JobRefusal::Ended,
+                JobRefusal::Superseded,
+                JobRefusal::Early,
+            ][rng.random_range(0..8)]
+        }),
+        job: maybe(rng, job),
+    }
+}

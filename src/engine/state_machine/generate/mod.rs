@@ -1,0 +1,161 @@
+//! Commands and replies at random. Numbers at the edges of their encodings come more often than
+//! others.
+
+mod choices;
+pub(crate) mod job;
+pub(crate) mod lease;
+pub(crate) mod task;
+
+use rand::rngs::StdRng;
+use rand::{Rng, RngExt};
+
+use super::level::{LEVEL, Raise};
+use super::{CellName, Command, Op, Proposal, Record, Reply, SlotKey};
+use crate::id::{GroupId, NodeId, ProposalId, StoreId, Version};
+
+pub(crate) use choices::Chance;
+
+pub(crate) fn number(rng: &mut StdRng) -> u64 {
+    const EDGES: [u64; 10] = [
+        0,
+        1,
+        250,
+        251,
+        255,
+        256,
+        0xffff,
+        0x1_0000,
+        u32::MAX as u64 + 1,
+        u64::MAX,
+    ];
+    match rng.random_range(0..4) {
+        0 => EDGES[rng.random_range(0..EDGES.len())],
+        1 => rng.random(),
+        _ => rng.random_range(0..100),
+    }
+}
+
+pub(crate) fn bytes(rng: &mut StdRng, bytes_max: usize) -> Vec<u8> {
+    let mut bytes = vec![0; rng.random_range(0..=bytes_max)];
+    rng.fill_bytes(&mut bytes);
+    bytes
+}
+
+/// One in four is nothing.
+pub(crate) fn maybe<T>(rng: &mut StdRng, of: impl FnOnce(&mut StdRng) -> T) -> Option<T> {
+    (rng.random_range(0..4) > 0).then(|| of(rng))
+}
+
+pub(crate) fn list<T>(rng: &mut StdRng, of: impl Fn(&mut StdRng) -> T) -> Vec<T> {
+    (0..rng.random_range(0..4)).map(|_| of(rng)).collect()
+}
+
+pub(crate) fn version(rng: &mut StdRng) -> Version {
+    Version::new(number(rng))
+}
+
+pub(crate) fn proposal(rng: &mut StdRng) -> Proposal {
+    let value = bytes(rng, 300);
+    let node = NodeId::from_u64(number(rng));
+    Proposal {
+        id: ProposalId::new(rng.random(), node, rng.random(), &value),
+        value: value.into(),
+        proposed_at_ms: number(rng),
+    }
+}
+
+pub(crate) fn record(rng: &mut StdRng) -> Record {
+    Record {
+        proposal: proposal(rng),
+        version: version(rng),
+    }
+}
+
+/// One of a few, so that commands meet.
+pub(crate) fn cell_name(rng: &mut StdRng) -> CellName {
+    let store = format!("cell-{}", rng.random_range(0..4));
+    let type_name = ["u64", "String"][rng.random_range(0..2)];
+    CellName::new(&store, type_name).expect("both are short")
+}
+
+/// One of a few.
+pub(crate) fn map() -> GroupId {
+    GroupId::of_map(StoreId::from("map"), "u64")
+}
+
+/// A command that an honest node may propose, in one of a few groups.
+pub(crate) fn sound_command(rng: &mut StdRng, at: u64) -> Command {
+    let name = cell_name(rng);
+    let (group, slot, name) = if rng.random() {
+        (name.group(), SlotKey::new(), maybe(rng, |_| name.into()))
+    } else {
+        (map(), vec![rng.random_range(0..20)], None)
+    };
+    let (group, op) = match rng.random_range(0..8) {
+        7 => (GroupId::NETWORK, Op::Level(Raise(LEVEL))),
+        0 => (
+            GroupId::of_tasks("default"),
+            Op::Task(task::sound_command(rng, at)),
+        ),
+        1 => (
+            GroupId::of_jobs("default"),
+            Op::JobStep(job::sound_command(rng, at)),
+        ),
+        2 => (
+            GroupId::of_leases("default"),
+            Op::Lease(lease::sound_command(rng, at)),
+        ),
+        3 => {
+            let id = proposal(rng).id;
+            (group, Op::Touch { slot, id })
+        }
+        _ => {
+            let proposal = proposal(rng);
+            let set = Op::Set {
+                slot,
+                proposal,
+                name,
+            };
+            (group, set)
+        }
+    };
+    Command { group, op }
+}
+
+/// Any command that can be decoded, in one of the same groups.
+pub(crate) fn any_command(rng: &mut StdRng) -> Command {
+    let slot = bytes(rng, 3);
+    let op = match rng.random_range(0..6) {
+        5 => Op::Level(Raise(rng.random_range(0..=LEVEL))),
+        0 => Op::Task(task::command(rng)),
+        1 => Op::JobStep(job::command(rng)),
+        2 => Op::Lease(lease::command(rng)),
+        3 => Op::Touch {
+            slot,
+            id: proposal(rng).id,
+        },
+        _ => Op::Set {
+            slot,
+            proposal: proposal(rng),
+            name: maybe(rng, |rng| cell_name(rng).into()),
+        },
+    };
+    let group = match rng.random_range(0..6) {
+        0 => cell_name(rng).group(),
+        1 => map(),
+        2 => GroupId::of_tasks("default"),
+        3 => GroupId::of_jobs("default"),
+        4 => GroupId::of_leases("default"),
+        _ => GroupId::from_bytes([255; 32]),
+    };
+    Command { group, op }
+}
+
+pub(crate) fn reply(rng: &mut StdRng) -> Reply {
+    Reply {
+        version: version(rng),
+        record: maybe(rng, |rng| record(rng).into()),
+        task: maybe(rng, |rng| task::answer(rng).into()),
+        job: maybe(rng, |rng| job::answer(rng).into()),
+    }
+}

@@ -1,0 +1,53 @@
+//! The audit trail of jobs: which operator did what.
+
+use super::on_failure::ALL_JOBS;
+use super::record::JobRow;
+use super::{JobCommand, JobStep};
+use crate::engine::state_machine::groups::has_level;
+use crate::engine::state_machine::rows::{self, RowsMut, TASK_HISTORY};
+use crate::engine::state_machine::task::{HistoryRow, history, note_history};
+use crate::id::{GroupId, Version};
+
+/// From this feature level on, entries have the job's name, which thus outlives the job. Before,
+/// they have its ID, and the leader looks up the name.
+const NAMES_LEVEL: u32 = 3;
+
+/// Records the command if an operator sent it. Without a job, it is about the whole namespace.
+pub(super) fn record<R: RowsMut>(
+    rows: &mut R,
+    group: GroupId,
+    version: Version,
+    command: &JobCommand,
+    job: Option<&JobRow>,
+) -> Result<(), R::Error> {
+    let Some(kind) = command.step.history_action() else {
+        return Ok(());
+    };
+    let id = job.map_or(ALL_JOBS, |job| job.id).to_string();
+    let task = match job.map(|job| job.spec.name()) {
+        None => "all jobs",
+        Some(Some(name)) if has_level(rows, NAMES_LEVEL)? => name,
+        Some(_) => &id,
+    };
+    if command.step == JobStep::Delete && task != id {
+        // These entries are from before the upgrade was finalized.
+        let mut earlier = history(rows, group)?;
+        earlier.retain(|entry| entry.task == id);
+        for mut entry in earlier {
+            entry.task = task.into();
+            let at = entry.version.as_u64().to_be_bytes();
+            rows.put(rows::key(TASK_HISTORY, group, &at), rows::pack(&entry));
+        }
+    }
+    let entry = HistoryRow {
+        version,
+        at_ms: command.at_ms,
+        by: command.by.clone(),
+        task: task.into(),
+        generation: Version::ZERO,
+        kind,
+        id: command.id,
+        made: command.id,
+    };
+    note_history(rows, group, &entry)
+}

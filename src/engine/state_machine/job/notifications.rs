@@ -1,0 +1,443 @@
+//! The queue of failure notifications: a transactional outbox, from feature level 3.
+//!
+//! The command that ends an execution also queues its notification, so no crash can separate the
+//! two. A worker claims a notification, sends it and records the result. A claim occupies the
+//! notification's destination, so that the whole cluster sends to it one request at a time.
+//!
+//! A job has at most one notification of each [`FailureKind`], which bounds the queue. Backoff and
+//! pacing are the workers' policy, and arrive with their commands.
+
+use super::on_failure::{self, ALL_JOBS, TOLD_PAUSE_MS, on_failure};
+use super::record::{ExecutionPhase, ExecutionResult, ExecutionRow, JobId, JobRow, Slot};
+use super::{Action, ERROR_BYTES_MAX, JobCommand, JobRefusal};
+use crate::codec::{self, Decode, Encode};
+use crate::engine::state_machine::groups::has_level;
+use crate::engine::state_machine::rows::{
+    self, JOB_DESTINATIONS, JOB_NOTIFICATION, JOB_QUIET, Rows, RowsMut,
+};
+use crate::engine::state_machine::task::{ClaimId, Outcome};
+use crate::id::{GroupId, Version};
+
+/// The feature level from which notifications are queued.
+pub(crate) const QUEUE_LEVEL: u32 = 3;
+
+/// A claim expires after this time, because its worker may have died. An attempt takes 30 s at most.
+const CLAIM_TIMEOUT_MS: u64 = 45_000;
+
+/// The most destinations that a namespace paces at a time.
+const DESTINATIONS_MAX: usize = 1_024;
+
+/// What a notification reports. Each kind has its own quiet period, so none suppresses another.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
+pub(crate) enum FailureKind {
+    Failed,
+    Missed,
+    Abandoned,
+}
+
+/// A period on the leader's clock.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
+pub(crate) struct Delay {
+    from_ms: u64,
+    for_ms: u64,
+}
+
+impl Delay {
+    /// A clock that is set far back ends the period, instead of extending it.
+    pub(crate) fn remaining_ms(self, now_ms: u64) -> u64 {
+        self.for_ms.saturating_sub(now_ms.abs_diff(self.from_ms))
+    }
+}
+
+/// A notification that has not been delivered.
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub(crate) struct NotificationRow {
+    /// Identifies the notification.
+    pub(crate) queued: Version,
+    pub(crate) queued_ms: u64,
+    pub(crate) job: JobId,
+    pub(crate) kind: FailureKind,
+    pub(crate) slot: Slot,
+    /// Why the execution failed.
+    pub(crate) reason: String,
+    pub(crate) worker: String,
+    pub(crate) attempts: u32,
+    /// The attempt in progress.
+    claim: Option<ClaimId>,
+    /// The time until the next attempt. `None`: the workers have given up.
+    pub(crate) retry: Option<Delay>,
+    /// Why the last attempt failed.
+    pub(crate) error: Option<String>,
+}
+
+/// Identifies a webhook or a command. `None`: the URL that the workers were started with.
+pub(crate) type DestinationId = Option<u64>;
+
+/// A notification and where it goes now.
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub(crate) struct QueuedNotification {
+    pub(crate) row: NotificationRow,
+    pub(crate) destination: DestinationId,
+}
+
+/// A destination that must not be sent to yet.
+#[derive(Encode, Decode)]
+struct BusyDestination {
+    destination: DestinationId,
+    /// The attempt in progress.
+    claim: Option<ClaimId>,
+    delay: Delay,
+}
+
+/// A worker's step on one notification of the command's job.
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub(crate) struct NotifyCommand {
+    pub(crate) kind: FailureKind,
+    pub(crate) queued: Version,
+    pub(crate) step: NotifyStep,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub(crate) enum NotifyStep {
+    /// Starts this attempt; the first is 1. The number makes a late duplicate harmless.
+    Claim { attempt: u32 },
+    /// Ends the claim with the command's ID. Its destination stays busy for `pause_ms`.
+    Settle {
+        result: DeliveryResult,
+        pause_ms: u64,
+    },
+    /// Removes the notification, unless it has had more attempts than these.
+    Discard { attempts: u32 },
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub(crate) enum DeliveryResult {
+    Delivered,
+    Retry { error: String, after_ms: u64 },
+    GiveUp { error: String },
+}
+
+impl NotifyCommand {
+    pub(super) fn check(&self) -> Result<(), &'static str> {
+        match &self.step {
+            NotifyStep::Settle {
+                result: DeliveryResult::Retry { error, .. } | DeliveryResult::GiveUp { error },
+                ..
+            } if error.len() > ERROR_BYTES_MAX => {
+                Err("the error of a notification exceeds 256 bytes")
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+/// Returns the kind and the reason of an execution's failure, unless it succeeded or may yet.
+pub(crate) fn failure_of(job: &JobRow, execution: &ExecutionRow) -> Option<(FailureKind, String)> {
+    if job.phase(execution) == ExecutionPhase::Waiting {
+        return None;
+    }
+    let missed = |ticks| (FailureKind::Missed, format!("ticks missed: {ticks}"));
+    Some(match &execution.end.as_ref()?.how {
+        ExecutionResult::Ended(Outcome::Succeeded { .. }) => return None,
+        ExecutionResult::Ended(Outcome::Failed(failure))
+        | ExecutionResult::Failed { failure, .. } => (FailureKind::Failed, failure.to_string()),
+        ExecutionResult::Expired | ExecutionResult::Abandoned => {
+            let reason = format!("its worker {} has stopped reporting", execution.worker);
+            (FailureKind::Abandoned, reason)
+        }
+        ExecutionResult::Missed => missed(1),
+        ExecutionResult::Skipped { ticks, .. } => missed(*ticks),
+    })
+}
+
+/// Queues a notification for each execution that has failed between `before` and `job`.
+pub(super) fn enqueue<R: RowsMut>(
+    rows: &mut R,
+    group: GroupId,
+    now_ms: u64,
+    before: &JobRow,
+    job: &JobRow,
+) -> Result<(), R::Error> {
+    let is_new = |execution: &&ExecutionRow| {
+        let earlier = before.execution(execution.slot);
+        earlier.is_none_or(|earlier| before.phase(earlier) != job.phase(execution))
+    };
+    for execution in job.executions.iter().filter(is_new) {
+        let Some((kind, reason)) = failure_of(job, execution) else {
+            continue;
+        };
+        if !has_level(rows, QUEUE_LEVEL)? || is_quiet(rows, group, job.id, kind, now_ms)? {
+            continue;
+        }
+        let earlier = get(rows, group, job.id, kind)?;
+        if earlier.as_ref().is_some_and(|row| row.retry.is_some()) {
+            continue;
+        }
+        let row = NotificationRow {
+            queued: job.changed,
+            queued_ms: now_ms,
+            job: job.id,
+            kind,
+            slot: execution.slot,
+            reason,
+            worker: execution.worker.clone(),
+            attempts: 0,
+            claim: None,
+            retry: Some(delay(now_ms, 0)),
+            // Operators keep seeing it until a notification is delivered.
+            error: earlier.and_then(|row| row.error),
+        };
+        put(rows, group, &row);
+    }
+    Ok(())
+}
+
+/// Returns the first notifications of the jobs `from` to `to`, and the job of the next one.
+pub(crate) fn notifications<R: Rows>(
+    rows: &R,
+    group: GroupId,
+    from: JobId,
+    to: JobId,
+) -> Result<rows::Page<QueuedNotification, JobId>, R::Error> {
+    let mut keys = rows::keys_upto(JOB_NOTIFICATION, group, to.as_u64());
+    keys.start = key(JOB_NOTIFICATION, group, from, FailureKind::Failed);
+    let (found, next_key) = rows::page(rows, &keys)?;
+    let mut page = Vec::new();
+    for (_, value) in found {
+        let row: NotificationRow = rows::unpack(&value)?;
+        let destination = destination(rows, group, row.job)?;
+        page.push(QueuedNotification { row, destination });
+    }
+    let next = next_key.map(|key| rows::find::<NotificationRow, _>(rows, &key));
+    let next = next.transpose()?.flatten().map(|row| row.job);
+    // The next page begins with all notifications of its first job.
+    page.retain(|queued| Some(queued.row.job) != next);
+    Ok((page, next))
+}
+
+/// Returns how long a claim has to wait, in milliseconds, or why it cannot succeed.
+pub(crate) fn claim_wait_ms<R: Rows>(
+    rows: &R,
+    group: GroupId,
+    command: &JobCommand,
+    notify: &NotifyCommand,
+    attempt: u32,
+) -> Result<Result<u64, JobRefusal>, R::Error> {
+    let Some(row) = find(rows, group, command, notify)? else {
+        return Ok(Err(JobRefusal::Missing));
+    };
+    let backoff_ms = match row.retry {
+        _ if row.claim == Some(command.id) => 0,
+        Some(retry) if row.attempts.checked_add(1) == Some(attempt) => {
+            retry.remaining_ms(command.at_ms)
+        }
+        _ => return Ok(Err(JobRefusal::Ended)),
+    };
+    let destination = destination(rows, group, row.job)?;
+    let mut busy = busy_destinations(rows, group, command.at_ms)?;
+    busy.retain(|other| other.claim != Some(command.id));
+    let is_full = busy.len() >= DESTINATIONS_MAX;
+    let blocking = busy
+        .iter()
+        .filter(|other| is_full || other.destination == destination);
+    let waits = blocking.map(|other| other.delay.remaining_ms(command.at_ms));
+    Ok(Ok(waits.min().unwrap_or(0).max(backoff_ms)))
+}
+
+/// Applies a worker's step, and returns why it was refused.
+pub(super) fn apply<R: RowsMut>(
+    rows: &mut R,
+    group: GroupId,
+    command: &JobCommand,
+    notify: &NotifyCommand,
+) -> Result<Option<JobRefusal>, R::Error> {
+    let (id, now_ms) = (command.id, command.at_ms);
+    let mut busy = busy_destinations(rows, group, now_ms)?;
+    match (&notify.step, find(rows, group, command, notify)?) {
+        (NotifyStep::Settle { result, pause_ms }, row) => {
+            // Also if the job was deleted meanwhile.
+            if let Some(own) = busy.iter_mut().find(|other| other.claim == Some(id)) {
+                own.claim = None;
+                own.delay = delay(now_ms, *pause_ms);
+                rows.put(destinations_key(group), rows::pack(&busy));
+            }
+            if let Some(row) = row {
+                settle(rows, group, command, row, result);
+            }
+        }
+        (_, None) => return Ok(Some(JobRefusal::Missing)),
+        (NotifyStep::Claim { attempt }, Some(mut row)) => {
+            match claim_wait_ms(rows, group, command, notify, *attempt)? {
+                Ok(0) => {}
+                Ok(_) => return Ok(Some(JobRefusal::Running)),
+                Err(refusal) => return Ok(Some(refusal)),
+            }
+            // A repeated claim starts its timeout again, so a response never grants an expired one.
+            let timeout = delay(now_ms, CLAIM_TIMEOUT_MS);
+            busy.retain(|other| other.claim != Some(id));
+            busy.push(BusyDestination {
+                destination: destination(rows, group, row.job)?,
+                claim: Some(id),
+                delay: timeout,
+            });
+            rows.put(destinations_key(group), rows::pack(&busy));
+            row.attempts = *attempt;
+            row.claim = Some(id);
+            row.retry = Some(timeout);
+            put(rows, group, &row);
+        }
+        (NotifyStep::Discard { attempts }, Some(row)) if row.attempts == *attempts => {
+            rows.delete(key(JOB_NOTIFICATION, group, row.job, row.kind));
+        }
+        (NotifyStep::Discard { .. }, Some(_)) => return Ok(Some(JobRefusal::Changed)),
+    }
+    Ok(None)
+}
+
+fn settle<R: RowsMut>(
+    rows: &mut R,
+    group: GroupId,
+    command: &JobCommand,
+    mut row: NotificationRow,
+    result: &DeliveryResult,
+) {
+    let now_ms = command.at_ms;
+    let (error, retry) = match result {
+        // A delivery counts even if its claim has expired.
+        DeliveryResult::Delivered => return start_quiet_period(rows, group, &row, now_ms),
+        _ if row.claim != Some(command.id) => return,
+        DeliveryResult::Retry { error, after_ms } => (error, Some(delay(now_ms, *after_ms))),
+        DeliveryResult::GiveUp { error } => (error, None),
+    };
+    row.claim = None;
+    row.retry = retry;
+    row.error = Some(error.clone());
+    put(rows, group, &row);
+}
+
+/// Applies `TellFailure`, with which a worker asks to send a notification without the queue. Workers
+/// of older releases know no other way, so they take over a notification that has had no attempt.
+pub(super) fn claim_directly<R: RowsMut>(
+    rows: &mut R,
+    group: GroupId,
+    job: Option<&JobRow>,
+    command: &JobCommand,
+    slot: Slot,
+) -> Result<Option<JobRefusal>, R::Error> {
+    let failure = job.and_then(|job| failure_of(job, job.execution(slot)?));
+    if let Ok(Some(_)) = on_failure::may_tell(rows, group, job, command, slot)?
+        && let Some((kind, _)) = failure
+    {
+        match get(rows, group, command.job, kind)? {
+            Some(row) if row.attempts == 0 => start_quiet_period(rows, group, &row, command.at_ms),
+            Some(row) if row.slot == slot => return Ok(Some(JobRefusal::Ended)),
+            _ if is_quiet(rows, group, command.job, kind, command.at_ms)? => {
+                return Ok(Some(JobRefusal::Ended));
+            }
+            _ => {}
+        }
+    }
+    on_failure::tell(rows, group, job, command, slot)
+}
+
+/// Removes the rows of a job that is deleted.
+pub(super) fn forget<R: RowsMut>(rows: &mut R, group: GroupId, job: JobId) -> Result<(), R::Error> {
+    for table in [JOB_NOTIFICATION, JOB_QUIET] {
+        let prefix = rows::key(table, group, &job.as_u64().to_be_bytes());
+        let (found, _) = rows::page(rows, &(prefix.clone()..rows::end_of(prefix)))?;
+        for (key, _) in found {
+            rows.delete(key);
+        }
+    }
+    Ok(())
+}
+
+fn start_quiet_period<R: RowsMut>(
+    rows: &mut R,
+    group: GroupId,
+    row: &NotificationRow,
+    now_ms: u64,
+) {
+    rows.delete(key(JOB_NOTIFICATION, group, row.job, row.kind));
+    let quiet = rows::pack(&delay(now_ms, TOLD_PAUSE_MS));
+    rows.put(key(JOB_QUIET, group, row.job, row.kind), quiet);
+}
+
+fn is_quiet<R: Rows>(
+    rows: &R,
+    group: GroupId,
+    job: JobId,
+    kind: FailureKind,
+    now_ms: u64,
+) -> Result<bool, R::Error> {
+    let quiet: Option<Delay> = rows::find(rows, &key(JOB_QUIET, group, job, kind))?;
+    Ok(quiet.is_some_and(|quiet| quiet.remaining_ms(now_ms) > 0))
+}
+
+/// Jobs with the same URL or command share a destination, and so its rate limit.
+fn destination<R: Rows>(rows: &R, group: GroupId, job: JobId) -> Result<DestinationId, R::Error> {
+    let action = match on_failure(rows, group, job)? {
+        None => on_failure(rows, group, ALL_JOBS)?,
+        own => own,
+    };
+    Ok(action.map(|action| {
+        let hash = blake3::hash(&match &action {
+            Action::Call(call) => codec::encode(0, &call.url),
+            Action::Command(argv) => codec::encode(1, argv),
+        });
+        u64::from_be_bytes(*hash.as_bytes().first_chunk().expect("it has 32 bytes"))
+    }))
+}
+
+fn busy_destinations<R: Rows>(
+    rows: &R,
+    group: GroupId,
+    now_ms: u64,
+) -> Result<Vec<BusyDestination>, R::Error> {
+    let mut busy: Vec<BusyDestination> =
+        rows::find(rows, &destinations_key(group))?.unwrap_or_default();
+    busy.retain(|one| one.delay.remaining_ms(now_ms) > 0);
+    Ok(busy)
+}
+
+fn find<R: Rows>(
+    rows: &R,
+    group: GroupId,
+    command: &JobCommand,
+    notify: &NotifyCommand,
+) -> Result<Option<NotificationRow>, R::Error> {
+    let row = get(rows, group, command.job, notify.kind)?;
+    Ok(row.filter(|row| row.queued == notify.queued))
+}
+
+fn get<R: Rows>(
+    rows: &R,
+    group: GroupId,
+    job: JobId,
+    kind: FailureKind,
+) -> Result<Option<NotificationRow>, R::Error> {
+    rows::find(rows, &key(JOB_NOTIFICATION, group, job, kind))
+}
+
+fn put<R: RowsMut>(rows: &mut R, group: GroupId, row: &NotificationRow) {
+    rows.put(
+        key(JOB_NOTIFICATION, group, row.job, row.kind),
+        rows::pack(row),
+    );
+}
+
+fn delay(from_ms: u64, for_ms: u64) -> Delay {
+    Delay { from_ms, for_ms }
+}
+
+fn key(table: u8, group: GroupId, job: JobId, kind: FailureKind) -> Vec<u8> {
+    let rest = [&job.as_u64().to_be_bytes()[..], &[kind as u8]].concat();
+    rows::key(table, group, &rest)
+}
+
+fn destinations_key(group: GroupId) -> Vec<u8> {
+    rows::key(JOB_DESTINATIONS, group, &[])
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,8 @@
+//! Unit tests of `state_machine::job`, one subject in each file.
+
+mod change;
+mod check;
+mod eviction;
+mod history;
+mod model;
+mod naive_model;

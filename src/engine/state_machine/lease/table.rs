@@ -1,0 +1,269 @@
+//! The leases of a namespace as rows.
+
+use super::{Acquire, HELD_MAX, HeldLease, LeaseName, LeaseRow, SessionId};
+use crate::codec::{Decode, Encode, MalformedError};
+use crate::engine::state_machine::rows::{
+    self, LEASE, LEASE_TOTALS, Rows, RowsMut, SESSION, SESSION_LEASE,
+};
+use crate::id::{GroupId, Version};
+
+/// The most names with a row. Beyond that the rows of free leases go.
+pub(super) const NAMES_MAX: u64 = 2 * HELD_MAX;
+
+#[derive(Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub(super) struct LeaseTotals {
+    /// How many names have a row.
+    pub(super) names: u64,
+    pub(super) held: u64,
+    /// A lease without a row counts as freed at this version.
+    pub(super) forgotten: Version,
+}
+
+/// What is kept of a session, from its first lease to its last.
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+struct SessionRow {
+    ttl_ms: u64,
+}
+
+pub(crate) fn get<R: Rows>(rows: &R, group: GroupId, name: &str) -> Result<LeaseRow, R::Error> {
+    match rows::find(rows, &lease_key(group, name))? {
+        Some(lease) => Ok(lease),
+        None => Ok(LeaseRow {
+            changed: totals(rows, group)?.forgotten,
+            held: None,
+        }),
+    }
+}
+
+/// The first leases that are held, from a name on, and where to go on if there may be more.
+pub(crate) fn page<R: Rows>(
+    rows: &R,
+    group: GroupId,
+    from: &str,
+) -> Result<rows::Page<(LeaseName, LeaseRow), LeaseName>, R::Error> {
+    let (found, next) = rows::page(rows, &rows::keys_from(LEASE, group, from.as_bytes()))?;
+    let leases = found.into_iter().map(|(key, value)| {
+        let lease: LeaseRow = rows::unpack(&value)?;
+        Ok((name_of(rows::rest_of(&key))?, lease))
+    });
+    let mut leases = leases.collect::<Result<Vec<_>, MalformedError>>()?;
+    leases.retain(|(_, lease)| lease.held.is_some());
+    let next = next.map(|key| name_of(rows::rest_of(&key))).transpose()?;
+    Ok((leases, next))
+}
+
+/// All sessions of all namespaces, with the time to live of each in milliseconds.
+pub(crate) fn sessions<R: Rows>(rows: &R) -> Result<Vec<(GroupId, SessionId, u64)>, R::Error> {
+    let mut keys = vec![SESSION]..vec![SESSION + 1];
+    let mut sessions = Vec::new();
+    loop {
+        let (found, next) = rows::page(rows, &keys)?;
+        for (key, value) in found {
+            let session: SessionRow = rows::unpack(&value)?;
+            let group = key.get(1..).and_then(|key| key.first_chunk());
+            let group = group.ok_or(MalformedError::Body("a session without a group".into()))?;
+            let id = rows::unpack(rows::rest_of(&key))?;
+            sessions.push((GroupId::from_bytes(*group), id, session.ttl_ms));
+        }
+        match next {
+            Some(next) => keys.start = next,
+            None => return Ok(sessions),
+        }
+    }
+}
+
+/// Whether a session holds any lease.
+pub(crate) fn has_session<R: Rows>(
+    rows: &R,
+    group: GroupId,
+    session: SessionId,
+) -> Result<bool, R::Error> {
+    Ok(rows.get(&session_key(group, session))?.is_some())
+}
+
+pub(super) fn totals<R: Rows>(rows: &R, group: GroupId) -> Result<LeaseTotals, R::Error> {
+    Ok(rows::find(rows, &rows::key(LEASE_TOTALS, group, &[]))?.unwrap_or_default())
+}
+
+/// Makes room for a lease that is to be held. `lease`: as it is. Returns whether there is room.
+pub(super) fn make_room<R: RowsMut>(
+    rows: &mut R,
+    group: GroupId,
+    version: Version,
+    lease: &LeaseRow,
+) -> Result<bool, R::Error> {
+    let totals = totals(rows, group)?;
+    if lease.held.is_none() && totals.held >= HELD_MAX {
+        return Ok(false);
+    }
+    if totals.names >= NAMES_MAX {
+        forget_free(rows, group, version)?;
+    }
+    Ok(true)
+}
+
+/// Removes the rows of all leases that are free.
+fn forget_free<R: RowsMut>(rows: &mut R, group: GroupId, version: Version) -> Result<(), R::Error> {
+    let mut keys = rows::keys_of(LEASE, group);
+    loop {
+        let (found, next) = rows::page(rows, &keys)?;
+        for (key, value) in found {
+            if rows::unpack::<LeaseRow>(&value)?.held.is_none() {
+                rows.delete(key);
+            }
+        }
+        match next {
+            Some(next) => keys.start = next,
+            None => break,
+        }
+    }
+    let held = totals(rows, group)?.held;
+    let totals = LeaseTotals {
+        names: held,
+        held,
+        forgotten: version,
+    };
+    put_totals(rows, group, &totals);
+    Ok(())
+}
+
+/// A lease that is free is held from now on.
+pub(super) fn hold<R: RowsMut>(
+    rows: &mut R,
+    group: GroupId,
+    version: Version,
+    session: SessionId,
+    ask: &Acquire,
+) -> Result<(), R::Error> {
+    let key = lease_key(group, &ask.name);
+    let mut totals = totals(rows, group)?;
+    totals.names += u64::from(rows.get(&key)?.is_none());
+    totals.held += 1;
+    put_totals(rows, group, &totals);
+    let lease = LeaseRow {
+        changed: version,
+        held: Some(HeldLease {
+            session,
+            claim: ask.claim,
+            holder: ask.holder.clone(),
+        }),
+    };
+    rows.put(key, rows::pack(&lease));
+    rows.put(session_lease_key(group, session, &ask.name), Vec::new());
+    let ttl_ms = ask.ttl_ms;
+    rows.put(
+        session_key(group, session),
+        rows::pack(&SessionRow { ttl_ms }),
+    );
+    Ok(())
+}
+
+/// A lease is free from now on. `lease`: as it was. A session ends with its last lease.
+pub(super) fn free<R: RowsMut>(
+    rows: &mut R,
+    group: GroupId,
+    version: Version,
+    name: &str,
+    lease: &LeaseRow,
+) -> Result<(), R::Error> {
+    let mut totals = totals(rows, group)?;
+    if rows.get(&lease_key(group, name))?.is_none() {
+        totals.forgotten = version;
+        put_totals(rows, group, &totals);
+        return Ok(());
+    }
+    put_free(rows, group, version, name);
+    let Some(held) = &lease.held else {
+        return Ok(());
+    };
+    totals.held = totals.held.saturating_sub(1);
+    put_totals(rows, group, &totals);
+    rows.delete(session_lease_key(group, held.session, name));
+    let mut is_last = true;
+    rows.scan(&leases_of(group, held.session), &mut |_, _| {
+        is_last = false;
+        false
+    })?;
+    if is_last {
+        rows.delete(session_key(group, held.session));
+    }
+    Ok(())
+}
+
+/// Returns the names of a session's leases, of which there are at most [`HELD_MAX`].
+pub(super) fn held_by<R: Rows>(
+    rows: &R,
+    group: GroupId,
+    session: SessionId,
+) -> Result<Vec<LeaseName>, R::Error> {
+    let mut keys = leases_of(group, session);
+    let prefix = keys.start.len();
+    let mut names = Vec::new();
+    loop {
+        let (found, next) = rows::page(rows, &keys)?;
+        for (key, _) in found {
+            names.push(name_of(key.get(prefix..).unwrap_or_default())?);
+        }
+        match next {
+            Some(next) => keys.start = next,
+            None => return Ok(names),
+        }
+    }
+}
+
+/// Frees all leases of a session. Returns whether there were any.
+pub(super) fn end_session<R: RowsMut>(
+    rows: &mut R,
+    group: GroupId,
+    version: Version,
+    session: SessionId,
+) -> Result<bool, R::Error> {
+    if !has_session(rows, group, session)? {
+        return Ok(false);
+    }
+    let names = held_by(rows, group, session)?;
+    for name in &names {
+        put_free(rows, group, version, name);
+        rows.delete(session_lease_key(group, session, name));
+    }
+    rows.delete(session_key(group, session));
+    let mut totals = totals(rows, group)?;
+    totals.held = totals.held.saturating_sub(names.len() as u64);
+    put_totals(rows, group, &totals);
+    Ok(true)
+}
+
+fn put_free<R: RowsMut>(rows: &mut R, group: GroupId, version: Version, name: &str) {
+    let lease = LeaseRow {
+        changed: version,
+        held: None,
+    };
+    rows.put(lease_key(group, name), rows::pack(&lease));
+}
+
+fn put_totals<R: RowsMut>(rows: &mut R, group: GroupId, totals: &LeaseTotals) {
+    rows.put(rows::key(LEASE_TOTALS, group, &[]), rows::pack(totals));
+}
+
+fn lease_key(group: GroupId, name: &str) -> Vec<u8> {
+    rows::key(LEASE, group, name.as_bytes())
+}
+
+fn session_key(group: GroupId, session: SessionId) -> Vec<u8> {
+    rows::key(SESSION, group, &rows::pack(&session))
+}
+
+fn session_lease_key(group: GroupId, session: SessionId, name: &str) -> Vec<u8> {
+    let rest = [&rows::pack(&session), name.as_bytes()].concat();
+    rows::key(SESSION_LEASE, group, &rest)
+}
+
+fn leases_of(group: GroupId, session: SessionId) -> rows::KeyRange {
+    let prefix = session_lease_key(group, session, "");
+    prefix.clone()..rows::end_of(prefix)
+}
+
+fn name_of(bytes: &[u8]) -> Result<LeaseName, MalformedError> {
+    let name = String::from_utf8(bytes.to_vec());
+    name.map_err(|_| MalformedError::Body("the name of a lease is no text".into()))
+}

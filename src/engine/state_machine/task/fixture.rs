@@ -1,0 +1,139 @@
+//! The tasks of a namespace in a test, with checks of all rows after each command.
+
+use std::collections::BTreeMap;
+
+use super::table::HISTORY_MAX;
+use super::*;
+use crate::engine::state_machine::rows::{self, TASK, TASK_HISTORY, TASK_TOTALS};
+
+pub(super) type State = BTreeMap<Vec<u8>, Vec<u8>>;
+
+pub(super) fn namespace() -> GroupId {
+    GroupId::of_tasks("test")
+}
+
+pub(super) fn id(n: u8) -> ClaimId {
+    ClaimId([n; 16])
+}
+
+pub(super) fn policy(retries_max: u32) -> Policy {
+    Policy::AtLeastOnce {
+        retries_max,
+        backoff_first_ms: 10,
+        backoff_max_ms: 40,
+    }
+}
+
+/// A state, and commands on it one after another.
+#[derive(Default)]
+pub(super) struct Story {
+    pub(super) state: State,
+    pub(super) version: u64,
+    pub(super) now_ms: u64,
+}
+
+impl Story {
+    pub(super) fn command(&self, n: u8, step: TaskStep) -> TaskCommand {
+        TaskCommand {
+            task: "t".into(),
+            id: id(n),
+            by: format!("host-{n}"),
+            seen: Version::new(self.version),
+            at_ms: self.now_ms,
+            step,
+        }
+    }
+
+    pub(super) fn put(&mut self, command: &TaskCommand) -> TaskReply {
+        self.version += 1;
+        let version = Version::new(self.version);
+        let answer = apply(&mut self.state, namespace(), version, command).unwrap();
+        check_state(&self.state, version);
+        answer
+    }
+
+    pub(super) fn task(&self) -> Option<TaskRow> {
+        get(&self.state, namespace(), "t").unwrap()
+    }
+
+    pub(super) fn history(&self) -> Vec<HistoryRow> {
+        history(&self.state, namespace()).unwrap()
+    }
+
+    /// About the task as it stands.
+    pub(super) fn ask(&mut self, n: u8, step: TaskStep) -> TaskReply {
+        self.put(&self.command(n, step))
+    }
+
+    pub(super) fn claim(&mut self, n: u8, policy: Policy) -> TaskReply {
+        let spec = TaskSpec {
+            policy,
+            ttl_ms: Some(100),
+        };
+        self.ask(n, TaskStep::Claim(spec))
+    }
+
+    pub(super) fn finish(&mut self, n: u8, success: bool) -> TaskReply {
+        self.ask(n, TaskStep::Finish(outcome(success)))
+    }
+}
+
+pub(super) fn outcome(success: bool) -> Outcome {
+    if success {
+        Outcome::SUCCESS
+    } else {
+        Outcome::Failed(Failure::Exit(1))
+    }
+}
+
+pub(super) fn phase(answer: &TaskReply) -> Option<TaskPhase> {
+    answer.task.as_ref().map(TaskRow::phase)
+}
+
+/// What must hold of all rows after any command.
+pub(super) fn check_state(state: &State, version: Version) {
+    let group = namespace();
+    let mut tasks = Vec::new();
+    let mut again = State::new();
+    for (key, value) in state {
+        if key[0] == TASK {
+            let name = String::from_utf8(rows::rest_of(key).to_vec()).unwrap();
+            let task: TaskRow = rows::unpack(value).unwrap();
+            assert_eq!(check_task(&task, version), Ok(()), "{task:?}");
+            table::put(&mut again, group, &name, None, &task).unwrap();
+            tasks.push((name, task));
+        }
+    }
+    // The other tables are made of the tasks, but for what is gone.
+    let is_made = |key: &[u8]| ![TASK_HISTORY, TASK_TOTALS].contains(&key[0]);
+    let made = |state: &State| {
+        let made = state.iter().filter(|(key, _)| is_made(key));
+        made.map(|(key, value)| (key.clone(), value.clone()))
+            .collect::<State>()
+    };
+    assert_eq!(made(state), made(&again));
+    let totals = table::totals(state, group).unwrap();
+    assert_eq!(totals.tasks, tasks.len() as u64);
+    assert!(totals.tasks <= TASKS_MAX && totals.removed <= version);
+    assert!(history(state, group).unwrap().len() <= HISTORY_MAX);
+}
+
+/// Why a log up to `version` cannot have made this task.
+pub(super) fn check_task(task: &TaskRow, version: Version) -> Result<(), &'static str> {
+    let attempted = task.attempt.as_ref();
+    let claimed = attempted.map_or(task.generation, |attempt| attempt.version);
+    if task.generation > claimed || claimed > task.changed || task.changed > version {
+        return Err("a task is beyond what is applied");
+    }
+    match attempted {
+        Some(attempt) if attempt.number == 0 => Err("a task was started too rarely"),
+        Some(attempt) if attempt.number > task.spec.policy.retries() + 1 => {
+            Err("a task was started too often")
+        }
+        _ => Ok(()),
+    }
+}
+
+pub(super) fn removed(state: &State) -> Version {
+    table::totals(state, namespace()).unwrap().removed
+}

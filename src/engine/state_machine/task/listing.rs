@@ -1,0 +1,67 @@
+//! Reads across namespaces, and the difference between a namespace and an earlier copy of it.
+
+use std::collections::BTreeSet;
+
+use super::table::{changes, totals};
+use super::{TaskName, TaskRow};
+use crate::engine::state_machine::groups;
+use crate::engine::state_machine::rows::{self, Rows, TASK, TASK_TOTALS};
+use crate::id::{GroupId, Version};
+
+/// What has happened in a namespace after a version.
+pub(crate) struct NamespaceDelta {
+    /// The version of the namespace's last command.
+    pub(crate) version: Version,
+    /// The version of its last removal, which may be older than the delta.
+    pub(crate) removed: Version,
+    pub(crate) changed: Vec<(TaskName, TaskRow)>,
+    /// The names of all tasks, if one may have been removed. The state keeps no tombstones.
+    pub(crate) remaining: Option<BTreeSet<TaskName>>,
+}
+
+/// Returns each namespace that has ever had a task, with the version of its last command.
+pub(crate) fn namespaces<R: Rows>(rows: &R) -> Result<Vec<(GroupId, Version)>, R::Error> {
+    let mut found = Vec::new();
+    let keys = vec![TASK_TOTALS]..rows::end_of(vec![TASK_TOTALS]);
+    rows.scan(&keys, &mut |key, _| {
+        found.extend(key[1..].try_into().ok().map(GroupId::from_bytes));
+        true
+    })?;
+    let with_version = |group| Ok((group, groups::head(rows, group)?.version));
+    found.into_iter().map(with_version).collect()
+}
+
+/// Returns what has happened after version `after`, or `None` if nothing has.
+pub(crate) fn delta<R: Rows>(
+    rows: &R,
+    group: GroupId,
+    after: Version,
+) -> Result<Option<NamespaceDelta>, R::Error> {
+    let version = groups::head(rows, group)?.version;
+    if version <= after {
+        return Ok(None);
+    }
+    let (mut changed, mut upto) = (Vec::new(), after);
+    while upto < version {
+        let page = changes(rows, group, upto)?;
+        changed.extend(page.tasks);
+        upto = page.upto;
+    }
+    let removed = totals(rows, group)?.removed;
+    let remaining = (removed > after).then(|| names(rows, group)).transpose()?;
+    Ok(Some(NamespaceDelta {
+        version,
+        removed,
+        changed,
+        remaining,
+    }))
+}
+
+fn names<R: Rows>(rows: &R, group: GroupId) -> Result<BTreeSet<TaskName>, R::Error> {
+    let mut names = BTreeSet::new();
+    rows.scan(&rows::keys_of(TASK, group), &mut |key, _| {
+        names.insert(String::from_utf8_lossy(rows::rest_of(key)).into_owned());
+        true
+    })?;
+    Ok(names)
+}
