@@ -37,7 +37,7 @@ pub(crate) use versioned;
 
 /// The largest value that a cell can be allowed to hold, in bytes. All commands share one log, and
 /// a large value holds up those behind it.
-pub(crate) const VALUE_BYTES_CAP: usize = 1024 * 1024;
+pub const VALUE_BYTES_CAP: usize = 1024 * 1024;
 
 /// The largest frame between two nodes, in bytes: all jobs of a namespace, and what travels around
 /// them.
@@ -193,10 +193,7 @@ impl bincode::enc::write::Writer for Limited {
 }
 
 /// Encodes a user's value in bincode, into at most `bytes_max` bytes.
-pub(crate) fn encode_value<T: Serialize>(
-    value: &T,
-    bytes_max: usize,
-) -> Result<Vec<u8>, EncodeError> {
+pub fn encode_value<T: Serialize>(value: &T, bytes_max: usize) -> Result<Vec<u8>, EncodeError> {
     let mut writer = Limited::new(bytes_max);
     let written = bincode::serde::encode_into_writer(value, &mut writer, VALUE);
     writer.finish(written)
@@ -259,13 +256,13 @@ fn verified<E: ToString>(check: impl FnOnce() -> Result<(), E>) -> Result<(), En
 
 /// Returns whether a stored value is in the self-describing format.
 #[cfg(feature = "cli")]
-pub(crate) fn is_self_describing(bytes: &[u8]) -> bool {
+pub fn is_self_describing(bytes: &[u8]) -> bool {
     self_describing::body(bytes).is_some()
 }
 
 /// Decodes a user's value in either format. Bytes left over are an error, and so is a panic of its
 /// `Deserialize`.
-pub(crate) fn decode_value<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError> {
+pub fn decode_value<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError> {
     let decoded = catch_panic(|| match self_describing::body(bytes) {
         Some(body) => self_describing::decode(body),
         None => decode_positional(bytes),
@@ -298,7 +295,7 @@ fn decode_positional<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
 
 /// Why bytes from a peer or a disk are not what they should be.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum MalformedError {
+pub enum MalformedError {
     #[error("empty where a version byte belongs")]
     Empty,
     #[error("format version {found}, this build knows {known}")]
@@ -337,12 +334,12 @@ pub(crate) fn decode<T: Decode<()>>(version: u8, bytes: &[u8]) -> Result<T, Malf
 
 /// Keeps the number of a variant that no release has ever written. Decoding it is an error.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
-pub(crate) enum Unused {}
+pub enum Unused {}
 
 /// A list of no more than `MAX` items: one that says it is longer is refused before there is any
 /// memory for it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct AtMost<T, const MAX: usize>(Vec<T>);
+pub struct AtMost<T, const MAX: usize>(Vec<T>);
 
 impl<T, const MAX: usize> AtMost<T, MAX> {
     /// # Panics

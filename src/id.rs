@@ -116,7 +116,7 @@ const LEASES_MARK: [u8; 8] = *b"oncelock";
 
 /// What a group holds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum GroupKind {
+pub enum GroupKind {
     /// One slot.
     Cell,
     /// Any number of slots.
@@ -142,7 +142,8 @@ impl GroupId {
     pub(crate) const NETWORK: Self = Self::from_bytes([0; 32]);
 
     /// The id of the cell `store_id` with values of the type called `type_name`.
-    pub(crate) fn of_once(store_id: impl AsRef<[u8]>, type_name: &str) -> Self {
+    #[doc(hidden)]
+    pub fn of_once(store_id: impl AsRef<[u8]>, type_name: &str) -> Self {
         Self(
             UniqueId::from("mosaik_collections_once")
                 .derive(store_id)
@@ -154,7 +155,8 @@ impl GroupId {
     ///
     /// Its last bytes say that it is a map. So a voter that meets the id for the first time knows
     /// what may be proposed there. The chance that the id of a cell ends so is 1 in 2^64.
-    pub(crate) fn of_map(store_id: impl AsRef<[u8]>, type_name: &str) -> Self {
+    #[doc(hidden)]
+    pub fn of_map(store_id: impl AsRef<[u8]>, type_name: &str) -> Self {
         let derived = UniqueId::from("raft_once_map")
             .derive(store_id)
             .derive(type_name);
@@ -167,7 +169,8 @@ impl GroupId {
     }
 
     /// The id of the tasks of a namespace. Its last bytes say so, as those of a map.
-    pub(crate) fn of_tasks(namespace: &str) -> Self {
+    #[doc(hidden)]
+    pub fn of_tasks(namespace: &str) -> Self {
         let derived = UniqueId::from("raft_once_tasks").derive(namespace);
         Self::marked(derived, TASKS_MARK)
     }
@@ -179,7 +182,8 @@ impl GroupId {
     }
 
     /// The id of the leases of a namespace. Its last bytes say so, as those of a map.
-    pub(crate) fn of_leases(namespace: &str) -> Self {
+    #[doc(hidden)]
+    pub fn of_leases(namespace: &str) -> Self {
         let derived = UniqueId::from("raft_once_leases").derive(namespace);
         Self::marked(derived, LEASES_MARK)
     }
@@ -190,7 +194,8 @@ impl GroupId {
         Self::from_bytes(bytes)
     }
 
-    pub(crate) fn kind(&self) -> GroupKind {
+    #[doc(hidden)]
+    pub fn kind(&self) -> GroupKind {
         let bytes = self.as_bytes();
         if bytes.ends_with(&MAP_MARK) {
             GroupKind::Map
@@ -253,7 +258,7 @@ impl fmt::Debug for GroupId {
 
 /// The identity of a network: random, drawn at its first start. Two networks may share a name.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
-pub(crate) struct NetworkId(pub(crate) [u8; 16]);
+pub struct NetworkId(pub(crate) [u8; 16]);
 
 impl fmt::Display for NetworkId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -290,7 +295,8 @@ impl NodeId {
         Self(u64::from_le_bytes(first).max(1))
     }
 
-    pub(crate) const fn from_u64(id: u64) -> Self {
+    #[doc(hidden)]
+    pub const fn from_u64(id: u64) -> Self {
         Self(id)
     }
 
@@ -391,15 +397,15 @@ impl fmt::Display for Version {
 ///
 /// It never outlives its process.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
-pub(crate) struct ProposalId {
-    pub(crate) random: [u8; 16],
+pub struct ProposalId {
+    pub random: [u8; 16],
     node: NodeId,
     boot: [u8; 16],
     value_hash: [u8; 32],
 }
 
 impl ProposalId {
-    pub(crate) fn new(random: [u8; 16], node: NodeId, boot: [u8; 16], value: &[u8]) -> Self {
+    pub fn new(random: [u8; 16], node: NodeId, boot: [u8; 16], value: &[u8]) -> Self {
         Self {
             random,
             node,

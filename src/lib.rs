@@ -319,17 +319,20 @@ compile_error!(
 );
 
 pub mod backup;
-#[cfg(all(feature = "cli", unix))]
-#[doc(hidden)]
-pub mod cli;
 mod clock;
+#[cfg_attr(feature = "cli", allow(missing_docs))]
 mod codec;
+#[cfg_attr(feature = "cli", allow(missing_docs))]
 mod engine;
 mod executor;
 #[cfg(any(test, all(fuzzing, feature = "testing")))]
 #[doc(hidden)]
 pub mod fuzzing;
+#[cfg_attr(feature = "cli", allow(missing_docs))]
 mod id;
+#[cfg(all(feature = "cli", unix))]
+#[doc(hidden)]
+pub mod internal;
 #[cfg(feature = "jobs")]
 pub mod job;
 pub mod lease;
@@ -341,7 +344,9 @@ mod node;
 mod once;
 #[cfg(test)]
 mod simulation;
+#[cfg_attr(feature = "cli", allow(missing_docs))]
 mod subscription;
+#[cfg_attr(feature = "cli", allow(missing_docs))]
 mod sync;
 pub mod task;
 #[cfg(any(test, feature = "testing"))]

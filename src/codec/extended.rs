@@ -7,8 +7,8 @@ use bincode::{Decode, Encode};
 /// `more` is encoded in front, after a zero, and only if it says anything. So the encoding of a
 /// `T` must begin with a number or a length that is not zero.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Grown<T, More> {
-    pub(crate) base: T,
+pub struct Grown<T, More> {
+    pub base: T,
     pub(crate) more: More,
 }
 

@@ -21,7 +21,7 @@ const SETTINGS: &str = "ONCE_";
 
 /// Set for a command that runs on behalf of a cluster, so that a `once` in it warns if it has no
 /// ticket.
-pub(crate) const OUTER_CLUSTER: &str = "ONCE_OUTER_CLUSTER";
+pub const OUTER_CLUSTER: &str = "ONCE_OUTER_CLUSTER";
 
 /// The first descriptor after the standard streams.
 const FIRST_FILE: i32 = 3;

@@ -9,6 +9,6 @@ use rustls::crypto::CryptoProvider;
     deprecated,
     reason = "rustls prefers aws-lc-rs, which needs more tools to build"
 )]
-pub(crate) fn provider() -> Arc<CryptoProvider> {
+pub fn provider() -> Arc<CryptoProvider> {
     Arc::new(rustls::crypto::ring::default_provider())
 }

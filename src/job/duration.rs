@@ -16,7 +16,7 @@ const UNITS: [(&str, f64); 6] = [
 const DAYS_MAX: f64 = 36_500.0;
 
 /// Reads one or several numbers, each with its unit.
-pub(crate) fn parse(text: &str) -> Result<Duration, String> {
+pub fn parse(text: &str) -> Result<Duration, String> {
     let bad = || {
         format!(
             "invalid duration {text:?}: write numbers with units, as in 90s, 1h30m or 7d (ms, s, m, h, d, w)"
@@ -43,7 +43,7 @@ pub(crate) fn parse(text: &str) -> Result<Duration, String> {
 }
 
 /// Writes it as [`parse`] reads it.
-pub(crate) fn format(duration: Duration) -> String {
+pub fn format(duration: Duration) -> String {
     let mut ms = duration.as_millis() as u64;
     let mut text = String::new();
     for (unit, unit_ms) in UNITS[..4].iter().rev() {

@@ -75,7 +75,8 @@ impl Execution {
         to_json(&self.view())
     }
 
-    pub(crate) fn view(&self) -> ExecutionView {
+    #[doc(hidden)]
+    pub fn view(&self) -> ExecutionView {
         ExecutionView {
             id: self.job.as_u64(),
             status: self.state.as_str(),

@@ -8,7 +8,7 @@ use super::{NextRun, Status};
 /// How many of the next runs are told.
 const RUNS_TOLD: usize = 5;
 
-pub(crate) fn called(job: &Status) -> String {
+pub fn called(job: &Status) -> String {
     match job.name() {
         Some(name) => format!("job {name}"),
         None => format!("job {}", job.id()),

@@ -80,7 +80,7 @@ impl<'de> Visitor<'de> for ValueVisitor {
 }
 
 /// Rewords the end of a deserializer's message, which names the Rust type that it expected.
-pub(crate) fn without_rust_types(message: &str) -> String {
+pub fn without_rust_types(message: &str) -> String {
     const ENDINGS: [(&str, &str); 9] = [
         ("expected u32", "expected a non-negative integer"),
         ("expected u64", "expected a non-negative integer"),

@@ -30,7 +30,7 @@ mod changes;
 #[cfg(test)]
 mod cluster;
 #[cfg_attr(not(unix), path = "no_command.rs")]
-mod command;
+pub(crate) mod command;
 pub(crate) mod crypto;
 mod delivery;
 mod dispatcher;
@@ -39,6 +39,7 @@ pub(crate) mod duration;
 mod error;
 mod execution;
 mod executor;
+#[cfg_attr(feature = "cli", allow(missing_docs))]
 pub(crate) mod explain;
 mod failure_report;
 mod handle;
@@ -57,12 +58,11 @@ mod targets;
 #[cfg(test)]
 mod tests;
 mod tick;
+#[cfg_attr(feature = "cli", allow(missing_docs))]
 pub(crate) mod view;
 mod webhook;
 mod worker;
 
-#[cfg(all(feature = "cli", unix))]
-pub(crate) use command::OUTER_CLUSTER;
 pub use document::check;
 pub use error::JobsError;
 pub use execution::{Execution, State};

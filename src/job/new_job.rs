@@ -34,7 +34,7 @@ impl fmt::Display for JobError {
 
 impl std::error::Error for JobError {}
 
-pub(super) type Result<T> = std::result::Result<T, JobError>;
+pub type Result<T> = std::result::Result<T, JobError>;
 
 pub(super) fn wrong<T>(field: &str, message: impl Into<String>) -> Result<T> {
     Err(JobError {
@@ -52,7 +52,7 @@ pub(super) fn wrong<T>(field: &str, message: impl Into<String>) -> Result<T> {
     "type": "AT_MOST_ONCE",
     "isRecurring": true
 })))]
-pub(crate) struct NewJob {
+pub struct NewJob {
     /// Unique in the namespace. With a name you can apply the same document again.
     #[schema(pattern = "^(?![0-9]+$)[A-Za-z0-9][A-Za-z0-9._-]{0,62}$")]
     pub(super) name: Option<String>,

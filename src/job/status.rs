@@ -362,7 +362,8 @@ impl Status {
         to_json(&self.view())
     }
 
-    pub(crate) fn view(&self) -> JobView {
+    #[doc(hidden)]
+    pub fn view(&self) -> JobView {
         let (job, spec) = (&self.seen.job, &self.seen.job.spec);
         let long = |ms: u64| duration::format(Duration::from_millis(ms));
         let (call, command) = match &spec.action {

@@ -17,20 +17,20 @@ use crate::engine::state_machine::job::Why;
 #[derive(Debug, Serialize, ToSchema)]
 #[schema(as = Job)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
-pub(crate) struct JobView {
+pub struct JobView {
     /// No other job of the namespace ever has this number.
-    pub(crate) id: u64,
+    pub id: u64,
     /// No other job of the namespace has this name.
-    pub(crate) name: Option<String>,
-    pub(crate) description: String,
-    pub(crate) schedule: String,
+    pub name: Option<String>,
+    pub description: String,
+    pub schedule: String,
     /// A name of the IANA database.
     pub(super) timezone: String,
     /// The URL that is called.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) api: Option<String>,
+    pub api: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) method: Option<String>,
+    pub method: Option<String>,
     /// A value may be a credential. It is shown as `***`, or as the file that it is in.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) headers: Option<BTreeMap<String, HeaderValue>>,
@@ -38,7 +38,7 @@ pub(crate) struct JobView {
     pub(super) body: Option<String>,
     /// In place of `api`: a program and its arguments.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) command: Option<Vec<String>>,
+    pub command: Option<Vec<String>>,
     /// `AT_MOST_ONCE` or `AT_LEAST_ONCE`.
     #[serde(rename = "type")]
     pub(super) kind: &'static str,
@@ -62,7 +62,7 @@ pub(crate) struct JobView {
     /// In UTC.
     pub(super) created_at: Option<String>,
     /// `SCHEDULED`, `PAUSED`, or `OVER`: it was to run once.
-    pub(crate) state: &'static str,
+    pub state: &'static str,
     /// Why nothing happens though it is scheduled.
     pub(super) note: Option<String>,
     /// Why a failure notification has not been delivered.
@@ -71,7 +71,7 @@ pub(crate) struct JobView {
     /// When it runs, with the days of the week, and what people may not expect of its schedule: as
     /// `once jobs apply` says it. Lists do not say it.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub(crate) explained: Vec<String>,
+    pub explained: Vec<String>,
     /// When it runs next.
     pub(super) next: Option<RunView>,
     /// How many executions have failed since the last success.
@@ -96,7 +96,7 @@ pub(crate) struct RunView {
 #[derive(Debug, Serialize, ToSchema)]
 #[schema(as = Execution)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
-pub(crate) struct ExecutionView {
+pub struct ExecutionView {
     /// Of the job.
     pub(super) id: u64,
     /// `RUNNING`, `RETRYING`, `SUCCESS`, `FAILED`, `MISSED` or `ABANDONED`.

@@ -107,7 +107,8 @@
 mod assignment;
 mod error;
 mod held;
-mod queue;
+#[cfg_attr(feature = "cli", allow(missing_docs))]
+pub(crate) mod queue;
 mod remote;
 mod session;
 mod share;

@@ -64,7 +64,7 @@ const ENTRY_NAMES_MIN: u128 = 16;
 const ENTRY_NAMES_MAX: u128 = ENTRY_NAMES_MIN + 2 * HELD_MAX as u128;
 
 /// The queue for one lease.
-pub(crate) struct LeaseQueue<'a> {
+pub struct LeaseQueue<'a> {
     leases: &'a Leases,
     name: &'a str,
     /// The common prefix of the names of its entries.
@@ -72,7 +72,7 @@ pub(crate) struct LeaseQueue<'a> {
 }
 
 impl<'a> LeaseQueue<'a> {
-    pub(crate) fn new(leases: &'a Leases, name: &'a str) -> Self {
+    pub fn new(leases: &'a Leases, name: &'a str) -> Self {
         let prefix = entry_prefix(name);
         Self {
             leases,
@@ -82,7 +82,7 @@ impl<'a> LeaseQueue<'a> {
     }
 
     /// Acquires the lease if it is free and nobody waits for it.
-    pub(crate) async fn try_acquire(&self) -> Result<Option<Lease>, LeaseError> {
+    pub async fn try_acquire(&self) -> Result<Option<Lease>, LeaseError> {
         let (_, queue) = self.read(AsOf::Now).await?;
         if queue.is_empty() {
             Ok(Lease::attempt(self.leases, self.name).await?.break_value())
@@ -100,7 +100,7 @@ impl<'a> LeaseQueue<'a> {
 
     /// Joins the queue, retrying while there is no quorum. Whoever joins after this returns is served
     /// later. Dropping the entry leaves the queue.
-    pub(crate) async fn enqueue(&self) -> Result<Lease, LeaseError> {
+    pub async fn enqueue(&self) -> Result<Lease, LeaseError> {
         loop {
             match self.try_enqueue().await {
                 Err(LeaseError::Offline) => sleep(RETRY_BACKOFF).await,
@@ -111,7 +111,7 @@ impl<'a> LeaseQueue<'a> {
 
     /// Acquires the lease when `entry` reaches the head of the queue. If the entry expires first, the
     /// waiter rejoins at the back.
-    pub(crate) async fn acquire_queued(
+    pub async fn acquire_queued(
         &self,
         mut entry: Lease,
         who: impl Fn() -> String,

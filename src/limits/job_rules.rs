@@ -17,7 +17,8 @@ use std::path::PathBuf;
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct JobRules {
     commands: Commands,
-    pub(crate) user: Option<String>,
+    #[doc(hidden)]
+    pub user: Option<String>,
     pub(crate) local_calls: bool,
     pub(crate) secrets: Option<PathBuf>,
     pub(crate) failure_url: Option<String>,

@@ -50,7 +50,8 @@ pub struct VoterHealth {
 
 impl VoterHealth {
     /// Returns why the cluster cannot rely on this voter, if it cannot.
-    pub(crate) fn fault(&self) -> Option<String> {
+    #[doc(hidden)]
+    pub fn fault(&self) -> Option<String> {
         if self.is_disk_stalled {
             Some("its disk does not complete an fsync in time".into())
         } else {

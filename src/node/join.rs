@@ -14,7 +14,7 @@ pub(super) async fn from_env(ticket: &Ticket) -> Result<Network, NetworkError> {
 }
 
 /// Implements [`Network::join_briefly`]. The command `once` has its own setting for the relay.
-pub(crate) async fn briefly(
+pub async fn briefly(
     ticket: &Ticket,
     patience: Duration,
     relay: Option<RelayUrl>,

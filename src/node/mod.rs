@@ -172,12 +172,14 @@ impl Network {
 
     /// Waits until a voter is linked, or until most voters refuse this node for good. Returns why
     /// they refuse.
-    pub(crate) async fn refusal(&self) -> Option<String> {
+    #[doc(hidden)]
+    pub async fn refusal(&self) -> Option<String> {
         self.node.refusal().await
     }
 
     /// Most voters refuse this node for good. Waiting does not change that.
-    pub(crate) fn is_refused(&self) -> bool {
+    #[doc(hidden)]
+    pub fn is_refused(&self) -> bool {
         self.refusal().now_or_never().flatten().is_some()
     }
 
@@ -424,11 +426,13 @@ impl Network {
     /// Which network it is, also after its secret has changed. An observer learns it from the
     /// voters.
     #[cfg(feature = "jobs")]
-    pub(crate) fn network_id(&self) -> Option<NetworkId> {
+    #[doc(hidden)]
+    pub fn network_id(&self) -> Option<NetworkId> {
         self.node.links.identity().borrow().network
     }
 
-    pub(crate) fn client(&self) -> &Arc<Client> {
+    #[doc(hidden)]
+    pub fn client(&self) -> &Arc<Client> {
         &self.node.client
     }
 
@@ -466,7 +470,8 @@ impl Network {
     }
 
     /// The id of a new proposal of this value.
-    pub(crate) fn proposal_id(&self, value: &[u8]) -> ProposalId {
+    #[doc(hidden)]
+    pub fn proposal_id(&self, value: &[u8]) -> ProposalId {
         let links = &self.node.links;
         ProposalId::new(links.random(), links.me(), self.node.boot, value)
     }
@@ -475,11 +480,13 @@ impl Network {
         self.node.links.random()
     }
 
-    pub(crate) fn write_timeout(&self) -> Duration {
+    #[doc(hidden)]
+    pub fn write_timeout(&self) -> Duration {
         self.node.write_timeout
     }
 
-    pub(crate) fn clock(&self) -> &Clock {
+    #[doc(hidden)]
+    pub fn clock(&self) -> &Clock {
         &self.node.clock
     }
 
@@ -489,7 +496,8 @@ impl Network {
     }
 
     /// The name of a voter.
-    pub(crate) fn name_of(&self, node: NodeId) -> Option<String> {
+    #[doc(hidden)]
+    pub fn name_of(&self, node: NodeId) -> Option<String> {
         self.node.name_of(node)
     }
 }

@@ -152,13 +152,15 @@ impl NetworkStatus {
     /// Returns the status with fresh health, without asking a leader. With `probe`, the disks are
     /// tested.
     #[cfg(any(test, feature = "cli"))]
-    pub(crate) async fn refresh(network: &Network, probe: bool) -> Self {
+    #[doc(hidden)]
+    pub async fn refresh(network: &Network, probe: bool) -> Self {
         network.node.health.collect(0, probe).await;
         network.status()
     }
 
     /// Why this node cannot write yet, in words.
-    pub(crate) fn reason(&self) -> String {
+    #[doc(hidden)]
+    pub fn reason(&self) -> String {
         match self.missing() {
             text if text.is_empty() => {
                 self.with_delays("all voters are connected, but no leader has responded yet")
@@ -168,7 +170,8 @@ impl NetworkStatus {
     }
 
     /// Appends to `symptom` the voters that are behind, or whose links or disks are slow.
-    pub(crate) fn with_delays(&self, symptom: &str) -> String {
+    #[doc(hidden)]
+    pub fn with_delays(&self, symptom: &str) -> String {
         let delays = self.voters.iter().filter_map(|voter| {
             let delays: Vec<_> = voter.health?.delays().collect();
             (!delays.is_empty()).then(|| format!("; {}: {}", voter.name, delays.join(", ")))
@@ -177,7 +180,8 @@ impl NetworkStatus {
     }
 
     /// Who or what is missing, in words: the voters that this node does not reach, and why.
-    pub(crate) fn missing(&self) -> String {
+    #[doc(hidden)]
+    pub fn missing(&self) -> String {
         if !self.waiting_for.is_empty() {
             return self.waiting_for.clone();
         }

@@ -18,14 +18,14 @@ use crate::node::Network;
 pub(crate) use stream::stream_of;
 pub(crate) use watcher::PlaceWatcher;
 
-pub(crate) struct PlaceHandle {
+pub struct PlaceHandle {
     // In this order: the interest ends before the node may.
     interest: Interest,
     network: Network,
 }
 
 impl PlaceHandle {
-    pub(crate) fn new(network: &Network, place: Place) -> Self {
+    pub fn new(network: &Network, place: Place) -> Self {
         Self::named(network, place, None)
     }
 
@@ -45,7 +45,7 @@ impl PlaceHandle {
         self.view().place.group
     }
 
-    pub(crate) fn view(&self) -> &Arc<View> {
+    pub fn view(&self) -> &Arc<View> {
         self.interest.view()
     }
 
@@ -119,10 +119,7 @@ impl PlaceHandle {
 
     /// The result of `work`, unless the network goes down before there is one, or nothing is ever
     /// heard of the place.
-    pub(crate) async fn unless_down<O>(
-        &self,
-        work: impl Future<Output = O>,
-    ) -> Result<O, NoAnswer> {
+    pub async fn unless_down<O>(&self, work: impl Future<Output = O>) -> Result<O, NoAnswer> {
         if let Some(denied) = self.view().denied {
             return Err(NoAnswer::Denied(denied));
         }

@@ -126,6 +126,7 @@ mod error;
 mod handle;
 mod run;
 mod status;
+#[cfg_attr(feature = "cli", allow(missing_docs))]
 pub(crate) mod steps;
 pub(crate) mod watch;
 
@@ -274,7 +275,8 @@ impl Tasks {
     }
 
     /// As [`page`](Self::page), and a version: later changes of these tasks may be missing.
-    pub(crate) async fn page_at(
+    #[doc(hidden)]
+    pub async fn page_at(
         &self,
         from: &str,
         at_most: usize,
@@ -334,7 +336,8 @@ impl Tasks {
 
     /// Says that the executor with this claim is at work, and perhaps what runs there. Returns
     /// whether the task still runs under this claim.
-    pub(crate) async fn renew(
+    #[doc(hidden)]
+    pub async fn renew(
         &self,
         task: &str,
         claim: ClaimId,

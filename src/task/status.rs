@@ -51,7 +51,8 @@ pub struct Status {
     /// How long the process has not reported to the leader, while the task runs.
     pub silent_for: Option<Duration>,
     /// The process that runs the action.
-    pub(crate) process: Option<Process>,
+    #[doc(hidden)]
+    pub process: Option<Process>,
     /// How the last attempt ended.
     pub outcome: Option<Outcome>,
     /// When the last attempt ended, by the leader's clock.
@@ -62,11 +63,13 @@ pub struct Status {
     pub created_by: String,
     /// When the task was created or reset, by the leader's clock.
     pub created_at: SystemTime,
-    pub(crate) metadata: TaskMetadata,
+    #[doc(hidden)]
+    pub metadata: TaskMetadata,
 }
 
 impl Status {
-    pub(crate) fn of(name: String, seen: &Seen) -> Self {
+    #[doc(hidden)]
+    pub fn of(name: String, seen: &Seen) -> Self {
         let task = &seen.task;
         let silent = Duration::from_millis(seen.silent_ms);
         let attempt = task.attempt.as_ref();

@@ -23,7 +23,7 @@ const TRIES_MAX: u32 = 64;
 pub(super) const AGAIN_MS: u64 = 200;
 
 /// Who is asked about the tasks of a namespace: the leader of a cluster, or this machine.
-pub(crate) trait TaskLink {
+pub trait TaskLink {
     /// Who asks.
     fn who(&self) -> &str;
 
@@ -40,7 +40,7 @@ pub(crate) trait TaskLink {
 
 /// Up to `at_most` tasks from a name on, the name of the next one, and a version: later changes of
 /// these tasks may be missing.
-pub(crate) async fn page_at<L: TaskLink>(
+pub async fn page_at<L: TaskLink>(
     link: &L,
     from: &str,
     at_most: usize,
@@ -71,7 +71,7 @@ pub(crate) async fn page_at<L: TaskLink>(
     Ok((page, rest, at.unwrap_or_default()))
 }
 
-pub(crate) async fn history<L: TaskLink>(link: &L) -> Result<Vec<HistoryEntry>, TaskError> {
+pub async fn history<L: TaskLink>(link: &L) -> Result<Vec<HistoryEntry>, TaskError> {
     match link.ask(TasksQuery::History).await? {
         TasksAnswer::History { history, .. } => {
             Ok(history.into_iter().map(HistoryEntry::of).collect())
@@ -81,7 +81,7 @@ pub(crate) async fn history<L: TaskLink>(link: &L) -> Result<Vec<HistoryEntry>, 
 }
 
 /// The answer to a claim.
-pub(crate) enum TaskClaim<A = task::AttemptRow> {
+pub enum TaskClaim<A = task::AttemptRow> {
     /// It holds.
     Here(A),
     Elsewhere(Box<Status>),
@@ -90,7 +90,7 @@ pub(crate) enum TaskClaim<A = task::AttemptRow> {
 
 /// One task by its name.
 #[derive(Clone)]
-pub(crate) struct Steps<L = Tasks> {
+pub struct Steps<L = Tasks> {
     pub(super) tasks: L,
     pub(super) name: String,
     /// For a task that is created by a step.
@@ -165,12 +165,12 @@ impl Steps {
 }
 
 impl<L: TaskLink> Steps<L> {
-    pub(crate) fn new(tasks: L, name: String, spec: TaskSpec) -> Self {
+    pub fn new(tasks: L, name: String, spec: TaskSpec) -> Self {
         Self { tasks, name, spec }
     }
 
     #[cfg(feature = "cli")]
-    pub(crate) async fn claim(&self, claim: ClaimId) -> Result<TaskClaim, TaskError> {
+    pub async fn claim(&self, claim: ClaimId) -> Result<TaskClaim, TaskError> {
         self.claim_with(claim, |_| Ok(())).await
     }
 
@@ -226,11 +226,7 @@ impl<L: TaskLink> Steps<L> {
         self.tasks.commit(command).await
     }
 
-    pub(crate) async fn finish(
-        &self,
-        claim: ClaimId,
-        outcome: Outcome,
-    ) -> Result<Status, TaskError> {
+    pub async fn finish(&self, claim: ClaimId, outcome: Outcome) -> Result<Status, TaskError> {
         let step = TaskStep::Finish(outcome.shortened(REASON_BYTES_MAX));
         let answer = self.commit(claim, Version::ZERO, step).await?;
         match (answer.refused, answer.task) {
@@ -243,7 +239,7 @@ impl<L: TaskLink> Steps<L> {
         }
     }
 
-    pub(crate) async fn create(&self, create: TaskStep) -> Result<Status, TaskError> {
+    pub async fn create(&self, create: TaskStep) -> Result<Status, TaskError> {
         self.check()?;
         let answer = self.act(create).await?;
         match (answer.refused, answer.task) {
@@ -256,13 +252,13 @@ impl<L: TaskLink> Steps<L> {
         }
     }
 
-    pub(crate) async fn status(&self) -> Result<Option<Status>, TaskError> {
+    pub async fn status(&self) -> Result<Option<Status>, TaskError> {
         self.check()?;
         let (_, seen) = self.look().await?;
         Ok(seen.map(|seen| self.status_of(&seen)))
     }
 
-    pub(crate) async fn reset(&self) -> Result<Status, TaskError> {
+    pub async fn reset(&self) -> Result<Status, TaskError> {
         self.check()?;
         let answer = self.act(TaskStep::Reset).await?;
         match (answer.refused, answer.task) {
@@ -271,7 +267,7 @@ impl<L: TaskLink> Steps<L> {
         }
     }
 
-    pub(crate) async fn delete(&self) -> Result<bool, TaskError> {
+    pub async fn delete(&self) -> Result<bool, TaskError> {
         self.check()?;
         if self.look().await?.1.is_none() {
             return Ok(false);
@@ -281,11 +277,7 @@ impl<L: TaskLink> Steps<L> {
     }
 
     /// `is_free`: nobody holds the claim, even if the task shows as running.
-    pub(crate) async fn resolve(
-        &self,
-        outcome: Outcome,
-        is_free: bool,
-    ) -> Result<Status, TaskError> {
+    pub async fn resolve(&self, outcome: Outcome, is_free: bool) -> Result<Status, TaskError> {
         self.check()?;
         check_outcome(&outcome).map_err(invalid)?;
         let (version, seen) = self.look().await?;
@@ -332,7 +324,7 @@ impl<L: TaskLink> Steps<L> {
     }
 
     /// Commits a step that no leader delays. `seen`: the version at which the caller saw the task.
-    pub(crate) async fn commit(
+    pub async fn commit(
         &self,
         id: ClaimId,
         seen: Version,
@@ -361,7 +353,7 @@ impl<L: TaskLink> Steps<L> {
     }
 
     /// The status of a task that was just changed.
-    pub(crate) fn status_now(&self, task: task::TaskRow) -> Status {
+    pub fn status_now(&self, task: task::TaskRow) -> Status {
         self.status_of(&Seen::now(task))
     }
 }

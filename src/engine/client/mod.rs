@@ -66,7 +66,7 @@ const FIRST_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a refused request waits before it fails, unless its deadline comes first.
 const REFUSAL_BACKOFF: Duration = Duration::from_secs(1);
 
-pub(crate) struct Client {
+pub struct Client {
     links: Arc<Links>,
     requests: Arc<RequestQueue>,
     /// A voter's own.
@@ -136,7 +136,7 @@ impl Client {
     }
 
     /// Commits a command.
-    pub(crate) async fn propose(
+    pub async fn propose(
         &self,
         group: GroupId,
         op: Op,
@@ -192,7 +192,7 @@ impl Client {
     }
 
     /// Reads the state, as new as `as_of` says.
-    pub(crate) async fn read(
+    pub async fn read(
         &self,
         as_of: AsOf,
         query: StateQuery,
@@ -202,7 +202,7 @@ impl Client {
     }
 
     /// Asks until a voter has answered or time is up.
-    pub(crate) async fn ask(&self, ask: Ask, deadline: Instant) -> Result<Response, NoAnswer> {
+    pub async fn ask(&self, ask: Ask, deadline: Instant) -> Result<Response, NoAnswer> {
         if let Some(scope) = self.links.access().scope() {
             // The voters say what else is wrong with it.
             let command = ask.check().unwrap_or(None);
@@ -364,7 +364,7 @@ impl Client {
 
     /// Returns whether this node is a voter that keeps up with the log.
     #[cfg(any(test, feature = "cli"))]
-    pub(crate) async fn has_caught_up(&self, grace: Duration) -> bool {
+    pub async fn has_caught_up(&self, grace: Duration) -> bool {
         match &self.server {
             Some(server) => server.has_caught_up(grace).await,
             None => false,
@@ -373,7 +373,7 @@ impl Client {
 
     /// Returns this node's server, if it is a voter.
     #[cfg(feature = "cli")]
-    pub(crate) fn own_server(&self) -> Option<&Arc<Server>> {
+    pub fn own_server(&self) -> Option<&Arc<Server>> {
         self.server.as_ref()
     }
 
@@ -419,7 +419,7 @@ impl Client {
 
 /// Why a question has no answer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum NoAnswer {
+pub enum NoAnswer {
     /// No voter confirmed it in time. A command may be committed later all the same.
     Offline,
     /// The ticket of this node does not allow it. Nothing was sent.

@@ -26,7 +26,7 @@ pub(crate) struct ViewContext {
 }
 
 /// Invariant: `record` is set once, from a committed record; `version` only grows.
-pub(crate) struct View {
+pub struct View {
     pub(crate) place: Place,
     /// What the cell is called, for operators. `None`: the name is too long to be kept, or the place
     /// is no cell.
@@ -119,7 +119,7 @@ impl View {
     }
 
     /// Waits until the record is known.
-    pub(crate) async fn decided(&self) -> &Arc<Record> {
+    pub async fn decided(&self) -> &Arc<Record> {
         self.looked().await;
         // Subscribed before looking, so that nothing falls in between.
         let mut versions = self.versions();

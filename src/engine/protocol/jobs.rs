@@ -12,7 +12,7 @@ use crate::id::{GroupId, Version};
 
 /// What the leader is asked about the jobs of a namespace, beside steps to commit.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-pub(crate) enum JobsQuery {
+pub enum JobsQuery {
     /// How does this job stand? A silent worker is expired first, where another may go on.
     Look { job: JobId },
     /// The jobs from this one on.
@@ -44,7 +44,7 @@ pub(crate) enum JobsQuery {
 
 /// A job, and for how long the leader has not heard from its workers.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-pub(crate) struct JobSeen {
+pub struct JobSeen {
     pub(crate) job: Arc<JobRow>,
     /// Of each execution that runs.
     pub(crate) silent_ms: Vec<(Slot, u64)>,
@@ -52,7 +52,7 @@ pub(crate) struct JobSeen {
 
 /// What the leader knows beside the jobs of a namespace: its workers, and the time.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
-pub(crate) struct JobWorkers {
+pub struct JobWorkers {
     /// `false`: the leader is new, or was without a majority a moment ago. Then some workers may
     /// not have reported yet.
     pub(crate) are_known: bool,
@@ -98,7 +98,7 @@ impl JobWorkers {
 
 /// What belongs to a job beside its row.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
-pub(crate) struct JobMore {
+pub struct JobMore {
     /// What is done when it fails.
     pub(crate) on_failure: Option<Action>,
     /// The same for all jobs of the namespace that have nothing of their own.
@@ -109,7 +109,7 @@ pub(crate) struct JobMore {
 
 /// Failure notifications that have not been delivered, by job ID.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-pub(crate) struct NotificationPage {
+pub struct NotificationPage {
     pub(crate) queued: Vec<QueuedNotification>,
     /// The first job of the next page.
     pub(crate) next: Option<JobId>,
@@ -118,7 +118,7 @@ pub(crate) struct NotificationPage {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-pub(crate) enum JobsAnswer {
+pub enum JobsAnswer {
     Seen {
         /// As of which version.
         version: Version,

@@ -6,13 +6,13 @@ use crate::id::Version;
 
 /// What the leader is asked about the leases of a namespace, beside steps to commit.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-pub(crate) enum LeasesQuery {
+pub enum LeasesQuery {
     /// The session is alive.
     Renew(SessionId),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-pub(crate) enum LeasesAnswer {
+pub enum LeasesAnswer {
     /// What became of a lease that was asked for.
     Asked {
         /// As of which version of the namespace.

@@ -8,7 +8,7 @@ use crate::id::NodeId;
 
 /// What operators ask of the leader.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-pub(crate) enum MembersAsk {
+pub enum MembersAsk {
     /// Who are the members?
     List,
     /// These are the voters from now on, by name and address.
@@ -55,7 +55,7 @@ impl MembersAsk {
 
 /// What the voters of a network understand. See [`level`](crate::engine::state_machine::level).
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-pub(crate) struct Levels {
+pub struct Levels {
     pub(crate) network: u32,
     /// By name; `None` for a member that is not linked to the leader.
     pub(crate) members: Vec<(String, Option<u32>)>,

@@ -39,7 +39,7 @@ pub(crate) struct Request {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-pub(crate) enum Ask {
+pub enum Ask {
     /// Commit this encoded command. The leader does.
     Commit(Arc<[u8]>),
     /// Up to which index must a voter have applied the log for a linearizable read? The leader
@@ -123,7 +123,7 @@ impl Ask {
 
 /// How new an answer must be.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
-pub(crate) enum AsOf {
+pub enum AsOf {
     /// Whatever was committed before the request is in it.
     Now,
     /// The log is applied up to this index, at least.
@@ -132,7 +132,7 @@ pub(crate) enum AsOf {
 
 /// What the state may be asked.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-pub(crate) enum StateQuery {
+pub enum StateQuery {
     /// The version of a place, and the record if the place is decided.
     Place(Place),
     /// The first slots of a map in a range, by key.
@@ -160,7 +160,7 @@ pub(crate) enum StateQuery {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-pub(crate) enum Response {
+pub enum Response {
     /// Committed and applied by this leader.
     Committed {
         reply: Reply,
@@ -219,9 +219,9 @@ impl Response {
 
 /// What is known of a place: a record is final, a version may grow.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
-pub(crate) struct PlaceState {
+pub struct PlaceState {
     pub(crate) version: Version,
-    pub(crate) record: Option<Arc<Record>>,
+    pub record: Option<Arc<Record>>,
 }
 
 /// From a node that follows places, on its watch stream.

@@ -13,8 +13,8 @@ pub use members::{MemberRole, MemberStatus};
 pub(crate) use jobs::{JobMore, JobSeen, JobWorkers, JobsAnswer, JobsQuery, NotificationPage};
 pub(crate) use leases::{LeasesAnswer, LeasesQuery};
 pub(crate) use members::{Levels, MembersAsk};
+pub use messages::{AsOf, Ask, Response, StateQuery};
 pub(crate) use messages::{
-    AsOf, Ask, FRAME, Follow, HOPS_MAX, News, PLACES_A_FRAME, PlaceNews, PlaceState, Request,
-    Response, StateQuery,
+    FRAME, Follow, HOPS_MAX, News, PLACES_A_FRAME, PlaceNews, PlaceState, Request,
 };
-pub(crate) use tasks::{Process, Seen, TasksAnswer, TasksQuery};
+pub use tasks::{Process, Seen, TasksAnswer, TasksQuery};

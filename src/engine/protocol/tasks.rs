@@ -12,7 +12,7 @@ const FROM_BYTES_MAX: usize = 1_024;
 
 /// What the leader is asked about the tasks of a namespace, beside steps to commit.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-pub(crate) enum TasksQuery {
+pub enum TasksQuery {
     /// How does this task stand? An ended task past its time to live is removed first, and a silent
     /// executor expired.
     Look { task: TaskName },
@@ -32,20 +32,20 @@ pub(crate) enum TasksQuery {
 
 /// A process on the machine of an executor, for people.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-pub(crate) struct Process {
-    pub(crate) pid: u32,
+pub struct Process {
+    pub pid: u32,
     /// Its command line, or the begin of it.
-    pub(crate) command: String,
+    pub command: String,
 }
 
 impl Process {
     /// The longest command line that is told, in bytes.
-    pub(crate) const COMMAND_BYTES_MAX: usize = 256;
+    pub const COMMAND_BYTES_MAX: usize = 256;
 }
 
 /// A task, and for how long the leader has not heard from its executor.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-pub(crate) struct Seen {
+pub struct Seen {
     pub(crate) task: TaskRow,
     pub(crate) silent_ms: u64,
     /// What the executor has reported last, while the task runs.
@@ -54,7 +54,7 @@ pub(crate) struct Seen {
 
 impl Seen {
     /// As the log has it: the executor was heard of just now, or nothing says otherwise.
-    pub(crate) fn now(task: TaskRow) -> Self {
+    pub fn now(task: TaskRow) -> Self {
         Self {
             task,
             silent_ms: 0,
@@ -64,7 +64,7 @@ impl Seen {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-pub(crate) enum TasksAnswer {
+pub enum TasksAnswer {
     Seen {
         /// As of which version.
         version: Version,

@@ -10,13 +10,13 @@ use crate::engine::storage::{StateReader, StorageFailed};
 use crate::id::Version;
 
 /// Subscribes to a signal that follows every change of a task in this voter's state.
-pub(crate) fn changes(server: &Server) -> watch::Receiver<()> {
+pub fn changes(server: &Server) -> watch::Receiver<()> {
     server.task_changes.subscribe()
 }
 
 /// Waits until everything committed before the call is applied here, and returns the index up
 /// to which that is. Returns `None` if no leader confirms the index.
-pub(crate) async fn catch_up(server: &Server) -> Option<Version> {
+pub async fn catch_up(server: &Server) -> Option<Version> {
     let index = server.read_index().await?;
     server.applied(index).await?;
     Some(Version::new(index))
@@ -24,7 +24,7 @@ pub(crate) async fn catch_up(server: &Server) -> Option<Version> {
 
 /// Runs `read` on a snapshot of the state, on a thread that may wait for the disk. Returns
 /// `None` if the storage has failed or is closed.
-pub(crate) async fn read_snapshot<T: Send + 'static>(
+pub async fn read_snapshot<T: Send + 'static>(
     server: &Server,
     read: impl FnOnce(&StateReader) -> Result<T, StorageFailed> + Send + 'static,
 ) -> Option<T> {

@@ -39,7 +39,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 pub(crate) use backup::{BackupHead, BackupPages, BackupPiece};
 pub(crate) use health::{HealthReport, HealthRequest, PROBE_TIMEOUT, health_report};
-pub(crate) use leader::liveness::{RENEW_MS, SILENT_MS};
+pub use leader::liveness::{RENEW_MS, SILENT_MS};
 pub(crate) use leader_contact::LeaderContact;
 pub(crate) use permissions::{check_ask, check_place};
 pub(crate) use request_queue::RequestQueue;
@@ -69,19 +69,19 @@ pub(crate) const ATTEMPT: Duration = Duration::from_millis(1_000);
 
 /// The deadline of the requests that a node makes on its own behalf and that need a quorum. It
 /// allows for several slow round trips and fsyncs; a change of leader ends them earlier.
-pub(crate) const QUORUM_TIMEOUT: Duration = Duration::from_secs(4);
+pub const QUORUM_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// Where the log says what operators did, and by whose name.
-pub(crate) const HISTORY: &str = "raft_once::history";
+pub const HISTORY: &str = "raft_once::history";
 
 /// The log target of leader changes, which `once serve` shows by default.
-pub(crate) const LEADER_CHANGES: &str = "raft_once::leader";
+pub const LEADER_CHANGES: &str = "raft_once::leader";
 
 /// The longest that a request of another node may keep this one busy.
 const WITHIN_MAX: Duration = Duration::from_secs(60);
 
 /// A voter, as its own program and other nodes see it.
-pub(crate) struct Server {
+pub struct Server {
     me: NodeId,
     links: Arc<Links>,
     requests: Arc<RequestQueue>,
@@ -340,7 +340,7 @@ impl Server {
     /// Returns whether this voter has applied everything that was committed before the call, or
     /// does so within `grace` plus the time that the leader took to say how much that is.
     #[cfg(any(test, feature = "cli"))]
-    pub(crate) async fn has_caught_up(&self, grace: Duration) -> bool {
+    pub async fn has_caught_up(&self, grace: Duration) -> bool {
         let began = Instant::now();
         let Ok(Some(index)) = timeout(QUORUM_TIMEOUT, self.read_index()).await else {
             return false;

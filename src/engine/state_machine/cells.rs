@@ -13,7 +13,7 @@ const PAGE_VALUE_BYTES_MAX: usize = 4 * 1024 * 1024;
 
 /// A decided cell, without its value.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-pub(crate) struct NamedCell {
+pub struct NamedCell {
     pub(crate) name: CellName,
     /// The size of the value, in bytes.
     pub(crate) bytes: u64,

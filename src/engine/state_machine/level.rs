@@ -19,7 +19,7 @@ pub(crate) const FIRST: u32 = 1;
 
 /// Raises the level. It is never lowered.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
-pub(crate) struct Raise(pub(crate) u32);
+pub struct Raise(pub(crate) u32);
 
 impl Raise {
     /// A voter that applied a level above its own would misread all that follows.

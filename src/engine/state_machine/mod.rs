@@ -35,23 +35,24 @@ use crate::codec::{self, Decode, Encode, MalformedError, Unused, VALUE_BYTES_CAP
 use crate::id::{GroupId, GroupKind, ProposalId, Version};
 
 pub(crate) use cells::NamedCell;
-pub(crate) use names::CellName;
-pub(crate) use rows::{KeyRange, Rows, RowsMut};
-pub(crate) use slots::{Decided, Place, Proposal, Range, Record, SLOT_BYTES_MAX, SlotKey, version};
+pub use names::CellName;
+pub use rows::{KeyRange, Rows, RowsMut};
+pub(crate) use slots::{Decided, Range, SLOT_BYTES_MAX};
+pub use slots::{Place, Proposal, Record, SlotKey, version};
 
 /// The format of an encoded command.
 const COMMAND_VERSION: u8 = 1;
 
 /// What the log holds: something to do in one group.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-pub(crate) struct Command {
-    pub(crate) group: GroupId,
-    pub(crate) op: Op,
+pub struct Command {
+    pub group: GroupId,
+    pub op: Op,
 }
 
 /// What is asked of a group. Logs and peers hold it encoded: add variants at the end.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-pub(crate) enum Op {
+pub enum Op {
     /// Put `proposal` into `slot`, unless the slot is decided.
     Set {
         slot: SlotKey,
@@ -95,19 +96,19 @@ impl fmt::Display for Command {
 
 /// The answer to a command: where it stands in the log, and what it found or did.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-pub(crate) struct Reply {
+pub struct Reply {
     pub(crate) version: Version,
     /// What the slot holds now. `None` if that is nothing, or the command was about no slot.
-    pub(crate) record: Option<Arc<Record>>,
+    pub record: Option<Arc<Record>>,
     /// The answer to an [`Op::Task`].
-    pub(crate) task: Option<Box<task::TaskReply>>,
+    pub task: Option<Box<task::TaskReply>>,
     /// The answer to an [`Op::JobStep`].
     pub(crate) job: Option<Box<job::JobReply>>,
 }
 
 impl Reply {
     /// The answer to a command that did nothing.
-    pub(crate) fn at(version: Version) -> Self {
+    pub fn at(version: Version) -> Self {
         Self {
             version,
             record: None,
@@ -123,7 +124,7 @@ impl Reply {
 ///
 /// What this does with a command never changes. After a restart a new build applies again what the
 /// old build has answered, and must answer the same. So a fix is a new command.
-pub(crate) fn apply<R: RowsMut>(
+pub fn apply<R: RowsMut>(
     rows: &mut R,
     version: Version,
     command: &Command,

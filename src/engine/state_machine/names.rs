@@ -11,7 +11,7 @@ const TYPE_BYTES_MAX: usize = 1_024;
 
 /// What the group id of a cell was made from.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-pub(crate) struct CellName {
+pub struct CellName {
     /// The store id as its user wrote it.
     store: String,
     type_name: String,
@@ -20,7 +20,7 @@ pub(crate) struct CellName {
 impl CellName {
     /// A store id that is too long, or has control characters, is named by its digits. `None` if
     /// the name of the type is too long to be recorded.
-    pub(crate) fn new(store_id: impl Into<StoreId>, type_name: &str) -> Option<Self> {
+    pub fn new(store_id: impl Into<StoreId>, type_name: &str) -> Option<Self> {
         is_text(type_name, TYPE_BYTES_MAX).then(|| Self {
             store: Self::recorded_id(&store_id.into()),
             type_name: type_name.into(),

@@ -80,7 +80,7 @@ pub(super) const PAGE_ROWS: usize = 1_024;
 pub(super) const PAGE_BYTES: usize = 256 * 1024;
 
 /// Keys from `start` on and before `end`. None, if `end` is not after `start`.
-pub(crate) type KeyRange = Range<Vec<u8>>;
+pub type KeyRange = Range<Vec<u8>>;
 
 pub(crate) type KeyedRow = (Vec<u8>, Vec<u8>);
 
@@ -88,7 +88,7 @@ pub(crate) type KeyedRow = (Vec<u8>, Vec<u8>);
 pub(crate) type Page<T, K> = (Vec<T>, Option<K>);
 
 /// One moment of the state.
-pub(crate) trait Rows {
+pub trait Rows {
     /// Why rows could not be read, or mean nothing to this build.
     type Error: From<MalformedError>;
 
@@ -103,7 +103,7 @@ pub(crate) trait Rows {
 }
 
 /// A state that is being changed. Changes are seen at once.
-pub(crate) trait RowsMut: Rows {
+pub trait RowsMut: Rows {
     fn put(&mut self, key: Vec<u8>, value: Vec<u8>);
 
     fn delete(&mut self, key: Vec<u8>);

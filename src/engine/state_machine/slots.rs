@@ -12,7 +12,7 @@ use crate::codec::{Decode, Encode, MalformedError};
 use crate::id::{GroupId, GroupKind, NodeId, ProposalId, Version};
 
 /// The name of a slot within its group. That of a cell is empty, that of a map's slot is not.
-pub(crate) type SlotKey = Vec<u8>;
+pub type SlotKey = Vec<u8>;
 
 /// The longest name of a slot, in bytes.
 pub(crate) const SLOT_BYTES_MAX: usize = 1024;
@@ -20,17 +20,17 @@ pub(crate) const SLOT_BYTES_MAX: usize = 1024;
 /// What can be followed: a cell, a slot of a map, a lease, or a whole map or namespace. The slot of a
 /// lease is its name. A cell, a map and a namespace have the empty slot.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
-pub(crate) struct Place {
-    pub(crate) group: GroupId,
-    pub(crate) slot: SlotKey,
+pub struct Place {
+    pub group: GroupId,
+    pub slot: SlotKey,
 }
 
 impl Place {
-    pub(crate) fn new(group: GroupId, slot: SlotKey) -> Self {
+    pub fn new(group: GroupId, slot: SlotKey) -> Self {
         Self { group, slot }
     }
 
-    pub(crate) fn of_group(group: GroupId) -> Self {
+    pub fn of_group(group: GroupId) -> Self {
         Self::new(group, SlotKey::new())
     }
 
@@ -47,19 +47,19 @@ impl Place {
 
 /// A value offered for a slot.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-pub(crate) struct Proposal {
-    pub(crate) id: ProposalId,
-    pub(crate) value: Arc<[u8]>,
+pub struct Proposal {
+    pub id: ProposalId,
+    pub value: Arc<[u8]>,
     /// The proposer's wall clock in milliseconds since the Unix epoch. Information only.
-    pub(crate) proposed_at_ms: u64,
+    pub proposed_at_ms: u64,
 }
 
 /// A decided slot. It never changes.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-pub(crate) struct Record {
-    pub(crate) proposal: Proposal,
+pub struct Record {
+    pub proposal: Proposal,
     /// Where in the log the proposal won.
-    pub(crate) version: Version,
+    pub version: Version,
 }
 
 impl Record {
@@ -69,11 +69,11 @@ impl Record {
 }
 
 /// A slot and its record.
-pub(crate) type Decided = (SlotKey, Arc<Record>);
+pub type Decided = (SlotKey, Arc<Record>);
 
 /// Slots that follow each other by name.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
-pub(crate) struct Range {
+pub struct Range {
     /// The first name that is in it.
     pub(crate) from: SlotKey,
     /// The first name after it; without one it goes on for ever.
@@ -104,7 +104,7 @@ impl Range {
 }
 
 /// The version of a group: that of its last command, or 0.
-pub(crate) fn version<R: Rows>(rows: &R, group: GroupId) -> Result<Version, R::Error> {
+pub fn version<R: Rows>(rows: &R, group: GroupId) -> Result<Version, R::Error> {
     match group.kind() {
         GroupKind::Cell => Ok(cell(rows, group)?.0),
         GroupKind::Map | GroupKind::Tasks | GroupKind::Jobs | GroupKind::Leases => {
@@ -125,7 +125,7 @@ pub(crate) fn cell<R: Rows>(
     Ok((groups::head(rows, group)?.version.max(decided), record))
 }
 
-pub(crate) fn record<R: Rows>(
+pub fn record<R: Rows>(
     rows: &R,
     group: GroupId,
     slot: &[u8],

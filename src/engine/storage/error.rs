@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 /// Why the storage did not do what it was asked. Cheap to clone: every queued write gets one.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum StorageFailed {
+pub enum StorageFailed {
     #[error("the storage is closed")]
     Closed,
     /// A write, a sync or a read failed. What is on disk is known only after a restart, which

@@ -25,7 +25,8 @@ use std::sync::Arc;
 pub(crate) use aborting::AbortingFolder;
 pub(crate) use atomic_file::SmallFile;
 pub(crate) use disk::Disk;
-pub(crate) use error::{OpenError, StorageFailed};
+pub(crate) use error::OpenError;
+pub use error::StorageFailed;
 pub(crate) use files::DiskFolder;
 #[cfg(any(test, all(fuzzing, feature = "testing")))]
 pub(crate) use log::fuzzing;

@@ -9,7 +9,7 @@ use std::io;
 use std::path::Path;
 
 /// Opens a file with these options and makes it private.
-pub(crate) fn open(options: &mut OpenOptions, path: &Path) -> io::Result<File> {
+pub fn open(options: &mut OpenOptions, path: &Path) -> io::Result<File> {
     #[cfg(unix)]
     std::os::unix::fs::OpenOptionsExt::mode(options, 0o600);
     let file = options.open(path)?;
@@ -21,7 +21,7 @@ pub(crate) fn open(options: &mut OpenOptions, path: &Path) -> io::Result<File> {
 }
 
 /// Makes a folder private. Creates the folder if it is missing; the parent must exist.
-pub(crate) fn create_dir(dir: &Path) -> io::Result<()> {
+pub fn create_dir(dir: &Path) -> io::Result<()> {
     #[cfg_attr(not(unix), expect(unused_mut))]
     let mut builder = fs::DirBuilder::new();
     #[cfg(unix)]
@@ -41,7 +41,7 @@ pub(crate) fn create_dir(dir: &Path) -> io::Result<()> {
 /// Whether other users can read or change this file. The group may read a file of root: so container
 /// engines mount secrets for a process that runs as another user.
 #[cfg(unix)]
-pub(crate) fn is_open_to_others(file: &fs::Metadata) -> bool {
+pub fn is_open_to_others(file: &fs::Metadata) -> bool {
     use std::os::unix::fs::MetadataExt;
     let others = match file.uid() {
         0 => 0o007,

@@ -11,7 +11,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::sync::lock;
 
-pub(crate) struct NewcomerPermits {
+pub struct NewcomerPermits {
     max: usize,
     taken: Mutex<Taken>,
 }
@@ -24,7 +24,7 @@ struct Taken {
 }
 
 impl NewcomerPermits {
-    pub(crate) fn new(max: usize) -> Arc<Self> {
+    pub fn new(max: usize) -> Arc<Self> {
         Arc::new(Self {
             max,
             taken: Mutex::default(),
@@ -49,7 +49,7 @@ impl NewcomerPermits {
         }
     }
 
-    pub(crate) fn take(self: &Arc<Self>) -> NewcomerPermit {
+    pub fn take(self: &Arc<Self>) -> NewcomerPermit {
         let lost = CancellationToken::new();
         let mut taken = self.taken();
         if taken.by_number.len() >= self.max
@@ -71,7 +71,7 @@ impl NewcomerPermits {
 }
 
 /// Free again when it is dropped.
-pub(crate) struct NewcomerPermit {
+pub struct NewcomerPermit {
     places: Arc<NewcomerPermits>,
     number: u64,
     lost: CancellationToken,
@@ -79,7 +79,7 @@ pub(crate) struct NewcomerPermit {
 
 impl NewcomerPermit {
     /// The result of `work`, or `None` if a newcomer took the place before.
-    pub(crate) async fn hold<O>(&self, work: impl Future<Output = O>) -> Option<O> {
+    pub async fn hold<O>(&self, work: impl Future<Output = O>) -> Option<O> {
         self.lost.run_until_cancelled(work).await
     }
 }

@@ -34,7 +34,7 @@ mod testing;
 #[cfg(test)]
 pub(crate) mod tests;
 
-pub(crate) use admission_slots::NewcomerPermits;
+pub use admission_slots::NewcomerPermits;
 pub(crate) use budget::{Budget, Charge, Pool};
 pub(crate) use error::{Closed, TransportError};
 #[cfg(any(test, feature = "testing"))]
@@ -43,7 +43,7 @@ pub(crate) use frame::Frame;
 pub(crate) use multi::MultiTransport;
 #[cfg(test)]
 pub(crate) use quic::IrohTransport;
-pub(crate) use relay::RelayUrl;
+pub use relay::RelayUrl;
 pub(crate) use spans::without_spans;
 pub(crate) use stream::{Incoming, WireReceiver, WireSender, WireStream};
 #[cfg(feature = "testing")]

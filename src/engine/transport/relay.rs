@@ -33,7 +33,7 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The scheme, host and port of a relay.
 #[derive(Debug, Clone)]
-pub(crate) struct RelayUrl(Url);
+pub struct RelayUrl(Url);
 
 impl FromStr for RelayUrl {
     type Err = String;

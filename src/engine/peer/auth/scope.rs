@@ -137,7 +137,8 @@ impl TicketScope {
 
     /// Returns the namespace to which the ticket is limited.
     #[cfg(feature = "cli")]
-    pub(crate) fn only_namespace(&self) -> Option<&str> {
+    #[doc(hidden)]
+    pub fn only_namespace(&self) -> Option<&str> {
         self.namespace.as_deref()
     }
 
@@ -168,7 +169,8 @@ impl TicketScope {
     }
 
     /// Whether the ticket allows `needs` with what a group holds.
-    pub(crate) fn allows(&self, needs: Permission, group: GroupId) -> Result<(), Denied> {
+    #[doc(hidden)]
+    pub fn allows(&self, needs: Permission, group: GroupId) -> Result<(), Denied> {
         // Jobs hold credentials, and run with the rights of the voters.
         let needs = match group.kind() {
             GroupKind::Jobs => Permission::Admin,

@@ -88,7 +88,8 @@ impl Secret {
 
     /// The seed of the ed25519 key that certifies the API of all voters to an API server of Kubernetes.
     #[cfg(feature = "cli")]
-    pub(crate) fn api_authority_seed(&self, network: &str) -> [u8; 32] {
+    #[doc(hidden)]
+    pub fn api_authority_seed(&self, network: &str) -> [u8; 32] {
         let parts = [&*self.bytes, network.as_bytes()];
         blake3::derive_key("raft-once API authority v1", &length_prefixed(&parts))
     }

@@ -91,7 +91,8 @@ pub struct Ticket {
     /// Missing in a ticket that was made before the first start of the network.
     pub(crate) id: Option<NetworkId>,
     /// Tells clusters apart, of one name too: it comes from their secret.
-    pub(crate) cluster: [u8; 16],
+    #[doc(hidden)]
+    pub cluster: [u8; 16],
     pub(crate) scope: TicketScope,
     pub(crate) key: [u8; 32],
     /// Invariant: a [`VoterList`] can be made of them.

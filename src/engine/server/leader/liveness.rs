@@ -19,10 +19,10 @@ use crate::id::{GroupId, Version};
 use crate::sync::lock;
 
 /// How often executors and workers tell the leader that they are there, in milliseconds.
-pub(crate) const RENEW_MS: u64 = 3_000;
+pub const RENEW_MS: u64 = 3_000;
 
 /// An executor or a worker that was not heard of for so long is taken for dead, in milliseconds.
-pub(crate) const SILENT_MS: u64 = 15_000;
+pub const SILENT_MS: u64 = 15_000;
 
 pub(super) const SILENT: Duration = Duration::from_millis(SILENT_MS);
 

@@ -33,7 +33,7 @@ pub(crate) struct Leader {
 
 /// Why a leader has no answer.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Failed {
+pub enum Failed {
     /// Another voter leads.
     NotLeader,
     /// The command may be committed now or later.

@@ -14,7 +14,7 @@ use crate::id::{GroupId, NodeId, Version};
 
 /// Where tasks are kept, and how it is known who runs them. The leader of a cluster has Raft, and
 /// hears from the executors. One machine has a transaction and file locks.
-pub(crate) trait TaskBackend {
+pub trait TaskBackend {
     /// Who decides here.
     fn me(&self) -> NodeId;
 
@@ -48,10 +48,10 @@ pub(crate) trait TaskBackend {
     fn renew(&self, group: GroupId, name: &str, task: &TaskRow, process: Option<Process>);
 }
 
-pub(crate) struct TaskLeader<'a, B>(pub(crate) &'a B);
+pub struct TaskLeader<'a, B>(pub &'a B);
 
 impl<B: TaskBackend> TaskLeader<'_, B> {
-    pub(crate) async fn commit(
+    pub async fn commit(
         &self,
         group: GroupId,
         command: task::TaskCommand,
@@ -138,11 +138,7 @@ impl<B: TaskBackend> TaskLeader<'_, B> {
         self.write(group, command).await.map(drop)
     }
 
-    pub(crate) async fn answer(
-        &self,
-        group: GroupId,
-        query: TasksQuery,
-    ) -> Result<TasksAnswer, Failed> {
+    pub async fn answer(&self, group: GroupId, query: TasksQuery) -> Result<TasksAnswer, Failed> {
         self.0.confirm().await?;
         Ok(match query {
             TasksQuery::Look { task: name } => {

@@ -69,7 +69,7 @@ const BEHIND_MS_MAX: u64 = (12 * 60 + 15) * 60 * 1_000;
 
 /// What is asked of one job.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-pub(crate) struct JobCommand {
+pub struct JobCommand {
     /// Of no meaning to a creation.
     pub(crate) job: JobId,
     /// The id of this command. An outcome or an expiry has the id of its claim.

@@ -41,7 +41,8 @@ impl JobId {
     #[cfg(any(test, feature = "jobs"))]
     pub(crate) const ALL: std::ops::RangeInclusive<Self> = Self::NONE..=Self(u64::MAX);
 
-    pub(crate) fn of(version: Version) -> Self {
+    #[doc(hidden)]
+    pub fn of(version: Version) -> Self {
         Self(version.as_u64())
     }
 
@@ -97,7 +98,7 @@ impl fmt::Debug for Slot {
 
 /// One execution, in its last attempt.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-pub(crate) struct ExecutionRow {
+pub struct ExecutionRow {
     pub(crate) slot: Slot,
     /// From 1; 0 if it was missed.
     pub(crate) attempt: u32,

@@ -33,7 +33,7 @@ pub(super) struct JobTotals {
 
 /// What has changed after a version.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-pub(crate) struct ChangedJobs {
+pub struct ChangedJobs {
     /// In the order of their changes. Of their history they have what is open and the last tick
     /// that was run.
     pub(crate) jobs: Vec<Arc<JobRow>>,

@@ -25,7 +25,7 @@ use crate::id::{GroupId, NodeId, Version};
 pub(crate) use table::{get, has_session, page, sessions};
 
 /// The name of a lease within its namespace.
-pub(crate) type LeaseName = String;
+pub type LeaseName = String;
 
 /// The most leases that are held at once in a namespace.
 pub(crate) const HELD_MAX: u64 = 20_000;
@@ -39,7 +39,7 @@ pub(crate) const INTERNAL: char = '\u{1}';
 
 /// A program that holds leases: it ends with the process, and often before.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
-pub(crate) struct SessionId {
+pub struct SessionId {
     pub(crate) node: NodeId,
     /// Which start of the node.
     pub(crate) boot: [u8; 16],
@@ -56,7 +56,7 @@ impl SessionId {
 
 /// What a session asks for.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-pub(crate) struct LeaseCommand {
+pub struct LeaseCommand {
     pub(crate) session: SessionId,
     pub(crate) step: LeaseStep,
 }
@@ -89,7 +89,7 @@ pub(crate) struct Acquire {
 
 /// What is known of one lease.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
-pub(crate) struct LeaseRow {
+pub struct LeaseRow {
     /// When it was acquired or freed last. While it is held: the fencing token.
     pub(crate) changed: Version,
     pub(crate) held: Option<HeldLease>,
@@ -104,7 +104,7 @@ pub(crate) struct HeldLease {
 
 /// How a lease stands to somebody who asks for it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
-pub(crate) enum LeaseStanding {
+pub enum LeaseStanding {
     /// The claim holds it, with this token.
     Acquired(Version),
     /// Somebody else holds it.
@@ -163,13 +163,13 @@ pub(crate) fn check_ttl(ttl_ms: u64) -> Result<(), &'static str> {
     }
 }
 
-pub(crate) fn check_holder(holder: &str) -> Result<(), &'static str> {
+pub fn check_holder(holder: &str) -> Result<(), &'static str> {
     let checked = check_who(holder);
     checked.map_err(|_| "the name of a holder has 128 bytes at most, and no control characters")
 }
 
 /// As users choose it.
-pub(crate) fn check_lease_name(name: &str) -> Result<(), &'static str> {
+pub fn check_lease_name(name: &str) -> Result<(), &'static str> {
     let checked = check_name(name);
     checked.map_err(|_| "the name of a lease has 1 to 200 bytes and no control characters")
 }

@@ -9,18 +9,18 @@ use crate::engine::state_machine::rows::{self, Rows, TASK, TASK_TOTALS};
 use crate::id::{GroupId, Version};
 
 /// What has happened in a namespace after a version.
-pub(crate) struct NamespaceDelta {
+pub struct NamespaceDelta {
     /// The version of the namespace's last command.
-    pub(crate) version: Version,
+    pub version: Version,
     /// The version of its last removal, which may be older than the delta.
-    pub(crate) removed: Version,
-    pub(crate) changed: Vec<(TaskName, TaskRow)>,
+    pub removed: Version,
+    pub changed: Vec<(TaskName, TaskRow)>,
     /// The names of all tasks, if one may have been removed. The state keeps no tombstones.
-    pub(crate) remaining: Option<BTreeSet<TaskName>>,
+    pub remaining: Option<BTreeSet<TaskName>>,
 }
 
 /// Returns each namespace that has ever had a task, with the version of its last command.
-pub(crate) fn namespaces<R: Rows>(rows: &R) -> Result<Vec<(GroupId, Version)>, R::Error> {
+pub fn namespaces<R: Rows>(rows: &R) -> Result<Vec<(GroupId, Version)>, R::Error> {
     let mut found = Vec::new();
     let keys = vec![TASK_TOTALS]..rows::end_of(vec![TASK_TOTALS]);
     rows.scan(&keys, &mut |key, _| {
@@ -32,7 +32,7 @@ pub(crate) fn namespaces<R: Rows>(rows: &R) -> Result<Vec<(GroupId, Version)>, R
 }
 
 /// Returns what has happened after version `after`, or `None` if nothing has.
-pub(crate) fn delta<R: Rows>(
+pub fn delta<R: Rows>(
     rows: &R,
     group: GroupId,
     after: Version,

@@ -23,22 +23,24 @@ use crate::codec::{Decode, Encode};
 use crate::id::{GroupId, Version};
 
 #[cfg(feature = "jobs")]
-pub(crate) use record::WHO_BYTES_MAX;
+pub use record::WHO_BYTES_MAX;
 pub(crate) use record::{
-    AttemptEnd, AttemptResult, AttemptRow, FirstTask, HistoryRow, Notes, REASON_BYTES_MAX,
-    TaskMetadata, TaskName, TaskOrigin, TaskPhase, TaskRow, TaskSpec, check_name, check_outcome,
-    check_who,
+    AttemptEnd, HistoryRow, Notes, TaskName, TaskPhase, check_outcome, check_who,
 };
-pub use record::{ClaimId, ClaimIdError, Failure, HistoryAction, Outcome, Policy};
-pub(crate) use table::{ChangedTasks, changes, get, history, note_history, page};
+pub use record::{
+    AttemptResult, AttemptRow, ClaimId, ClaimIdError, Failure, FirstTask, HistoryAction, Outcome,
+    Policy, REASON_BYTES_MAX, TaskMetadata, TaskOrigin, TaskRow, TaskSpec, check_name,
+};
+pub use table::get;
+pub(crate) use table::{ChangedTasks, changes, history, note_history, page};
 
 /// The most tasks of one namespace, those that have ended and are kept included.
-pub(crate) const TASKS_MAX: u64 = 10_000;
+pub const TASKS_MAX: u64 = 10_000;
 
 /// What is asked of one task.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-pub(crate) struct TaskCommand {
-    pub(crate) task: TaskName,
+pub struct TaskCommand {
+    pub task: TaskName,
     /// The id of this command. An outcome or an expiry has the id of its claim.
     pub(crate) id: ClaimId,
     /// Who asks; of a claim, the executor.
@@ -46,14 +48,14 @@ pub(crate) struct TaskCommand {
     /// The version of the task that the sender has seen. If another command has changed the task
     /// since, this command does nothing. So a late or repeated command cannot change a newer task.
     /// Outcomes and expiries name a claim instead.
-    pub(crate) seen: Version,
+    pub seen: Version,
     /// The leader's wall clock.
     pub(crate) at_ms: u64,
     pub(crate) step: TaskStep,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-pub(crate) enum TaskStep {
+pub enum TaskStep {
     Create(TaskSpec),
     /// Start the next attempt. A task that is not there is created.
     Claim(TaskSpec),
@@ -138,7 +140,7 @@ impl fmt::Display for TaskCommand {
 
 /// Why nothing was done.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
-pub(crate) enum TaskRefusal {
+pub enum TaskRefusal {
     /// There is no such task.
     Missing,
     /// The task is there already.
@@ -160,9 +162,9 @@ pub(crate) enum TaskRefusal {
 
 /// Why the command was refused, if it was, and the task after the command.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-pub(crate) struct TaskReply {
-    pub(crate) refused: Option<TaskRefusal>,
-    pub(crate) task: Option<TaskRow>,
+pub struct TaskReply {
+    pub refused: Option<TaskRefusal>,
+    pub task: Option<TaskRow>,
 }
 
 /// Applies the command at log index `version` to the tasks of a group.

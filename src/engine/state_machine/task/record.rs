@@ -8,16 +8,16 @@ use crate::codec::{Decode, Encode, Grown};
 use crate::id::Version;
 
 /// The name of a task within its namespace.
-pub(crate) type TaskName = String;
+pub type TaskName = String;
 
 /// The longest name of a task, in bytes.
 pub(crate) const NAME_BYTES_MAX: usize = 200;
 
 /// The longest name of an executor, or of an operator, in bytes.
-pub(crate) const WHO_BYTES_MAX: usize = 128;
+pub const WHO_BYTES_MAX: usize = 128;
 
 /// The longest reason of a failure that is kept, in bytes.
-pub(crate) const REASON_BYTES_MAX: usize = 512;
+pub const REASON_BYTES_MAX: usize = 512;
 
 /// Retries and pauses beyond these are taken for mistakes.
 pub(crate) const RETRIES_MAX: u32 = 1_000;
@@ -56,7 +56,8 @@ impl Policy {
     }
 
     /// The pause after an attempt that failed, before the next one.
-    pub(crate) fn backoff_ms(&self, attempt: u32) -> u64 {
+    #[doc(hidden)]
+    pub fn backoff_ms(&self, attempt: u32) -> u64 {
         match self {
             Self::AtMostOnce => 0,
             Self::AtLeastOnce {
@@ -105,7 +106,8 @@ impl Outcome {
     }
 
     /// Cuts a reason that is too long to be kept.
-    pub(crate) fn shortened(self, bytes_max: usize) -> Self {
+    #[doc(hidden)]
+    pub fn shortened(self, bytes_max: usize) -> Self {
         const CUT: &str = " [..]";
         match self {
             Self::Failed(Failure::Error(reason)) if reason.len() > bytes_max => {
@@ -143,7 +145,7 @@ impl fmt::Display for Failure {
 ///
 /// As text it is 32 hexadecimal digits.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
-pub struct ClaimId(pub(crate) [u8; 16]);
+pub struct ClaimId(#[doc(hidden)] pub [u8; 16]);
 
 impl fmt::Display for ClaimId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -176,14 +178,14 @@ impl FromStr for ClaimId {
 
 /// What a task is to be. Only its TTL can change within a generation.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Encode, Decode)]
-pub(crate) struct TaskSpec {
-    pub(crate) policy: Policy,
+pub struct TaskSpec {
+    pub policy: Policy,
     /// For how long its record is kept after its end.
-    pub(crate) ttl_ms: Option<u64>,
+    pub ttl_ms: Option<u64>,
 }
 
 impl TaskSpec {
-    pub(crate) fn check(&self) -> Result<(), &'static str> {
+    pub fn check(&self) -> Result<(), &'static str> {
         match self.policy {
             Policy::AtLeastOnce { retries_max, .. } if retries_max > RETRIES_MAX => {
                 Err("a task is retried 1,000 times at most")
@@ -198,34 +200,34 @@ impl TaskSpec {
 
 /// Where a generation began.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-pub(crate) struct TaskOrigin {
+pub struct TaskOrigin {
     /// What was asked, so that asking again changes nothing.
-    pub(crate) id: ClaimId,
-    pub(crate) by: String,
-    pub(crate) at_ms: u64,
+    pub id: ClaimId,
+    pub by: String,
+    pub at_ms: u64,
 }
 
 /// One start of the action.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-pub(crate) struct AttemptRow {
+pub struct AttemptRow {
     /// From 1; each is greater than the one before.
-    pub(crate) number: u32,
-    pub(crate) claim: ClaimId,
+    pub number: u32,
+    pub claim: ClaimId,
     pub(crate) executor: String,
-    pub(crate) at_ms: u64,
+    pub at_ms: u64,
     /// Where in the log it was claimed: a fencing token that grows over generations, too.
-    pub(crate) version: Version,
-    pub(crate) end: Option<AttemptEnd>,
+    pub version: Version,
+    pub end: Option<AttemptEnd>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-pub(crate) struct AttemptEnd {
-    pub(crate) at_ms: u64,
-    pub(crate) how: AttemptResult,
+pub struct AttemptEnd {
+    pub at_ms: u64,
+    pub how: AttemptResult,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-pub(crate) enum AttemptResult {
+pub enum AttemptResult {
     /// As the executor said.
     Ended(Outcome),
     /// It was not heard of for too long.
@@ -252,30 +254,30 @@ pub(crate) enum TaskPhase {
 
 /// A task in its present generation: all that is stored of it, under one key. Its encoding begins
 /// with the generation, which is never 0.
-pub(crate) type TaskRow = Grown<FirstTask, Notes>;
+pub type TaskRow = Grown<FirstTask, Notes>;
 
 /// What the first builds knew of a task.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-pub(crate) struct FirstTask {
+pub struct FirstTask {
     /// Where in the log the generation began: no two are the same, whatever was forgotten.
-    pub(crate) generation: Version,
+    pub generation: Version,
     /// Where its state changed last. See [`TaskRow::version`].
-    pub(crate) changed: Version,
-    pub(crate) spec: TaskSpec,
-    pub(crate) made: TaskOrigin,
+    pub changed: Version,
+    pub spec: TaskSpec,
+    pub made: TaskOrigin,
     /// The last one.
-    pub(crate) attempt: Option<AttemptRow>,
+    pub attempt: Option<AttemptRow>,
 }
 
 /// Labels and annotations, in the manner of Kubernetes. They decide nothing.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
-pub(crate) struct TaskMetadata {
-    pub(crate) labels: BTreeMap<String, String>,
-    pub(crate) annotations: BTreeMap<String, String>,
+pub struct TaskMetadata {
+    pub labels: BTreeMap<String, String>,
+    pub annotations: BTreeMap<String, String>,
 }
 
 impl TaskMetadata {
-    pub(crate) fn check(&self) -> Result<(), &'static str> {
+    pub fn check(&self) -> Result<(), &'static str> {
         let all = self.labels.iter().chain(&self.annotations);
         let bytes: usize = all.map(|(name, value)| name.len() + value.len()).sum();
         if bytes <= METADATA_BYTES_MAX {
@@ -288,7 +290,7 @@ impl TaskMetadata {
 
 /// The metadata of a task, and who wrote them where.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
-pub(crate) struct Notes {
+pub struct Notes {
     pub(crate) metadata: TaskMetadata,
     /// The command that wrote them: it changes nothing if it comes again.
     pub(crate) id: ClaimId,
@@ -345,7 +347,7 @@ impl TaskRow {
     }
 
     /// The claim under which it runs.
-    pub(crate) fn running(&self) -> Option<ClaimId> {
+    pub fn running(&self) -> Option<ClaimId> {
         let attempt = self
             .attempt
             .as_ref()
@@ -356,7 +358,7 @@ impl TaskRow {
 
 /// What an operator did.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-pub(crate) struct HistoryRow {
+pub struct HistoryRow {
     pub(crate) version: Version,
     pub(crate) at_ms: u64,
     pub(crate) by: String,
@@ -391,7 +393,7 @@ pub enum HistoryAction {
     Changed,
 }
 
-pub(crate) fn check_name(name: &str) -> Result<(), &'static str> {
+pub fn check_name(name: &str) -> Result<(), &'static str> {
     if name.is_empty() || name.len() > NAME_BYTES_MAX || name.chars().any(char::is_control) {
         return Err("a task's name has 1 to 200 bytes and no control characters");
     }

@@ -20,7 +20,7 @@ pub(super) struct TaskTotals {
 
 /// What has changed after a version.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-pub(crate) struct ChangedTasks {
+pub struct ChangedTasks {
     /// In the order of their changes.
     pub(crate) tasks: Vec<(TaskName, TaskRow)>,
     /// These are all there are up to this version.
@@ -29,11 +29,7 @@ pub(crate) struct ChangedTasks {
     pub(crate) removed: Version,
 }
 
-pub(crate) fn get<R: Rows>(
-    rows: &R,
-    group: GroupId,
-    name: &str,
-) -> Result<Option<TaskRow>, R::Error> {
+pub fn get<R: Rows>(rows: &R, group: GroupId, name: &str) -> Result<Option<TaskRow>, R::Error> {
     rows::find(rows, &rows::key(TASK, group, name.as_bytes()))
 }
 

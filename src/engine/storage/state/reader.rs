@@ -23,7 +23,7 @@ const LEARNT_MAX: u64 = 1_000_000;
 const LEARNT_AT_ONCE: usize = 10_000;
 
 /// Stays as it is, whatever is committed. Do not keep it for long: see [`StoredRows`].
-pub(crate) struct StateReader {
+pub struct StateReader {
     /// What redb did not have at this moment.
     recent: Recent,
     stored: Arc<StoredRows>,

@@ -1,0 +1,34 @@
+//! The command line of `once cell`.
+
+use std::ffi::OsString;
+use std::time::Duration;
+
+use clap::Args;
+use raft_once::internal::job::duration::parse as duration;
+
+/// Write a value once, or read it.
+///
+/// The first value stays for good, and `once` prints it: byte by byte, with no line break after it.
+///
+/// Cells belong to no namespace. A Rust program reads the same cell as `Once::<String>`.
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  seed=$(once cell seed \"$(openssl rand -hex 16)\")     # the same on each host
+  once cell seed                 # reads it; 1 if nobody has written it yet
+  once cell seed --wait          # waits until somebody writes it
+  openssl rand 32 | once cell key - > key     # bytes stay as they are")]
+pub(crate) struct CellArgs {
+    /// The name of the cell.
+    pub(crate) name: String,
+    /// The value. `-` reads it from the standard input: other users can see arguments, so do that
+    /// with secrets.
+    #[arg(conflicts_with = "wait")]
+    pub(crate) value: Option<OsString>,
+    /// Wait until the cell has a value.
+    #[arg(long)]
+    pub(crate) wait: bool,
+    /// Wait at most this long, then exit with 75.
+    #[arg(long, value_name = "DURATION", value_parser = duration, requires = "wait")]
+    pub(crate) timeout: Option<Duration>,
+}

@@ -1,0 +1,118 @@
+//! The civil tick that a schedule's task is named by.
+//!
+//! It is the nominal civil time and no instant, so that hosts with different time-zone data meet in
+//! one name. If a change of clocks repeats an hour, the second one also has its offset in the name.
+
+use std::time::Duration;
+
+use clap::ValueEnum;
+use jiff::ZonedDateTime;
+use jiff::tz::{AmbiguousOffset, TimeZone};
+
+/// How often.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub(crate) enum Every {
+    /// Once an hour.
+    Hour,
+    /// Once a day.
+    Day,
+    /// Once a week, which begins on Monday (ISO 8601).
+    Week,
+    /// Once a month.
+    Month,
+}
+
+const DAY: Duration = Duration::from_secs(24 * 60 * 60);
+
+impl Every {
+    /// What stands after the schedule's name.
+    fn tick(self, now: &ZonedDateTime) -> String {
+        match self {
+            Self::Hour if is_repeated(now) => now.strftime("%Y-%m-%dT%H%:z").to_string(),
+            Self::Hour => now.strftime("%Y-%m-%dT%H").to_string(),
+            Self::Day => now.strftime("%Y-%m-%d").to_string(),
+            Self::Week => now.strftime("%G-W%V").to_string(),
+            Self::Month => now.strftime("%Y-%m").to_string(),
+        }
+    }
+
+    /// For how long a tick's record is kept, if nothing else is said: well beyond the tick, so
+    /// that no host whose clock is behind runs it again, and so that records do not pile up.
+    pub(crate) fn ttl(self) -> Duration {
+        match self {
+            Self::Hour => 3 * DAY,
+            Self::Day => 32 * DAY,
+            Self::Week => 100 * DAY,
+            Self::Month => 400 * DAY,
+        }
+    }
+}
+
+/// Whether the clocks have shown this time before, and were set back since.
+fn is_repeated(now: &ZonedDateTime) -> bool {
+    match now
+        .time_zone()
+        .to_ambiguous_timestamp(now.datetime())
+        .offset()
+    {
+        AmbiguousOffset::Fold { after, .. } => now.offset() == after,
+        _ => false,
+    }
+}
+
+/// The name of the task of a schedule's present tick.
+pub(crate) fn name(schedule: &str, every: Every, zone: &str) -> Result<String, String> {
+    let zone = zone_of(zone)?;
+    Ok(format!(
+        "{schedule}@{}",
+        every.tick(&ZonedDateTime::now().with_time_zone(zone))
+    ))
+}
+
+/// Whether a name looks like one that [`name`] has made.
+pub(super) fn has_period(name: &str) -> bool {
+    let tick = name.rsplit_once('@').map_or("", |(_, tick)| tick);
+    let year = tick.split_once('-').map_or("", |(year, _)| year);
+    year.len() == 4 && year.bytes().all(|byte| byte.is_ascii_digit())
+}
+
+fn zone_of(name: &str) -> Result<TimeZone, String> {
+    TimeZone::get(name).map_err(|_| {
+        format!("unknown time zone {name:?}: use an IANA name such as UTC or Europe/Berlin")
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn tick(every: Every, at: &str, zone: &str) -> String {
+        let at: jiff::Timestamp = at.parse().unwrap();
+        every.tick(&ZonedDateTime::new(at, zone_of(zone).unwrap()))
+    }
+
+    #[test]
+    fn ticks_are_civil() {
+        let late = "2024-12-30T23:30:00Z";
+        assert_eq!(tick(Every::Hour, late, "UTC"), "2024-12-30T23");
+        assert_eq!(tick(Every::Day, late, "UTC"), "2024-12-30");
+        assert_eq!(tick(Every::Day, late, "Europe/Berlin"), "2024-12-31");
+        assert_eq!(tick(Every::Week, late, "UTC"), "2025-W01");
+        assert_eq!(tick(Every::Month, late, "UTC"), "2024-12");
+    }
+
+    #[test]
+    fn hour_that_is_repeated_is_two_ticks_of_one_day() {
+        let at = |every, time| tick(every, &format!("2024-10-27T{time}:30:00Z"), "Europe/Berlin");
+        let hours = ["00", "01", "02"].map(|hour| at(Every::Hour, hour));
+        let expected = ["2024-10-27T02", "2024-10-27T02+01:00", "2024-10-27T03"];
+        assert_eq!(hours, expected);
+        assert_eq!(at(Every::Day, "00"), at(Every::Day, "01"));
+    }
+
+    #[test]
+    fn a_zone_that_is_none_is_refused() {
+        assert!(name("a", Every::Day, "Mars/Olympus").is_err());
+        assert!(name("a", Every::Day, "Europe/Zurich").is_ok());
+    }
+}

@@ -1,0 +1,17 @@
+//! The subcommands.
+
+pub(crate) mod api_port;
+pub(crate) mod backup;
+pub(crate) mod cell;
+pub(crate) mod cells;
+pub(crate) mod jobs;
+pub(crate) mod lock;
+pub(crate) mod members;
+pub(crate) mod repair;
+pub(crate) mod run;
+pub(crate) mod serve;
+mod task_names;
+mod task_output;
+pub(crate) mod tasks;
+pub(crate) mod tickets;
+pub(crate) mod upgrade;

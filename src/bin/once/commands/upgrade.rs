@@ -1,0 +1,74 @@
+//! `once upgrade`: how far the voters are upgraded, and the end of an upgrade.
+
+use raft_once::{UpgradeError, UpgradeStatus};
+use serde_json::{Value, json};
+
+use super::members::cluster;
+use crate::args::Common;
+use crate::args::cluster::Upgrade;
+use crate::error::{ExitResult, Problem};
+use crate::output::{confirm, console};
+use crate::store::TaskStore;
+use crate::store::cluster::ask_again;
+
+pub(crate) async fn upgrade(store: &TaskStore, common: &Common, args: &Upgrade) -> ExitResult {
+    let cluster = cluster(store)?;
+    if args.finalize && !args.yes && confirm::is_interactive() {
+        return Err(Problem::usage(
+            "after that, no voter can go back to the old release, except with a backup from before. \
+             Upgrade `once` on the machines of operators first. Then add --yes",
+        ));
+    }
+    let network = &cluster.network;
+    let ask = || async {
+        if args.finalize {
+            network.finalize_upgrade().await
+        } else {
+            network.upgrade_status().await
+        }
+    };
+    let asked = ask_again(cluster.answer_within, UpgradeError::Offline, ask);
+    let status = cluster.unless_refused(cluster.saying(asked)).await??;
+    console::result(common.json, &json(&status), || text(&status))
+}
+
+fn text(status: &UpgradeStatus) -> String {
+    let rows = status.voters.iter().map(|(name, level)| {
+        let level = level.map_or("no answer".into(), |level| level.to_string());
+        [name.clone(), level]
+    });
+    let (missing, outdated) = (status.missing(), status.outdated());
+    let next = if !missing.is_empty() {
+        format!(
+            "start these voters, or replace them: {}",
+            missing.join(", ")
+        )
+    } else if !outdated.is_empty() {
+        format!(
+            "upgrade these voters, one after the other: {}",
+            outdated.join(", ")
+        )
+    } else if status.can_finalize() {
+        "all voters run the new release, and can still go back. To end the upgrade, run \
+         `once upgrade --finalize`"
+            .into()
+    } else {
+        "the voters are up to date".into()
+    };
+    let table = console::plain_table(["VOTER", "LEVEL"], rows);
+    format!(
+        "{table}level of the cluster: {}\n{}\n",
+        status.level,
+        console::plain(&next)
+    )
+}
+
+fn json(status: &UpgradeStatus) -> Value {
+    let voters = status.voters.iter();
+    let voters = voters.map(|(name, level)| json!({ "name": name, "level": level }));
+    json!({
+        "level": status.level,
+        "voters": voters.collect::<Vec<_>>(),
+        "canFinalize": status.can_finalize(),
+    })
+}

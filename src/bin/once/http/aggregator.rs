@@ -1,0 +1,112 @@
+//! The voter as an aggregated API server: tracks which client certificate is that of the Kubernetes
+//! API server, and whether the voter can serve it.
+
+use std::path::Path;
+use std::sync::Mutex;
+use std::time::Duration;
+
+use nix::sys::resource::{Resource, getrlimit, setrlimit};
+use raft_once::internal::sync::lock;
+use serde_json::Value;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::Port;
+use super::front_proxy::FrontProxy;
+use crate::error::Problem;
+use crate::http::kube_client::{ApiServer, ApiServerError};
+
+/// How often the front proxy's settings are read while nothing suggests that they have changed.
+const POLL_INTERVAL: Duration = Duration::from_secs(10);
+
+/// The shortest time between two reads, which any client can trigger with a bad certificate.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+
+/// How often the same refusal is logged.
+const REFUSAL_LOG_INTERVAL: Duration = Duration::from_secs(60);
+
+/// Each watch is a connection, and container runtimes may start a process with a limit of 1,024.
+const OPEN_FILES: u64 = 8_192;
+
+pub(crate) struct Aggregator {
+    pub(super) api_server: ApiServer,
+    /// The operator's replacement for `requestheader-allowed-names`.
+    proxy_names: Vec<String>,
+    /// Why the voter cannot serve the API server.
+    failure: Mutex<Option<String>>,
+}
+
+impl Aggregator {
+    /// `account` is the directory of the service account.
+    pub(crate) fn new(account: &Path, proxy_names: &[String]) -> Result<Self, Problem> {
+        if let Ok((soft, hard)) = getrlimit(Resource::RLIMIT_NOFILE) {
+            // After a failure, the voter accepts fewer watches.
+            let _ = setrlimit(Resource::RLIMIT_NOFILE, OPEN_FILES.clamp(soft, hard), hard);
+        }
+        Ok(Self {
+            api_server: ApiServer::new(account)?,
+            proxy_names: proxy_names.into(),
+            failure: Mutex::new(Some("the API server has not responded yet".into())),
+        })
+    }
+
+    /// Returns why this voter cannot serve the API server, if it cannot.
+    pub(super) fn failure(&self) -> Option<String> {
+        let failure = lock(&self.failure).clone()?;
+        Some(format!("cannot serve the Kubernetes API server: {failure}"))
+    }
+
+    /// Keeps `port` trusting the current front proxy. Never returns.
+    pub(crate) async fn run(&self, port: &Port) {
+        let refusals = port.refused_certificates();
+        let mut settings = Value::Null;
+        let mut last_error = None;
+        let mut last_refusal: Option<(String, Instant)> = None;
+        loop {
+            let error = self.refresh(port, &mut settings).await.err();
+            if let Some(error) = error.as_ref().filter(|_| error != last_error) {
+                tracing::warn!(
+                    error,
+                    "cannot read the settings of the Kubernetes API server"
+                );
+            }
+            last_error = error;
+            sleep(RETRY_INTERVAL).await;
+            if last_error.is_none() {
+                let _ = timeout(POLL_INTERVAL, refusals.wait()).await;
+            }
+            let is_news = |reason: &String| {
+                let last = last_refusal.as_ref();
+                last.is_none_or(|(last, at)| last != reason || at.elapsed() > REFUSAL_LOG_INTERVAL)
+            };
+            if let Some(reason) = refusals.take().filter(is_news) {
+                tracing::warn!(reason, "refused a client certificate");
+                last_refusal = Some((reason, Instant::now()));
+            }
+        }
+    }
+
+    /// Reads the settings and checks the permissions. A voter that has been ready stays so through
+    /// an outage of the API server, which would otherwise find no endpoint when it returns.
+    async fn refresh(&self, port: &Port, settings: &mut Value) -> Result<(), String> {
+        let trusted = self.trust_front_proxy(port, settings).await;
+        let namespaces = self.api_server.check_namespace_access().await;
+        let is_denied = matches!(namespaces, Err(ApiServerError::Forbidden(_)));
+        let namespaces = namespaces.map_err(|error| format!("cannot list namespaces: {error}"));
+        let result = trusted.and(namespaces);
+        let mut failure = lock(&self.failure);
+        if result.is_ok() || is_denied || failure.is_some() {
+            *failure = result.clone().err();
+        }
+        result
+    }
+
+    async fn trust_front_proxy(&self, port: &Port, settings: &mut Value) -> Result<(), String> {
+        let current = self.api_server.front_proxy().await;
+        let current = current.map_err(|error| error.to_string())?;
+        if current != *settings || settings.is_null() {
+            port.trust(FrontProxy::read(&current, &self.proxy_names)?)?;
+            *settings = current;
+        }
+        Ok(())
+    }
+}

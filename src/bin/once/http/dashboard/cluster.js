@@ -1,0 +1,39 @@
+// Tasks, voters and leases.
+
+import { h } from "./dom.js";
+import { taskError } from "./alerts.js";
+import { ago, exactly, long, sofar } from "./format.js";
+
+const COLOURS = { succeeded: "good", failed: "bad", abandoned: "bad", running: "wait" };
+
+export function taskRow({ metadata: { name }, status }) {
+  const { state, executor, executedAt, endedAt, pid, command, attempt } = status;
+  const runs = state === "running";
+  const took = endedAt && executedAt ? long(Date.parse(endedAt) - Date.parse(executedAt)) : null;
+  const about = taskError(status) ?? command ?? "";
+  const where = [
+    !runs && (endedAt ?? executedAt) && ago(endedAt ?? executedAt),
+    took && `in ${took}`,
+    executor && `on ${executor}`,
+    pid && `process ${pid}`,
+    attempt > 1 && `try ${attempt}`,
+  ].filter(Boolean).join(", ");
+  return h("li", { key: name, class: "row task", "data-task": name },
+    h("div", { class: "name" },
+      h("strong", { class: "line", title: name }, name),
+      about && h("span", { class: "soft line", title: about }, about)),
+    h("div", { class: COLOURS[state] }, runs && executedAt ? `running for ${sofar(executedAt)}` : state),
+    h("div", { class: "soft", title: executedAt && exactly(executedAt) }, where));
+}
+
+export function voterRow(voter, status) {
+  const roles = [voter.name === status.leader && "leads", voter.nodeId === status.nodeId && "shows this page"];
+  return h("li", { key: voter.name, "data-voter": voter.name },
+    h("strong", null, voter.name),
+    h("span", { class: "address" }, voter.address),
+    h("span", { class: voter.linked ? "good" : "bad" }, voter.linked ? "up" : "down"),
+    h("span", { class: "soft" }, roles.filter(Boolean).join(", ")));
+}
+
+export const leaseRow = ({ name, holder, token }) => h("li", { key: name },
+  h("strong", null, name), h("span", null, holder), h("span", { class: "soft" }, String(token)));

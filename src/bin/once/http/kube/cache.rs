@@ -1,0 +1,397 @@
+//! The contents of the watch cache: tasks by namespace, and tombstones of recent removals.
+//!
+//! Invariant: a client that has received every event up to some version, and resumes from that
+//! version at any voter, either misses nothing or is told to list again.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::{Arc, Weak};
+use std::time::UNIX_EPOCH;
+
+use raft_once::internal::protocol::Seen;
+use raft_once::internal::state_machine::Rows;
+use raft_once::internal::state_machine::task::listing::{self, NamespaceDelta};
+use raft_once::task::{Policy, State, Status};
+use raft_once::{GroupId, Version};
+
+use crate::task_steps::expires_at;
+
+/// How many removed tasks are remembered for watches that resume from an earlier version.
+const TOMBSTONES_MAX: usize = 1_024;
+
+/// The most expired tasks that one round removes.
+const EXPIRIES_MAX: usize = 1_024;
+
+pub(super) struct TaskCache {
+    caches_all: bool,
+    namespaces: BTreeMap<GroupId, CachedNamespace>,
+    /// The version of the last command in any cached namespace.
+    version: Version,
+    removals: VecDeque<Removal>,
+    /// By expiry time, in milliseconds since 1970.
+    expiring: BTreeSet<(u64, GroupId, String)>,
+    /// The tasks that can become abandoned, or stop being so.
+    running: BTreeSet<(GroupId, String)>,
+    is_loaded: bool,
+}
+
+#[derive(Default)]
+struct CachedNamespace {
+    tasks: BTreeMap<String, Arc<Status>>,
+    version: Version,
+    /// Removals up to this version have no tombstones.
+    compacted: Version,
+    /// False until its first read, which is no news to any watch.
+    is_loaded: bool,
+    interest: Weak<()>,
+}
+
+/// The tasks that one comparison found removed from a namespace.
+struct Removal {
+    group: GroupId,
+    /// They were removed after this version, and no later than `version`.
+    after: Version,
+    version: Version,
+    changes: Vec<CacheChange>,
+}
+
+/// A task's transition. A reset is two changes: a removal and a creation.
+#[derive(Clone)]
+pub(super) struct CacheChange {
+    pub(super) group: GroupId,
+    /// The version from which a client that has received this change resumes.
+    pub(super) version: Version,
+    pub(super) before: Option<Arc<Status>>,
+    pub(super) after: Option<Arc<Status>>,
+    /// The earlier state is unknown, so the task may have had any labels.
+    pub(super) is_replayed: bool,
+}
+
+#[derive(Clone, Copy)]
+pub(super) enum DueCheck {
+    Expiry,
+    Liveness,
+}
+
+/// Reads what the cache lacks, without borrowing it.
+pub(super) struct DeltaReader {
+    reads_all: bool,
+    versions: BTreeMap<GroupId, Version>,
+}
+
+impl DeltaReader {
+    pub(super) fn is_idle(&self) -> bool {
+        !self.reads_all && self.versions.is_empty()
+    }
+
+    pub(super) fn read<R: Rows>(
+        mut self,
+        rows: &R,
+    ) -> Result<Vec<(GroupId, NamespaceDelta)>, R::Error> {
+        if self.reads_all {
+            let cached = std::mem::take(&mut self.versions);
+            for (group, version) in listing::namespaces(rows)? {
+                let cached_version = cached.get(&group).copied().unwrap_or_default();
+                if version > cached_version {
+                    self.versions.insert(group, cached_version);
+                }
+            }
+        }
+        let mut deltas = Vec::new();
+        for (group, after) in self.versions {
+            deltas.extend(listing::delta(rows, group, after)?.map(|delta| (group, delta)));
+        }
+        Ok(deltas)
+    }
+}
+
+impl TaskCache {
+    pub(super) fn new(caches_all: bool) -> Self {
+        Self {
+            caches_all,
+            namespaces: BTreeMap::new(),
+            version: Version::ZERO,
+            removals: VecDeque::new(),
+            expiring: BTreeSet::new(),
+            running: BTreeSet::new(),
+            is_loaded: false,
+        }
+    }
+
+    pub(super) fn version(&self) -> Version {
+        self.version
+    }
+
+    /// Caches a namespace for as long as the result lives.
+    pub(super) fn track(&mut self, group: GroupId) -> Arc<()> {
+        if self.caches_all {
+            return Arc::new(());
+        }
+        let namespace = self.namespaces.entry(group).or_default();
+        let interest = namespace.interest.upgrade().unwrap_or_default();
+        namespace.interest = Arc::downgrade(&interest);
+        interest
+    }
+
+    pub(super) fn has_unloaded(&self) -> bool {
+        !self.caches_all && self.namespaces.values().any(|it| !it.is_loaded)
+    }
+
+    pub(super) fn reader(&self) -> DeltaReader {
+        let versions = self.namespaces.iter();
+        DeltaReader {
+            reads_all: self.caches_all,
+            versions: versions.map(|(group, it)| (*group, it.version)).collect(),
+        }
+    }
+
+    /// Takes in the deltas of one snapshot, and returns the changes in the order of the log.
+    pub(super) fn apply(&mut self, deltas: Vec<(GroupId, NamespaceDelta)>) -> Vec<CacheChange> {
+        let previous = self.version;
+        let mut changes = Vec::new();
+        for (group, delta) in deltas {
+            self.version = self.version.max(delta.version);
+            changes.extend(self.apply_delta(group, delta, previous));
+        }
+        self.is_loaded = true;
+        for namespace in self.namespaces.values_mut() {
+            namespace.is_loaded = true;
+        }
+        self.compact();
+        sort(&mut changes);
+        changes
+    }
+
+    fn apply_delta(
+        &mut self,
+        group: GroupId,
+        delta: NamespaceDelta,
+        previous: Version,
+    ) -> Vec<CacheChange> {
+        let namespace = self.namespaces.entry(group).or_default();
+        let is_first_read = !(namespace.is_loaded || (self.caches_all && self.is_loaded));
+        namespace.version = delta.version;
+        let (mut removed, mut changes) = (Vec::new(), Vec::new());
+        for (name, row) in delta.changed {
+            let mut status = Status::of(name.clone(), &Seen::now(row));
+            let mut before = namespace.tasks.remove(&name);
+            if let Some(old) = before.take_if(|old| old.generation != status.generation) {
+                removed.push(CacheChange::removal(
+                    group,
+                    old,
+                    just_before(status.generation),
+                ));
+            }
+            // The log does not say that a task is abandoned, so a new label must not revive it.
+            let is_abandoned =
+                |old: &Arc<Status>| old.state == State::Abandoned && old.claimed == status.claimed;
+            if status.state == State::Running && before.as_ref().is_some_and(is_abandoned) {
+                status.state = State::Abandoned;
+            }
+            let status = Arc::new(status);
+            namespace.tasks.insert(name, status.clone());
+            changes.push(CacheChange::update(group, before, status));
+        }
+        if let Some(remaining) = &delta.remaining {
+            // Only the last event may carry the version of the last removal, or a client that
+            // resumes from an earlier one would miss the rest.
+            let is_gone = |name: &String, _: &mut Arc<Status>| !remaining.contains(name);
+            let mut gone = namespace.tasks.extract_if(.., is_gone).peekable();
+            let is_shared = changes.iter().any(|it| it.version == delta.removed);
+            while let Some((_, old)) = gone.next() {
+                let version = match gone.peek() {
+                    None if !is_shared => delta.removed,
+                    _ => just_before(delta.removed),
+                };
+                removed.push(CacheChange::removal(group, old, version));
+            }
+        }
+        if is_first_read {
+            namespace.compacted = delta.removed;
+        } else if delta.remaining.is_some() {
+            self.removals.push_back(Removal {
+                group,
+                after: previous,
+                version: delta.removed,
+                changes: removed.clone(),
+            });
+        }
+        removed.extend(changes);
+        removed.iter().for_each(|change| self.index(change));
+        if is_first_read { Vec::new() } else { removed }
+    }
+
+    fn index(&mut self, change: &CacheChange) {
+        let group = change.group;
+        if let Some(old) = &change.before {
+            self.running.remove(&(group, old.name.clone()));
+            if let Some(at_ms) = expiry_ms(old) {
+                self.expiring.remove(&(at_ms, group, old.name.clone()));
+            }
+        }
+        if let Some(new) = &change.after {
+            // Reading a silent at-least-once task would end its attempt, which a watch must not.
+            if is_claimed(new) && new.policy == Policy::AtMostOnce {
+                self.running.insert((group, new.name.clone()));
+            }
+            if let Some(at_ms) = expiry_ms(new) {
+                self.expiring.insert((at_ms, group, new.name.clone()));
+            }
+        }
+    }
+
+    fn compact(&mut self) {
+        let size = |removal: &Removal| removal.changes.len().max(1);
+        let mut total: usize = self.removals.iter().map(size).sum();
+        while let Some(oldest) = self.removals.pop_front_if(|_| total > TOMBSTONES_MAX) {
+            total -= size(&oldest);
+            if let Some(namespace) = self.namespaces.get_mut(&oldest.group) {
+                namespace.compacted = namespace.compacted.max(oldest.version);
+            }
+        }
+    }
+
+    fn drop_unwatched(&mut self) {
+        let count = self.namespaces.len();
+        let is_kept = |it: &CachedNamespace| self.caches_all || it.interest.strong_count() > 0;
+        self.namespaces.retain(|_, namespace| is_kept(namespace));
+        if self.namespaces.len() < count {
+            let is_cached = |group: &GroupId| self.namespaces.contains_key(group);
+            self.removals.retain(|removal| is_cached(&removal.group));
+            self.expiring.retain(|(_, group, _)| is_cached(group));
+            self.running.retain(|(group, _)| is_cached(group));
+        }
+    }
+
+    /// Returns the watched tasks about which the leader may know more than the log.
+    pub(super) fn due(&mut self, check: DueCheck, now_ms: u64) -> Vec<(GroupId, String)> {
+        self.drop_unwatched();
+        match check {
+            DueCheck::Liveness => self.running.iter().cloned().collect(),
+            DueCheck::Expiry => {
+                let expired = self.expiring.iter().take_while(|it| it.0 <= now_ms);
+                let expired = expired.take(EXPIRIES_MAX);
+                expired.map(|it| (it.1, it.2.clone())).collect()
+            }
+        }
+    }
+
+    /// Records that the leader considers a claimed task running or abandoned.
+    pub(super) fn set_liveness(&mut self, group: GroupId, current: &Status) -> Option<CacheChange> {
+        let tasks = &mut self.namespaces.get_mut(&group)?.tasks;
+        let cached = tasks.get_mut(&current.name)?;
+        let is_same_attempt =
+            is_claimed(cached) && is_claimed(current) && cached.claimed == current.claimed;
+        if !is_same_attempt || cached.state == current.state {
+            return None;
+        }
+        let mut status = Status::clone(cached);
+        status.state = current.state;
+        // Its own version would send a resuming client back in time.
+        status.version = self.version;
+        let status = Arc::new(status);
+        let before = std::mem::replace(cached, status.clone());
+        Some(CacheChange::update(group, Some(before), status))
+    }
+
+    fn in_scope(
+        &self,
+        scope: Option<GroupId>,
+    ) -> impl Iterator<Item = (&GroupId, &CachedNamespace)> {
+        match scope {
+            Some(group) => self.namespaces.range(group..=group),
+            None => self.namespaces.range(..),
+        }
+    }
+
+    fn removals_after(
+        &self,
+        scope: Option<GroupId>,
+        seen: Version,
+    ) -> impl Iterator<Item = &Removal> {
+        let is_in_scope = move |group| scope.is_none_or(|scope| scope == group);
+        let removals = self.removals.iter();
+        removals.filter(move |removal| removal.version > seen && is_in_scope(removal.group))
+    }
+
+    pub(super) fn groups_with_tasks(&self, scope: Option<GroupId>) -> Vec<GroupId> {
+        let with_tasks = self.in_scope(scope).filter(|(_, it)| !it.tasks.is_empty());
+        with_tasks.map(|(group, _)| *group).collect()
+    }
+
+    /// Returns whether every task that existed at version `seen` is still cached or has a tombstone.
+    /// One that was created and removed between two comparisons has neither.
+    pub(super) fn can_replay(&self, scope: Option<GroupId>, seen: Version) -> bool {
+        self.in_scope(scope).all(|(_, it)| it.compacted <= seen)
+            && self.removals_after(scope, seen).all(|it| it.after >= seen)
+    }
+
+    /// Returns the latest state of each task that has changed after version `seen`. `is_resumed`:
+    /// the client knows the tasks of that version, so it also needs the removals.
+    pub(super) fn replay(
+        &self,
+        scope: Option<GroupId>,
+        seen: Version,
+        is_resumed: bool,
+    ) -> Vec<CacheChange> {
+        let replayed = |group, status: &Arc<Status>| {
+            let before = (status.generation <= seen).then(|| status.clone());
+            (status.version > seen).then(|| CacheChange {
+                is_replayed: is_resumed,
+                ..CacheChange::update(group, before, status.clone())
+            })
+        };
+        let mut changes = Vec::new();
+        let removals = self.removals_after(scope, seen).filter(|_| is_resumed);
+        for removal in removals.flat_map(|removal| &removal.changes) {
+            let last = removal.before.as_ref();
+            changes.extend(last.and_then(|status| replayed(removal.group, status)));
+            changes.push(removal.clone());
+        }
+        for (group, namespace) in self.in_scope(scope) {
+            let tasks = namespace.tasks.values();
+            changes.extend(tasks.filter_map(|status| replayed(*group, status)));
+        }
+        sort(&mut changes);
+        changes
+    }
+}
+
+impl CacheChange {
+    fn update(group: GroupId, before: Option<Arc<Status>>, after: Arc<Status>) -> Self {
+        Self {
+            group,
+            version: after.version,
+            before,
+            after: Some(after),
+            is_replayed: false,
+        }
+    }
+
+    fn removal(group: GroupId, before: Arc<Status>, version: Version) -> Self {
+        Self {
+            group,
+            version,
+            before: Some(before),
+            after: None,
+            is_replayed: false,
+        }
+    }
+}
+
+/// A removal that shares its version with an update happened after it.
+fn sort(changes: &mut [CacheChange]) {
+    changes.sort_by_key(|change| (change.version, change.after.is_none()));
+}
+
+fn just_before(version: Version) -> Version {
+    Version::new(version.as_u64().saturating_sub(1))
+}
+
+fn is_claimed(status: &Status) -> bool {
+    matches!(status.state, State::Running | State::Abandoned)
+}
+
+pub(super) fn expiry_ms(status: &Status) -> Option<u64> {
+    let since_epoch = expires_at(status)?.duration_since(UNIX_EPOCH).ok()?;
+    since_epoch.as_millis().try_into().ok()
+}

@@ -1,0 +1,135 @@
+//! Deletes one task, or all that a selector matches.
+
+use axum::body::Bytes;
+use axum::extract::Path;
+use axum::response::Response;
+use futures::stream::{StreamExt, TryStreamExt, iter};
+use hyper::HeaderMap;
+use raft_once::internal::state_machine::task::TaskSpec;
+use raft_once::internal::task::steps::Steps;
+use raft_once::task::{State, Status};
+use serde_json::json;
+
+use super::delete_options::{DeleteRequest, DeleteTarget};
+use super::error::KubeFailure;
+use super::list::ListPage;
+use super::object::uid;
+use super::options::QueryOptions;
+use super::selector::Selector;
+use super::table::Form;
+use super::{GROUP, KubeApi, OfUser, RESOURCE, TRIES_MAX, ok, read_task, tasks, warn};
+use crate::task_steps;
+
+/// How many tasks of a collection are deleted concurrently, which lets them share an fsync.
+const CONCURRENT_DELETIONS: usize = 32;
+
+struct Deletion<'a> {
+    api: &'a KubeApi,
+    namespace: &'a str,
+    request: DeleteRequest,
+    selector: Selector,
+}
+
+pub(super) async fn delete(
+    OfUser(api): OfUser,
+    Path((namespace, name)): Path<(String, String)>,
+    options: QueryOptions,
+    body: Bytes,
+) -> Result<Response, KubeFailure> {
+    let deletion = Deletion::new(&api, &namespace, &options, &body, DeleteTarget::One)?;
+    let missing = || KubeFailure::missing(&name);
+    let status = read_task(&api, &namespace, &name).await?;
+    let deleted = deletion.delete(status.ok_or_else(missing)?).await?;
+    let deleted = deleted.ok_or_else(missing)?;
+    let uid = uid(&namespace, &name, deleted.generation);
+    let success = json!({
+        "kind": "Status",
+        "apiVersion": "v1",
+        "metadata": {},
+        "status": "Success",
+        "details": { "name": name, "group": GROUP, "kind": RESOURCE, "uid": uid },
+    });
+    Ok(warn(ok(&success), &deletion.warnings([&deleted])))
+}
+
+/// The namespace controller uses this, so it needs no URL for a task whose name no URL can hold.
+pub(super) async fn delete_collection(
+    OfUser(api): OfUser,
+    Path(namespace): Path<String>,
+    options: QueryOptions,
+    headers: HeaderMap,
+    body: Bytes,
+) -> Result<Response, KubeFailure> {
+    let deletion = Deletion::new(&api, &namespace, &options, &body, DeleteTarget::Collection)?;
+    let form = Form::of(&headers, &options)?;
+    let mut page = ListPage::read(&api, Some(&namespace), &options).await?;
+    let listed = iter(std::mem::take(&mut page.tasks));
+    let deleted = listed.map(|(_, status)| deletion.delete(status));
+    let deleted: Vec<_> = deleted.buffered(CONCURRENT_DELETIONS).try_collect().await?;
+    let warnings = deletion.warnings(deleted.iter().flatten());
+    let deleted = deleted.into_iter().flatten();
+    page.tasks = deleted.map(|status| (namespace.clone(), status)).collect();
+    Ok(warn(page.respond(form), &warnings))
+}
+
+impl<'a> Deletion<'a> {
+    fn new(
+        api: &'a KubeApi,
+        namespace: &'a str,
+        options: &QueryOptions,
+        body: &[u8],
+        target: DeleteTarget,
+    ) -> Result<Self, KubeFailure> {
+        let request = DeleteRequest::parse(options, body, target)?;
+        // The garbage collector would delete the very objects that the client wants to keep.
+        if request.orphans_dependents && api.aggregator.is_some() {
+            let why = "Forbidden: a task cannot orphan its dependents: remove their \
+                       ownerReferences, then delete it without this option";
+            return Err(KubeFailure::invalid("", "propagationPolicy", why));
+        }
+        Ok(Self {
+            api,
+            namespace,
+            request,
+            selector: options.selector()?,
+        })
+    }
+
+    /// Returns the task as it was deleted, or `None` if it has gone or no longer matches.
+    async fn delete(&self, mut status: Status) -> Result<Option<Status>, KubeFailure> {
+        let name = status.name.clone();
+        let tasks = tasks(self.api, self.namespace);
+        let task = Steps::new(tasks, name.clone(), TaskSpec::default());
+        for _ in 0..TRIES_MAX {
+            let uid = uid(self.namespace, &name, status.generation);
+            if !self.request.allows(&uid, &status.version.to_string()) {
+                break;
+            }
+            let is_deleted = self.request.is_dry_run || {
+                let deleted = task_steps::delete_at(&task, status.version).await;
+                deleted.map_err(|error| KubeFailure::task(error, &name))?
+            };
+            if is_deleted {
+                return Ok(Some(status));
+            }
+            match read_task(self.api, self.namespace, &name).await? {
+                Some(current) if self.selector.matches(self.namespace, &current) => {
+                    status = current;
+                }
+                _ => return Ok(None),
+            }
+        }
+        Err(KubeFailure::conflict(&name))
+    }
+
+    fn warnings<'s>(&self, deleted: impl IntoIterator<Item = &'s Status>) -> Vec<String> {
+        let running = deleted.into_iter().filter(|it| it.state == State::Running);
+        let running = running.map(|status| {
+            let name = &status.name;
+            let who = status.executor.as_deref().unwrap_or("another host");
+            format!("{name} still runs on {who}, and is not stopped by this: two may run at once")
+        });
+        let of_options = self.request.warnings.iter().cloned();
+        of_options.chain(running).collect()
+    }
+}

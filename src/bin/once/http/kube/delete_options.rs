@@ -1,0 +1,149 @@
+//! The options of a deletion, from the request's body and its query.
+//!
+//! A deleted task runs again, so an option that is unknown or malformed refuses the deletion: it may
+//! be a misspelled dry run or precondition.
+
+use serde::Deserialize;
+
+use super::error::KubeFailure;
+use super::options::{QueryOptions, SELECTION, is_dry_run, is_true};
+
+/// Parameters that clients add to any request, and that do not limit a deletion.
+const GENERAL_PARAMETERS: [&str; 4] = ["fieldManager", "fieldValidation", "pretty", "timeout"];
+
+/// `DeleteOptions` of `meta.k8s.io/v1`.
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+struct DeleteOptions {
+    kind: Option<String>,
+    #[serde(rename = "apiVersion")]
+    _api_version: Option<String>,
+    dry_run: Option<Vec<String>>,
+    preconditions: Option<DeletePreconditions>,
+    grace_period_seconds: Option<i64>,
+    orphan_dependents: Option<bool>,
+    propagation_policy: Option<String>,
+    ignore_store_read_error_with_cluster_breaking_potential: Option<bool>,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+struct DeletePreconditions {
+    uid: Option<String>,
+    resource_version: Option<String>,
+}
+
+impl DeleteOptions {
+    fn from_body(body: &[u8]) -> Result<Self, KubeFailure> {
+        if body.is_empty() {
+            return Ok(Self::default());
+        }
+        let options: Option<Self> = serde_json::from_slice(body)
+            .map_err(|error| KubeFailure::bad(format!("invalid DeleteOptions: {error}")))?;
+        Ok(options.unwrap_or_default())
+    }
+
+    fn from_query(query: &QueryOptions, target: DeleteTarget) -> Result<Self, KubeFailure> {
+        let mut options = Self::default();
+        let mut preconditions = DeletePreconditions::default();
+        for (name, value) in query.iter() {
+            let invalid = || KubeFailure::bad(format!("invalid value for {name}: {value:?}"));
+            match name {
+                "dryRun" => options.dry_run = Some(vec![value.into()]),
+                "uid" => preconditions.uid = Some(value.into()),
+                "resourceVersion" => preconditions.resource_version = Some(value.into()),
+                "gracePeriodSeconds" => {
+                    options.grace_period_seconds = Some(value.parse().map_err(|_| invalid())?);
+                }
+                "orphanDependents" => options.orphan_dependents = Some(is_true(value)),
+                "propagationPolicy" => options.propagation_policy = Some(value.into()),
+                "ignoreStoreReadErrorWithClusterBreakingPotential" => {
+                    options.ignore_store_read_error_with_cluster_breaking_potential =
+                        Some(is_true(value));
+                }
+                _ if GENERAL_PARAMETERS.contains(&name) => {}
+                _ if target == DeleteTarget::Collection
+                    && (SELECTION.contains(&name) || name == "timeoutSeconds") => {}
+                _ => {
+                    let why = format!("a deletion does not support the parameter {name:?}");
+                    return Err(KubeFailure::bad(why));
+                }
+            }
+        }
+        options.preconditions = Some(preconditions);
+        Ok(options)
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum DeleteTarget {
+    One,
+    Collection,
+}
+
+/// What a request asks of a deletion. The options in the body and those in the query both apply.
+#[derive(Debug, Default)]
+pub(super) struct DeleteRequest {
+    pub(super) is_dry_run: bool,
+    pub(super) orphans_dependents: bool,
+    /// One for each option that is valid in Kubernetes but has no effect on a task.
+    pub(super) warnings: Vec<String>,
+    preconditions: Vec<DeletePreconditions>,
+}
+
+impl DeleteRequest {
+    pub(super) fn parse(
+        query: &QueryOptions,
+        body: &[u8],
+        target: DeleteTarget,
+    ) -> Result<Self, KubeFailure> {
+        let mut request = Self::default();
+        request.add(DeleteOptions::from_query(query, target)?)?;
+        request.add(DeleteOptions::from_body(body)?)?;
+        Ok(request)
+    }
+
+    /// Returns whether a task with this UID and resource version meets the preconditions.
+    pub(super) fn allows(&self, uid: &str, version: &str) -> bool {
+        let is_met = |expected: &Option<String>, actual| expected.iter().all(|it| it == actual);
+        let mut all = self.preconditions.iter();
+        all.all(|one| is_met(&one.uid, uid) && is_met(&one.resource_version, version))
+    }
+
+    fn add(&mut self, options: DeleteOptions) -> Result<(), KubeFailure> {
+        if let Some(kind) = options.kind.filter(|kind| kind != "DeleteOptions") {
+            let why = format!("the body must be of kind DeleteOptions, not {kind:?}");
+            return Err(KubeFailure::bad(why));
+        }
+        if options.ignore_store_read_error_with_cluster_breaking_potential == Some(true) {
+            let field = "ignoreStoreReadErrorWithClusterBreakingPotential";
+            return Err(KubeFailure::invalid("", field, "Forbidden: not supported"));
+        }
+        self.is_dry_run |= is_dry_run(options.dry_run.iter().flatten().map(String::as_str))?;
+        self.preconditions.extend(options.preconditions);
+        if options.grace_period_seconds > Some(0) {
+            let warning = "the grace period has no effect: a task is deleted immediately";
+            self.warnings.push(warning.into());
+        }
+        let invalid = |why: &str| Err(KubeFailure::invalid("", "propagationPolicy", why));
+        match (
+            options.propagation_policy.as_deref(),
+            options.orphan_dependents,
+        ) {
+            (Some(_), Some(_)) => invalid("Forbidden: orphanDependents is set, too"),
+            (Some("Background"), _) | (None, None | Some(false)) => Ok(()),
+            // Refusing these would break tools that delete all their objects with one policy.
+            (policy @ Some("Foreground" | "Orphan"), _) | (policy @ None, Some(true)) => {
+                self.orphans_dependents |= policy != Some("Foreground");
+                let warning = "the propagation policy has no effect: a task is deleted \
+                               immediately, before its dependents";
+                self.warnings.push(warning.into());
+                Ok(())
+            }
+            (Some(other), _) => invalid(&format!(
+                "Unsupported value: {other:?}: supported values: \"Background\", \"Foreground\", \
+                 \"Orphan\""
+            )),
+        }
+    }
+}

@@ -1,0 +1,158 @@
+//! What `kubectl` asks first: which resources there are, and which fields they have.
+
+use axum::Router;
+use axum::response::Response;
+use axum::routing::get;
+use hyper::StatusCode;
+use hyper::header::{ACCEPT, HeaderMap};
+use serde_json::{Value, json};
+
+use super::{GROUP, KubeApi, RESOURCE};
+use crate::http::response;
+use crate::resource::{API_VERSION, KIND};
+
+/// The description of the group, in the form of OpenAPI 3.0.
+const OPENAPI: &str = include_str!("openapi.json");
+
+/// Clients ask for it, and this build knows no more of the API than that version did.
+const KUBERNETES_MINOR: &str = "32";
+
+pub(super) fn routes() -> Router<KubeApi> {
+    let others = Router::new()
+        .route("/apis/konductor.io/v1", get(resources))
+        .route("/openapi/v2", get(openapi_2))
+        .route("/openapi/v3/apis/konductor.io/v1", get(openapi_3));
+    documents()
+        .into_iter()
+        .fold(others, |routes, (path, document)| {
+            let answer = move || async move { response::json(StatusCode::OK, &document) };
+            routes.route(path, get(answer))
+        })
+}
+
+/// What is always the same, by path.
+fn documents() -> [(&'static str, Value); 6] {
+    let version = json!({
+        "major": "1",
+        "minor": KUBERNETES_MINOR,
+        "gitVersion": format!("v1.{KUBERNETES_MINOR}.0+once.{}", env!("CARGO_PKG_VERSION")),
+        "platform": format!("{}/{}", std::env::consts::OS, std::env::consts::ARCH),
+    });
+    let of_group = json!({ "groupVersion": API_VERSION, "version": "v1" });
+    let group = json!({
+        "kind": "APIGroup",
+        "apiVersion": "v1",
+        "name": GROUP,
+        "versions": [of_group],
+        "preferredVersion": of_group,
+    });
+    let groups = json!({ "kind": "APIGroupList", "apiVersion": "v1", "groups": [group] });
+    let events = json!({
+        "name": "events",
+        "singularName": "event",
+        "namespaced": true,
+        "kind": "Event",
+        "verbs": ["list"],
+    });
+    let described = json!({ "serverRelativeURL": "/openapi/v3/apis/konductor.io/v1" });
+    [
+        ("/version", version),
+        ("/api", json!({ "kind": "APIVersions", "versions": ["v1"] })),
+        ("/api/v1", list_of("v1", &events)),
+        ("/apis", groups),
+        ("/apis/konductor.io", group),
+        (
+            "/openapi/v3",
+            json!({ "paths": { "apis/konductor.io/v1": described } }),
+        ),
+    ]
+}
+
+fn list_of(version: &str, resource: &Value) -> Value {
+    json!({
+        "kind": "APIResourceList",
+        "apiVersion": "v1",
+        "groupVersion": version,
+        "resources": [resource],
+    })
+}
+
+async fn resources() -> Response {
+    let verbs = [
+        "create",
+        "delete",
+        "deletecollection",
+        "get",
+        "list",
+        "patch",
+        "update",
+        "watch",
+    ];
+    // Tasks are not in the category `all`: `kubectl delete all --all` clears workloads and keeps
+    // their data, so it must also keep the record of the migrations that ran on that data.
+    let onces = json!({
+        "name": RESOURCE,
+        "singularName": "once",
+        "namespaced": true,
+        "kind": KIND,
+        "verbs": verbs,
+    });
+    response::json(StatusCode::OK, &list_of(API_VERSION, &onces))
+}
+
+async fn openapi_3() -> Response {
+    response::typed(StatusCode::OK, "application/json", OPENAPI)
+}
+
+/// The same for older clients. They ask for Protobuf, in which no bytes are a description of
+/// nothing: then they leave all checks to this server.
+async fn openapi_2(headers: HeaderMap) -> Response {
+    let accepted = headers.get(ACCEPT).and_then(|value| value.to_str().ok());
+    if accepted.is_some_and(|accepted| accepted.contains("protobuf")) {
+        return response::typed(StatusCode::OK, "application/octet-stream", "");
+    }
+    let text = OPENAPI.replace("#/components/schemas/", "#/definitions/");
+    let mut described: Value = serde_json::from_str(&text).expect("the description is JSON");
+    to_swagger(&mut described);
+    let all = json!({
+        "swagger": "2.0",
+        "info": described["info"],
+        // The API server drops definitions that no path refers to.
+        "paths": described["paths"],
+        "definitions": described["components"]["schemas"],
+    });
+    response::json(StatusCode::OK, &all)
+}
+
+/// Rewrites the constructs of OpenAPI 3.0 that `openapi.json` uses to those of 2.0.
+fn to_swagger(value: &mut Value) {
+    let fields = match value {
+        Value::Array(items) => return items.iter_mut().for_each(to_swagger),
+        Value::Object(fields) => fields,
+        _ => return,
+    };
+    fields.values_mut().for_each(to_swagger);
+    if let Some(mut all) = fields.remove("allOf") {
+        fields.insert("$ref".into(), all[0]["$ref"].take());
+    }
+    if fields.contains_key("in")
+        && let Some(mut schema) = fields.remove("schema")
+    {
+        fields.insert("type".into(), schema["type"].take());
+    }
+    if let Some(Value::Object(content)) = fields.remove("content") {
+        let schema = content.values().next().map(|it| it["schema"].clone());
+        fields.insert("schema".into(), schema.unwrap_or_default());
+        // A response has a description, and a request body has none.
+        if !fields.contains_key("description") {
+            fields.insert("consumes".into(), content.keys().cloned().collect());
+        }
+    }
+    if let Some(mut body) = fields.remove("requestBody") {
+        fields.insert("consumes".into(), body["consumes"].take());
+        let parameter = json!({ "name": "body", "in": "body", "schema": body["schema"] });
+        if let Some(Value::Array(parameters)) = fields.get_mut("parameters") {
+            parameters.push(parameter);
+        }
+    }
+}

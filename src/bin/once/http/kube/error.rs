@@ -1,0 +1,233 @@
+//! Errors in the words of Kubernetes: `kubectl` prints the message, and acts on the reason.
+
+use std::collections::BTreeMap;
+
+use axum::response::{IntoResponse, Response};
+use hyper::StatusCode;
+use hyper::header::RETRY_AFTER;
+use raft_once::Version;
+use raft_once::task::TaskError;
+use serde_json::{Value, json};
+
+use super::super::response::{self, ApiError};
+use super::{GROUP, RESOURCE};
+use crate::resource::KIND;
+
+const RETRY_AFTER_S: u16 = 1;
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct KubeFailure {
+    code: StatusCode,
+    reason: &'static str,
+    message: String,
+    /// Of the task, if one is meant.
+    name: String,
+    /// Each is a `StatusCause`.
+    causes: Vec<Value>,
+    /// Nothing was done, so clients may retry automatically.
+    is_retryable: bool,
+}
+
+impl KubeFailure {
+    fn new(code: StatusCode, reason: &'static str, message: impl Into<String>) -> Self {
+        Self {
+            code,
+            reason,
+            message: message.into(),
+            name: String::new(),
+            causes: Vec::new(),
+            is_retryable: false,
+        }
+    }
+
+    fn of(self, name: &str) -> Self {
+        let name = name.into();
+        Self { name, ..self }
+    }
+
+    fn with_cause(mut self, reason: &str, field: &str, message: &str) -> Self {
+        let cause = json!({ "reason": reason, "field": field, "message": message });
+        self.causes.push(cause);
+        self
+    }
+
+    fn retryable(mut self) -> Self {
+        self.is_retryable = true;
+        self
+    }
+
+    pub(super) fn bad(message: impl Into<String>) -> Self {
+        Self::new(StatusCode::BAD_REQUEST, "BadRequest", message)
+    }
+
+    pub(super) fn missing(name: &str) -> Self {
+        let message = format!("{RESOURCE}.{GROUP} {name:?} not found");
+        Self::new(StatusCode::NOT_FOUND, "NotFound", message).of(name)
+    }
+
+    pub(super) fn unknown_path() -> Self {
+        let message = "the server could not find the requested resource";
+        Self::new(StatusCode::NOT_FOUND, "NotFound", message)
+    }
+
+    pub(super) fn exists(name: &str) -> Self {
+        let message = format!("{RESOURCE}.{GROUP} {name:?} already exists");
+        Self::new(StatusCode::CONFLICT, "AlreadyExists", message).of(name)
+    }
+
+    pub(super) fn conflict(name: &str) -> Self {
+        let message = format!(
+            "Operation cannot be fulfilled on {RESOURCE}.{GROUP} {name:?}: the object has been modified; \
+             please apply your changes to the latest version and try again"
+        );
+        Self::new(StatusCode::CONFLICT, "Conflict", message).of(name)
+    }
+
+    pub(super) fn invalid(name: &str, field: &'static str, why: &str) -> Self {
+        let message = format!("{KIND}.{GROUP} {name:?} is invalid: {field}: {why}");
+        let failure = Self::new(StatusCode::UNPROCESSABLE_ENTITY, "Invalid", message);
+        failure.of(name).with_cause("FieldValueInvalid", field, why)
+    }
+
+    /// `conflicts` has the contested fields of each manager. kubectl and Helm parse the causes.
+    pub(super) fn apply_conflicts(conflicts: &BTreeMap<String, Vec<String>>) -> Self {
+        let count: usize = conflicts.values().map(Vec::len).sum();
+        let lines = conflicts.iter().map(|(owner, paths)| match count {
+            1 => format!("conflict with {owner}: {}", paths.concat()),
+            _ => format!("conflicts with {owner}:\n- {}", paths.join("\n- ")),
+        });
+        let lines = lines.collect::<Vec<_>>().join("\n");
+        let plural = if count == 1 { "" } else { "s" };
+        let message = format!("Apply failed with {count} conflict{plural}: {lines}");
+        let mut failure = Self::new(StatusCode::CONFLICT, "Conflict", message);
+        for (owner, paths) in conflicts {
+            for path in paths {
+                let cause = format!("conflict with {owner}");
+                failure = failure.with_cause("FieldManagerConflict", path, &cause);
+            }
+        }
+        failure
+    }
+
+    pub(super) fn missing_namespace(namespace: &str) -> Self {
+        let message = format!("namespaces {namespace:?} not found");
+        Self::new(StatusCode::NOT_FOUND, "NotFound", message)
+    }
+
+    pub(super) fn terminating(namespace: &str, name: &str) -> Self {
+        let message = format!(
+            "{RESOURCE}.{GROUP} {name:?} is forbidden: unable to create new content in namespace \
+             {namespace} because it is being terminated"
+        );
+        let cause = format!("namespace {namespace} is being terminated");
+        let failure = Self::new(StatusCode::FORBIDDEN, "Forbidden", message).of(name);
+        failure.with_cause("NamespaceTerminating", "metadata.namespace", &cause)
+    }
+
+    pub(super) fn unknown_media_type() -> Self {
+        let message = "the body of the request was in an unknown format - accepted media types include: \
+                       application/json-patch+json, application/merge-patch+json, \
+                       application/apply-patch+yaml";
+        Self::new(
+            StatusCode::UNSUPPORTED_MEDIA_TYPE,
+            "UnsupportedMediaType",
+            message,
+        )
+    }
+
+    /// Makes the client list again.
+    pub(super) fn expired(why: &str) -> Self {
+        let message = format!("too old resource version: {why}");
+        Self::new(StatusCode::GONE, "Expired", message)
+    }
+
+    pub(super) fn too_old() -> Self {
+        Self::expired("a task was removed since")
+    }
+
+    pub(super) fn too_new(requested: Version, current: Version) -> Self {
+        let message = format!("Too large resource version: {requested}, current: {current}");
+        let failure = Self::new(StatusCode::GATEWAY_TIMEOUT, "Timeout", message);
+        failure.with_cause("ResourceVersionTooLarge", "", "Too large resource version")
+    }
+
+    pub(super) fn too_many_watches(limit: usize, scope: &str) -> Self {
+        let message = format!("this voter serves at most {limit} watches {scope}: retry later");
+        Self::new(StatusCode::TOO_MANY_REQUESTS, "TooManyRequests", message).retryable()
+    }
+
+    pub(super) fn unready(reason: &str) -> Self {
+        Self::unavailable(format!("this voter {reason}")).retryable()
+    }
+
+    pub(super) fn unavailable(message: String) -> Self {
+        let code = StatusCode::SERVICE_UNAVAILABLE;
+        Self::new(code, "ServiceUnavailable", message)
+    }
+
+    pub(super) fn task(error: TaskError, name: &str) -> Self {
+        let message = error.to_string();
+        match error {
+            TaskError::Missing => Self::missing(name),
+            TaskError::Exists(_) => Self::exists(name),
+            TaskError::Busy => Self::conflict(name),
+            TaskError::Invalid(_) => Self::invalid(name, "metadata", &message),
+            TaskError::Denied(_) | TaskError::Full => {
+                Self::new(StatusCode::FORBIDDEN, "Forbidden", message).of(name)
+            }
+            _ => {
+                let code = StatusCode::SERVICE_UNAVAILABLE;
+                Self::new(code, "ServiceUnavailable", message).of(name)
+            }
+        }
+    }
+}
+
+impl From<ApiError> for KubeFailure {
+    fn from(error: ApiError) -> Self {
+        let reason = match error.status {
+            StatusCode::UNAUTHORIZED => "Unauthorized",
+            StatusCode::FORBIDDEN => "Forbidden",
+            _ => "BadRequest",
+        };
+        Self::new(error.status, reason, error.message)
+    }
+}
+
+impl KubeFailure {
+    /// Returns the object of kind `Status`.
+    pub(super) fn status(&self) -> Value {
+        let kind = if self.reason == "Invalid" {
+            KIND
+        } else {
+            RESOURCE
+        };
+        let mut details =
+            json!({ "name": self.name, "group": GROUP, "kind": kind, "causes": self.causes });
+        if self.is_retryable {
+            details["retryAfterSeconds"] = RETRY_AFTER_S.into();
+        }
+        json!({
+            "kind": "Status",
+            "apiVersion": "v1",
+            "metadata": {},
+            "status": "Failure",
+            "message": self.message,
+            "reason": self.reason,
+            "details": details,
+            "code": self.code.as_u16(),
+        })
+    }
+}
+
+impl IntoResponse for KubeFailure {
+    fn into_response(self) -> Response {
+        let mut response = response::json(self.code, &self.status());
+        if self.is_retryable {
+            response
+                .headers_mut()
+                .insert(RETRY_AFTER, RETRY_AFTER_S.into());
+        }
+        response
+    }
+}

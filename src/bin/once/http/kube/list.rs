@@ -1,0 +1,173 @@
+//! Lists of tasks, in one namespace or in all, page by page.
+
+use std::collections::BTreeMap;
+
+use axum::extract::Path;
+use axum::response::Response;
+use futures::stream::{StreamExt, iter};
+use hyper::HeaderMap;
+use raft_once::task::Status;
+use raft_once::{GroupId, Version};
+use serde_json::json;
+
+use super::error::KubeFailure;
+use super::options::QueryOptions;
+use super::selector::{NAME, NAMESPACE, Selector};
+use super::table::{Form, row};
+use super::{KubeApi, OfUser, ok, tasks, watch};
+
+/// How many namespaces are read concurrently.
+const CONCURRENT_READS: usize = 16;
+
+/// Separates a `continue` token's last name from the version of the first page. It sorts before
+/// every character of a name, so the whole token is where the next page starts, also for a voter of
+/// an older release.
+const TOKEN_SEPARATOR: char = '\u{1}';
+
+/// The selected tasks of one page, each with its namespace.
+pub(super) struct ListPage {
+    pub(super) tasks: Vec<(String, Status)>,
+    /// The namespace, if the list has several, and the name after which the next page starts.
+    last: Option<String>,
+    /// A watch from this version misses no change of the listed tasks.
+    version: Version,
+}
+
+pub(super) async fn list_all(
+    OfUser(api): OfUser,
+    options: QueryOptions,
+    headers: HeaderMap,
+) -> Result<Response, KubeFailure> {
+    respond(&api, None, &options, &headers).await
+}
+
+pub(super) async fn list(
+    OfUser(api): OfUser,
+    Path(namespace): Path<String>,
+    options: QueryOptions,
+    headers: HeaderMap,
+) -> Result<Response, KubeFailure> {
+    respond(&api, Some(namespace), &options, &headers).await
+}
+
+async fn respond(
+    api: &KubeApi,
+    namespace: Option<String>,
+    options: &QueryOptions,
+    headers: &HeaderMap,
+) -> Result<Response, KubeFailure> {
+    let form = Form::of(headers, options)?;
+    if options.is_set("watch") {
+        return watch::start(api, namespace, options, form).await;
+    }
+    let page = ListPage::read(api, namespace.as_deref(), options).await?;
+    Ok(page.respond(form))
+}
+
+impl ListPage {
+    pub(super) async fn read(
+        api: &KubeApi,
+        namespace: Option<&str>,
+        options: &QueryOptions,
+    ) -> Result<Self, KubeFailure> {
+        let selector = options.selector()?;
+        let limit = options.limit()?;
+        let is_exact = options.is_exact_version()?;
+        let seen = options.seen()?;
+        if seen.is_some() {
+            api.feed.catch_up(seen).await?;
+        }
+        let token = options.get("continue").unwrap_or_default();
+        let mut page = match namespace {
+            Some(name) => Self::of_namespace(api, name, &selector, token, limit).await?,
+            None => Self::of_all(api, &selector, token, limit).await?,
+        };
+        if is_exact && Some(page.version) > seen {
+            return Err(KubeFailure::expired("only the current version is kept"));
+        }
+        let first_page = token.rsplit_once(TOKEN_SEPARATOR);
+        let first_version = first_page.and_then(|(_, version)| version.parse().ok());
+        let version = page.version.max(seen.unwrap_or_default());
+        page.version = first_version.map_or(version, Version::new);
+        Ok(page)
+    }
+
+    async fn of_namespace(
+        api: &KubeApi,
+        namespace: &str,
+        selector: &Selector,
+        from: &str,
+        limit: usize,
+    ) -> Result<Self, KubeFailure> {
+        let name = selector.required(NAME);
+        let (from, limit) = name.map_or((from, limit), |name| (name.max(from), 1));
+        let page = tasks(api, namespace).page_at(from, limit).await;
+        let (page, next, version) = page.map_err(|error| KubeFailure::task(error, ""))?;
+        let last = page.last().filter(|_| next.is_some() && name.is_none());
+        let last = last.map(|status| status.name.clone());
+        let selected = page.into_iter();
+        let selected = selected.filter(|status| selector.matches(namespace, status));
+        Ok(Self {
+            tasks: selected.map(|it| (namespace.to_owned(), it)).collect(),
+            last,
+            version,
+        })
+    }
+
+    async fn of_all(
+        api: &KubeApi,
+        selector: &Selector,
+        token: &str,
+        limit: usize,
+    ) -> Result<Self, KubeFailure> {
+        let namespaces = api.namespaces()?;
+        api.feed.catch_up(None).await?;
+        // Most namespaces never have a task, and the voter's own state says which do.
+        let used: BTreeMap<_, _> = api.feed.namespaces().await?.into_iter().collect();
+        let mut names = namespaces.list().await?;
+        // No namespace has a slash in its name.
+        let (first, from) = token.split_once('/').unwrap_or_default();
+        names.retain(|name| {
+            name.as_str() >= first
+                && selector.allows(NAMESPACE, name)
+                && used.contains_key(&GroupId::of_tasks(name))
+        });
+        let mut all = Self {
+            tasks: Vec::new(),
+            last: None,
+            version: used.values().copied().max().unwrap_or_default(),
+        };
+        let read = |name: String| async move {
+            let start = if name == first { from } else { "" };
+            let page = Self::of_namespace(api, &name, selector, start, limit).await?;
+            Ok::<_, KubeFailure>((name, page))
+        };
+        let mut pages = iter(names).map(read).buffered(CONCURRENT_READS);
+        while let Some(result) = pages.next().await {
+            let (namespace, page) = result?;
+            all.tasks.extend(page.tasks);
+            all.last = page.last.map(|name| format!("{namespace}/{name}"));
+            if all.tasks.len() > limit {
+                all.tasks.truncate(limit);
+                let last = all.tasks.last();
+                all.last = last.map(|(of, status)| format!("{of}/{}", status.name));
+            }
+            if all.last.is_some() {
+                break;
+            }
+        }
+        Ok(all)
+    }
+
+    pub(super) fn respond(self, form: Form) -> Response {
+        let version = self.version;
+        let token = |last| format!("{last}{TOKEN_SEPARATOR}{version}");
+        let metadata = json!({
+            "resourceVersion": version.to_string(),
+            "continue": self.last.map(token).unwrap_or_default(),
+        });
+        let rows = self.tasks.iter();
+        let rows = rows.map(|(namespace, status)| row(namespace, status));
+        ok(&form.list(metadata, rows.collect()))
+    }
+}

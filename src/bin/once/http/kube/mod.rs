@@ -1,0 +1,208 @@
+//! Tasks as `kubectl` sees them: the API group `konductor.io/v1` with the resource `onces`.
+//!
+//! ```text
+//! kubectl -> discovery.rs
+//!         -> list.rs, delete.rs                   -> object.rs, table.rs
+//!         -> write.rs -> patch.rs, ownership.rs   -> object.rs
+//!         -> watch.rs <- feed.rs <- cache.rs      <- the voter's state
+//!         -> events.rs (for `kubectl describe`)
+//! ```
+//!
+//! A namespace of Kubernetes is a namespace of tasks. `resourceVersion` is a version in the log.
+//! `kubectl` may also reach the voter through an API server that forwards this group.
+
+mod cache;
+mod delete;
+mod delete_options;
+mod discovery;
+mod error;
+mod events;
+mod feed;
+mod list;
+mod namespaces;
+mod object;
+mod options;
+mod ownership;
+mod patch;
+mod selector;
+mod table;
+mod watch;
+mod watch_limit;
+mod write;
+
+use std::sync::Arc;
+
+use axum::Router;
+use axum::extract::{FromRequestParts, Path, Request, State};
+use axum::middleware::{Next, from_fn, from_fn_with_state};
+use axum::response::{IntoResponse, Response};
+use axum::routing::{any, get};
+use hyper::header::{AUTHORIZATION, WARNING};
+use hyper::http::request::Parts;
+use hyper::{HeaderMap, StatusCode};
+use raft_once::Network;
+use raft_once::task::{Status, Tasks};
+use serde_json::Value;
+
+use super::aggregator::Aggregator;
+use super::front_proxy::ForwardedFor;
+use super::token::Token;
+use super::{Api, auth, response};
+use error::KubeFailure;
+use feed::TaskFeed;
+use namespaces::Namespaces;
+use options::QueryOptions;
+use table::{Form, row};
+use watch_limit::WatchLimit;
+
+const GROUP: &str = "konductor.io";
+const RESOURCE: &str = "onces";
+
+/// How often a write is tried on a task that others change concurrently.
+const TRIES_MAX: u32 = 64;
+
+/// The most warnings of one response.
+const WARNINGS_MAX: usize = 16;
+
+#[derive(Clone)]
+pub(super) struct KubeApi {
+    network: Network,
+    /// In whose name tasks are changed.
+    who: String,
+    feed: Arc<TaskFeed>,
+    watch_limit: Arc<WatchLimit>,
+    /// Both are set if the voter serves the API server of a Kubernetes cluster.
+    aggregator: Option<Arc<Aggregator>>,
+    namespaces: Option<Arc<Namespaces>>,
+}
+
+/// The API, acting in the name of the user for whom a request was forwarded.
+struct OfUser(KubeApi);
+
+impl FromRequestParts<KubeApi> for OfUser {
+    type Rejection = std::convert::Infallible;
+
+    async fn from_request_parts(parts: &mut Parts, api: &KubeApi) -> Result<Self, Self::Rejection> {
+        let mut api = api.clone();
+        if let Some(ForwardedFor(user)) = parts.extensions.get() {
+            api.who.clone_from(user);
+        }
+        Ok(Self(api))
+    }
+}
+
+impl KubeApi {
+    pub(super) fn new(api: &Api) -> Self {
+        let aggregator = api.aggregator.clone();
+        Self {
+            network: api.network.clone(),
+            who: api.who.clone(),
+            feed: Arc::new(TaskFeed::new(&api.network, aggregator.is_some())),
+            watch_limit: Arc::new(WatchLimit::new(aggregator.is_some())),
+            namespaces: aggregator.clone().map(|it| Arc::new(Namespaces::new(it))),
+            aggregator,
+        }
+    }
+
+    /// Keeps the watches current. Never returns.
+    pub(super) async fn run_feed(&self) {
+        self.feed.run().await;
+    }
+
+    fn namespaces(&self) -> Result<&Arc<Namespaces>, KubeFailure> {
+        let why = "once cannot list all namespaces: name one with -n NAMESPACE";
+        self.namespaces.as_ref().ok_or(KubeFailure::bad(why))
+    }
+}
+
+pub(super) fn routes(token: Token, api: &KubeApi) -> Router {
+    let onces = "/apis/konductor.io/v1/namespaces/{namespace}/onces";
+    let collection = get(list::list).post(write::create);
+    let one = get(show).put(write::replace).patch(write::patch);
+    let resource = Router::new()
+        .route("/apis/konductor.io/v1/onces", get(list::list_all))
+        .route(onces, collection.delete(delete::delete_collection))
+        .route(&format!("{onces}/{{name}}"), one.delete(delete::delete))
+        .route_layer(from_fn(warn_of_unused_parameters));
+    discovery::routes()
+        .merge(resource)
+        .route("/api/v1/namespaces/{namespace}/events", get(events::list))
+        .route("/apis/{*path}", any(unknown))
+        .route("/api/v1/{*path}", any(unknown))
+        .layer(from_fn_with_state((token, api.clone()), with_token))
+        .with_state(api.clone())
+}
+
+/// The API server has checked what its user may do. All others need the token.
+async fn with_token(
+    State((token, api)): State<(Token, KubeApi)>,
+    request: Request,
+    next: Next,
+) -> Response {
+    if request.extensions().get::<ForwardedFor>().is_some() {
+        return next.run(request).await;
+    }
+    // This may be an API server that the voter cannot recognize yet. After a 401, its user would
+    // be told to log in; after a 503, the client retries, probably at another voter.
+    let unready = api.aggregator.as_ref().and_then(|it| it.failure());
+    if let Some(reason) = unready.filter(|_| !request.headers().contains_key(AUTHORIZATION)) {
+        return KubeFailure::unready(&reason).into_response();
+    }
+    match auth::check(request.headers(), token) {
+        Ok(()) => next.run(request).await,
+        Err(error) => KubeFailure::from(error).into_response(),
+    }
+}
+
+async fn warn_of_unused_parameters(request: Request, next: Next) -> Response {
+    let warnings = options::unused(request.method(), request.uri());
+    warn(next.run(request).await, &warnings)
+}
+
+async fn show(
+    OfUser(api): OfUser,
+    Path((namespace, name)): Path<(String, String)>,
+    options: QueryOptions,
+    headers: HeaderMap,
+) -> Result<Response, KubeFailure> {
+    let form = Form::of(&headers, &options)?;
+    if let Some(seen) = options.seen()? {
+        api.feed.catch_up(Some(seen)).await?;
+    }
+    let status = read_task(&api, &namespace, &name).await?;
+    let status = status.ok_or_else(|| KubeFailure::missing(&name))?;
+    Ok(ok(&form.one(row(&namespace, &status))))
+}
+
+async fn unknown() -> KubeFailure {
+    KubeFailure::unknown_path()
+}
+
+fn tasks(api: &KubeApi, namespace: &str) -> Tasks {
+    Tasks::new(&api.network, namespace).identity(&api.who)
+}
+
+async fn read_task(
+    api: &KubeApi,
+    namespace: &str,
+    name: &str,
+) -> Result<Option<Status>, KubeFailure> {
+    let status = tasks(api, namespace).task(name).status().await;
+    status.map_err(|error| KubeFailure::task(error, name))
+}
+
+fn ok(value: &Value) -> Response {
+    response::json(StatusCode::OK, value)
+}
+
+/// Adds warnings, which `kubectl` and Helm print.
+fn warn(mut response: Response, warnings: &[String]) -> Response {
+    for warning in warnings.iter().take(WARNINGS_MAX) {
+        let warning = format!("299 - {}", Value::from(warning.as_str()));
+        // A name may have characters that no header can have.
+        if let Ok(warning) = warning.parse() {
+            response.headers_mut().append(WARNING, warning);
+        }
+    }
+    response
+}

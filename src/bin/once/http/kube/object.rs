@@ -1,0 +1,399 @@
+//! A task as an object of Kubernetes, and back.
+
+use std::collections::BTreeMap;
+use std::time::SystemTime;
+
+use raft_once::Version;
+use raft_once::internal::job::duration;
+use raft_once::internal::protocol::Seen;
+use raft_once::internal::state_machine::task::{FirstTask, TaskOrigin, TaskSpec};
+use raft_once::task::{ClaimId, State, Status};
+use serde_json::{Value, json};
+
+use super::error::KubeFailure;
+use super::options::Validation;
+use super::ownership;
+use crate::output::console;
+use crate::resource::kube_fields::{self, FieldManager, KubeFields};
+use crate::resource::{KIND, Resource};
+
+/// Fields that are not read through [`Resource`].
+const FILLED_IN: [&str; 9] = [
+    "generateName",
+    "deletionTimestamp",
+    "deletionGracePeriodSeconds",
+    "uid",
+    "resourceVersion",
+    "creationTimestamp",
+    "generation",
+    "managedFields",
+    "selfLink",
+];
+
+/// Fields that Kubernetes keeps, and this does not.
+const NOT_KEPT: [&str; 2] = ["finalizers", "ownerReferences"];
+
+const KNOWN: [&str; 5] = ["apiVersion", "kind", "metadata", "spec", "status"];
+const KNOWN_METADATA: [&str; 4] = ["name", "namespace", "labels", "annotations"];
+const KNOWN_SPEC: [&str; 5] = ["ttl", "policy", "retries", "backoff", "backoffMax"];
+const DURATIONS: [&str; 3] = ["ttl", "backoff", "backoffMax"];
+
+/// What a client has sent.
+pub(super) struct SentObject {
+    pub(super) resource: Resource,
+    /// The version on which it is based, if it says so.
+    pub(super) seen: Option<Version>,
+    pub(super) uid: Option<String>,
+    pub(super) generate_name: Option<String>,
+    /// The durations that are not written as `once` prints them.
+    pub(super) durations: BTreeMap<String, String>,
+    /// `None` if the client leaves `managedFields` to the server.
+    pub(super) managers: Option<Vec<FieldManager>>,
+    claims_execution: bool,
+    pub(super) warnings: Vec<String>,
+}
+
+pub(super) fn object(namespace: &str, status: &Status) -> Value {
+    let resource = Resource::of(namespace, status).with_process(status.process.clone());
+    let mut object = serde_json::to_value(resource).expect("texts and numbers are JSON");
+    let fields = KubeFields::of(&status.metadata);
+    for (field, written) in fields.durations {
+        // `once apply` may have changed the duration since.
+        let value = object["spec"].get_mut(field);
+        if let Some(value) = value.filter(|it| Some(&**it) == canonical(&written).as_ref()) {
+            *value = written.into();
+        }
+    }
+    if let Some(conditions) = object["status"]["conditions"].as_array_mut() {
+        conditions.extend(health_conditions(status));
+    }
+    let created = object["status"]["createdAt"].clone();
+    let metadata = &mut object["metadata"];
+    metadata["uid"] = uid(namespace, &status.name, status.generation).into();
+    metadata["resourceVersion"] = status.version.to_string().into();
+    metadata["creationTimestamp"] = created;
+    metadata["generation"] = (u64::from(fields.spec_changes) + 1).into();
+    if let Some(prefix) = fields.generate_name {
+        metadata["generateName"] = prefix.into();
+    }
+    if !fields.managers.is_empty() {
+        metadata["managedFields"] = ownership::render(&fields.managers);
+    }
+    object
+}
+
+fn canonical(duration: &str) -> Option<Value> {
+    Some(duration::format(duration::parse(duration).ok()?).into())
+}
+
+/// Returns the conditions of kstatus, by which Helm 4 and Flux judge health. A task that was never
+/// claimed is not reconciling, because the pod that runs it may be installed only afterward.
+fn health_conditions(status: &Status) -> Vec<Value> {
+    let is_stalled = matches!(status.state, State::Failed | State::Abandoned);
+    let is_reconciling = status.executed() && !is_stalled && status.state != State::Succeeded;
+    let since = status.ended_at.or(status.executed_at);
+    let mut conditions = status.conditions().into_iter();
+    let Some(state) = conditions.find(|condition| condition.kind == "Complete") else {
+        return Vec::new();
+    };
+    let condition = |(kind, holds): (&str, bool)| {
+        json!({
+            "type": kind,
+            "status": if holds { "True" } else { "False" },
+            "reason": state.reason,
+            "message": state.message,
+            "lastTransitionTime": console::time(since.unwrap_or(status.created_at)),
+        })
+    };
+    let kinds = [("Reconciling", is_reconciling), ("Stalled", is_stalled)];
+    kinds.map(condition).into()
+}
+
+/// Returns a task as it would be if `who` created it now.
+pub(super) fn draft(name: &str, spec: TaskSpec, who: &str) -> Status {
+    let task = FirstTask {
+        generation: Version::ZERO,
+        changed: Version::ZERO,
+        spec,
+        made: TaskOrigin {
+            id: ClaimId::default(),
+            by: who.into(),
+            at_ms: 0,
+        },
+        attempt: None,
+    };
+    let mut status = Status::of(name.into(), &Seen::now(task.into()));
+    status.created_at = SystemTime::now();
+    status
+}
+
+/// Each generation has another one, as if the task was deleted and created again.
+pub(super) fn uid(namespace: &str, name: &str, generation: Version) -> String {
+    let hash = blake3::hash(format!("{namespace}\0{name}\0{generation}").as_bytes());
+    let hex = hash.to_hex();
+    // A UUID of version 8, whose bits everybody may choose.
+    format!(
+        "{}-{}-8{}-8{}-{}",
+        &hex[..8],
+        &hex[8..12],
+        &hex[12..15],
+        &hex[15..18],
+        &hex[18..30]
+    )
+}
+
+impl SentObject {
+    /// `namespace` is that of the path, and so is the name, if the path has one.
+    pub(super) fn read(
+        mut body: Value,
+        namespace: &str,
+        name: Option<&str>,
+        validation: Validation,
+    ) -> Result<Self, KubeFailure> {
+        let text = |field: &str| {
+            let value = body["metadata"][field].as_str();
+            value.filter(|it| !it.is_empty()).map(String::from)
+        };
+        let seen = text("resourceVersion").map(|it| it.parse()).transpose();
+        let seen = seen.map_err(|_| {
+            KubeFailure::bad("metadata.resourceVersion is a number that this server has told")
+        })?;
+        let (uid, generate_name) = (text("uid"), text("generateName"));
+        let mut warnings = dropped_fields(&body["metadata"]);
+        let managers = sent_managers(&body["metadata"], &mut warnings);
+        let durations = written_durations(&body["spec"]);
+        let claims_execution = body["status"]["executed"] == true;
+
+        let fields = |of: &'static [&'static str]| of.iter().copied();
+        let known_metadata = fields(&KNOWN_METADATA).chain(FILLED_IN).chain(NOT_KEPT);
+        let mut unknown = take_unknown(&mut body, "", fields(&KNOWN));
+        unknown.extend(take_unknown(&mut body, "/metadata", known_metadata));
+        unknown.extend(take_unknown(&mut body, "/spec", fields(&KNOWN_SPEC)));
+        match validation {
+            Validation::Strict if !unknown.is_empty() => {
+                return Err(KubeFailure::bad(format!(
+                    "{KIND} in version \"v1\" cannot be handled as a {KIND}: strict decoding error: {}",
+                    unknown.join(", ")
+                )));
+            }
+            Validation::Strict | Validation::Ignore => {}
+            Validation::Warn => warnings.extend(unknown),
+        }
+
+        let metadata = body.pointer_mut("/metadata").and_then(Value::as_object_mut);
+        let Some(metadata) = metadata else {
+            return Err(KubeFailure::bad("the body is no object with metadata"));
+        };
+        metadata.retain(|field, _| KNOWN_METADATA.contains(&field.as_str()));
+        for (field, of_path) in [("namespace", Some(namespace)), ("name", name)] {
+            let Some(of_path) = of_path else { continue };
+            if metadata.entry(field).or_insert(of_path.into()) != of_path {
+                return Err(KubeFailure::bad(format!(
+                    "the {field} of the provided object does not match the {field} sent on the request"
+                )));
+            }
+        }
+        let Some(task) = metadata.get("name").and_then(Value::as_str) else {
+            let why = "Required value: name is required";
+            return Err(KubeFailure::invalid("", "metadata.name", why));
+        };
+        let task = task.to_owned();
+        let resource = serde_json::from_value::<Resource>(body);
+        let resource =
+            resource.map_err(|error| KubeFailure::invalid(&task, "body", &error.to_string()))?;
+        check_labels(&resource)?;
+        Ok(Self {
+            resource,
+            seen: seen.map(Version::new),
+            uid,
+            generate_name,
+            durations,
+            managers,
+            claims_execution,
+            warnings,
+        })
+    }
+
+    /// Adds the warnings that apply if the object is created.
+    pub(super) fn warn_of_creation(&mut self) {
+        let metadata = &self.resource.metadata;
+        let name = &metadata.name;
+        if self.claims_execution {
+            let warning = format!("status is ignored: {name} is pending, and will run again");
+            self.warnings.push(warning);
+        }
+        if name.contains(['/', '%']) || [".", ".."].contains(&name.as_str()) {
+            self.warnings
+                .push(format!("kubectl cannot address {name} by its name"));
+        }
+        if metadata.annotations.contains_key("helm.sh/hook") {
+            let warning = format!("Helm deletes and recreates hooks, which lets {name} run again");
+            self.warnings.push(warning);
+        }
+    }
+
+    pub(super) fn spec(&self) -> Result<TaskSpec, KubeFailure> {
+        let name = &self.resource.metadata.name;
+        let spec = self.resource.spec();
+        spec.map_err(|problem| KubeFailure::invalid(name, "spec", &problem.message))
+    }
+}
+
+fn dropped_fields(metadata: &Value) -> Vec<String> {
+    let is_given = |field: &&str| !metadata[*field].is_null() && metadata[*field] != json!([]);
+    let given = NOT_KEPT.into_iter().filter(is_given);
+    let mut warnings: Vec<_> = given
+        .map(|it| format!("metadata.{it} is not kept"))
+        .collect();
+    if !metadata["annotations"][kube_fields::ANNOTATION].is_null() {
+        let reserved = kube_fields::ANNOTATION;
+        warnings.push(format!(
+            "the annotation {reserved} is reserved, and is not kept"
+        ));
+    }
+    warnings
+}
+
+fn sent_managers(metadata: &Value, warnings: &mut Vec<String>) -> Option<Vec<FieldManager>> {
+    let entries = metadata["managedFields"].as_array();
+    let managers = ownership::parse(entries.filter(|entries| !entries.is_empty())?);
+    if managers.is_none() {
+        warnings.push("metadata.managedFields is malformed, and is not changed".into());
+    }
+    managers
+}
+
+fn written_durations(spec: &Value) -> BTreeMap<String, String> {
+    let written = |field: &str| {
+        let text = spec[field].as_str()?;
+        (canonical(text)? != text).then(|| (field.to_owned(), text.to_owned()))
+    };
+    DURATIONS.into_iter().filter_map(written).collect()
+}
+
+/// Takes out fields that nobody knows, and those that say nothing. Returns what to say of them.
+fn take_unknown<'a>(
+    body: &mut Value,
+    path: &str,
+    known: impl Iterator<Item = &'a str>,
+) -> Vec<String> {
+    let (mut unknown, known) = (Vec::new(), known.collect::<Vec<_>>());
+    let prefix = path.replace('/', "");
+    let dot = if prefix.is_empty() { "" } else { "." };
+    let fields = body.pointer_mut(path).and_then(Value::as_object_mut);
+    if let Some(fields) = fields {
+        fields.retain(|name, value| {
+            let is_known = known.contains(&name.as_str());
+            if !is_known {
+                unknown.push(format!("unknown field \"{prefix}{dot}{name}\""));
+            }
+            is_known && !value.is_null()
+        });
+    }
+    unknown
+}
+
+/// As Kubernetes checks them: selectors must be able to name every label.
+fn check_labels(resource: &Resource) -> Result<(), KubeFailure> {
+    let is_word = |text: &str| {
+        let is_edge = |c: Option<char>| c.is_none_or(|c| c.is_ascii_alphanumeric());
+        let mut all = text.chars();
+        text.len() <= 63
+            && is_edge(text.chars().next())
+            && is_edge(text.chars().next_back())
+            && all.all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c))
+    };
+    for (label, value) in &resource.metadata.labels {
+        let (_, last) = label.rsplit_once('/').unwrap_or(("", label));
+        for (text, is_good) in [
+            (label, is_word(last) && !last.is_empty()),
+            (value, is_word(value)),
+        ] {
+            if !is_good {
+                let why = format!(
+                    "Invalid value: {text:?}: it must have 63 characters at most, letters, \
+                     digits, '-', '_' or '.', and begin and end with a letter or digit"
+                );
+                let name = &resource.metadata.name;
+                return Err(KubeFailure::invalid(name, "metadata.labels", &why));
+            }
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::resource::API_VERSION;
+
+    fn read(body: Value, validation: Validation) -> Result<SentObject, KubeFailure> {
+        SentObject::read(body, "shop", None, validation)
+    }
+
+    fn task(more: Value) -> Value {
+        let mut body = json!({
+            "apiVersion": API_VERSION,
+            "kind": KIND,
+            "metadata": { "name": "a", "uid": "x", "managedFields": [] },
+            "status": { "anything": 1 },
+        });
+        json_patch::merge(&mut body, &more);
+        body
+    }
+
+    #[test]
+    fn unknown_fields_are_refused_told_or_ignored() {
+        let body = task(json!({ "spec": { "tll": "1h" }, "speck": 1, "metadata": { "x": 1 } }));
+        let refused = read(body.clone(), Validation::Strict).err().unwrap();
+        let expected = KubeFailure::bad(
+            "Once in version \"v1\" cannot be handled as a Once: strict decoding error: unknown field \
+             \"speck\", unknown field \"metadata.x\", unknown field \"spec.tll\"",
+        );
+        assert_eq!(refused, expected);
+        let warned = read(body.clone(), Validation::Warn).ok().unwrap();
+        assert_eq!(warned.warnings.len(), 3);
+        let ignored = read(body, Validation::Ignore).ok().unwrap();
+        assert_eq!(ignored.warnings, Vec::<String>::new());
+    }
+
+    #[test]
+    fn bodies_that_are_no_task_are_refused() {
+        for (body, why) in [
+            (json!(1), "no object"),
+            (json!({ "metadata": "a" }), "no object"),
+            (
+                task(json!({ "metadata": { "name": null } })),
+                "name is required",
+            ),
+            (
+                task(json!({ "metadata": { "namespace": "b" } })),
+                "does not match",
+            ),
+            (
+                task(json!({ "metadata": { "labels": { "a": "b c" } } })),
+                "metadata.labels",
+            ),
+            (
+                task(json!({ "metadata": { "labels": { "a": 1 } } })),
+                "string",
+            ),
+            (task(json!({ "kind": "Job" })), "only Once"),
+            (task(json!({ "spec": { "ttl": "soon" } })), "soon"),
+            (task(json!({ "spec": 7 })), "invalid"),
+        ] {
+            let refused = read(body.clone(), Validation::Strict).err();
+            let refused = format!("{:?}", refused.unwrap_or_else(|| panic!("{body}")));
+            assert!(refused.contains(why), "{why}: {refused}");
+        }
+    }
+
+    #[test]
+    fn uids_are_uuids_and_differ_for_each_generation() {
+        let first = uid("shop", "a", Version::new(7));
+        let lengths: Vec<usize> = first.split('-').map(str::len).collect();
+        assert_eq!(lengths, [8, 4, 4, 4, 12]);
+        assert_ne!(first, uid("shop", "a", Version::new(8)));
+        assert_ne!(first, uid("other", "a", Version::new(7)));
+    }
+}

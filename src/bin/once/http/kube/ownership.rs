@@ -1,0 +1,224 @@
+//! Field ownership and server-side apply.
+//!
+//! Every field that a client can set is a scalar in one of three maps, so a set of paths replaces
+//! Kubernetes' structured merge. Fields that `once` itself has set have no owner: a manifest that
+//! arrives after the first run takes them over without a conflict.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use serde_json::{Value, json};
+
+use super::error::KubeFailure;
+use crate::output::console;
+use crate::resource::API_VERSION;
+use crate::resource::kube_fields::{self, FieldManager, FieldOperation};
+
+const MAPS: [&str; 3] = [".metadata.annotations.", ".metadata.labels.", ".spec."];
+
+/// Where client-side apply records its last configuration.
+const LAST_APPLIED: &str = ".metadata.annotations.kubectl.kubernetes.io/last-applied-configuration";
+
+/// The values of an object's settable fields, by path.
+pub(super) type FieldValues = BTreeMap<String, Value>;
+
+pub(super) fn fields_of(object: &Value) -> FieldValues {
+    let mut fields = FieldValues::new();
+    for map in MAPS {
+        let entries = map_keys(map).fold(object, |value, key| &value[key]);
+        let entries = entries.as_object().into_iter().flatten();
+        let is_set =
+            |(key, value): &(&String, &Value)| !value.is_null() && *key != kube_fields::ANNOTATION;
+        let entry = |(key, value): (&String, &Value)| (format!("{map}{key}"), value.clone());
+        fields.extend(entries.filter(is_set).map(entry));
+    }
+    fields
+}
+
+fn map_keys(map: &str) -> impl Iterator<Item = &str> {
+    map.split('.').filter(|key| !key.is_empty())
+}
+
+/// Returns the keys that lead to a field. The last one may contain dots.
+fn keys(path: &str) -> impl Iterator<Item = &str> {
+    let split = |map| Some(map_keys(map).chain([path.strip_prefix(map)?]));
+    MAPS.into_iter().find_map(split).into_iter().flatten()
+}
+
+/// Sets a field, or removes it if `value` is null.
+fn set(object: &mut Value, path: &str, value: Value) {
+    let keys: Vec<_> = keys(path).collect();
+    let nest = |inner, key: &&str| json!({ *key: inner });
+    json_patch::merge(object, &keys.iter().rev().fold(value, nest));
+}
+
+/// The managers of one object.
+pub(super) struct Ownership(pub(super) Vec<FieldManager>);
+
+impl Ownership {
+    /// Gives `manager` the fields that its update has added or changed.
+    pub(super) fn update(&mut self, manager: &str, before: &FieldValues, after: &FieldValues) {
+        let changed = changed_paths(before, after);
+        self.retain(|path| after.contains_key(path) && !changed.contains(path));
+        if !changed.is_empty() {
+            let mut owned = self.take(manager, FieldOperation::Update);
+            owned.extend(changed);
+            self.insert(manager, FieldOperation::Update, owned);
+        }
+    }
+
+    /// Merges `config` into `live`, and removes the fields that only this manager's previous
+    /// configuration had.
+    pub(super) fn apply(
+        &mut self,
+        manager: &str,
+        live: &mut Value,
+        config: &Value,
+        force: bool,
+    ) -> Result<(), KubeFailure> {
+        let current = fields_of(live);
+        let applied = fields_of(config);
+        self.retain(|path| current.contains_key(path));
+        let changed = changed_paths(&current, &applied);
+        if !force {
+            self.check_conflicts(manager, &current, &changed)?;
+        }
+        let owned: BTreeSet<_> = applied.keys().cloned().collect();
+        let is_same =
+            |it: &FieldManager| it.is(manager, FieldOperation::Apply) && it.fields == owned;
+        // Repeating an apply must not change the time, and with it the resource version.
+        if !(changed.is_empty() && self.0.iter().any(is_same)) {
+            let previous = self.take(manager, FieldOperation::Apply);
+            self.retain(|path| !changed.contains(path));
+            self.insert(manager, FieldOperation::Apply, owned);
+            let is_unowned = |path: &&String| !self.0.iter().any(|it| it.fields.contains(*path));
+            for path in previous.iter().filter(is_unowned) {
+                set(live, path, Value::Null);
+            }
+        }
+        for (path, value) in applied {
+            set(live, &path, value);
+        }
+        // This lets kubectl go back to client-side apply.
+        if manager == "kubectl" && fields_of(live).contains_key(LAST_APPLIED) {
+            let mut last = config.clone();
+            if fields_of(&last).contains_key(LAST_APPLIED) {
+                set(&mut last, LAST_APPLIED, Value::Null);
+            }
+            set(live, LAST_APPLIED, format!("{last}\n").into());
+        }
+        Ok(())
+    }
+
+    fn check_conflicts(
+        &self,
+        manager: &str,
+        current: &FieldValues,
+        changed: &BTreeSet<String>,
+    ) -> Result<(), KubeFailure> {
+        // kubectl takes over what it has applied on the client, unless that was changed since.
+        let last = current.get(LAST_APPLIED).filter(|_| manager == "kubectl");
+        let last = last.and_then(|text| serde_json::from_str(text.as_str()?).ok());
+        let last = fields_of(&last.unwrap_or_default());
+        let is_own = |path: &String| {
+            last.get(path)
+                .is_some_and(|it| current.get(path) == Some(it))
+        };
+        let mut conflicts = BTreeMap::new();
+        let others = self.0.iter();
+        for other in others.filter(|it| !it.is(manager, FieldOperation::Apply)) {
+            let paths = other.fields.intersection(changed);
+            let paths: Vec<_> = paths.filter(|path| !is_own(path)).cloned().collect();
+            let owner = match other.operation {
+                FieldOperation::Apply => format!("{:?}", other.name),
+                FieldOperation::Update => format!("{:?} using {API_VERSION}", other.name),
+            };
+            if !paths.is_empty() {
+                conflicts.insert(owner, paths);
+            }
+        }
+        if conflicts.is_empty() {
+            return Ok(());
+        }
+        Err(KubeFailure::apply_conflicts(&conflicts))
+    }
+
+    fn retain(&mut self, keep: impl Fn(&String) -> bool) {
+        for manager in &mut self.0 {
+            manager.fields.retain(&keep);
+        }
+        self.0.retain(|manager| !manager.fields.is_empty());
+    }
+
+    fn take(&mut self, name: &str, operation: FieldOperation) -> BTreeSet<String> {
+        let entries = self.0.extract_if(.., |it| it.is(name, operation));
+        entries.flat_map(|entry| entry.fields).collect()
+    }
+
+    fn insert(&mut self, name: &str, operation: FieldOperation, fields: BTreeSet<String>) {
+        if !fields.is_empty() {
+            self.0.push(FieldManager {
+                name: name.into(),
+                operation,
+                time: Some(console::time(SystemTime::now())),
+                fields,
+            });
+        }
+        let order = |it: &FieldManager| (it.operation, it.time.clone(), it.name.clone());
+        self.0.sort_by_key(order);
+    }
+}
+
+fn changed_paths(before: &FieldValues, after: &FieldValues) -> BTreeSet<String> {
+    let changed = after.iter();
+    let changed = changed.filter(|(path, value)| before.get(*path) != Some(value));
+    changed.map(|(path, _)| path.clone()).collect()
+}
+
+/// Clients supply times, and one that Go cannot parse would break every list for other clients.
+fn canonical_time(text: &str) -> Option<String> {
+    let time = text.parse::<jiff::Timestamp>().ok()?;
+    let seconds = time.as_second().try_into().ok()?;
+    Some(console::time(UNIX_EPOCH + Duration::from_secs(seconds)))
+}
+
+/// Renders `metadata.managedFields`.
+pub(super) fn render(managers: &[FieldManager]) -> Value {
+    let entry = |manager: &FieldManager| {
+        let mut fields = json!({});
+        for path in &manager.fields {
+            *keys(path).fold(&mut fields, |set, key| &mut set[format!("f:{key}")]) = json!({});
+        }
+        json!({
+            "manager": manager.name,
+            "operation": manager.operation,
+            "apiVersion": API_VERSION,
+            "time": manager.time.as_deref().and_then(canonical_time),
+            "fieldsType": "FieldsV1",
+            "fieldsV1": fields,
+        })
+    };
+    managers.iter().map(entry).collect()
+}
+
+/// Parses `metadata.managedFields`, which kubectl, Helm and Flux rewrite when they move an object to
+/// server-side apply. `[{}]` clears it. Returns `None` if an entry is malformed.
+pub(super) fn parse(entries: &[Value]) -> Option<Vec<FieldManager>> {
+    let entry = |entry: &Value| {
+        let mut fields = BTreeSet::new();
+        for map in MAPS {
+            let set = map_keys(map).fold(&entry["fieldsV1"], |it, key| &it[format!("f:{key}")]);
+            let members = set.as_object().into_iter().flat_map(|it| it.keys());
+            let members = members.filter_map(|key| key.strip_prefix("f:"));
+            fields.extend(members.map(|key| format!("{map}{key}")));
+        }
+        Some(FieldManager {
+            name: entry["manager"].as_str()?.into(),
+            operation: serde_json::from_value(entry["operation"].clone()).ok()?,
+            time: entry["time"].as_str().and_then(canonical_time),
+            fields,
+        })
+    };
+    let entries = entries.iter().filter(|it| **it != json!({}));
+    entries.map(entry).collect()
+}

@@ -1,0 +1,107 @@
+//! The bodies of writes: objects in JSON or YAML, and the three kinds of patch.
+
+use hyper::HeaderMap;
+use hyper::header::CONTENT_TYPE;
+use json_patch::PatchOperation;
+use serde_json::Value;
+
+use super::error::KubeFailure;
+
+const OPERATIONS_MAX: usize = 1_000;
+
+/// Bounds of an object during a JSON patch, whose `copy` can double its size and its depth.
+const DEPTH_MAX: usize = 32;
+const SIZE_MAX: usize = 128 * 1024;
+
+pub(super) enum KubePatch {
+    /// RFC 7386.
+    Merge(Value),
+    /// RFC 6902.
+    Json(Vec<PatchOperation>),
+    /// Server-side apply.
+    Apply(Value),
+}
+
+impl KubePatch {
+    pub(super) fn parse(headers: &HeaderMap, body: &[u8]) -> Result<Self, KubeFailure> {
+        match media_type(headers) {
+            "application/merge-patch+json" => parse_json(body).map(Self::Merge),
+            "application/apply-patch+yaml" => parse_yaml(body).map(Self::Apply),
+            "application/json-patch+json" => {
+                let operations: Vec<_> = serde_json::from_slice(body)
+                    .map_err(|error| KubeFailure::bad(format!("invalid JSON patch: {error}")))?;
+                if operations.len() > OPERATIONS_MAX {
+                    let why = format!("a JSON patch has at most {OPERATIONS_MAX} operations");
+                    return Err(KubeFailure::bad(why));
+                }
+                Ok(Self::Json(operations))
+            }
+            _ => Err(KubeFailure::unknown_media_type()),
+        }
+    }
+}
+
+pub(super) fn apply_operations(
+    object: &mut Value,
+    operations: &[PatchOperation],
+    name: &str,
+) -> Result<(), KubeFailure> {
+    for (index, operation) in operations.iter().enumerate() {
+        let invalid = |why: &str| {
+            let why = format!(
+                "operation {index} at {:?}: {why}",
+                operation.path().as_str()
+            );
+            KubeFailure::invalid(name, "patch", &why)
+        };
+        let patched = json_patch::patch(object, std::slice::from_ref(operation));
+        patched.map_err(|error| invalid(&error.kind.to_string()))?;
+        if size(object, DEPTH_MAX).is_none_or(|size| size > SIZE_MAX) {
+            return Err(invalid("the result is too large"));
+        }
+    }
+    Ok(())
+}
+
+/// Returns roughly the bytes of `value`, or `None` if it is nested deeper than `depth`.
+fn size(value: &Value, depth: usize) -> Option<usize> {
+    let depth = depth.checked_sub(1)?;
+    let inner = match value {
+        Value::String(text) => Some(text.len()),
+        Value::Array(items) => items.iter().map(|item| size(item, depth)).sum(),
+        Value::Object(fields) => {
+            let field = |(name, item): (&String, _)| Some(name.len() + size(item, depth)?);
+            fields.iter().map(field).sum()
+        }
+        Value::Null | Value::Bool(_) | Value::Number(_) => Some(0),
+    };
+    Some(inner? + 2)
+}
+
+/// Parses the body of a POST or PUT.
+pub(super) fn parse_object(headers: &HeaderMap, body: &[u8]) -> Result<Value, KubeFailure> {
+    match media_type(headers) {
+        "application/yaml" => parse_yaml(body),
+        _ => parse_json(body),
+    }
+}
+
+fn media_type(headers: &HeaderMap) -> &str {
+    let value = headers.get(CONTENT_TYPE).and_then(|it| it.to_str().ok());
+    let without_parameters = value.and_then(|value| value.split(';').next());
+    without_parameters.unwrap_or_default().trim()
+}
+
+fn parse_json(body: &[u8]) -> Result<Value, KubeFailure> {
+    let parsed = serde_json::from_slice(body);
+    parsed.map_err(|error| KubeFailure::bad(format!("the body is no JSON: {error}")))
+}
+
+/// Most clients send JSON, whose escapes of surrogate pairs are not YAML.
+fn parse_yaml(body: &[u8]) -> Result<Value, KubeFailure> {
+    parse_json(body).or_else(|_| {
+        serde_saphyr::from_slice(body).map_err(|error| {
+            KubeFailure::bad(format!("the body is no YAML: {}", error.without_snippet()))
+        })
+    })
+}

@@ -1,0 +1,190 @@
+//! The forms of a response: whole objects, only their metadata, or the table of `kubectl get`.
+
+use std::time::{Duration, SystemTime};
+
+use hyper::header::{ACCEPT, HeaderMap};
+use raft_once::task::Status;
+use serde_json::{Value, json};
+
+use super::error::KubeFailure;
+use super::object::object;
+use super::options::QueryOptions;
+use crate::error::words;
+use crate::resource::{API_VERSION, KIND};
+
+const META_VERSION: &str = "meta.k8s.io/v1";
+
+/// In which form a client wants tasks.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Form {
+    Objects,
+    /// The garbage collector and the quota controller decode nothing else.
+    Metadata,
+    Table(RowObject),
+}
+
+/// What accompanies the cells of a row.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum RowObject {
+    None,
+    Metadata,
+    Object,
+}
+
+impl Form {
+    pub(super) fn of(headers: &HeaderMap, options: &QueryOptions) -> Result<Self, KubeFailure> {
+        let included = match options.one_of("includeObject", &["Metadata", "None", "Object"])? {
+            Some("None") => RowObject::None,
+            Some("Object") => RowObject::Object,
+            _ => RowObject::Metadata,
+        };
+        let accepted = headers.get(ACCEPT).and_then(|value| value.to_str().ok());
+        Ok(match accepted.unwrap_or_default() {
+            types if types.contains("as=Table") => Self::Table(included),
+            types if types.contains("as=PartialObjectMetadata") => Self::Metadata,
+            _ => Self::Objects,
+        })
+    }
+
+    /// One task.
+    pub(super) fn one(self, row: TableRow) -> Value {
+        match self {
+            Self::Objects => row.1,
+            Self::Metadata => partial(&row.1["metadata"]),
+            Self::Table(included) => {
+                let version = &row.1["metadata"]["resourceVersion"];
+                table(json!({ "resourceVersion": version }), vec![row], included)
+            }
+        }
+    }
+
+    /// A list of tasks, with the metadata of the list.
+    pub(super) fn list(self, metadata: Value, rows: Vec<TableRow>) -> Value {
+        let (kind, version) = match self {
+            Self::Table(included) => return table(metadata, rows, included),
+            Self::Metadata => ("PartialObjectMetadataList", META_VERSION),
+            Self::Objects => ("OnceList", API_VERSION),
+        };
+        let items: Value = rows.into_iter().map(|row| self.one(row)).collect();
+        json!({ "kind": kind, "apiVersion": version, "metadata": metadata, "items": items })
+    }
+
+    pub(super) fn bookmark(self, metadata: Value) -> Value {
+        match self {
+            Self::Objects => {
+                json!({ "kind": KIND, "apiVersion": API_VERSION, "metadata": metadata })
+            }
+            Self::Metadata => partial(&metadata),
+            Self::Table(included) => table(metadata, Vec::new(), included),
+        }
+    }
+}
+
+/// The cells of a task, and its object.
+pub(super) type TableRow = (Vec<Value>, Value);
+
+fn partial(metadata: &Value) -> Value {
+    json!({ "kind": "PartialObjectMetadata", "apiVersion": META_VERSION, "metadata": metadata })
+}
+
+fn table(metadata: Value, rows: Vec<TableRow>, included: RowObject) -> Value {
+    let rows = rows.into_iter().map(|(cells, object)| {
+        let object = match included {
+            RowObject::None => Value::Null,
+            RowObject::Metadata => partial(&object["metadata"]),
+            RowObject::Object => object,
+        };
+        json!({ "cells": cells, "object": object })
+    });
+    json!({
+        "kind": "Table",
+        "apiVersion": META_VERSION,
+        "metadata": metadata,
+        "columnDefinitions": columns(),
+        "rows": rows.collect::<Value>(),
+    })
+}
+
+fn columns() -> Value {
+    // Those with a priority appear with `-o wide`.
+    let columns = [
+        ("Name", "name", 0, "The name of the task."),
+        ("Phase", "", 0, "Pending, or Executed since its start."),
+        ("Executed", "", 0, "Whether the action was started."),
+        ("Executor", "", 0, "Who started it."),
+        ("Age", "", 0, "The time since the task was created."),
+        ("Outcome", "", 1, "How the action ended."),
+    ];
+    let columns = columns.map(|(name, format, priority, text)| {
+        json!({
+            "name": name,
+            "type": "string",
+            "format": format,
+            "description": text,
+            "priority": priority,
+        })
+    });
+    columns.into()
+}
+
+pub(super) fn row(namespace: &str, status: &Status) -> TableRow {
+    (cells(status), object(namespace, status))
+}
+
+fn cells(status: &Status) -> Vec<Value> {
+    let phase = if status.executed() {
+        "Executed"
+    } else {
+        "Pending"
+    };
+    let age = SystemTime::now().duration_since(status.created_at);
+    let outcome = status.outcome.as_ref().map(words);
+    vec![
+        status.name.clone().into(),
+        phase.into(),
+        status.executed().to_string().into(),
+        status.executor.clone().unwrap_or_default().into(),
+        age_in_words(age.unwrap_or_default()).into(),
+        outcome.unwrap_or_default().into(),
+    ]
+}
+
+/// As `kubectl` writes ages: one or two units, fewer when it is long ago.
+fn age_in_words(age: Duration) -> String {
+    let all = age.as_secs();
+    let (minutes, hours, days) = (all / 60, all / 3_600, all / 86_400);
+    let two = |large: u64, unit: &str, small: u64, small_unit: &str| match small {
+        0 => format!("{large}{unit}"),
+        _ => format!("{large}{unit}{small}{small_unit}"),
+    };
+    match () {
+        () if all < 120 => format!("{all}s"),
+        () if minutes < 10 => two(minutes, "m", all % 60, "s"),
+        () if hours < 3 => format!("{minutes}m"),
+        () if hours < 8 => two(hours, "h", minutes % 60, "m"),
+        () if hours < 48 => format!("{hours}h"),
+        () if days < 8 => two(days, "d", hours % 24, "h"),
+        () => format!("{days}d"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ages_have_one_or_two_units() {
+        for (seconds, text) in [
+            (0, "0s"),
+            (119, "119s"),
+            (125, "2m5s"),
+            (600, "10m"),
+            (4 * 3_600 + 60, "4h1m"),
+            (9 * 3_600 + 60, "9h"),
+            (50 * 3_600, "2d2h"),
+            (30 * 86_400 + 3_600, "30d"),
+        ] {
+            assert_eq!(age_in_words(Duration::from_secs(seconds)), text);
+        }
+    }
+}

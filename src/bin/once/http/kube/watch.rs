@@ -1,0 +1,225 @@
+//! `kubectl get -w`, `kubectl wait` and informers: filters the feed into one client's events.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::body::Body;
+use axum::response::{IntoResponse, Response};
+use futures::stream::unfold;
+use hyper::header::CONTENT_TYPE;
+use raft_once::task::Status;
+use raft_once::{GroupId, Version};
+use serde_json::{Value, json};
+use tokio::sync::broadcast;
+use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at, timeout_at};
+
+use super::KubeApi;
+use super::cache::{CacheChange, expiry_ms};
+use super::error::KubeFailure;
+use super::feed::{ChangeBatch, WatchStart};
+use super::namespaces::Namespaces;
+use super::object::object;
+use super::options::QueryOptions;
+use super::selector::Selector;
+use super::table::{Form, row};
+use super::watch_limit::WatchPermit;
+use crate::http::{LongAnswer, WATCH_S_MAX};
+
+const BOOKMARK_INTERVAL: Duration = Duration::from_secs(30);
+
+struct KubeWatch {
+    selector: Selector,
+    form: Form,
+    /// The namespaces whose events the client gets.
+    names: BTreeMap<GroupId, String>,
+    /// Set if the watch covers all namespaces.
+    namespaces: Option<Arc<Namespaces>>,
+    /// Groups that were no namespaces of Kubernetes when their events were due.
+    skipped: BTreeSet<GroupId>,
+    pending: VecDeque<CacheChange>,
+    /// With `pending` sent, the client knows everything up to this version.
+    version: Version,
+    batches: broadcast::Receiver<Arc<ChangeBatch>>,
+    /// Tasks that had expired by this time were not among the initial events.
+    hidden_until_ms: u64,
+    /// A bookmark is to mark the end of the initial events.
+    marks_initial_end: bool,
+    has_bookmarks: bool,
+    ticks: Interval,
+    _held: (WatchPermit, Option<Arc<()>>),
+}
+
+/// Starts a watch of one namespace, or of all.
+pub(super) async fn start(
+    api: &KubeApi,
+    namespace: Option<String>,
+    options: &QueryOptions,
+    form: Form,
+) -> Result<Response, KubeFailure> {
+    let selector = options.selector()?;
+    let seen = options.seen()?;
+    let start = options.watch_start()?;
+    // As in Kubernetes, 0 means no limit.
+    let seconds = options.number("timeoutSeconds")?.filter(|it| *it > 0);
+    let seconds = seconds.map_or(WATCH_S_MAX, |it| it.min(WATCH_S_MAX));
+    let namespaces = namespace.is_none().then(|| api.namespaces().cloned());
+    let namespaces = namespaces.transpose()?;
+    let permit = api.watch_limit.acquire(&api.who)?;
+
+    api.feed.catch_up(seen).await?;
+    let scope = namespace.as_deref().map(GroupId::of_tasks);
+    let subscription = api.feed.subscribe(scope, start).await?;
+    let mut ticks = interval_at(Instant::now() + BOOKMARK_INTERVAL, BOOKMARK_INTERVAL);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut watch = KubeWatch {
+        selector,
+        form,
+        names: scope.zip(namespace).into_iter().collect(),
+        namespaces,
+        skipped: BTreeSet::new(),
+        pending: VecDeque::new(),
+        version: seen.unwrap_or_default(),
+        batches: subscription.later,
+        hidden_until_ms: match start {
+            WatchStart::Existing => api.network.clock().now_ms(),
+            WatchStart::After(_) | WatchStart::Now => 0,
+        },
+        marks_initial_end: options.is_set("sendInitialEvents"),
+        has_bookmarks: options.is_set("allowWatchBookmarks"),
+        ticks,
+        _held: (permit, subscription.interest),
+    };
+    watch.resolve(subscription.groups.iter().copied()).await?;
+    watch.enqueue(&subscription.first).await?;
+    // A namespace that was deleted meanwhile has no name under which to report its tasks.
+    let is_emptied = |group| !subscription.groups.contains(group);
+    if watch.skipped.iter().any(is_emptied) {
+        return Err(KubeFailure::too_old());
+    }
+    Ok(respond(
+        watch,
+        Instant::now() + Duration::from_secs(seconds),
+    ))
+}
+
+fn respond(started: KubeWatch, deadline: Instant) -> Response {
+    let lines = unfold(Some(started), move |state| async move {
+        let mut watch = state?;
+        let (event, rest) = match timeout_at(deadline, watch.next()).await.ok()? {
+            Ok(event) => (event?, Some(watch)),
+            Err(failure) => (json!({ "type": "ERROR", "object": failure.status() }), None),
+        };
+        Some((Ok::<_, Infallible>(format!("{event}\n")), rest))
+    });
+    let headers = [(CONTENT_TYPE, "application/json")];
+    let mut response = (headers, Body::from_stream(lines)).into_response();
+    response.extensions_mut().insert(LongAnswer);
+    response
+}
+
+impl KubeWatch {
+    /// Returns the next event, or `None` if the client should resume with a new watch.
+    async fn next(&mut self) -> Result<Option<Value>, KubeFailure> {
+        loop {
+            while let Some(change) = self.pending.pop_front() {
+                if let Some(event) = self.event(&change) {
+                    return Ok(Some(event));
+                }
+            }
+            if std::mem::take(&mut self.marks_initial_end) {
+                let annotations = json!({ "k8s.io/initial-events-end": "true" });
+                return Ok(Some(self.bookmark(Some(annotations))));
+            }
+            tokio::select! {
+                batch = self.batches.recv() => match batch {
+                    Ok(batch) => self.enqueue(&batch).await?,
+                    Err(_) => return Ok(None),
+                },
+                _ = self.ticks.tick() => {
+                    self.resolve(self.skipped.clone()).await?;
+                    if self.has_bookmarks {
+                        return Ok(Some(self.bookmark(None)));
+                    }
+                }
+            }
+        }
+    }
+
+    async fn enqueue(&mut self, batch: &ChangeBatch) -> Result<(), KubeFailure> {
+        self.resolve(batch.changes.iter().map(|it| it.group))
+            .await?;
+        let changes = batch.changes.iter();
+        let in_scope = changes.filter(|change| self.names.contains_key(&change.group));
+        self.pending.extend(in_scope.cloned());
+        self.version = self.version.max(batch.version);
+        Ok(())
+    }
+
+    /// Learns the names of these groups, if the watch covers all namespaces.
+    async fn resolve(
+        &mut self,
+        groups: impl IntoIterator<Item = GroupId>,
+    ) -> Result<(), KubeFailure> {
+        let Some(namespaces) = &self.namespaces else {
+            return Ok(());
+        };
+        let is_new = |group: &GroupId| !self.names.contains_key(group);
+        let mut unnamed: BTreeSet<_> = groups.into_iter().filter(is_new).collect();
+        if unnamed.is_empty() {
+            return Ok(());
+        }
+        let names = namespaces.resolve(&unnamed).await?;
+        // The namespace was created after its tasks, whose events the client has missed.
+        if names.keys().any(|group| self.skipped.contains(group)) {
+            return Err(KubeFailure::expired("a namespace with tasks was created"));
+        }
+        unnamed.retain(|group| !names.contains_key(group));
+        self.skipped.extend(unnamed);
+        self.names.extend(names);
+        Ok(())
+    }
+
+    fn event(&self, change: &CacheChange) -> Option<Value> {
+        let namespace = self.names.get(&change.group)?;
+        let is_selected = |status: &&Status| {
+            expiry_ms(status).is_none_or(|at_ms| at_ms > self.hidden_until_ms)
+                && self.selector.matches(namespace, status)
+        };
+        let before = change.before.as_deref().filter(is_selected);
+        let after = change.after.as_deref();
+        let (kind, selected) = match (before, after.filter(is_selected)) {
+            (None, Some(status)) => ("ADDED", status),
+            (Some(_), Some(status)) => ("MODIFIED", status),
+            (Some(status), None) => return Some(self.deleted(namespace, status, change.version)),
+            (None, None) => {
+                let may_have_matched = |status: &&Status| {
+                    change.is_replayed && self.selector.matches_fields(namespace, status)
+                };
+                let status = after.filter(may_have_matched)?;
+                return Some(self.deleted(namespace, status, change.version));
+            }
+        };
+        Some(json!({ "type": kind, "object": self.form.one(row(namespace, selected)) }))
+    }
+
+    fn deleted(&self, namespace: &str, last: &Status, version: Version) -> Value {
+        let mut object = object(namespace, last);
+        object["metadata"]["resourceVersion"] = version.to_string().into();
+        // A row with only the name is how `kubectl get -w` shows the deletion.
+        let cells = vec![last.name.clone().into()];
+        json!({ "type": "DELETED", "object": self.form.one((cells, object)) })
+    }
+
+    fn bookmark(&self, annotations: Option<Value>) -> Value {
+        let mut metadata = json!({ "resourceVersion": self.version.to_string() });
+        if let Some(annotations) = annotations {
+            metadata["annotations"] = annotations;
+        }
+        json!({ "type": "BOOKMARK", "object": self.form.bookmark(metadata) })
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,62 @@
+//! Bounds the watches of a voter, and the share of them that one user can hold.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+
+use nix::sys::resource::{Resource, getrlimit};
+use raft_once::internal::sync::lock;
+
+use super::error::KubeFailure;
+
+const WATCHES_MAX: usize = 2_048;
+
+pub(super) struct WatchLimit {
+    total_max: usize,
+    user_max: usize,
+    by_user: Mutex<BTreeMap<String, usize>>,
+}
+
+pub(super) struct WatchPermit {
+    limit: Arc<WatchLimit>,
+    user: String,
+}
+
+impl WatchLimit {
+    /// `has_users`: an API server names the users. Otherwise all clients act as the voter.
+    pub(super) fn new(has_users: bool) -> Self {
+        // The voter stops if its storage cannot open a file, so watches get a quarter of them.
+        let files = getrlimit(Resource::RLIMIT_NOFILE).map_or(u64::MAX, |(soft, _)| soft);
+        let total_max = usize::try_from(files / 4).map_or(WATCHES_MAX, |it| it.min(WATCHES_MAX));
+        Self {
+            total_max,
+            user_max: if has_users { total_max / 4 } else { total_max },
+            by_user: Mutex::default(),
+        }
+    }
+
+    pub(super) fn acquire(self: &Arc<Self>, user: &str) -> Result<WatchPermit, KubeFailure> {
+        let mut by_user = lock(&self.by_user);
+        if by_user.values().sum::<usize>() >= self.total_max {
+            return Err(KubeFailure::too_many_watches(self.total_max, "in all"));
+        }
+        let count = by_user.entry(user.into()).or_default();
+        if *count >= self.user_max {
+            return Err(KubeFailure::too_many_watches(self.user_max, "per user"));
+        }
+        *count += 1;
+        Ok(WatchPermit {
+            limit: self.clone(),
+            user: user.into(),
+        })
+    }
+}
+
+impl Drop for WatchPermit {
+    fn drop(&mut self) {
+        let mut by_user = lock(&self.limit.by_user);
+        match by_user.get_mut(&self.user) {
+            Some(count) if *count > 1 => *count -= 1,
+            _ => drop(by_user.remove(&self.user)),
+        }
+    }
+}

@@ -1,0 +1,369 @@
+//! Creates and changes a task: POST, PUT and PATCH. Each write is conditional on the version that it
+//! was computed from, and is computed again if the task has changed meanwhile.
+
+use std::time::SystemTime;
+
+use axum::body::Bytes;
+use axum::extract::{FromRequestParts, Path};
+use axum::response::Response;
+use hyper::header::USER_AGENT;
+use hyper::http::request::Parts;
+use hyper::{HeaderMap, StatusCode};
+use raft_once::internal::state_machine::task::TaskSpec;
+use raft_once::internal::task::steps::Steps;
+use raft_once::task::{State, Status, TaskError};
+use rand::seq::IndexedRandom;
+use serde_json::{Value, json};
+
+use super::error::KubeFailure;
+use super::object::{SentObject, draft, object, uid};
+use super::options::{QueryOptions, Validation};
+use super::ownership::{FieldValues, Ownership, fields_of};
+use super::patch::{KubePatch, apply_operations, parse_object};
+use super::{KubeApi, OfUser, TRIES_MAX, read_task, tasks, warn};
+use crate::http::front_proxy::ForwardedFor;
+use crate::http::response;
+use crate::resource::kube_fields::KubeFields;
+use crate::task_steps::{self, TTL_NEEDS_UPGRADE};
+
+const MANAGER_BYTES_MAX: usize = 128;
+
+/// What Kubernetes appends to `generateName`: five of these, to a prefix of at most 58 bytes.
+const SUFFIX_ALPHABET: &[u8] = b"bcdfghjklmnpqrstvwxz2456789";
+const SUFFIX_LENGTH: usize = 5;
+const PREFIX_BYTES_MAX: usize = 58;
+
+type KubeResult = Result<Response, KubeFailure>;
+
+/// The options that all writes share.
+pub(super) struct WriteOptions {
+    /// From `fieldManager`.
+    manager: Option<String>,
+    /// The manager of an update that names none.
+    user_agent: String,
+    force: Option<bool>,
+    is_dry_run: bool,
+    validation: Validation,
+    is_forwarded: bool,
+}
+
+impl<S: Sync> FromRequestParts<S> for WriteOptions {
+    type Rejection = KubeFailure;
+
+    async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, KubeFailure> {
+        let query = QueryOptions::from_request_parts(parts, state).await?;
+        let manager = query.get("fieldManager");
+        if manager.is_some_and(|it| it.len() > MANAGER_BYTES_MAX || it.contains(char::is_control)) {
+            let why = "Invalid value: it has at most 128 bytes and no control characters";
+            return Err(KubeFailure::invalid("", "fieldManager", why));
+        }
+        let agent = parts.headers.get(USER_AGENT);
+        let agent = agent.and_then(|it| it.to_str().ok()?.split('/').next());
+        let agent = agent.filter(|it| !it.is_empty()).unwrap_or("unknown");
+        Ok(Self {
+            manager: manager.map(Into::into),
+            user_agent: agent.chars().take(MANAGER_BYTES_MAX).collect(),
+            force: query.flag("force"),
+            is_dry_run: query.is_dry_run()?,
+            validation: query.validation()?,
+            is_forwarded: parts.extensions.get::<ForwardedFor>().is_some(),
+        })
+    }
+}
+
+pub(super) async fn create(
+    OfUser(api): OfUser,
+    Path(namespace): Path<String>,
+    options: WriteOptions,
+    headers: HeaderMap,
+    body: Bytes,
+) -> KubeResult {
+    let mut body = parse_object(&headers, &body)?;
+    let write = TaskWrite::new(&api, &namespace, options);
+    let metadata = &body["metadata"];
+    let is_unnamed = metadata["name"].as_str().is_none_or(str::is_empty);
+    let prefix = metadata["generateName"].as_str().filter(|_| is_unnamed);
+    let prefix = prefix.filter(|it| !it.is_empty()).map(String::from);
+    let mut name = String::new();
+    for _ in 0..prefix.as_ref().map_or(1, |_| TRIES_MAX) {
+        if let Some(prefix) = &prefix {
+            body["metadata"]["name"] = generate_name(prefix).into();
+        }
+        let sent = SentObject::read(body.clone(), &namespace, None, write.options.validation)?;
+        name.clone_from(&sent.resource.metadata.name);
+        if let Some(response) = write.create(sent, None).await? {
+            return Ok(response);
+        }
+    }
+    Err(KubeFailure::exists(&name))
+}
+
+pub(super) async fn replace(
+    OfUser(api): OfUser,
+    Path((namespace, name)): Path<(String, String)>,
+    options: WriteOptions,
+    headers: HeaderMap,
+    body: Bytes,
+) -> KubeResult {
+    let body = parse_object(&headers, &body)?;
+    let write = TaskWrite::new(&api, &namespace, options);
+    write.edit(&name, |_| Ok(body.clone())).await
+}
+
+pub(super) async fn patch(
+    OfUser(api): OfUser,
+    Path((namespace, name)): Path<(String, String)>,
+    options: WriteOptions,
+    headers: HeaderMap,
+    body: Bytes,
+) -> KubeResult {
+    let write = TaskWrite::new(&api, &namespace, options);
+    match KubePatch::parse(&headers, &body)? {
+        KubePatch::Apply(config) => write.apply(&name, &config).await,
+        _ if write.options.force.is_some() => {
+            let why = "Forbidden: may not be specified for non-apply patch";
+            Err(KubeFailure::invalid(&name, "force", why))
+        }
+        KubePatch::Merge(patch) => {
+            let merge = |mut live| {
+                json_patch::merge(&mut live, &patch);
+                Ok(live)
+            };
+            write.edit(&name, merge).await
+        }
+        KubePatch::Json(operations) => {
+            let run = |mut live| apply_operations(&mut live, &operations, &name).map(|()| live);
+            write.edit(&name, run).await
+        }
+    }
+}
+
+fn generate_name(prefix: &str) -> String {
+    let prefix = &prefix[..prefix.floor_char_boundary(PREFIX_BYTES_MAX)];
+    let suffix = (0..SUFFIX_LENGTH).filter_map(|_| SUFFIX_ALPHABET.choose(&mut rand::rng()));
+    prefix
+        .chars()
+        .chain(suffix.map(|it| char::from(*it)))
+        .collect()
+}
+
+struct TaskWrite<'a> {
+    api: &'a KubeApi,
+    namespace: &'a str,
+    options: WriteOptions,
+}
+
+impl<'a> TaskWrite<'a> {
+    fn new(api: &'a KubeApi, namespace: &'a str, options: WriteOptions) -> Self {
+        Self {
+            api,
+            namespace,
+            options,
+        }
+    }
+
+    async fn edit(
+        &self,
+        name: &str,
+        change: impl Fn(Value) -> Result<Value, KubeFailure>,
+    ) -> KubeResult {
+        for _ in 0..TRIES_MAX {
+            let current = read_task(self.api, self.namespace, name).await?;
+            let current = current.ok_or_else(|| KubeFailure::missing(name))?;
+            let sent = self.read(change(object(self.namespace, &current))?, name)?;
+            if let Some(response) = self.update(current, sent, None).await? {
+                return Ok(response);
+            }
+        }
+        Err(KubeFailure::conflict(name))
+    }
+
+    async fn apply(&self, name: &str, config: &Value) -> KubeResult {
+        let Some(manager) = &self.options.manager else {
+            let why = "Required value: is required for apply patch";
+            return Err(KubeFailure::invalid(name, "fieldManager", why));
+        };
+        if !config["metadata"]["managedFields"].is_null() {
+            return Err(KubeFailure::bad("metadata.managedFields must be nil"));
+        }
+        let force = self.options.force.unwrap_or_default();
+        for _ in 0..TRIES_MAX {
+            let current = read_task(self.api, self.namespace, name).await?;
+            let live = current.as_ref().map(|it| object(self.namespace, it));
+            let managers = current.as_ref().map(|it| KubeFields::of(&it.metadata));
+            let mut ownership = Ownership(managers.unwrap_or_default().managers);
+            let mut merged = json!({ "metadata": {} });
+            if let Some(live) = live {
+                merged["spec"] = live["spec"].clone();
+                for field in ["labels", "annotations", "generateName"] {
+                    merged["metadata"][field] = live["metadata"][field].clone();
+                }
+            }
+            ownership.apply(manager, &mut merged, config, force)?;
+            // The rest of the configuration is validated like that of any other write.
+            let mut desired = config.clone();
+            overlay(&mut desired, merged);
+            let sent = self.read(desired, name)?;
+            let written = match current {
+                Some(current) => self.update(current, sent, Some(ownership)).await?,
+                // The client means an object that has gone.
+                None if sent.uid.is_some() => return Err(KubeFailure::conflict(name)),
+                None => self.create(sent, Some(ownership)).await?,
+            };
+            if let Some(response) = written {
+                return Ok(response);
+            }
+        }
+        Err(KubeFailure::conflict(name))
+    }
+
+    fn read(&self, body: Value, name: &str) -> Result<SentObject, KubeFailure> {
+        SentObject::read(body, self.namespace, Some(name), self.options.validation)
+    }
+
+    /// Returns `None` if the task exists.
+    async fn create(
+        &self,
+        mut sent: SentObject,
+        applied: Option<Ownership>,
+    ) -> Result<Option<Response>, KubeFailure> {
+        let name = sent.resource.metadata.name.clone();
+        if self.options.is_forwarded {
+            let namespaces = self.api.namespaces()?;
+            namespaces.admit(self.namespace, &name).await?;
+        }
+        let spec = sent.spec()?;
+        let blank = draft(&name, spec, &self.api.who);
+        let desired = self.desired(blank, &FieldValues::new(), &mut sent, applied)?;
+        sent.warn_of_creation();
+        let created = if self.options.is_dry_run {
+            if read_task(self.api, self.namespace, &name).await?.is_some() {
+                return Ok(None);
+            }
+            let mut object = object(self.namespace, &desired);
+            json_patch::merge(&mut object["metadata"], &json!({ "resourceVersion": null }));
+            object
+        } else {
+            let task = Steps::new(tasks(self.api, self.namespace), name.clone(), spec);
+            match task_steps::create(&task, spec, desired.metadata).await {
+                Ok(created) => object(self.namespace, &created),
+                Err(TaskError::Exists(_)) => return Ok(None),
+                Err(error) => return Err(KubeFailure::task(error, &name)),
+            }
+        };
+        let response = response::json(StatusCode::CREATED, &created);
+        Ok(Some(warn(response, &sent.warnings)))
+    }
+
+    /// Returns `None` if the task has changed since it was read.
+    async fn update(
+        &self,
+        current: Status,
+        mut sent: SentObject,
+        applied: Option<Ownership>,
+    ) -> Result<Option<Response>, KubeFailure> {
+        let name = &current.name;
+        let failed = |error| KubeFailure::task(error, name);
+        self.check_preconditions(&current, &sent)?;
+        if sent.spec()?.policy != current.policy {
+            let why = "Forbidden: field is immutable, except for ttl; deleting the task would \
+                       let it run again, so keep its policy, retries and backoff in the manifest";
+            return Err(KubeFailure::invalid(name, "spec", why));
+        }
+        let before = fields_of(&object(self.namespace, &current));
+        let mut desired = self.desired(current.clone(), &before, &mut sent, applied)?;
+        if desired.ttl != current.ttl {
+            let is_possible = task_steps::can_change_ttl(&self.api.network).await;
+            if !is_possible.map_err(failed)? {
+                let why = format!("Forbidden: field is immutable: {TTL_NEEDS_UPGRADE}");
+                return Err(KubeFailure::invalid(name, "spec", &why));
+            }
+            let warning = task_steps::expiry_warning(&desired, SystemTime::now());
+            sent.warnings.extend(warning);
+        }
+        if desired != current && !self.options.is_dry_run {
+            let tasks = tasks(self.api, self.namespace);
+            let task = Steps::new(tasks, name.clone(), TaskSpec::default());
+            match task_steps::update(&task, &current, &desired).await {
+                Ok(Some(updated)) => desired.version = updated.version,
+                Ok(None) | Err(TaskError::Missing) => return Ok(None),
+                Err(error) => return Err(failed(error)),
+            }
+        }
+        let response = super::ok(&object(self.namespace, &desired));
+        Ok(Some(warn(response, &sent.warnings)))
+    }
+
+    fn check_preconditions(&self, current: &Status, sent: &SentObject) -> Result<(), KubeFailure> {
+        let uid = uid(self.namespace, &current.name, current.generation);
+        // A watch reports abandonment under a later version than the task's own.
+        let is_claimed = matches!(current.state, State::Running | State::Abandoned);
+        let is_current = |seen| seen == current.version || (is_claimed && seen > current.version);
+        if sent.uid.as_ref().is_none_or(|it| *it == uid) && sent.seen.is_none_or(is_current) {
+            return Ok(());
+        }
+        Err(KubeFailure::conflict(&current.name))
+    }
+
+    /// Returns `current` with the TTL and metadata that it is to have. `applied` is the ownership
+    /// after a server-side apply; any other write takes the fields that differ from `before`.
+    fn desired(
+        &self,
+        current: Status,
+        before: &FieldValues,
+        sent: &mut SentObject,
+        applied: Option<Ownership>,
+    ) -> Result<Status, KubeFailure> {
+        let stored = KubeFields::of(&current.metadata);
+        let ttl = task_steps::ttl_of(sent.spec()?);
+        let mut fields = KubeFields {
+            spec_changes: stored
+                .spec_changes
+                .saturating_add((ttl != current.ttl).into()),
+            generate_name: sent.generate_name.clone(),
+            durations: sent.durations.clone(),
+            managers: Vec::new(),
+        };
+        let mut desired = current;
+        desired.ttl = ttl;
+        desired.metadata = sent.resource.metadata.kept();
+        let invalid = |why| KubeFailure::invalid(&sent.resource.metadata.name, "metadata", why);
+        desired.metadata.check().map_err(invalid)?;
+        let is_apply = applied.is_some();
+        let ownership = applied.unwrap_or_else(|| {
+            fields.store(&mut desired.metadata);
+            let after = fields_of(&object(self.namespace, &desired));
+            let mut updated = Ownership(sent.managers.clone().unwrap_or(stored.managers));
+            let manager = self.options.manager.as_ref();
+            updated.update(manager.unwrap_or(&self.options.user_agent), before, &after);
+            updated
+        });
+        fields.managers = ownership.0;
+        if !fields.store(&mut desired.metadata) {
+            let why = "the labels, annotations and managedFields of a task exceed 8,192 bytes";
+            if is_apply {
+                return Err(invalid(why));
+            }
+            sent.warnings
+                .push(format!("managedFields is dropped: {why}"));
+        }
+        Ok(desired)
+    }
+}
+
+/// Replaces the settable fields of `config` with those of `merged`. What has the wrong type stays,
+/// so that validation reports it.
+fn overlay(config: &mut Value, mut merged: Value) {
+    let replace = |target: &mut Value, key: &str, value: Value| {
+        let is_wrong = !(target[key].is_null() || target[key].is_object());
+        if let (Some(fields), false) = (target.as_object_mut(), is_wrong) {
+            fields.insert(key.into(), value);
+        }
+    };
+    replace(config, "spec", merged["spec"].take());
+    if let Some(metadata) = config.get_mut("metadata") {
+        for key in ["labels", "annotations", "generateName"] {
+            replace(metadata, key, merged["metadata"][key].take());
+        }
+    }
+}

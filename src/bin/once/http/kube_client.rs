@@ -1,0 +1,210 @@
+//! The API server of the Kubernetes cluster that this process is in, asked in the name of its
+//! service account.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use raft_once::internal::job::crypto;
+use reqwest::header::ACCEPT;
+use reqwest::redirect::Policy;
+use reqwest::{Client, StatusCode};
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject;
+use rustls::{ClientConfig, RootCertStore};
+use serde_json::Value;
+use url::form_urlencoded;
+
+use crate::error::Problem;
+
+/// Each pod has them.
+const HOST: &str = "KUBERNETES_SERVICE_HOST";
+const PORT: &str = "KUBERNETES_SERVICE_PORT";
+
+/// In the folder of a service account. The kubelet writes a new token in time.
+const TOKEN: &str = "token";
+const AUTHORITY: &str = "ca.crt";
+
+/// Says who forwards requests to servers behind the API server.
+const CONFIG_MAP: &str =
+    "/api/v1/namespaces/kube-system/configmaps/extension-apiserver-authentication";
+
+const NAMESPACES: &str = "/api/v1/namespaces";
+
+/// How many namespaces are asked for at once, and at most.
+const PAGE: usize = 500;
+const NAMESPACES_MAX: usize = 10_000;
+
+/// How long an answer may take, and be, in bytes.
+const WITHIN: Duration = Duration::from_secs(10);
+const ANSWER_BYTES_MAX: usize = 16 * 1024 * 1024;
+
+/// Asks for a list without the specs of its items.
+const METADATA_LIST: &str =
+    "application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1,application/json";
+
+#[derive(Debug, thiserror::Error)]
+pub(super) enum ApiServerError {
+    #[error("cannot read {}: {}", .0.display(), .1)]
+    Token(PathBuf, #[source] std::io::Error),
+    #[error("the API server is unreachable: {}", root_cause(.0))]
+    Unreachable(#[from] reqwest::Error),
+    #[error("{0}; apply apiservice.yaml with the voters' namespace in its bindings")]
+    Forbidden(String),
+    #[error("HTTP {0}: {1}")]
+    Status(StatusCode, String),
+    #[error("the response of the API server is too long")]
+    TooLong,
+    #[error("there are more than {NAMESPACES_MAX} namespaces")]
+    TooManyNamespaces,
+}
+
+pub(super) enum NamespacePhase {
+    Active,
+    Terminating,
+}
+
+pub(super) struct ApiServer {
+    client: Client,
+    url: String,
+    folder: PathBuf,
+}
+
+impl ApiServer {
+    /// `folder` is that of the service account.
+    pub(super) fn new(folder: &Path) -> Result<Self, Problem> {
+        let variable = |name: &str| {
+            std::env::var(name).map_err(|_| {
+                Problem::usage(format!(
+                    "--service-account is for pods of Kubernetes: the variable {name} is missing"
+                ))
+            })
+        };
+        let (host, port) = (variable(HOST)?, variable(PORT)?);
+        let host = if host.contains(':') {
+            format!("[{host}]")
+        } else {
+            host
+        };
+        let authority = folder.join(AUTHORITY);
+        let broken = |why: String| Problem::usage(format!("{}: {why}", authority.display()));
+        let pem = std::fs::read(&authority).map_err(|error| broken(error.to_string()))?;
+        let mut authorities = RootCertStore::empty();
+        for certificate in CertificateDer::pem_slice_iter(&pem) {
+            let certificate = certificate.map_err(|error| broken(error.to_string()))?;
+            let added = authorities.add(certificate);
+            added.map_err(|error| broken(error.to_string()))?;
+        }
+        let tls = ClientConfig::builder_with_provider(crypto::provider())
+            .with_safe_default_protocol_versions()
+            .map_err(|error| broken(error.to_string()))?
+            .with_root_certificates(authorities)
+            .with_no_client_auth();
+        let client = Client::builder()
+            .tls_backend_preconfigured(tls)
+            // The token is for this server alone.
+            .redirect(Policy::none())
+            .no_proxy()
+            .timeout(WITHIN)
+            .build();
+        Ok(Self {
+            client: client.map_err(|error| broken(error.to_string()))?,
+            url: format!("https://{host}:{port}"),
+            folder: folder.into(),
+        })
+    }
+
+    async fn get(&self, path: &str, accept: &str) -> Result<Value, ApiServerError> {
+        let file = self.folder.join(TOKEN);
+        let token = std::fs::read_to_string(&file);
+        let token = token.map_err(|error| ApiServerError::Token(file, error))?;
+        let request = self.client.get(format!("{}{path}", self.url));
+        let request = request.header(ACCEPT, accept).bearer_auth(token.trim());
+        let mut response = request.send().await?;
+        let mut body = Vec::new();
+        while let Some(chunk) = response.chunk().await? {
+            body.extend_from_slice(&chunk);
+            if body.len() > ANSWER_BYTES_MAX {
+                return Err(ApiServerError::TooLong);
+            }
+        }
+        let body: Value = serde_json::from_slice(&body).unwrap_or_default();
+        let message = body["message"].as_str().unwrap_or_default().to_owned();
+        match response.status() {
+            status if status.is_success() => Ok(body),
+            StatusCode::FORBIDDEN => Err(ApiServerError::Forbidden(message)),
+            status => Err(ApiServerError::Status(status, message)),
+        }
+    }
+
+    /// What it tells to all servers behind it.
+    pub(super) async fn front_proxy(&self) -> Result<Value, ApiServerError> {
+        let config_map = self.get(CONFIG_MAP, "application/json").await?;
+        Ok(config_map["data"].clone())
+    }
+
+    pub(super) async fn check_namespace_access(&self) -> Result<(), ApiServerError> {
+        let path = format!("{NAMESPACES}?limit=1");
+        self.get(&path, METADATA_LIST).await.map(drop)
+    }
+
+    /// The names of all namespaces, in order.
+    pub(super) async fn namespaces(&self) -> Result<Vec<String>, ApiServerError> {
+        Ok(self.list_namespaces("").await?.into_keys().collect())
+    }
+
+    /// Returns `None` if the namespace does not exist. This lists instead of getting, which is all
+    /// that the role of earlier releases allows.
+    pub(super) async fn namespace_phase(
+        &self,
+        name: &str,
+    ) -> Result<Option<NamespacePhase>, ApiServerError> {
+        // No namespace has a character that a selector would have to escape.
+        if name.contains(['\\', ',', '=', '!']) {
+            return Ok(None);
+        }
+        let selector = format!("metadata.name={name}");
+        Ok(self.list_namespaces(&selector).await?.remove(name))
+    }
+
+    async fn list_namespaces(
+        &self,
+        selector: &str,
+    ) -> Result<BTreeMap<String, NamespacePhase>, ApiServerError> {
+        let (mut namespaces, mut next) = (BTreeMap::new(), String::new());
+        loop {
+            let query = form_urlencoded::Serializer::new(String::new())
+                .append_pair("limit", &PAGE.to_string())
+                .append_pair("fieldSelector", selector)
+                .append_pair("continue", &next)
+                .finish();
+            let page = self
+                .get(&format!("{NAMESPACES}?{query}"), METADATA_LIST)
+                .await?;
+            for item in page["items"].as_array().into_iter().flatten() {
+                let phase = match item["metadata"]["deletionTimestamp"] {
+                    Value::Null => NamespacePhase::Active,
+                    _ => NamespacePhase::Terminating,
+                };
+                let name = item["metadata"]["name"].as_str();
+                namespaces.extend(name.map(|name| (name.to_owned(), phase)));
+            }
+            next = page["metadata"]["continue"].as_str().unwrap_or("").into();
+            if next.is_empty() {
+                return Ok(namespaces);
+            }
+            if namespaces.len() > NAMESPACES_MAX {
+                return Err(ApiServerError::TooManyNamespaces);
+            }
+        }
+    }
+}
+
+/// The outer errors only repeat the URL.
+fn root_cause(error: &reqwest::Error) -> String {
+    let mut cause: &dyn std::error::Error = error;
+    while let Some(inner) = cause.source() {
+        cause = inner;
+    }
+    cause.to_string()
+}

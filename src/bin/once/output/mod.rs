@@ -1,0 +1,7 @@
+//! What the command prints: messages, prompts and output formats.
+
+pub(crate) mod confirm;
+pub(crate) mod console;
+pub(crate) mod format;
+pub(crate) mod node_status;
+pub(crate) mod value_json;

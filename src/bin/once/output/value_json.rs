@@ -1,0 +1,73 @@
+//! Shows a value in the self-describing format as JSON, without knowing its type.
+//!
+//! What JSON lacks is approximated: byte strings become arrays, NaN and infinities become `null`, and
+//! a map key that is no string becomes its own JSON text.
+
+use std::fmt;
+
+use raft_once::internal::codec::{decode_value, is_self_describing};
+use serde::de::{Deserialize, Deserializer, MapAccess, SeqAccess, Visitor};
+use serde_json::{Map, Value};
+
+/// Returns a stored value as JSON, or `None` if only its type could decode it.
+pub(crate) fn of(encoded: &[u8]) -> Option<Value> {
+    let decoded = is_self_describing(encoded).then(|| decode_value::<AnyJson>(encoded))?;
+    decoded.ok().map(|json| json.0)
+}
+
+struct AnyJson(Value);
+
+impl<'de> Deserialize<'de> for AnyJson {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_any(AnyJsonVisitor).map(Self)
+    }
+}
+
+struct AnyJsonVisitor;
+
+macro_rules! scalars {
+    ($($method:ident: $type:ty),+) => {$(
+        fn $method<E>(self, value: $type) -> Result<Value, E> {
+            Ok(value.into())
+        }
+    )+};
+}
+
+impl<'de> Visitor<'de> for AnyJsonVisitor {
+    type Value = Value;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("any value")
+    }
+
+    scalars!(visit_bool: bool, visit_u64: u64, visit_i64: i64, visit_f32: f32, visit_f64: f64);
+    scalars!(visit_str: &str, visit_bytes: &[u8]);
+
+    fn visit_unit<E>(self) -> Result<Value, E> {
+        Ok(Value::Null)
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, mut seq: A) -> Result<Value, A::Error> {
+        let mut array = Vec::new();
+        while let Some(AnyJson(element)) = seq.next_element()? {
+            array.push(element);
+        }
+        Ok(array.into())
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Value, A::Error> {
+        let mut object = Map::new();
+        while let Some((AnyJson(key), AnyJson(value))) = map.next_entry()? {
+            let key = match key {
+                Value::String(text) => text,
+                other => other.to_string(),
+            };
+            // Each level of maps within keys doubles the escapes of the level below.
+            if key.len() > raft_once::internal::codec::VALUE_BYTES_CAP {
+                return Err(serde::de::Error::custom("a map key is too long to show"));
+            }
+            object.insert(key, value);
+        }
+        Ok(object.into())
+    }
+}

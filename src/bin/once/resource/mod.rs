@@ -1,0 +1,295 @@
+//! A task as a resource: what manifests say, and what `get -o yaml` prints.
+
+pub(crate) mod desired;
+pub(crate) mod kube_fields;
+pub(crate) mod manifest;
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use raft_once::internal::job::duration;
+use raft_once::internal::protocol::Process;
+use raft_once::internal::state_machine::task::{self, TaskSpec, check_name};
+use raft_once::task::{Failure, Outcome, Policy, Status};
+use serde::de::{Error as _, IgnoredAny};
+use serde::{Deserialize, Deserializer, Serialize};
+use serde_json::{Value, json};
+
+use crate::error::{Problem, words};
+use crate::output::console;
+
+pub(super) const API_VERSION: &str = "konductor.io/v1";
+pub(super) const KIND: &str = "Once";
+
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub(super) struct Resource {
+    #[serde(deserialize_with = "api_version")]
+    api_version: String,
+    #[serde(deserialize_with = "kind")]
+    kind: String,
+    pub(super) metadata: Metadata,
+    #[serde(default, deserialize_with = "checked")]
+    spec: SpecOf,
+    /// As it stood; of no meaning in a manifest.
+    #[serde(
+        default,
+        skip_serializing_if = "Option::is_none",
+        deserialize_with = "ignored"
+    )]
+    status: Option<Value>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub(super) struct Metadata {
+    #[serde(deserialize_with = "task_name")]
+    pub(super) name: String,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) namespace: Option<String>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(super) labels: BTreeMap<String, String>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(super) annotations: BTreeMap<String, String>,
+    /// These are known of a task that exists, and mean nothing in a manifest.
+    #[serde(default, skip_serializing)]
+    uid: IgnoredAny,
+    #[serde(default, skip_serializing)]
+    resource_version: IgnoredAny,
+    #[serde(default, skip_serializing)]
+    creation_timestamp: IgnoredAny,
+    #[serde(default, skip_serializing)]
+    generation: IgnoredAny,
+    #[serde(default, skip_serializing)]
+    managed_fields: IgnoredAny,
+    #[serde(default, skip_serializing)]
+    self_link: IgnoredAny,
+    /// Kubernetes keeps these, and `once` does not.
+    #[serde(default, skip_serializing)]
+    finalizers: IgnoredAny,
+    #[serde(default, skip_serializing)]
+    owner_references: IgnoredAny,
+    #[serde(default, skip_serializing)]
+    generate_name: IgnoredAny,
+}
+
+impl Metadata {
+    fn of(namespace: &str, status: &Status) -> Self {
+        Self {
+            name: status.name.clone(),
+            namespace: Some(namespace.into()),
+            labels: status.metadata.labels.clone(),
+            annotations: kube_fields::visible(&status.metadata.annotations),
+            ..Self::default()
+        }
+    }
+
+    /// What is kept with the task.
+    pub(super) fn kept(&self) -> task::TaskMetadata {
+        task::TaskMetadata {
+            labels: self.labels.clone(),
+            annotations: kube_fields::visible(&self.annotations),
+        }
+    }
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+struct SpecOf {
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    ttl: Option<Long>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    policy: Option<NamedSpec>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    retries: Option<u32>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    backoff: Option<Long>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    backoff_max: Option<Long>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+enum NamedSpec {
+    AtMostOnce,
+    AtLeastOnce,
+}
+
+/// A duration in words.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct Long(Duration);
+
+impl Serialize for Long {
+    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_str(&duration::format(self.0))
+    }
+}
+
+impl<'de> Deserialize<'de> for Long {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let text = String::deserialize(deserializer)?;
+        duration::parse(&text).map(Self).map_err(D::Error::custom)
+    }
+}
+
+fn exactly<'de, D: Deserializer<'de>>(
+    deserializer: D,
+    what: &str,
+    wanted: &str,
+) -> Result<String, D::Error> {
+    let found = String::deserialize(deserializer)?;
+    if found == wanted {
+        Ok(found)
+    } else {
+        Err(D::Error::custom(format!(
+            "{what} is {found:?}, and only {wanted} can be applied"
+        )))
+    }
+}
+
+fn api_version<'de, D: Deserializer<'de>>(deserializer: D) -> Result<String, D::Error> {
+    exactly(deserializer, "apiVersion", API_VERSION)
+}
+
+fn kind<'de, D: Deserializer<'de>>(deserializer: D) -> Result<String, D::Error> {
+    exactly(deserializer, "kind", KIND)
+}
+
+fn task_name<'de, D: Deserializer<'de>>(deserializer: D) -> Result<String, D::Error> {
+    let name = String::deserialize(deserializer)?;
+    check_name(&name).map_err(D::Error::custom)?;
+    Ok(name)
+}
+
+fn checked<'de, D: Deserializer<'de>>(deserializer: D) -> Result<SpecOf, D::Error> {
+    let spec = SpecOf::deserialize(deserializer)?;
+    spec.resolve().map_err(D::Error::custom)?;
+    Ok(spec)
+}
+
+fn ignored<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Value>, D::Error> {
+    IgnoredAny::deserialize(deserializer)?;
+    Ok(None)
+}
+
+impl Resource {
+    pub(super) fn of(namespace: &str, status: &Status) -> Self {
+        let mut spec = SpecOf {
+            ttl: status.ttl.map(Long),
+            // Always there: for `kubectl apply`, a field that is gone has changed.
+            policy: Some(NamedSpec::AtMostOnce),
+            ..SpecOf::default()
+        };
+        if let Policy::AtLeastOnce {
+            retries_max,
+            backoff_first_ms,
+            backoff_max_ms,
+        } = status.policy
+        {
+            let long = |ms| Some(Long(Duration::from_millis(ms)));
+            spec.policy = Some(NamedSpec::AtLeastOnce);
+            spec.retries = Some(retries_max);
+            spec.backoff = long(backoff_first_ms);
+            spec.backoff_max = long(backoff_max_ms);
+        }
+        Self {
+            api_version: API_VERSION.into(),
+            kind: KIND.into(),
+            metadata: Metadata::of(namespace, status),
+            spec,
+            status: Some(status_of(status)),
+        }
+    }
+
+    /// Adds what runs for it now.
+    pub(super) fn with_process(mut self, process: Option<Process>) -> Self {
+        if let (Some(status), Some(process)) = (&mut self.status, process) {
+            status["pid"] = process.pid.into();
+            status["command"] = process.command.into();
+        }
+        self
+    }
+
+    pub(super) fn spec(&self) -> Result<TaskSpec, Problem> {
+        let spec = self.spec.resolve();
+        spec.map_err(|reason| Problem::usage(format!("{}: {reason}", self.metadata.name)))
+    }
+}
+
+impl SpecOf {
+    fn resolve(&self) -> Result<TaskSpec, String> {
+        let has_retries =
+            self.retries.is_some() || self.backoff.is_some() || self.backoff_max.is_some();
+        let policy = match self.policy {
+            Some(NamedSpec::AtLeastOnce) => {
+                let ms = |long: Option<Long>, default: u64| {
+                    long.map_or(default, |long| long.0.as_millis() as u64)
+                };
+                Policy::AtLeastOnce {
+                    retries_max: self.retries.unwrap_or(3),
+                    backoff_first_ms: ms(self.backoff, 1_000),
+                    backoff_max_ms: ms(self.backoff_max, 300_000),
+                }
+            }
+            _ if has_retries => {
+                return Err("retries and backoff belong to policy: AtLeastOnce".into());
+            }
+            _ => Policy::AtMostOnce,
+        };
+        let ttl_ms = self.ttl.map(|ttl| ttl.0.as_millis() as u64);
+        let spec = TaskSpec { policy, ttl_ms };
+        spec.check()?;
+        Ok(spec)
+    }
+}
+
+fn status_of(status: &Status) -> Value {
+    let (exit_code, error) = match &status.outcome {
+        None => (None, None),
+        Some(Outcome::Succeeded { code } | Outcome::Failed(Failure::Exit(code))) => {
+            (Some(code), None)
+        }
+        Some(outcome) => (None, Some(words(outcome))),
+    };
+    let conditions = status.conditions().into_iter().map(|condition| {
+        let since = match condition.kind {
+            "Executed" => status.executed_at,
+            "Complete" | "Failed" | "Abandoned" if condition.holds => {
+                status.ended_at.or(status.executed_at)
+            }
+            _ => None,
+        };
+        json!({
+            "type": condition.kind,
+            "status": if condition.holds { "True" } else { "False" },
+            "reason": condition.reason,
+            "message": condition.message,
+            "lastTransitionTime": console::time(since.unwrap_or(status.created_at)),
+        })
+    });
+    let executed = status.executed();
+    let mut fields = json!({
+        "executed": executed,
+        "executor": status.executor,
+        "executedAt": status.executed_at.map(console::time),
+        "phase": if executed { "Executed" } else { "Pending" },
+        "state": console::word_of(status.state).0,
+        "attempt": status.attempt,
+        "endedAt": status.ended_at.map(console::time),
+        "exitCode": exit_code,
+        "error": error,
+        "resolvedBy": status.resolved_by,
+        "createdBy": status.created_by,
+        "createdAt": console::time(status.created_at),
+        "generation": status.generation.as_u64(),
+        "version": status.version.as_u64(),
+        "conditions": conditions.collect::<Value>(),
+    });
+    if let Some(fields) = fields.as_object_mut() {
+        fields.retain(|_, value| !value.is_null());
+    }
+    fields
+}
+
+pub(super) fn yaml(resource: &Resource) -> Result<String, Problem> {
+    serde_saphyr::to_string(resource).map_err(|error| Problem::usage(error.to_string()))
+}
