@@ -10,9 +10,9 @@ use tokio::time::sleep;
 use super::document::{self, JobDocument};
 use super::schedule::timestamp;
 use super::{JobId, JobsError, Status};
-use crate::engine::client::NoAnswer;
+use crate::engine::client::{JobStepResponse, NoAnswer};
 use crate::engine::protocol::{
-    Ask, JobMore, JobSeen, JobWorkers, JobsAnswer, JobsQuery, NotificationPage, Response,
+    Ask, JobMore, JobSeen, JobWorkers, JobsAnswer, JobsQuery, NotificationPage,
 };
 use crate::engine::state_machine::job::{
     Action, JobCommand, JobRefusal, JobReply, JobStep, QUEUE_LEVEL,
@@ -183,10 +183,7 @@ impl JobsLeader {
 
     pub(super) async fn query(&self, query: JobsQuery) -> Result<JobsAnswer, NoAnswer> {
         let group = self.group();
-        let answer = match self.hold.ask(Ask::Jobs { group, query }).await? {
-            Response::Jobs(answer) => answer,
-            _ => return Err(NoAnswer::Offline),
-        };
+        let answer = self.hold.ask(Ask::Jobs { group, query }).await?;
         if let JobsAnswer::Seen { version, .. } | JobsAnswer::Page { version, .. } = &answer {
             self.hold.observe_version(*version, None);
         }
@@ -204,12 +201,11 @@ impl JobsLeader {
     /// Commits a step, the same one until it is answered or time is up.
     pub(super) async fn step(&self, command: JobCommand) -> Result<JobStepped, NoAnswer> {
         match self.hold.commit(Op::JobStep(command)).await? {
-            Response::Committed { reply, .. } => {
+            JobStepResponse::Committed(reply) => {
                 self.hold.observe_version(reply.version, None);
                 reply.job.map(JobStepped::Taken).ok_or(NoAnswer::Offline)
             }
-            Response::Jobs(JobsAnswer::NotYet { wait_ms }) => Ok(JobStepped::NotYet { wait_ms }),
-            _ => Err(NoAnswer::Offline),
+            JobStepResponse::NotYet { wait_ms } => Ok(JobStepped::NotYet { wait_ms }),
         }
     }
 

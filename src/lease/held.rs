@@ -9,7 +9,7 @@ use tokio::time::Instant;
 use super::error::invalid;
 use super::session::Session;
 use super::{LeaseError, LeaseOptions, Leases};
-use crate::engine::protocol::{LeasesAnswer, Response};
+use crate::engine::client::AcquireResponse;
 use crate::engine::state_machine::Op;
 use crate::engine::state_machine::lease::{
     Acquire, LeaseCommand, LeaseStanding, LeaseStep, check_holder, check_ttl,
@@ -71,13 +71,12 @@ impl Lease {
             };
             let sent = Instant::now();
             let (version, standing) = match hold.commit(Op::Lease(command)).await? {
-                Response::Leases(LeasesAnswer::Asked { version, standing }) => (version, standing),
+                AcquireResponse::Processed(version, standing) => (version, standing),
                 // The leader has given this session up.
-                Response::Leases(LeasesAnswer::Renewed(_)) => {
+                AcquireResponse::SessionExpired => {
                     lease.session.life.give_up();
                     continue;
                 }
-                _ => return Err(LeaseError::Offline),
             };
             hold.observe_version(version, None);
             if let LeaseStanding::Acquired(token) = standing {

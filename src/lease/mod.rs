@@ -122,8 +122,8 @@ use std::ops::{ControlFlow, Range};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
-use crate::engine::client::NoAnswer;
-use crate::engine::protocol::{AsOf, LeasesAnswer, Response, StateQuery};
+use crate::engine::client::{LeasePageResponse, NoAnswer};
+use crate::engine::protocol::{AsOf, StateQuery};
 use crate::engine::state_machine::Place;
 use crate::engine::state_machine::lease::{self, check_lease_name};
 use crate::executor::sleep;
@@ -508,14 +508,11 @@ impl Leases {
             let query = StateQuery::Leases { group, from: name };
             let as_of = first.map_or(as_of, AsOf::AtLeast);
             let page = self.hold().read(as_of, query).await?;
-            let Response::Leases(LeasesAnswer::Page {
+            let LeasePageResponse {
                 version,
                 leases,
                 next,
-            }) = page
-            else {
-                return Err(NoAnswer::Offline);
-            };
+            } = page;
             first.get_or_insert(version);
             all.extend(leases);
             from = next.filter(|next| goes_on(next));

@@ -15,7 +15,8 @@ use tokio::time::Instant;
 
 use super::error::invalid;
 use super::{Holder, LeaseError, Leases};
-use crate::engine::protocol::{AsOf, Ask, LeasesAnswer, LeasesQuery, Response};
+use crate::engine::client::RenewResponse;
+use crate::engine::protocol::{AsOf, Ask, LeasesAnswer, LeasesQuery};
 use crate::engine::state_machine::Op;
 use crate::engine::state_machine::lease::{
     Acquire, HeldLease, LeaseCommand, LeaseStanding, LeaseStep, SessionId, check_holder,
@@ -238,10 +239,8 @@ impl RemoteHolder {
     async fn renew(&self, session: SessionId) -> Result<bool, LeaseError> {
         let hold = self.leases.hold();
         let (group, query) = (hold.group(), LeasesQuery::Renew(session));
-        match hold.ask(Ask::Leases { group, query }).await? {
-            Response::Leases(LeasesAnswer::Renewed(goes_on)) => Ok(goes_on),
-            _ => Err(LeaseError::Offline),
-        }
+        let RenewResponse(is_alive) = hold.ask(Ask::Leases { group, query }).await?;
+        Ok(is_alive)
     }
 
     /// Acquires a lease that was free at this version, or that this program held otherwise. `None`:
@@ -264,13 +263,12 @@ impl RemoteHolder {
             .commit(Op::Lease(LeaseCommand { session, step }))
             .await?
         {
-            Response::Leases(LeasesAnswer::Asked { standing, .. }) => match standing {
+            LeasesAnswer::Asked { standing, .. } => match standing {
                 LeaseStanding::Acquired(token) => Ok(Some(token)),
                 LeaseStanding::Free => Err(LeaseError::Full),
                 LeaseStanding::Held | LeaseStanding::Changed => Ok(None),
             },
-            Response::Leases(_) => Ok(None),
-            _ => Err(LeaseError::Offline),
+            _ => Ok(None),
         }
     }
 

@@ -19,8 +19,8 @@ use futures::stream::FuturesUnordered;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use crate::engine::client::NoAnswer;
-use crate::engine::protocol::{Ask, LeasesAnswer, LeasesQuery, Response};
+use crate::engine::client::{NoAnswer, RenewResponse};
+use crate::engine::protocol::{Ask, LeasesQuery};
 use crate::engine::state_machine::Op;
 use crate::engine::state_machine::lease::{LeaseCommand, LeaseStep, SessionId};
 use crate::executor::{sleep, sleep_until};
@@ -179,10 +179,8 @@ impl Life {
     async fn ask(&self) -> Result<bool, NoAnswer> {
         let group = self.hold.group();
         let query = LeasesQuery::Renew(self.id);
-        match self.hold.ask(Ask::Leases { group, query }).await? {
-            Response::Leases(LeasesAnswer::Renewed(goes_on)) => Ok(goes_on),
-            _ => Err(NoAnswer::Offline),
-        }
+        let RenewResponse(is_alive) = self.hold.ask(Ask::Leases { group, query }).await?;
+        Ok(is_alive)
     }
 
     /// Resolves when its leases may not be relied on any more.

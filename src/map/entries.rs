@@ -8,8 +8,8 @@ use serde::de::DeserializeOwned;
 
 use super::key::{MapKey, key_of};
 use super::value_of;
-use crate::engine::client::NoAnswer;
-use crate::engine::protocol::{AsOf, Response, StateQuery};
+use crate::engine::client::SlotsResponse;
+use crate::engine::protocol::{AsOf, StateQuery};
 use crate::engine::state_machine::{Decided, Range};
 use crate::once::ReadError;
 use crate::subscription::{PlaceHandle, stream_of};
@@ -60,11 +60,10 @@ impl EntryPages {
             // The voter that answers may have been away, and another one may answer next.
             let page = StateQuery::Page { group, range };
             match self.hold.read(AsOf::Now, page).await {
-                Ok(Response::Page { slots, next }) => {
+                Ok(SlotsResponse { slots, next }) => {
                     self.page = slots.into();
                     self.next = next;
                 }
-                Ok(_) => return Some(Err(NoAnswer::Offline.into())),
                 Err(error) => return Some(Err(error.into())),
             }
         }

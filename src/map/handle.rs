@@ -11,8 +11,8 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::codec::DecodeError;
-use crate::engine::client::NoAnswer;
-use crate::engine::protocol::{AsOf, Response, StateQuery};
+use crate::engine::client::CountResponse;
+use crate::engine::protocol::{AsOf, PlaceState, StateQuery};
 use crate::engine::state_machine::{Place, Record, SlotKey};
 use crate::id::{GroupId, StoreId, Version};
 use crate::node::Network;
@@ -255,13 +255,9 @@ where
 
     async fn record(&self, key: &K, as_of: AsOf) -> Result<Option<Arc<Record>>, ReadError> {
         let place = Place::new(self.group_id(), slot_of(key).map_err(ReadError::Key)?);
-        match self.hold().read(as_of, StateQuery::Place(place)).await? {
-            Response::Place(standing) => {
-                self.hold().observe_version(standing.version, None);
-                Ok(standing.record)
-            }
-            _ => Err(NoAnswer::Offline.into()),
-        }
+        let standing: PlaceState = self.hold().read(as_of, StateQuery::Place(place)).await?;
+        self.hold().observe_version(standing.version, None);
+        Ok(standing.record)
     }
 
     /// How many slots are decided. It may be stale.
@@ -271,10 +267,8 @@ where
     /// [`ReadError::Offline`], [`ReadError::NetworkDown`].
     pub async fn len(&self) -> Result<u64, ReadError> {
         let count = StateQuery::Count(self.group_id());
-        match self.hold().read_seen(count).await? {
-            Response::Count(count) => Ok(count),
-            _ => Err(NoAnswer::Offline.into()),
-        }
+        let CountResponse(count) = self.hold().read_seen(count).await?;
+        Ok(count)
     }
 
     /// Whether no slot is decided. It may be stale.

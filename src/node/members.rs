@@ -5,10 +5,10 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::Network;
-use crate::engine::client::{NoAnswer, from_no_answer};
+use crate::engine::client::{FromResponse, MembersResponse, NoAnswer, from_no_answer};
 use crate::engine::peer::bootstrap::{MOST_LOST, have_most_lost};
 use crate::engine::peer::{Denied, VoterListError};
-use crate::engine::protocol::{Ask, MemberStatus, MembersAsk, Response};
+use crate::engine::protocol::{Ask, MemberStatus, MembersAsk};
 use crate::engine::raft::MembersRefused;
 use crate::executor::sleep;
 
@@ -111,9 +111,7 @@ pub(super) async fn ask(
     let deadline = Instant::now() + network.write_timeout();
     let asked = network.client().ask(Ask::Members(ask), deadline);
     let answer = network.down().run_until_cancelled(asked).await;
-    match answer.unwrap_or(Err(NoAnswer::NetworkDown))? {
-        Response::Members(members) => Ok(members),
-        Response::MembersRefused(refused) => Err(refused.into()),
-        _ => Err(MembersError::Offline),
-    }
+    let response = answer.unwrap_or(Err(NoAnswer::NetworkDown))?;
+    let MembersResponse(members) = MembersResponse::from_response(response)?;
+    Ok(members?)
 }

@@ -9,12 +9,12 @@ use tokio::time::Instant;
 use super::health::VoterHealth;
 use super::start::Node;
 use super::{MembersError, Network};
-use crate::engine::client::NoAnswer;
+use crate::engine::client::{FromResponse, NoAnswer, ReadIndexResponse};
 use crate::engine::peer::bootstrap::{
     MOST_LOST, Waiting, guest_remedy, have_most_lost, is_bootstrapping, seen_by_observer,
 };
 use crate::engine::peer::{Links, Peer};
-use crate::engine::protocol::{Ask, Response};
+use crate::engine::protocol::Ask;
 use crate::executor::{boxed_in_runtime, timeout};
 use crate::id::{GroupId, NodeId, Version};
 use crate::limits::Limits;
@@ -131,11 +131,10 @@ impl NetworkStatus {
         let probe = async {
             // The leader's index is needed because voters of older releases report none.
             let deadline = Instant::now() + network.write_timeout();
-            let committed = match network.client().ask(Ask::ReadIndex, deadline).await {
-                Ok(Response::ReadIndex(index)) => Ok(index.as_u64()),
-                Ok(_) => Err(NoAnswer::Offline),
-                Err(error) => Err(error),
-            };
+            let response = network.client().ask(Ask::ReadIndex, deadline).await;
+            let committed = response
+                .and_then(ReadIndexResponse::from_response)
+                .map(|ReadIndexResponse(index)| index.as_u64());
             network
                 .node
                 .health

@@ -6,7 +6,9 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use tokio::time::Instant;
 
 use super::Network;
-use crate::engine::client::{NoAnswer, from_no_answer};
+use crate::engine::client::{
+    CommitResponse, FromResponse, NoAnswer, SlotsResponse, from_no_answer,
+};
 use crate::engine::peer::{
     Denied, Links, Refusal, ScopeError, Ticket, TicketScope, check_shown_ticket,
 };
@@ -90,9 +92,7 @@ pub(super) async fn list(network: &Network) -> Result<Vec<TicketStatus>, Tickets
         let group = tickets::group();
         let query = StateQuery::Page { group, range: from };
         let as_of = AsOf::Now;
-        let Response::Page { slots, next } = ask(network, Ask::Read { as_of, query }).await? else {
-            return Err(TicketsError::Offline);
-        };
+        let SlotsResponse { slots, next } = ask(network, Ask::Read { as_of, query }).await?;
         for (slot, record) in slots {
             let Some((name, is_revoked)) = tickets::ticket_of(&slot) else {
                 continue;
@@ -130,21 +130,20 @@ pub(super) async fn revoke(network: &Network, name: &str) -> Result<(), TicketsE
     };
     let deadline = Instant::now() + network.write_timeout();
     let proposed = network.client().propose(tickets::group(), op, deadline);
-    match answer(network, proposed).await? {
-        Response::Committed { .. } => Ok(()),
-        _ => Err(TicketsError::Offline),
-    }
+    let CommitResponse { .. } = answer(network, proposed).await?;
+    Ok(())
 }
 
-async fn ask(network: &Network, ask: Ask) -> Result<Response, TicketsError> {
+async fn ask<R: FromResponse>(network: &Network, ask: Ask) -> Result<R, TicketsError> {
     let deadline = Instant::now() + network.write_timeout();
     answer(network, network.client().ask(ask, deadline)).await
 }
 
-async fn answer(
+async fn answer<R: FromResponse>(
     network: &Network,
     asked: impl Future<Output = Result<Response, NoAnswer>>,
-) -> Result<Response, TicketsError> {
+) -> Result<R, TicketsError> {
     let answer = network.down().run_until_cancelled(asked).await;
-    Ok(answer.unwrap_or(Err(NoAnswer::NetworkDown))?)
+    let response = answer.unwrap_or(Err(NoAnswer::NetworkDown))?;
+    Ok(R::from_response(response)?)
 }

@@ -6,9 +6,9 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::Network;
-use crate::engine::client::{NoAnswer, from_no_answer};
+use crate::engine::client::{FromResponse, NoAnswer, from_no_answer};
 use crate::engine::peer::Denied;
-use crate::engine::protocol::{Ask, MembersAsk, Response};
+use crate::engine::protocol::{Ask, Levels, MembersAsk};
 use crate::engine::state_machine::level::{FIRST, LEVEL};
 use crate::executor::{sleep, timeout};
 
@@ -140,13 +140,11 @@ async fn ask(network: &Network, ask: MembersAsk) -> Result<UpgradeStatus, Upgrad
     let deadline = Instant::now() + network.write_timeout();
     let asked = network.client().ask(Ask::Members(ask), deadline);
     let answer = network.down().run_until_cancelled(asked).await;
-    match answer.unwrap_or(Err(NoAnswer::NetworkDown))? {
-        Response::Levels(levels) => Ok(UpgradeStatus {
-            level: levels.network,
-            voters: levels.members.into_iter().collect(),
-        }),
-        _ => Err(UpgradeError::Offline),
-    }
+    let levels = Levels::from_response(answer.unwrap_or(Err(NoAnswer::NetworkDown))?)?;
+    Ok(UpgradeStatus {
+        level: levels.network,
+        voters: levels.members.into_iter().collect(),
+    })
 }
 
 /// What the voters have told this node when they were linked.

@@ -7,7 +7,8 @@ use futures::stream::{BoxStream, StreamExt, unfold};
 use tokio::time::Instant;
 
 use super::ReadError;
-use crate::engine::protocol::{AsOf, Response, StateQuery};
+use crate::engine::client::{CellsResponse, FromResponse};
+use crate::engine::protocol::{AsOf, PlaceState, StateQuery};
 use crate::engine::state_machine::{CellName, NamedCell, Place};
 use crate::id::{GroupId, NodeId, StoreId, Version};
 use crate::node::Network;
@@ -86,11 +87,11 @@ impl DecidedCells {
     }
 }
 
-async fn ask(network: &Network, query: StateQuery) -> Result<Response, ReadError> {
+async fn ask<R: FromResponse>(network: &Network, query: StateQuery) -> Result<R, ReadError> {
     let deadline = Instant::now() + network.write_timeout();
     let answer = network.client().read(AsOf::Now, query, deadline);
     let answer = network.down().run_until_cancelled(answer).await;
-    Ok(answer.ok_or(ReadError::NetworkDown)??)
+    Ok(R::from_response(answer.ok_or(ReadError::NetworkDown)??)?)
 }
 
 impl CellPages {
@@ -103,11 +104,8 @@ impl CellPages {
             let Some(from) = self.next.clone() else {
                 return Ok(None);
             };
-            let Response::Cells { cells, next } =
-                ask(&self.network, StateQuery::Cells { from }).await?
-            else {
-                return Err(ReadError::Offline);
-            };
+            let CellsResponse { cells, next } =
+                ask(&self.network, StateQuery::Cells { from }).await?;
             self.page = cells.into();
             self.next = next;
         }
@@ -131,9 +129,7 @@ impl DecidedCell {
     /// Cancel safe: this only reads.
     pub async fn encoded_value(&self, network: &Network) -> Result<Vec<u8>, ReadError> {
         let query = StateQuery::Place(Place::of_group(self.group));
-        let Response::Place(standing) = ask(network, query).await? else {
-            return Err(ReadError::Offline);
-        };
+        let standing: PlaceState = ask(network, query).await?;
         // A decided cell stays decided.
         let record = standing.record.ok_or(ReadError::Offline)?;
         Ok(record.proposal.value.to_vec())

@@ -6,8 +6,8 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::codec::{DecodeError, EncodeError};
-use crate::engine::client::{NoAnswer, TypeCheck, TypeChecks};
-use crate::engine::protocol::{AsOf, PlaceState, Response, StateQuery};
+use crate::engine::client::{CommitResponse, NoAnswer, TypeCheck, TypeChecks};
+use crate::engine::protocol::{AsOf, PlaceState, StateQuery};
 use crate::engine::state_machine::{CellName, Op, Place, Proposal, Record, Reply, SlotKey};
 use crate::id::{StoreId, Version};
 
@@ -212,9 +212,7 @@ impl SlotWriter<'_> {
 
 /// Commits a write to a slot of `hold`'s group, and makes it visible through every handle of this node.
 pub(super) async fn commit(hold: &PlaceHandle, op: Op) -> Result<Reply, NoAnswer> {
-    let Response::Committed { reply, leader } = hold.commit(op).await? else {
-        return Err(NoAnswer::Offline);
-    };
+    let CommitResponse { reply, leader } = hold.commit(op).await?;
     let place = &hold.view().place;
     let is_cell = place.group.is_cell();
     let is_whole_map = !is_cell && place.slot.is_empty();
@@ -238,9 +236,7 @@ pub(super) async fn commit(hold: &PlaceHandle, op: Op) -> Result<Reply, NoAnswer
 /// Brings the view of a single slot up to date with everything that was committed before the call.
 pub(super) async fn catch_up(hold: &PlaceHandle) -> Result<(), NoAnswer> {
     let query = StateQuery::Place(hold.view().place.clone());
-    let Response::Place(state) = hold.read(AsOf::Now, query).await? else {
-        return Err(NoAnswer::Offline);
-    };
+    let state: PlaceState = hold.read(AsOf::Now, query).await?;
     hold.view().observe(&state);
     Ok(())
 }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use tokio::time::Instant;
 
-use crate::engine::client::{Interest, NoAnswer, View};
+use crate::engine::client::{CommitResponse, FromResponse, Interest, NoAnswer, View};
 use crate::engine::protocol::{AsOf, Ask, PlaceState, Response, StateQuery};
 use crate::engine::state_machine::{CellName, Op, Place, Proposal, Record, Reply};
 use crate::id::{GroupId, Version};
@@ -70,32 +70,37 @@ impl PlaceHandle {
 
     /// Commits an operation, within the write timeout.
     pub(crate) async fn propose(&self, op: Op) -> Result<Reply, NoAnswer> {
-        match self.commit(op).await? {
-            Response::Committed { reply, .. } => Ok(reply),
-            _ => Err(NoAnswer::Offline),
-        }
+        let CommitResponse { reply, .. } = self.commit(op).await?;
+        Ok(reply)
     }
 
     /// The same, where the leader may have another answer than that it was committed.
-    pub(crate) async fn commit(&self, op: Op) -> Result<Response, NoAnswer> {
+    pub(crate) async fn commit<R: FromResponse>(&self, op: Op) -> Result<R, NoAnswer> {
         let client = self.network.client();
         let proposed = client.propose(self.group(), op, self.deadline());
         self.unless_stopped(proposed).await
     }
 
     /// Asks the leader something.
-    pub(crate) async fn ask(&self, ask: Ask) -> Result<Response, NoAnswer> {
+    pub(crate) async fn ask<R: FromResponse>(&self, ask: Ask) -> Result<R, NoAnswer> {
         let asked = self.network.client().ask(ask, self.deadline());
         self.unless_stopped(asked).await
     }
 
     /// Reads the state, as new as `as_of` says.
-    pub(crate) async fn read(&self, as_of: AsOf, query: StateQuery) -> Result<Response, NoAnswer> {
+    pub(crate) async fn read<R: FromResponse>(
+        &self,
+        as_of: AsOf,
+        query: StateQuery,
+    ) -> Result<R, NoAnswer> {
         self.ask(Ask::Read { as_of, query }).await
     }
 
     /// Reads the state, no older than what this node has seen of the place.
-    pub(crate) async fn read_seen(&self, query: StateQuery) -> Result<Response, NoAnswer> {
+    pub(crate) async fn read_seen<R: FromResponse>(
+        &self,
+        query: StateQuery,
+    ) -> Result<R, NoAnswer> {
         let as_of = AsOf::AtLeast(self.view().known_version());
         self.read(as_of, query).await
     }
@@ -104,16 +109,16 @@ impl PlaceHandle {
         Instant::now() + self.network.write_timeout()
     }
 
-    async fn unless_stopped(
+    async fn unless_stopped<R: FromResponse>(
         &self,
         answer: impl Future<Output = Result<Response, NoAnswer>>,
-    ) -> Result<Response, NoAnswer> {
+    ) -> Result<R, NoAnswer> {
         if self.is_down() {
             return Err(NoAnswer::NetworkDown);
         }
         match self.unless_down(answer).await? {
             Err(NoAnswer::Offline) if self.is_down() => Err(NoAnswer::NetworkDown),
-            answer => answer,
+            response => R::from_response(response?),
         }
     }
 

@@ -8,11 +8,12 @@ use std::time::Duration;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use super::attempt::Claimed;
-use super::steps::{Steps, reply_of};
+use super::steps::Steps;
 use super::{ClaimId, Outcome, TaskError};
+use crate::engine::client::FromResponse;
 use crate::engine::protocol::{Response, TasksAnswer};
 use crate::engine::state_machine::level;
-use crate::engine::state_machine::task::TaskStep;
+use crate::engine::state_machine::task::{TaskReply, TaskStep};
 use crate::executor::sleep;
 use crate::id::Version;
 use crate::node::{Network, UpgradeError};
@@ -111,7 +112,7 @@ async fn release(steps: &Steps, claim: ClaimId, seen: Version) -> Result<(), Tas
     if supports_release(steps.tasks.hold().network()).await? {
         match steps.send_claim(claim, seen).await? {
             Response::Tasks(TasksAnswer::NotYet { .. }) => return Ok(()),
-            response => drop(reply_of(response)?),
+            response => drop(TaskReply::from_response(response)?),
         }
     }
     let step = TaskStep::Release(Outcome::failed(NOT_STARTED));

@@ -370,10 +370,7 @@ impl TaskLink for Tasks {
 
     async fn ask(&self, query: TasksQuery) -> Result<TasksAnswer, NoAnswer> {
         let group = self.group_id();
-        let answer = match self.hold().ask(Ask::Tasks { group, query }).await? {
-            Response::Tasks(answer) => answer,
-            _ => return Err(NoAnswer::Offline),
-        };
+        let answer = self.hold().ask(Ask::Tasks { group, query }).await?;
         if let TasksAnswer::Seen { version, .. } = &answer {
             self.hold().observe_version(*version, None);
         }

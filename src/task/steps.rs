@@ -6,7 +6,7 @@ use super::attempt::{Attempt, Claimed};
 use super::error::invalid;
 use super::status::{State, Status};
 use super::{ClaimId, HistoryEntry, Outcome, Policy, TaskError, Tasks};
-use crate::engine::client::NoAnswer;
+use crate::engine::client::{FromResponse, NoAnswer};
 use crate::engine::protocol::{Response, Seen, TasksAnswer, TasksQuery};
 use crate::engine::server::{RENEW_MS, SILENT_MS};
 use crate::engine::state_machine::task::{
@@ -200,7 +200,7 @@ impl<L: TaskLink> Steps<L> {
             if let Ok(Response::Tasks(TasksAnswer::NotYet { wait_ms })) = answered {
                 return Ok(TaskClaim::RetryAfter(Duration::from_millis(wait_ms)));
             }
-            let answer = match answered.and_then(reply_of) {
+            let answer = match answered.and_then(TaskReply::from_response) {
                 Err(NoAnswer::Offline) => return Err(TaskError::InDoubt(claim)),
                 answer => answer?,
             };
@@ -332,7 +332,7 @@ impl<L: TaskLink> Steps<L> {
     ) -> Result<TaskReply, TaskError> {
         self.check()?;
         let answer = self.tasks.commit(self.command(id, seen, step)).await?;
-        Ok(reply_of(answer)?)
+        Ok(TaskReply::from_response(answer)?)
     }
 
     /// Commits a step on the task as it is; again, if others change the task at the same time.
@@ -356,12 +356,4 @@ impl<L: TaskLink> Steps<L> {
     pub fn status_now(&self, task: task::TaskRow) -> Status {
         self.status_of(&Seen::now(task))
     }
-}
-
-pub(super) fn reply_of(answer: Response) -> Result<TaskReply, NoAnswer> {
-    match answer {
-        Response::Committed { reply, .. } => reply.task.map(|reply| *reply),
-        _ => None,
-    }
-    .ok_or(NoAnswer::Offline)
 }

@@ -11,6 +11,7 @@
 mod own_writes;
 mod pending_loads;
 mod probe;
+mod response;
 mod subscriber;
 mod type_conflicts;
 mod view;
@@ -26,6 +27,12 @@ use futures::stream::FuturesUnordered;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
+#[cfg(feature = "jobs")]
+pub(crate) use response::JobStepResponse;
+pub(crate) use response::{
+    AcquireResponse, CellsResponse, CommitResponse, CountResponse, FromResponse, LeasePageResponse,
+    MembersResponse, ReadIndexResponse, RenewResponse, SlotsResponse,
+};
 pub(crate) use type_conflicts::{TypeCheck, TypeChecks};
 pub(crate) use view::View;
 pub(crate) use views::{Interest, LEASE_UNWATCHABLE};
