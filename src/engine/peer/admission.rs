@@ -114,7 +114,7 @@ async fn welcome(
         check_ticket(links, scope)?;
     }
     if hello.about.voter.is_none()
-        && let Some(refusal) = links.outages.refuses_observers()
+        && let Some(refusal) = links.split_brain.refuses_observers(&links.outages)
     {
         return Err(refusal);
     }
@@ -219,7 +219,7 @@ async fn ask(links: &Arc<Links>, connection: &Arc<dyn Connection>) -> Result<(),
         if links.store().is_some_and(|store| store.synced() >= had) {
             return Err(Refusal::NotReady.into());
         }
-        links.outages.has_old_disk.cancel();
+        links.split_brain.has_old_disk.cancel();
     }
     let welcome = answer?;
     welcome.check(keys, hello.kind, &binding)?;

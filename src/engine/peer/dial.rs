@@ -93,7 +93,7 @@ pub(crate) async fn until_voter_linked(links: &Links) {
 
 /// Resolves when another voter has said that the disk of this one was put back from a copy.
 pub(crate) async fn until_called_old(links: &Links) {
-    links.outages.has_old_disk.cancelled().await;
+    links.split_brain.has_old_disk.cancelled().await;
 }
 
 /// Whether a linked node answers now.

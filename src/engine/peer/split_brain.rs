@@ -27,7 +27,7 @@ const OTHERS_WITHIN: Duration = Duration::from_secs(3);
 /// Whether this voter takes no observers, since it does not know yet whether it may lead. They would
 /// keep its network.
 pub(crate) fn close_to_observers(links: &Links, is_closed: bool) {
-    let closed = &links.outages.is_closed_to_observers;
+    let closed = &links.split_brain.is_closed_to_observers;
     closed.store(is_closed, Ordering::SeqCst);
 }
 
@@ -97,7 +97,7 @@ pub(crate) fn knows_members(links: &Links) -> bool {
 ///
 /// Cancel safe. The time goes on when a caller gives up.
 pub(crate) async fn until_sure(links: &Links) {
-    let is_sure = &links.outages.is_one_network;
+    let is_sure = &links.split_brain.is_one_network;
     is_sure.get_or_init(|| others_answer(links)).await;
 }
 
@@ -106,7 +106,10 @@ async fn others_answer(links: &Links) {
     let (mut changes, mut members) = (links.changes(), links.contacts.members.subscribe());
     // The cell begins this anew for the next caller. If the time began anew, too, impatient callers
     // would hold up all who wait behind them.
-    let since = links.outages.awaits_others_since.get_or_init(Instant::now);
+    let since = links
+        .split_brain
+        .awaits_others_since
+        .get_or_init(Instant::now);
     let mut late = pin!(sleep_until(*since + OTHERS_WITHIN));
     let listed = links.listed();
     loop {

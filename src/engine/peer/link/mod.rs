@@ -4,6 +4,7 @@ pub(crate) mod handshake;
 mod outages;
 pub(crate) mod rebind;
 pub(crate) mod registry;
+mod split_brain_guard;
 pub(crate) mod stream;
 
 use std::fmt;

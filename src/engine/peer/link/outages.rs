@@ -2,13 +2,10 @@
 //! themselves within a few seconds.
 
 use std::collections::BTreeMap;
-use std::sync::OnceLock;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use tokio::sync::{OnceCell, watch};
+use tokio::sync::watch;
 use tokio::time::Instant;
-use tokio_util::sync::CancellationToken;
 
 use crate::engine::peer::contacts::Trouble;
 use crate::engine::peer::refusal::Refusal;
@@ -22,14 +19,6 @@ const REASONS_MAX: usize = 8;
 #[derive(Default)]
 pub(crate) struct Outages {
     pub(crate) by_voter: watch::Sender<BTreeMap<String, Outage>>,
-    /// Cancelled when another voter has said that the disk of this one was put back from a copy.
-    pub(crate) has_old_disk: CancellationToken,
-    /// A voter does not know yet whether it may lead. See `one_network.rs`.
-    pub(crate) is_closed_to_observers: AtomicBool,
-    /// An observer knows of no network but the one that it has met.
-    pub(crate) is_one_network: OnceCell<()>,
-    /// Since when it waits for the other voters of its list, to know that.
-    pub(crate) awaits_others_since: OnceLock<Instant>,
 }
 
 pub(crate) struct Outage {
@@ -106,14 +95,11 @@ impl Outages {
         });
     }
 
-    /// Why this voter takes no observers now.
-    pub(crate) fn refuses_observers(&self) -> Option<Refusal> {
-        if !self.is_closed_to_observers.load(Ordering::SeqCst) {
-            return None;
-        }
+    /// Returns the refusal of a voter that belongs to another cluster, if there is one.
+    pub(crate) fn foreign_cluster_refusal(&self) -> Option<Refusal> {
         let outages = self.by_voter.borrow();
         let mut others = outages.values().map(|outage| &outage.other_network);
-        others.find_map(Clone::clone).or(Some(Refusal::NotReady))
+        others.find_map(Clone::clone)
     }
 
     /// Waits until so many voters refuse this node, or are not those that it looks for, and only a

@@ -14,6 +14,7 @@ use tokio_util::task::TaskTracker;
 
 use super::handshake::{About, AboutVoter};
 use super::outages::Outages;
+use super::split_brain_guard::SplitBrainGuard;
 use super::stream::FrameStream;
 use super::{CallError, Link, Peer, code, kind};
 use crate::engine::peer::auth::proof::AdmissionKeys;
@@ -48,6 +49,7 @@ pub(crate) struct Links {
     start: u64,
     pub(in crate::engine::peer) contacts: Contacts,
     pub(crate) outages: Outages,
+    pub(crate) split_brain: SplitBrainGuard,
     table: Mutex<LinkTable>,
     /// How many times a link came or went.
     changed: watch::Sender<u64>,
@@ -86,6 +88,7 @@ impl Links {
             start: random.random(),
             contacts: Contacts::new(std::mem::take(&mut config.voters)),
             outages: Outages::default(),
+            split_brain: SplitBrainGuard::default(),
             table: Mutex::default(),
             changed: watch::Sender::new(0),
             handler: OnceLock::new(),
