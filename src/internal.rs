@@ -178,7 +178,7 @@ pub mod sync {
 }
 
 pub mod task {
-    pub use crate::task::steps::{TaskLink, history, page_at};
+    pub use crate::task::steps::{TaskLink, TaskLinkError, history, page_at};
 
     pub mod steps {
         pub use crate::task::steps::{Steps, TaskClaim};

@@ -134,7 +134,6 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use crate::engine::client::NoAnswer;
 use crate::engine::protocol::{Ask, Process, Response, TasksAnswer, TasksQuery};
 use crate::engine::state_machine::task::{self, TaskCommand};
 use crate::engine::state_machine::{Op, Place};
@@ -360,6 +359,8 @@ impl Tasks {
 }
 
 impl TaskLink for Tasks {
+    type Error = TaskError;
+
     fn who(&self) -> &str {
         &self.shared.who
     }
@@ -368,7 +369,7 @@ impl TaskLink for Tasks {
         ClaimId(self.hold().network().random_id())
     }
 
-    async fn ask(&self, query: TasksQuery) -> Result<TasksAnswer, NoAnswer> {
+    async fn ask(&self, query: TasksQuery) -> Result<TasksAnswer, TaskError> {
         let group = self.group_id();
         let answer = self.hold().ask(Ask::Tasks { group, query }).await?;
         if let TasksAnswer::Seen { version, .. } = &answer {
@@ -377,7 +378,7 @@ impl TaskLink for Tasks {
         Ok(answer)
     }
 
-    async fn commit(&self, command: TaskCommand) -> Result<Response, NoAnswer> {
+    async fn commit(&self, command: TaskCommand) -> Result<Response, TaskError> {
         let answer = self.hold().commit(Op::Task(command)).await?;
         if let Response::Committed { reply, .. } = &answer {
             self.hold().observe_version(reply.version, None);

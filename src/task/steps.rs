@@ -22,20 +22,37 @@ const TRIES_MAX: u32 = 64;
 /// The pause before a question that failed is repeated, in milliseconds.
 pub(super) const AGAIN_MS: u64 = 200;
 
+/// The error of a task backend: a [`TaskError`], or a failure that only this backend has.
+pub trait TaskLinkError: From<TaskError> + From<NoAnswer> {
+    /// Returns the [`TaskError`], unless the failure is specific to the backend.
+    fn as_task_error(&self) -> Option<&TaskError>;
+}
+
+impl TaskLinkError for TaskError {
+    fn as_task_error(&self) -> Option<&TaskError> {
+        Some(self)
+    }
+}
+
 /// Who is asked about the tasks of a namespace: the leader of a cluster, or this machine.
 pub trait TaskLink {
+    type Error: TaskLinkError;
+
     /// Who asks.
     fn who(&self) -> &str;
 
     fn new_claim_id(&self) -> ClaimId;
 
-    fn ask(&self, query: TasksQuery) -> impl Future<Output = Result<TasksAnswer, NoAnswer>> + Send;
+    fn ask(
+        &self,
+        query: TasksQuery,
+    ) -> impl Future<Output = Result<TasksAnswer, Self::Error>> + Send;
 
     /// Commits a step, the same one until it is answered or time is up.
     fn commit(
         &self,
         command: TaskCommand,
-    ) -> impl Future<Output = Result<Response, NoAnswer>> + Send;
+    ) -> impl Future<Output = Result<Response, Self::Error>> + Send;
 }
 
 /// Up to `at_most` tasks from a name on, the name of the next one, and a version: later changes of
@@ -44,7 +61,7 @@ pub async fn page_at<L: TaskLink>(
     link: &L,
     from: &str,
     at_most: usize,
-) -> Result<(Vec<Status>, Option<String>, Version), TaskError> {
+) -> Result<(Vec<Status>, Option<String>, Version), L::Error> {
     let (mut page, mut rest) = (Vec::new(), Some(from.to_string()));
     let mut at = None;
     while page.len() < at_most
@@ -61,7 +78,7 @@ pub async fn page_at<L: TaskLink>(
                 page.extend(statuses.map(|(name, seen)| Status::of(name, &seen)));
                 rest = next;
             }
-            _ => return Err(TaskError::Offline),
+            _ => return Err(TaskError::Offline.into()),
         }
     }
     if let Some(beyond) = page.get(at_most) {
@@ -71,12 +88,12 @@ pub async fn page_at<L: TaskLink>(
     Ok((page, rest, at.unwrap_or_default()))
 }
 
-pub async fn history<L: TaskLink>(link: &L) -> Result<Vec<HistoryEntry>, TaskError> {
+pub async fn history<L: TaskLink>(link: &L) -> Result<Vec<HistoryEntry>, L::Error> {
     match link.ask(TasksQuery::History).await? {
         TasksAnswer::History { history, .. } => {
             Ok(history.into_iter().map(HistoryEntry::of).collect())
         }
-        _ => Err(TaskError::Offline),
+        _ => Err(TaskError::Offline.into()),
     }
 }
 
@@ -170,7 +187,7 @@ impl<L: TaskLink> Steps<L> {
     }
 
     #[cfg(feature = "cli")]
-    pub async fn claim(&self, claim: ClaimId) -> Result<TaskClaim, TaskError> {
+    pub async fn claim(&self, claim: ClaimId) -> Result<TaskClaim, L::Error> {
         self.claim_with(claim, |_| Ok(())).await
     }
 
@@ -180,7 +197,7 @@ impl<L: TaskLink> Steps<L> {
         &self,
         claim: ClaimId,
         mut before_send: impl FnMut(Version) -> Result<(), TaskError>,
-    ) -> Result<TaskClaim, TaskError> {
+    ) -> Result<TaskClaim, L::Error> {
         self.check()?;
         for _ in 0..TRIES_MAX {
             let (version, seen) = self.look().await?;
@@ -200,20 +217,23 @@ impl<L: TaskLink> Steps<L> {
             if let Ok(Response::Tasks(TasksAnswer::NotYet { wait_ms })) = answered {
                 return Ok(TaskClaim::RetryAfter(Duration::from_millis(wait_ms)));
             }
-            let answer = match answered.and_then(TaskReply::from_response) {
-                Err(NoAnswer::Offline) => return Err(TaskError::InDoubt(claim)),
+            let answer = match answered.and_then(|response| Ok(TaskReply::from_response(response)?))
+            {
+                Err(error) if error.as_task_error() == Some(&TaskError::Offline) => {
+                    return Err(TaskError::InDoubt(claim).into());
+                }
                 answer => answer?,
             };
             let attempt = answer.task.and_then(|task| task.base.attempt);
             match (answer.refused, attempt) {
                 (None, Some(attempt)) => return Ok(TaskClaim::Here(attempt)),
-                (Some(TaskRefusal::Full), _) => return Err(TaskError::Full),
-                (Some(TaskRefusal::Superseded), _) => return Err(TaskError::Superseded),
+                (Some(TaskRefusal::Full), _) => return Err(TaskError::Full.into()),
+                (Some(TaskRefusal::Superseded), _) => return Err(TaskError::Superseded.into()),
                 // The next look shows what has become of the task.
                 _ => {}
             }
         }
-        Err(TaskError::Busy)
+        Err(TaskError::Busy.into())
     }
 
     /// Proposes a claim that takes effect only if the task has not changed since version `seen`.
@@ -221,53 +241,53 @@ impl<L: TaskLink> Steps<L> {
         &self,
         claim: ClaimId,
         seen: Version,
-    ) -> Result<Response, NoAnswer> {
+    ) -> Result<Response, L::Error> {
         let command = self.command(claim, seen, TaskStep::Claim(self.spec));
         self.tasks.commit(command).await
     }
 
-    pub async fn finish(&self, claim: ClaimId, outcome: Outcome) -> Result<Status, TaskError> {
+    pub async fn finish(&self, claim: ClaimId, outcome: Outcome) -> Result<Status, L::Error> {
         let step = TaskStep::Finish(outcome.shortened(REASON_BYTES_MAX));
         let answer = self.commit(claim, Version::ZERO, step).await?;
         match (answer.refused, answer.task) {
             (None, Some(task)) => Ok(self.status_now(task)),
             (Some(TaskRefusal::Ended), Some(task)) => {
-                Err(TaskError::Ended(Box::new(self.status_now(task))))
+                Err(TaskError::Ended(Box::new(self.status_now(task))).into())
             }
-            (Some(TaskRefusal::Superseded), _) => Err(TaskError::Superseded),
-            _ => Err(TaskError::Missing),
+            (Some(TaskRefusal::Superseded), _) => Err(TaskError::Superseded.into()),
+            _ => Err(TaskError::Missing.into()),
         }
     }
 
-    pub async fn create(&self, create: TaskStep) -> Result<Status, TaskError> {
+    pub async fn create(&self, create: TaskStep) -> Result<Status, L::Error> {
         self.check()?;
         let answer = self.act(create).await?;
         match (answer.refused, answer.task) {
             (None, Some(task)) => Ok(self.status_now(task)),
             (Some(TaskRefusal::Exists), Some(task)) => {
-                Err(TaskError::Exists(Box::new(self.status_now(task))))
+                Err(TaskError::Exists(Box::new(self.status_now(task))).into())
             }
-            (Some(TaskRefusal::Superseded), _) => Err(TaskError::Missing),
-            _ => Err(TaskError::Full),
+            (Some(TaskRefusal::Superseded), _) => Err(TaskError::Missing.into()),
+            _ => Err(TaskError::Full.into()),
         }
     }
 
-    pub async fn status(&self) -> Result<Option<Status>, TaskError> {
+    pub async fn status(&self) -> Result<Option<Status>, L::Error> {
         self.check()?;
         let (_, seen) = self.look().await?;
         Ok(seen.map(|seen| self.status_of(&seen)))
     }
 
-    pub async fn reset(&self) -> Result<Status, TaskError> {
+    pub async fn reset(&self) -> Result<Status, L::Error> {
         self.check()?;
         let answer = self.act(TaskStep::Reset).await?;
         match (answer.refused, answer.task) {
             (None, Some(task)) => Ok(self.status_now(task)),
-            _ => Err(TaskError::Missing),
+            _ => Err(TaskError::Missing.into()),
         }
     }
 
-    pub async fn delete(&self) -> Result<bool, TaskError> {
+    pub async fn delete(&self) -> Result<bool, L::Error> {
         self.check()?;
         if self.look().await?.1.is_none() {
             return Ok(false);
@@ -277,23 +297,23 @@ impl<L: TaskLink> Steps<L> {
     }
 
     /// `is_free`: nobody holds the claim, even if the task shows as running.
-    pub async fn resolve(&self, outcome: Outcome, is_free: bool) -> Result<Status, TaskError> {
+    pub async fn resolve(&self, outcome: Outcome, is_free: bool) -> Result<Status, L::Error> {
         self.check()?;
         check_outcome(&outcome).map_err(invalid)?;
         let (version, seen) = self.look().await?;
         let Some(status) = seen.map(|seen| self.status_of(&seen)) else {
-            return Err(TaskError::Missing);
+            return Err(TaskError::Missing.into());
         };
         if status.state != State::Abandoned && !is_free {
-            return Err(TaskError::NotAbandoned(Box::new(status)));
+            return Err(TaskError::NotAbandoned(Box::new(status)).into());
         }
         // It is about this very attempt, so it is not tried again on a later one.
         let (id, step) = (self.tasks.new_claim_id(), TaskStep::Resolve(outcome));
         let answer = self.commit(id, version, step).await?;
         match (answer.refused, answer.task) {
             (None, Some(task)) => Ok(self.status_now(task)),
-            (_, Some(task)) => Err(TaskError::NotAbandoned(Box::new(self.status_now(task)))),
-            (_, None) => Err(TaskError::Missing),
+            (_, Some(task)) => Err(TaskError::NotAbandoned(Box::new(self.status_now(task))).into()),
+            (_, None) => Err(TaskError::Missing.into()),
         }
     }
 
@@ -304,11 +324,11 @@ impl<L: TaskLink> Steps<L> {
     }
 
     /// The task as of now, and the version of the namespace.
-    async fn look(&self) -> Result<(Version, Option<Box<Seen>>), NoAnswer> {
+    async fn look(&self) -> Result<(Version, Option<Box<Seen>>), L::Error> {
         let task = self.name.clone();
         match self.tasks.ask(TasksQuery::Look { task }).await? {
             TasksAnswer::Seen { version, seen } => Ok((version, seen)),
-            _ => Err(NoAnswer::Offline),
+            _ => Err(TaskError::Offline.into()),
         }
     }
 
@@ -329,14 +349,14 @@ impl<L: TaskLink> Steps<L> {
         id: ClaimId,
         seen: Version,
         step: TaskStep,
-    ) -> Result<TaskReply, TaskError> {
+    ) -> Result<TaskReply, L::Error> {
         self.check()?;
         let answer = self.tasks.commit(self.command(id, seen, step)).await?;
         Ok(TaskReply::from_response(answer)?)
     }
 
     /// Commits a step on the task as it is; again, if others change the task at the same time.
-    async fn act(&self, step: TaskStep) -> Result<TaskReply, TaskError> {
+    async fn act(&self, step: TaskStep) -> Result<TaskReply, L::Error> {
         let id = self.tasks.new_claim_id();
         for _ in 0..TRIES_MAX {
             let (version, _) = self.look().await?;
@@ -345,7 +365,7 @@ impl<L: TaskLink> Steps<L> {
                 return Ok(answer);
             }
         }
-        Err(TaskError::Busy)
+        Err(TaskError::Busy.into())
     }
 
     pub(super) fn status_of(&self, seen: &Seen) -> Status {

@@ -57,11 +57,11 @@ pub(super) async fn can_change_ttl(network: &Network) -> Result<bool, TaskError>
     Ok(false)
 }
 
-pub(super) async fn create(
-    task: &Steps<impl TaskLink>,
+pub(super) async fn create<L: TaskLink>(
+    task: &Steps<L>,
     spec: TaskSpec,
     metadata: TaskMetadata,
-) -> Result<Status, TaskError> {
+) -> Result<Status, L::Error> {
     let step = if metadata == TaskMetadata::default() {
         TaskStep::Create(spec)
     } else {
@@ -72,11 +72,11 @@ pub(super) async fn create(
 
 /// Gives a task the TTL, labels and annotations of `desired`. Returns `None` if it has changed since
 /// `current` was read. In a cluster, check [`can_change_ttl`] before changing the TTL.
-pub(super) async fn update(
-    task: &Steps<impl TaskLink>,
+pub(super) async fn update<L: TaskLink>(
+    task: &Steps<L>,
     current: &Status,
     desired: &Status,
-) -> Result<Option<Status>, TaskError> {
+) -> Result<Option<Status>, L::Error> {
     let metadata = desired.metadata.clone();
     let checked = metadata.check();
     checked.map_err(|why| TaskError::Invalid(why.into()))?;
@@ -89,26 +89,26 @@ pub(super) async fn update(
     match (answer.refused, answer.task) {
         (None, Some(row)) => Ok(Some(task.status_now(row))),
         (Some(TaskRefusal::Changed), _) => Ok(None),
-        _ => Err(TaskError::Missing),
+        _ => Err(TaskError::Missing.into()),
     }
 }
 
 /// Deletes the task unless it has changed since version `seen`. Returns whether it is deleted.
-pub(super) async fn delete_at(
-    task: &Steps<impl TaskLink>,
+pub(super) async fn delete_at<L: TaskLink>(
+    task: &Steps<L>,
     seen: Version,
-) -> Result<bool, TaskError> {
+) -> Result<bool, L::Error> {
     let answer = task.commit(new_id(), seen, TaskStep::Delete).await?;
     Ok(answer.refused.is_none())
 }
 
 /// Gives back a claim under which nothing was started. Returns whether the task is as if nobody
 /// had claimed it. A network that an old release can still go back to has recorded `outcome`.
-pub(super) async fn release(
-    task: &Steps<impl TaskLink>,
+pub(super) async fn release<L: TaskLink>(
+    task: &Steps<L>,
     claim: ClaimId,
     outcome: Outcome,
-) -> Result<bool, TaskError> {
+) -> Result<bool, L::Error> {
     let step = TaskStep::Release(outcome.shortened(REASON_BYTES_MAX));
     let answer = task.commit(claim, Version::ZERO, step).await?;
     let last = answer.task.and_then(|row| row.base.attempt);

@@ -57,10 +57,6 @@ impl LocalCells<'_> {
     }
 }
 
-/// The transaction says why it has failed.
 fn or_fail<T>(table: &Table, done: Result<T, StorageFailed>) -> Result<T, Problem> {
-    done.map_err(|error| {
-        table.fail(error);
-        TaskError::Offline.into()
-    })
+    done.map_err(|error| table.describe(error))
 }

@@ -261,10 +261,7 @@ impl Database {
         let Some(error) = self.failed.take() else {
             return Ok(());
         };
-        Err(match error {
-            StorageFailed::Poisoned(reason) => unusable(&self.path, &reason),
-            damaged => lost(&self.path, &damaged.to_string()),
-        })
+        Err(storage_error(&self.path, error))
     }
 
     /// Tries again for as long as others use the file.
@@ -296,6 +293,13 @@ impl Database {
             std::thread::sleep(pause);
             pause = (2 * pause).min(LOCK_AGAIN.1);
         }
+    }
+}
+
+fn storage_error(path: &Path, error: StorageFailed) -> Problem {
+    match error {
+        StorageFailed::Poisoned(reason) => unusable(path, &reason),
+        corrupt => lost(path, &corrupt.to_string()),
     }
 }
 
@@ -331,9 +335,9 @@ fn lost(path: &Path, reason: &str) -> Problem {
 pub(super) struct Table<'a>(&'a Database);
 
 impl Table<'_> {
-    /// Ends the transaction with this error, unless an earlier one does.
-    pub(super) fn fail(&self, error: StorageFailed) {
-        self.0.failed.borrow_mut().get_or_insert(error);
+    /// Returns the message and exit code for a storage error in this transaction.
+    pub(super) fn describe(&self, error: StorageFailed) -> Problem {
+        storage_error(&self.0.path, error)
     }
 
     fn change(&self, sql: &str, params: impl rusqlite::Params) {

@@ -13,6 +13,7 @@
 mod cells;
 mod claim_locks;
 mod database;
+mod error;
 mod file_system;
 pub(super) mod name_lock;
 mod state_dir;
@@ -23,7 +24,6 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
 use futures::FutureExt;
-use raft_once::internal::client::NoAnswer;
 use raft_once::internal::protocol::{Response, TasksAnswer, TasksQuery};
 use raft_once::internal::state_machine::task::{self, TaskCommand};
 use raft_once::internal::sync::lock;
@@ -36,6 +36,7 @@ use tokio_util::sync::CancellationToken;
 pub(super) use cells::LocalCells;
 pub(super) use claim_locks::{Keeper, note};
 use database::{Database, Table};
+pub(super) use error::TaskStoreError;
 use state_dir::Folder;
 pub(super) use state_dir::{make, make_anywhere, state_dir};
 use tasks::Transaction;
@@ -66,7 +67,6 @@ pub(super) struct LocalTasks {
 struct LastStep {
     /// Of a claim that holds: until this is dropped, and the command that inherits it has ended.
     lock: Option<File>,
-    problem: Option<Problem>,
 }
 
 impl LocalTasks {
@@ -100,15 +100,6 @@ impl LocalTasks {
     /// The lock of the claim that was made last.
     pub(super) fn take_lock(&self) -> Option<File> {
         lock(&self.last).lock.take()
-    }
-
-    /// Why something was not done. If the store has failed, it says more than the error.
-    pub(super) fn explain(&self, error: TaskError) -> Problem {
-        let of_store = match error {
-            TaskError::Offline | TaskError::InDoubt(_) => lock(&self.last).problem.take(),
-            _ => None,
-        };
-        of_store.unwrap_or_else(|| error.into())
     }
 
     /// Why what is kept here will soon be forgotten.
@@ -184,14 +175,11 @@ impl LocalTasks {
     async fn on_thread<T: Send + 'static>(
         &self,
         work: impl FnOnce(&Self) -> Result<T, Problem> + Send + 'static,
-    ) -> Result<T, NoAnswer> {
+    ) -> Result<T, TaskStoreError> {
         let this = self.clone();
         let done = spawn_blocking(move || work(&this)).await;
         let done = done.unwrap_or_else(|error| Err(Problem::new(IN_DOUBT, error.to_string())));
-        done.map_err(|problem| {
-            lock(&self.last).problem = Some(problem);
-            NoAnswer::Offline
-        })
+        done.map_err(TaskStoreError::Local)
     }
 
     /// Creates and updates all of these tasks, or none.
@@ -214,10 +202,7 @@ impl LocalTasks {
 
     fn running(transaction: &Transaction, name: &str) -> Result<Option<ClaimId>, Problem> {
         let task = task::get(&transaction.table, transaction.group, name);
-        let task = task.map_err(|error| {
-            transaction.table.fail(error);
-            TaskError::Offline
-        })?;
+        let task = task.map_err(|error| transaction.table.describe(error))?;
         Ok(task.and_then(|task| task.running()))
     }
 
@@ -243,6 +228,8 @@ impl LocalTasks {
 }
 
 impl TaskLink for LocalTasks {
+    type Error = TaskStoreError;
+
     fn who(&self) -> &str {
         &self.who
     }
@@ -251,7 +238,7 @@ impl TaskLink for LocalTasks {
         new_id()
     }
 
-    async fn ask(&self, query: TasksQuery) -> Result<TasksAnswer, NoAnswer> {
+    async fn ask(&self, query: TasksQuery) -> Result<TasksAnswer, TaskStoreError> {
         let nothing = match &query {
             TasksQuery::Page { .. } => TasksAnswer::Page {
                 tasks: Vec::new(),
@@ -272,17 +259,16 @@ impl TaskLink for LocalTasks {
         Ok(answer.await?.unwrap_or(nothing))
     }
 
-    async fn commit(&self, command: TaskCommand) -> Result<Response, NoAnswer> {
+    async fn commit(&self, command: TaskCommand) -> Result<Response, TaskStoreError> {
         let committed =
             |this: &Self| this.write(|transaction| at_once(transaction.commit(command)));
         self.on_thread(committed).await
     }
 }
 
-/// The transaction knows why there is no answer, and says it when it ends.
-fn at_once<T>(answer: impl Future<Output = Result<T, NoAnswer>>) -> Result<T, Problem> {
-    let answer = answer.now_or_never().unwrap_or(Err(NoAnswer::Offline));
-    answer.map_err(|error| TaskError::from(error).into())
+/// Returns the result of a request within a transaction, whose future is always ready.
+fn at_once<T>(response: impl Future<Output = Result<T, TaskStoreError>>) -> Result<T, Problem> {
+    Ok(response.now_or_never().ok_or(TaskError::Offline)??)
 }
 
 #[cfg(test)]

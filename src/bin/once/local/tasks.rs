@@ -6,7 +6,6 @@ use std::future::ready;
 use std::time::Duration;
 
 use futures::FutureExt;
-use raft_once::internal::client::NoAnswer;
 use raft_once::internal::clock::Clock;
 use raft_once::internal::protocol::{Process, Response, TasksAnswer, TasksQuery};
 use raft_once::internal::server::SILENT_MS;
@@ -16,11 +15,12 @@ use raft_once::internal::state_machine::task::{self, TaskCommand, TaskRow};
 use raft_once::internal::state_machine::{self, Command, Op, Reply, Rows};
 use raft_once::internal::storage::StorageFailed;
 use raft_once::internal::task::TaskLink;
-use raft_once::task::ClaimId;
+use raft_once::task::{ClaimId, TaskError};
 use raft_once::{GroupId, NodeId, Version};
 
 use super::claim_locks::{self, Keeper};
 use super::database::Table;
+use super::error::TaskStoreError;
 use super::state_dir::Folder;
 use crate::task_steps::new_id;
 
@@ -83,11 +83,11 @@ impl Transaction<'_> {
         Ok(reply)
     }
 
-    fn no_answer(&self, failed: Failed) -> NoAnswer {
-        if let Failed::Storage(error) = failed {
-            self.table.fail(error);
+    fn to_error(&self, failed: Failed) -> TaskStoreError {
+        match failed {
+            Failed::Storage(error) => TaskStoreError::Local(self.table.describe(error)),
+            _ => TaskError::Offline.into(),
         }
-        NoAnswer::Offline
     }
 }
 
@@ -142,6 +142,8 @@ impl TaskBackend for Transaction<'_> {
 
 /// Nothing is waited for within a transaction, so each future is ready at once.
 impl TaskLink for &Transaction<'_> {
+    type Error = TaskStoreError;
+
     fn who(&self) -> &str {
         self.who
     }
@@ -150,24 +152,27 @@ impl TaskLink for &Transaction<'_> {
         new_id()
     }
 
-    fn ask(&self, query: TasksQuery) -> impl Future<Output = Result<TasksAnswer, NoAnswer>> + Send {
+    fn ask(
+        &self,
+        query: TasksQuery,
+    ) -> impl Future<Output = Result<TasksAnswer, TaskStoreError>> + Send {
         let answer = TaskLeader(*self).answer(self.group, query).now_or_never();
         ready(
             answer
                 .unwrap_or(Err(Failed::Unclear))
-                .map_err(|failed| self.no_answer(failed)),
+                .map_err(|failed| self.to_error(failed)),
         )
     }
 
     fn commit(
         &self,
         command: TaskCommand,
-    ) -> impl Future<Output = Result<Response, NoAnswer>> + Send {
+    ) -> impl Future<Output = Result<Response, TaskStoreError>> + Send {
         let answer = TaskLeader(*self).commit(self.group, command).now_or_never();
         ready(
             answer
                 .unwrap_or(Err(Failed::Unclear))
-                .map_err(|failed| self.no_answer(failed)),
+                .map_err(|failed| self.to_error(failed)),
         )
     }
 }

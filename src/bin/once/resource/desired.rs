@@ -5,8 +5,8 @@ use std::time::SystemTime;
 
 use raft_once::Network;
 use raft_once::internal::state_machine::task::{TaskMetadata, TaskSpec};
-use raft_once::internal::task::TaskLink;
 use raft_once::internal::task::steps::Steps;
+use raft_once::internal::task::{TaskLink, TaskLinkError};
 use raft_once::task::{Status, TaskError};
 
 use super::kube_fields::KubeFields;
@@ -88,7 +88,10 @@ impl WantedTask {
     }
 
     /// Creates the task, or updates it. Others may do the same at the same time.
-    pub(crate) async fn apply<L: TaskLink>(&self, tasks: L) -> Result<AppliedTask, Problem> {
+    pub(crate) async fn apply<L: TaskLink>(&self, tasks: L) -> Result<AppliedTask, Problem>
+    where
+        Problem: From<L::Error>,
+    {
         let task = Steps::new(tasks, self.name.clone(), self.spec);
         loop {
             let status = task.status().await?;
@@ -96,7 +99,7 @@ impl WantedTask {
             match status {
                 None => match create(&task, self.spec, self.metadata.clone()).await {
                     Ok(_) => return Ok(applied),
-                    Err(TaskError::Exists(_)) => {}
+                    Err(error) if matches!(error.as_task_error(), Some(TaskError::Exists(_))) => {}
                     Err(error) => return Err(error.into()),
                 },
                 Some(status) if applied != AppliedTask::Unchanged => {

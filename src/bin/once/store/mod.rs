@@ -5,16 +5,15 @@ use std::fs::File;
 use std::time::Duration;
 
 use futures::stream::iter;
-use futures::{StreamExt, TryStreamExt};
+use futures::{FutureExt, StreamExt, TryStreamExt};
 use raft_once::Ticket;
-use raft_once::internal::client::NoAnswer;
 use raft_once::internal::protocol::{Process, Response, TasksAnswer, TasksQuery};
 use raft_once::internal::server::RENEW_MS;
 use raft_once::internal::state_machine::task::{AttemptRow, TaskCommand, TaskSpec};
 use raft_once::internal::task::steps::{Steps, TaskClaim};
 use raft_once::internal::task::{TaskLink, history, page_at};
 use raft_once::job::{Jobs, JobsError};
-use raft_once::task::{ClaimId, HistoryEntry, Outcome, State, Status, TaskError, Tasks};
+use raft_once::task::{ClaimId, HistoryEntry, Outcome, State, Status, Tasks};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
@@ -22,7 +21,7 @@ use tokio_util::sync::CancellationToken;
 use crate::args::Common;
 use crate::error::{FAILED, IN_DOUBT, NO_TASK, Problem, UNAVAILABLE};
 use crate::files::secret_file;
-use crate::local::{Keeper, LocalTasks, state_dir};
+use crate::local::{Keeper, LocalTasks, TaskStoreError, state_dir};
 use crate::nesting;
 use crate::output::console;
 use crate::resource::desired::{AppliedTask, WantedTask};
@@ -64,6 +63,8 @@ pub(super) struct Held {
 }
 
 impl TaskLink for &TaskStore {
+    type Error = TaskStoreError;
+
     fn who(&self) -> &str {
         match self {
             TaskStore::Local(tasks) => tasks.who(),
@@ -75,17 +76,17 @@ impl TaskLink for &TaskStore {
         new_id()
     }
 
-    async fn ask(&self, query: TasksQuery) -> Result<TasksAnswer, NoAnswer> {
+    async fn ask(&self, query: TasksQuery) -> Result<TasksAnswer, TaskStoreError> {
         match self {
             TaskStore::Local(tasks) => tasks.ask(query).await,
-            TaskStore::Cluster(cluster) => TaskLink::ask(&cluster.tasks, query).await,
+            TaskStore::Cluster(cluster) => Ok(TaskLink::ask(&cluster.tasks, query).await?),
         }
     }
 
-    async fn commit(&self, command: TaskCommand) -> Result<Response, NoAnswer> {
+    async fn commit(&self, command: TaskCommand) -> Result<Response, TaskStoreError> {
         match self {
             TaskStore::Local(tasks) => tasks.commit(command).await,
-            TaskStore::Cluster(cluster) => cluster.tasks.commit(command).await,
+            TaskStore::Cluster(cluster) => Ok(cluster.tasks.commit(command).await?),
         }
     }
 }
@@ -173,22 +174,23 @@ impl TaskStore {
         Steps::new(self, name.into(), TaskSpec::default())
     }
 
-    /// What was answered. If a store on this machine has failed, it says more than the error.
-    fn answer<T>(&self, answer: Result<T, TaskError>) -> Result<T, Problem> {
-        answer.map_err(|error| match self {
-            Self::Local(tasks) => tasks.explain(error),
-            Self::Cluster(_) => error.into(),
-        })
-    }
-
     /// Asks again for as long as `--answer-within` says. One machine answers at once.
     async fn ask<T, F>(&self, mut ask: impl FnMut() -> F) -> Result<T, Problem>
     where
-        F: Future<Output = Result<T, TaskError>>,
+        F: Future<Output = Result<T, TaskStoreError>>,
     {
         match self {
-            Self::Local(_) => self.answer(ask().await),
-            Self::Cluster(cluster) => cluster.ask(ask).await,
+            Self::Local(_) => Ok(ask().await?),
+            Self::Cluster(cluster) => {
+                // The retry loop handles task errors; any other error passes through it.
+                let attempt = || {
+                    ask().map(|result| match result {
+                        Err(TaskStoreError::Task(error)) => Err(error),
+                        result => Ok(result),
+                    })
+                };
+                Ok(cluster.ask(attempt).await??)
+            }
         }
     }
 
@@ -197,12 +199,12 @@ impl TaskStore {
     pub(super) async fn change<T>(
         &self,
         name: &str,
-        change: impl Future<Output = Result<T, TaskError>>,
+        change: impl Future<Output = Result<T, TaskStoreError>>,
     ) -> Result<T, Problem> {
         if self.is_cluster() {
             self.status(name).await?;
         }
-        self.answer(change.await)
+        Ok(change.await?)
     }
 
     /// Claims a task by an id that nothing was started under. Told to stop, it is not tried again.
@@ -219,7 +221,7 @@ impl TaskStore {
                 let tasks = tasks.claiming(keeper, stop);
                 let claim = Steps::new(tasks.clone(), name.into(), spec).claim(id).await;
                 let claim = claim.map_err(|error| {
-                    let mut problem = tasks.explain(error);
+                    let mut problem = Problem::from(error);
                     if problem.code == IN_DOUBT {
                         problem.message = format!("nothing was started here: {}", problem.message);
                     }

@@ -1,0 +1,46 @@
+//! The error of task operations that may run against SQLite.
+
+use raft_once::internal::client::NoAnswer;
+use raft_once::internal::task::TaskLinkError;
+use raft_once::task::TaskError;
+
+use crate::error::Problem;
+
+/// Why a task operation failed.
+#[derive(Debug)]
+pub(crate) enum TaskStoreError {
+    /// An error that a cluster can return, too.
+    Task(TaskError),
+    /// The state directory or its database failed. Carries the message and the exit code.
+    Local(Problem),
+}
+
+impl TaskLinkError for TaskStoreError {
+    fn as_task_error(&self) -> Option<&TaskError> {
+        match self {
+            Self::Task(error) => Some(error),
+            Self::Local(_) => None,
+        }
+    }
+}
+
+impl From<TaskError> for TaskStoreError {
+    fn from(error: TaskError) -> Self {
+        Self::Task(error)
+    }
+}
+
+impl From<NoAnswer> for TaskStoreError {
+    fn from(error: NoAnswer) -> Self {
+        Self::Task(error.into())
+    }
+}
+
+impl From<TaskStoreError> for Problem {
+    fn from(error: TaskStoreError) -> Self {
+        match error {
+            TaskStoreError::Task(error) => error.into(),
+            TaskStoreError::Local(error) => error,
+        }
+    }
+}
