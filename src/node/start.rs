@@ -12,7 +12,7 @@ use tokio_util::task::TaskTracker;
 
 use super::health::HealthMonitor;
 use super::thread::NodeThread;
-use super::voter_store::{DataLocation, Store};
+use super::voter_store::{DataLocation, Store, VoterName};
 use super::{NetworkError, split_brain, voter_store};
 use crate::clock::Clock;
 use crate::engine::client::{Client, View};
@@ -108,10 +108,10 @@ impl Node {
         });
         let server = store.as_ref().map(|store| {
             let (state, clock) = (store.state.clone(), plan.clock.clone());
-            let state = (state, plan.thread.blocking());
             Server::new(
                 links.clone(),
                 state,
+                plan.thread.blocking(),
                 plan.limits,
                 counts.clone(),
                 clock,
@@ -283,7 +283,10 @@ fn open(plan: &StartPlan) -> Result<(Option<Arc<Store>>, Option<VoterSetup>), Ne
     };
     let mut random = [0; 8];
     random.copy_from_slice(&blake3::derive_key("raft-once disk id v1", &plan.random)[..8]);
-    let names = (plan.network.as_str(), name.as_str());
+    let names = VoterName {
+        network: &plan.network,
+        name,
+    };
     let (store, identity) = Store::open(place, names, random, plan.log_config.clone())?;
     let store = Arc::new(store);
     let own = plan.voters.iter().find(|voter| voter.name == *name);
@@ -315,10 +318,7 @@ async fn vote(node: Weak<Node>, timing: Timing) {
     drop(this);
     let begun = bootstrap::run(&links, &waiting).await;
     let stopped = match begun {
-        Ok(begin) => {
-            let timing = (timing, blocking);
-            run_raft(begin, &links, &store, &server, &waiting, timing).await
-        }
+        Ok(begin) => run_raft(begin, &links, &store, &server, &waiting, timing, blocking).await,
         Err(error) => error.to_string(),
     };
     if let Some(node) = node.upgrade() {
@@ -333,7 +333,8 @@ async fn run_raft(
     store: &Store,
     server: &Arc<Server>,
     waiting: &watch::Sender<Waiting>,
-    (timing, blocking): (Timing, Blocking),
+    timing: Timing,
+    blocking: Blocking,
 ) -> String {
     let members = raft::stored_members(&store.log, &store.state);
     if let Some(reason) = split_brain::ask_others(links, &members, waiting).await {

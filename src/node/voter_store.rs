@@ -42,6 +42,12 @@ pub(super) enum DataLocation {
     Simulated(crate::engine::storage::SimDisk),
 }
 
+/// A voter's name, qualified by the name of its cluster.
+pub(super) struct VoterName<'a> {
+    pub(super) network: &'a str,
+    pub(super) name: &'a str,
+}
+
 pub(super) struct Store {
     pub(super) log: Log,
     pub(super) state: VoterState,
@@ -79,7 +85,7 @@ impl Store {
     /// Opens and verifies what is on the disk of voter `name`. On a new disk it makes an identity.
     pub(super) fn open(
         place: &DataLocation,
-        (network, name): (&str, &str),
+        VoterName { network, name }: VoterName<'_>,
         random: [u8; 8],
         config: LogConfig,
     ) -> Result<(Self, Identity), NetworkError> {
@@ -113,7 +119,7 @@ impl Store {
         if identity.is_removed {
             return Err(NetworkError::Removed { dir });
         }
-        let store = Self::open_disk(&dir, (disk, executor), file, config)?;
+        let store = Self::open_disk(&dir, disk, executor, file, config)?;
         Ok((store, identity))
     }
 
@@ -128,13 +134,14 @@ impl Store {
         let (disk, executor) = DataLocation::Folder(dir.into()).disk().map_err(failed)?;
         let file = SmallFile::new(disk.clone(), IDENTITY);
         let identity = decode(dir, &file.read().map_err(failed)?.ok_or_else(none)?)?;
-        let store = Self::open_disk(dir, (disk, executor), file, LogConfig::default())?;
+        let store = Self::open_disk(dir, disk, executor, file, LogConfig::default())?;
         Ok((store, identity))
     }
 
     fn open_disk(
         dir: &Path,
-        (disk, executor): (Arc<dyn Disk>, LogWriter),
+        disk: Arc<dyn Disk>,
+        executor: LogWriter,
         identity: SmallFile,
         config: LogConfig,
     ) -> Result<Self, NetworkError> {

@@ -84,6 +84,13 @@ pub(crate) trait VoterStore: Send + Sync + 'static {
     fn has_log(&self) -> bool;
 }
 
+/// The log position of a membership entry. Ordered by term, then by index.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct MembershipPosition {
+    pub(crate) term: u64,
+    pub(crate) index: u64,
+}
+
 /// Who answers other nodes of this network.
 pub(crate) trait Handler: Send + Sync + 'static {
     fn answer(self: Arc<Self>, from: Arc<Peer>, frame: Vec<u8>) -> BoxFuture<'static, Vec<u8>>;
@@ -92,7 +99,7 @@ pub(crate) trait Handler: Send + Sync + 'static {
     fn stream(self: Arc<Self>, from: Arc<Peer>, stream: FrameStream) -> BoxFuture<'static, ()>;
 
     /// Whether this voter is a member in spite of an entry that has removed it: its term and index.
-    fn is_member_since(&self, at: (u64, u64)) -> bool;
+    fn is_member_since(&self, at: MembershipPosition) -> bool;
 
     /// Whether an operator has revoked the ticket of this name.
     fn is_revoked(&self, ticket: &str) -> bool;

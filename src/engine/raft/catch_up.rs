@@ -44,7 +44,8 @@ const FULL_PAUSE: Duration = Duration::from_secs(60);
 pub(super) async fn send(
     links: &Arc<Links>,
     to: NodeId,
-    (state, blocking): (&VoterState, &Blocking),
+    state: &VoterState,
+    blocking: &Blocking,
     vote: RaftVote,
     snapshot: Snapshot,
 ) -> Result<RaftVote, StreamingError<Types>> {

@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::config::RPC_TIMEOUT;
 use super::members::{change_membership, finish};
 use super::{Members, Raft};
-use crate::engine::peer::{Member, bootstrap};
+use crate::engine::peer::{Member, MembershipPosition, bootstrap};
 
 /// How often a leader looks whether there is something to do.
 const LOOK_EVERY: Duration = Duration::from_millis(200);
@@ -69,7 +69,11 @@ async fn tell_removed(raft: &Raft, members: &Members) {
         return;
     }
     for peer in removed {
-        let told = bootstrap::tell_removed(&raft.links, peer.id, (at.term, at.index));
+        let position = MembershipPosition {
+            term: at.term,
+            index: at.index,
+        };
+        let told = bootstrap::tell_removed(&raft.links, peer.id, position);
         if let Ok(Ok(())) = timeout(RPC_TIMEOUT, told).await {
             tracing::info!(%peer, id = %peer.id, "told a voter that it was removed");
         }

@@ -277,8 +277,14 @@ impl RaftNetworkV2<Types> for RaftPeer {
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _: RPCOption,
     ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
-        let voter = (&self.state, &self.blocking);
-        let send = catch_up::send(&self.links, self.to, voter, vote, snapshot);
+        let send = catch_up::send(
+            &self.links,
+            self.to,
+            &self.state,
+            &self.blocking,
+            vote,
+            snapshot,
+        );
         tokio::select! {
             sent = send => Ok(SnapshotResponse::new(sent?)),
             closed = cancel => Err(closed.into()),

@@ -11,7 +11,9 @@ use tokio::time::timeout;
 use super::permissions::check_place;
 use super::watch::session::FollowerSession;
 use super::{Server, backup, health, request_queue, request_stream, tickets};
-use crate::engine::peer::{FrameStream, Handler, Peer, Permission, TicketScope};
+use crate::engine::peer::{
+    FrameStream, Handler, MembershipPosition, Peer, Permission, TicketScope,
+};
 use crate::engine::protocol::{FRAME, Follow};
 use crate::engine::raft::{RAFT_FRAME, StreamKind};
 use crate::engine::state_machine::{Place, SLOT_BYTES_MAX};
@@ -67,7 +69,7 @@ impl Handler for Server {
         .boxed()
     }
 
-    fn is_member_since(&self, at: (u64, u64)) -> bool {
+    fn is_member_since(&self, at: MembershipPosition) -> bool {
         // A voter that starts does not know its members yet.
         let Some(raft) = self.raft() else { return true };
         let members = raft.status().borrow().members.clone();
@@ -77,8 +79,8 @@ impl Handler for Server {
         };
         // This voter may have applied its own entry with the index of the other. Then the two logs
         // are not of one network any more.
-        let is_newer = (known.term, known.index) > at;
-        let is_other_log = applied.is_some_and(|applied| applied.index >= at.1);
+        let is_newer = (known.term, known.index) > (at.term, at.index);
+        let is_other_log = applied.is_some_and(|applied| applied.index >= at.index);
         (is_newer || is_other_log) && members.nodes.contains_key(&self.me)
     }
 

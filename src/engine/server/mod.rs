@@ -117,7 +117,8 @@ struct RunningVoter {
 impl Server {
     pub(crate) fn new(
         links: Arc<Links>,
-        (state, blocking): (VoterState, Blocking),
+        state: VoterState,
+        blocking: Blocking,
         limits: Limits,
         counts: Arc<Counts>,
         clock: Clock,

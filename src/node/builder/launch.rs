@@ -90,7 +90,14 @@ async fn start_listed(builder: NetworkBuilder) -> Result<Network, NetworkError> 
             TicketScope::run(),
         )
     };
-    run(builder, voter, access, (seed, addrs), ticket).await
+    run(
+        builder,
+        voter,
+        access,
+        EndpointConfig { seed, addrs },
+        ticket,
+    )
+    .await
 }
 
 /// Joins as an observer with what a ticket says.
@@ -112,7 +119,21 @@ async fn join(builder: NetworkBuilder, ticket: Ticket) -> Result<Network, Networ
     let addrs = addrs_to_bind(&builder, &ticket.voter_list()?).await?;
     let access = Access::Ticket(ticket.key, ticket.scope.clone());
     let seed = random(&builder);
-    run(builder, None, access, (seed, addrs), |_| ticket).await
+    run(
+        builder,
+        None,
+        access,
+        EndpointConfig { seed, addrs },
+        |_| ticket,
+    )
+    .await
+}
+
+/// The identity and addresses of a node's transport endpoint.
+struct EndpointConfig {
+    /// The seed of the node's key pair.
+    seed: [u8; 32],
+    addrs: Vec<SocketAddr>,
 }
 
 /// Starts the node on a thread of its own. `ticket`: that of a node that is bound there.
@@ -120,7 +141,7 @@ async fn run(
     builder: NetworkBuilder,
     voter: Option<(String, DataLocation)>,
     access: Access,
-    (seed, addrs): ([u8; 32], Vec<SocketAddr>),
+    EndpointConfig { seed, addrs }: EndpointConfig,
     ticket: impl FnOnce(SocketAddr) -> Ticket + Send + 'static,
 ) -> Result<Network, NetworkError> {
     let label = match &voter {

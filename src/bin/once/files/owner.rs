@@ -11,6 +11,22 @@ use nix::unistd::{Gid, Uid, getegid, geteuid, setegid, seteuid};
 
 use crate::error::Problem;
 
+/// The user and group that own a file.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct FileOwner {
+    uid: Uid,
+    gid: Gid,
+}
+
+impl FileOwner {
+    pub(crate) fn of(metadata: &fs::Metadata) -> Self {
+        Self {
+            uid: Uid::from_raw(metadata.uid()),
+            gid: Gid::from_raw(metadata.gid()),
+        }
+    }
+}
+
 /// Until it is dropped, root acts as the owner of a folder.
 pub(crate) struct OwnersFolder {
     named: PathBuf,
@@ -52,7 +68,7 @@ impl OwnersFolder {
             // To join nothing would add a slash.
             this.path = opened.components().chain(rest.components()).collect();
         }
-        let owner = (Uid::from_raw(about.uid()), Gid::from_raw(about.gid()));
+        let owner = FileOwner::of(&about);
         this._acts = Some((open, act_as(owner, folder)?));
         Ok(this)
     }
@@ -73,7 +89,10 @@ impl OwnersFolder {
 }
 
 /// Until the guard is dropped, root acts as the owner of this folder.
-pub(crate) fn act_as((uid, gid): (Uid, Gid), folder: &Path) -> Result<ActsAsOwner, Problem> {
+pub(crate) fn act_as(
+    FileOwner { uid, gid }: FileOwner,
+    folder: &Path,
+) -> Result<ActsAsOwner, Problem> {
     if !geteuid().is_root() || uid.is_root() {
         return Ok(ActsAsOwner(None));
     }

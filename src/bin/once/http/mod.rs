@@ -169,8 +169,11 @@ impl Port {
             let (routes, places) = (routes.clone(), places.clone());
             tokio::spawn(async move {
                 let (has_asked, is_long) = (CancellationToken::new(), CancellationToken::new());
-                let signals = (has_asked.clone(), is_long.clone());
-                let mut answered = Box::pin(answer(stream, tls, within, (routes, places), signals));
+                let signals = RequestSignals {
+                    has_asked: has_asked.clone(),
+                    is_long: is_long.clone(),
+                };
+                let mut answered = Box::pin(answer(stream, tls, within, routes, places, signals));
                 let silent = async {
                     tokio::select! {
                         // What is no HTTP is answered without a request.
@@ -191,14 +194,21 @@ impl Port {
     }
 }
 
+/// Reports the progress of a connection's request to the task that enforces its timeouts.
+struct RequestSignals {
+    has_asked: CancellationToken,
+    is_long: CancellationToken,
+}
+
 /// `has_asked` is cancelled when there is a request, and `is_long` when its answer is a
 /// [`LongAnswer`].
 async fn answer(
     stream: TcpStream,
     tls: Option<Tls>,
     within: Within,
-    (routes, places): (Router, RequestPermits),
-    (has_asked, is_long): (CancellationToken, CancellationToken),
+    routes: Router,
+    places: RequestPermits,
+    RequestSignals { has_asked, is_long }: RequestSignals,
 ) {
     let is_tls = match &tls {
         Some(_) => timeout(within.head, tls::begins_so(&stream)).await,

@@ -6,11 +6,11 @@ use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 use nix::fcntl::OFlag;
-use nix::unistd::{Gid, Uid, geteuid};
+use nix::unistd::geteuid;
 
 use super::file_system;
 use crate::error::{Problem, UNAVAILABLE};
-use crate::files::owner::{ActsAsOwner, OwnersFolder, act_as};
+use crate::files::owner::{ActsAsOwner, FileOwner, OwnersFolder, act_as};
 use crate::files::trusted_dir;
 
 /// Names the folder of the store.
@@ -82,7 +82,7 @@ fn sync_above(folder: &Path) {
 #[derive(Debug, Clone)]
 pub(super) struct Folder {
     path: PathBuf,
-    owner: (Uid, Gid),
+    owner: FileOwner,
     /// The owner shares it with its group.
     is_shared: bool,
 }
@@ -116,7 +116,7 @@ impl Folder {
         }
         Ok(Some(Self {
             path,
-            owner: (Uid::from_raw(about.uid()), Gid::from_raw(about.gid())),
+            owner: FileOwner::of(&about),
             is_shared: mode & 0o020 != 0,
         }))
     }

@@ -54,17 +54,11 @@ enum SavedEnd {
 }
 
 impl SavedOutcome {
-    pub(super) fn new(
-        (network, cluster): (&Network, &str),
-        namespace: &str,
-        task: &str,
-        claim: ClaimId,
-        outcome: &Outcome,
-    ) -> Self {
+    pub(super) fn new(cluster: &Cluster, task: &str, claim: ClaimId, outcome: &Outcome) -> Self {
         Self {
-            cluster: cluster.into(),
-            network: network.network_id().map(|id| id.to_string()),
-            namespace: namespace.into(),
+            cluster: cluster.id.clone(),
+            network: cluster.network.network_id().map(|id| id.to_string()),
+            namespace: cluster.namespace.clone(),
             task: task.into(),
             claim: claim.to_string(),
             outcome: match outcome {
@@ -187,8 +181,7 @@ pub(super) async fn deliver_or_save(
     until: Instant,
     stop: &CancellationToken,
 ) -> Result<Status, Problem> {
-    let of = (&cluster.network, cluster.id.as_str());
-    let record = SavedOutcome::new(of, &cluster.namespace, name, claim, &outcome);
+    let record = SavedOutcome::new(cluster, name, claim, &outcome);
     let task = cluster.tasks.task(name);
     let finish = || task.finish(claim, outcome.clone());
     let save = || record.keep();

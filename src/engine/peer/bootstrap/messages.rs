@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use crate::codec::{AtMost, Decode, Encode, versioned};
 use crate::engine::peer::Handler;
+use crate::engine::peer::MembershipPosition;
 use crate::engine::peer::identity::{Disagreement, Identity, Member, NetworkProposal};
 use crate::engine::peer::link::Peer;
 use crate::engine::peer::link::registry::Links;
@@ -127,6 +128,8 @@ fn decide(links: &Links, peer: &Peer, question: Question) -> FirstStartAnswer {
         Question::Removed { members_at } => links.change_identity(|identity| {
             let is_ours = identity.network.is_some() && identity.network == peer.network;
             // An old copy of a disk may lead alone, and know no later members.
+            let (term, index) = members_at;
+            let members_at = MembershipPosition { term, index };
             let is_old = |handler: Arc<dyn Handler>| handler.is_member_since(members_at);
             let is_ours = is_ours && !links.handler().is_some_and(is_old);
             identity.is_removed |= is_ours;

@@ -24,6 +24,7 @@ use futures::future::join_all;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
+use super::MembershipPosition;
 use super::contacts::Trouble;
 use super::identity::{Disagreement, Identity, Member, NetworkProposal};
 use super::link::registry::Links;
@@ -387,8 +388,9 @@ pub(crate) async fn invite(
 pub(crate) async fn tell_removed(
     links: &Links,
     voter: NodeId,
-    members_at: (u64, u64),
+    members_at: MembershipPosition,
 ) -> Result<(), CallError> {
+    let members_at = (members_at.term, members_at.index);
     tell(links, voter, Question::Removed { members_at }).await
 }
 

@@ -86,7 +86,7 @@ impl Handler for WithoutLeader {
         Box::pin(async {})
     }
 
-    fn is_member_since(&self, _: (u64, u64)) -> bool {
+    fn is_member_since(&self, _: MembershipPosition) -> bool {
         false
     }
 

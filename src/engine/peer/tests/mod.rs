@@ -105,7 +105,7 @@ impl Handler for Echo {
         })
     }
 
-    fn is_member_since(&self, _: (u64, u64)) -> bool {
+    fn is_member_since(&self, _: MembershipPosition) -> bool {
         false
     }
 

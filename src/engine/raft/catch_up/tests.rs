@@ -26,7 +26,7 @@ async fn send_state(machines: &Machines, leader: char, to: char) -> JoinHandle<b
     let (links, state) = (leader.links.clone(), leader.state.clone());
     tokio::spawn(async move {
         let blocking = Blocking::inline();
-        let sent = send(&links, to, (&state, &blocking), vote, snapshot).await;
+        let sent = send(&links, to, &state, &blocking, vote, snapshot).await;
         sent.is_ok()
     })
 }

@@ -343,8 +343,7 @@ pub(crate) fn apply<R: RowsMut>(
     };
     let done = match (&known, &command.step) {
         (_, JobStep::SetOnFailure(action)) => {
-            let (at, action) = ((group, version), action.as_deref());
-            let set = on_failure::set_for_all(rows, at, command, action)?;
+            let set = on_failure::set_for_all(rows, group, version, command, action.as_deref())?;
             if set == Ok(true) {
                 audit::record(rows, group, version, command, None)?;
             }
@@ -398,7 +397,7 @@ pub(crate) fn apply<R: RowsMut>(
             let past = next.trim();
             table::put(rows, group, known.as_deref(), &next)?;
             archive::keep(rows, group, next.id, &past)?;
-            keep_more(rows, (group, version), command, &next)?;
+            keep_more(rows, group, version, command, &next)?;
             audit::record(rows, group, version, command, Some(&next))?;
             (None, Some(next.into()))
         }
@@ -411,14 +410,14 @@ pub(crate) fn apply<R: RowsMut>(
 /// Keeps what came with a step, and has no room in the row of the job.
 fn keep_more<R: RowsMut>(
     rows: &mut R,
-    (group, version): (GroupId, Version),
+    group: GroupId,
+    version: Version,
     command: &JobCommand,
     job: &JobRow,
 ) -> Result<(), R::Error> {
     match &command.step {
         step @ (JobStep::CreateWith(..) | JobStep::ChangeWith(..)) => {
-            let at = (group, version);
-            on_failure::put(rows, at, job.id, command.id, step.on_failure());
+            on_failure::put(rows, group, version, job.id, command.id, step.on_failure());
         }
         JobStep::Succeed { slot, output, .. } => {
             if let Some(execution) = job.execution(*slot) {

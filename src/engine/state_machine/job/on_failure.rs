@@ -50,7 +50,8 @@ pub(crate) fn on_failure<R: Rows>(
 /// `action` is that of a job that was just created or changed, or of [`ALL_JOBS`].
 pub(super) fn put<R: RowsMut>(
     rows: &mut R,
-    (group, version): (GroupId, Version),
+    group: GroupId,
+    version: Version,
     job: JobId,
     by: ClaimId,
     action: Option<&Action>,
@@ -72,7 +73,8 @@ pub(super) fn put<R: RowsMut>(
 /// Sets that of all jobs. Returns whether this changes anything.
 pub(super) fn set_for_all<R: RowsMut>(
     rows: &mut R,
-    (group, version): (GroupId, Version),
+    group: GroupId,
+    version: Version,
     command: &JobCommand,
     action: Option<&Action>,
 ) -> Result<Result<bool, JobRefusal>, R::Error> {
@@ -84,7 +86,7 @@ pub(super) fn set_for_all<R: RowsMut>(
     if known.set > command.seen {
         return Ok(Err(JobRefusal::Changed));
     }
-    put(rows, (group, version), ALL_JOBS, command.id, action);
+    put(rows, group, version, ALL_JOBS, command.id, action);
     Ok(Ok(true))
 }
 

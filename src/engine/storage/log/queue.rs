@@ -4,7 +4,7 @@
 use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use super::record::LogRecord;
+use super::record::{LogRecord, NoteTopic};
 use crate::engine::storage::StorageFailed;
 
 /// A write takes no further record once it is this big.
@@ -64,7 +64,7 @@ impl BatchQueue {
     }
 
     /// Notes may wait here for long while nobody writes, so they must not pile up.
-    fn remove_older_note(&mut self, topic: (u8, u64)) {
+    fn remove_older_note(&mut self, topic: NoteTopic) {
         for position in (0..self.items.len()).rev() {
             let older = match &self.items[position] {
                 Item::Record(record) => record.note_topic(),

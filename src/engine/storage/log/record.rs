@@ -40,13 +40,27 @@ pub(super) enum LogRecord {
     Peer(NodeId, u64),
 }
 
+/// The key under which a newer note replaces an older one.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) struct NoteTopic {
+    kind: u8,
+    /// The node that the note describes, or 0 if it describes this log.
+    peer: u64,
+}
+
 impl LogRecord {
     /// Notes are written with the next record that somebody waits for. Of those with the same topic
     /// only the newest counts.
-    pub(super) fn note_topic(&self) -> Option<(u8, u64)> {
+    pub(super) fn note_topic(&self) -> Option<NoteTopic> {
         match self {
-            Self::Purge(_) | Self::Committed(_) => Some((self.fields().0, 0)),
-            Self::Peer(id, _) => Some((self.fields().0, id.as_u64())),
+            Self::Purge(_) | Self::Committed(_) => Some(NoteTopic {
+                kind: self.fields().0,
+                peer: 0,
+            }),
+            Self::Peer(id, _) => Some(NoteTopic {
+                kind: self.fields().0,
+                peer: id.as_u64(),
+            }),
             Self::Entry(_) | Self::Vote(_) | Self::TruncateFrom(_) => None,
         }
     }

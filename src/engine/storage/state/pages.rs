@@ -105,6 +105,14 @@ impl StatePage {
     }
 }
 
+/// Identifies one voter's state at one log position.
+#[derive(Clone, Copy)]
+pub(super) struct SnapshotId {
+    /// Differs for each start of each voter.
+    pub(super) source: u64,
+    pub(super) at: LogPosition,
+}
+
 type RowTable = ReadOnlyTable<&'static [u8], &'static [u8]>;
 type Batches = ReadOnlyTable<u64, &'static [u8]>;
 
@@ -112,7 +120,7 @@ type Batches = ReadOnlyTable<u64, &'static [u8]>;
 pub(super) fn next_page(
     rows: &RowTable,
     batches: &Batches,
-    (source, at): (u64, LogPosition),
+    SnapshotId { source, at }: SnapshotId,
     wanted: &WantedPage,
     bytes_max: usize,
 ) -> Result<Option<StatePage>, Error> {

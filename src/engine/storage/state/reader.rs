@@ -118,7 +118,10 @@ impl StateReader {
         let Some(at) = self.stored.applied.at else {
             return Ok(None);
         };
-        let moment = (self.shared.id, at);
+        let moment = pages::SnapshotId {
+            source: self.shared.id,
+            at,
+        };
         self.shared.run(|| {
             let batches = self.stored.transaction.open_table(BATCHES)?;
             pages::next_page(&self.stored.rows, &batches, moment, wanted, bytes_max)

@@ -330,9 +330,14 @@ impl SimNet {
         self.review(&mut net, id);
         drop(net);
         let handle = |side| Handle::new(self.clone(), id, side);
-        let (to_far, to_near) = ((far_key, addr), (near_key, from));
-        let near = SimConnection::new(handle(Side::Dialer), to_far, binding, near_requests);
-        let far = SimConnection::new(handle(Side::Acceptor), to_near, binding, far_requests);
+        let near = SimConnection::new(handle(Side::Dialer), far_key, addr, binding, near_requests);
+        let far = SimConnection::new(
+            handle(Side::Acceptor),
+            near_key,
+            from,
+            binding,
+            far_requests,
+        );
         // A node that is gone by now drops its end, which closes the link.
         let _ = queue.send(Arc::new(far) as Arc<dyn Connection>);
         Ok(near)

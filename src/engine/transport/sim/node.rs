@@ -166,7 +166,8 @@ pub(crate) struct SimConnection {
 impl SimConnection {
     pub(super) fn new(
         handle: Handle,
-        (remote_key, remote_addr): (PeerKey, SocketAddr),
+        remote_key: PeerKey,
+        remote_addr: SocketAddr,
         binding: [u8; 32],
         arrived: mpsc::UnboundedReceiver<Arrived>,
     ) -> Self {

@@ -191,14 +191,16 @@ impl TaskFeed {
             let now_ms = self.network.clock().now_ms();
             let due = self.state.lock().await.cache.due(check, now_ms);
             let due = iter(due.into_iter().map(Ok));
-            let checks = due.try_for_each_concurrent(CONCURRENT_CHECKS, |task| self.check(task));
+            let checks = due.try_for_each_concurrent(CONCURRENT_CHECKS, |(group, name)| {
+                self.check(group, name)
+            });
             // Without a leader, the next round tries again.
             let _ = checks.await;
         }
     }
 
     /// Reads a task at the leader, which removes it if it has expired.
-    async fn check(&self, (group, name): (GroupId, String)) -> Result<(), TaskError> {
+    async fn check(&self, group: GroupId, name: String) -> Result<(), TaskError> {
         let query = TasksQuery::Look { task: name.clone() };
         let deadline = Instant::now() + self.network.write_timeout();
         let client = self.network.client();

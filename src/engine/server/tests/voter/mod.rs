@@ -19,8 +19,8 @@ use tokio::time::{Instant, sleep, timeout};
 use super::super::{ATTEMPT, LeaderContact, Server};
 use crate::clock::Clock;
 use crate::engine::peer::{
-    self, Access, Contact, FrameStream, Handler, Identity, Links, Member, Peer, Secret,
-    TicketScope, VoterSetup, VoterStore,
+    self, Access, Contact, FrameStream, Handler, Identity, Links, Member, MembershipPosition, Peer,
+    Secret, TicketScope, VoterSetup, VoterStore,
 };
 use crate::engine::protocol::{Ask, Request, Response};
 use crate::engine::raft::{AppliedChange, Blocking, Observer, Parts, Raft, StreamKind, Timing};
@@ -180,7 +180,8 @@ impl Voter {
         let began = Instant::now();
         let server = Server::new(
             links.clone(),
-            (state.clone(), blocking),
+            state.clone(),
+            blocking,
             Limits::default().disk_queue_bytes_max(1 << 20),
             Arc::default(),
             Clock::new(move || 1_000_000_000 + began.elapsed().as_millis() as u64),
@@ -349,7 +350,7 @@ impl Handler for Played {
         async {}.boxed()
     }
 
-    fn is_member_since(&self, _: (u64, u64)) -> bool {
+    fn is_member_since(&self, _: MembershipPosition) -> bool {
         true
     }
 

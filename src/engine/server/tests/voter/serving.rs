@@ -11,6 +11,10 @@ async fn first_piece(to: &Links) -> Option<BackupPiece> {
 }
 
 /// The term and the index of the members that this voter knows.
+fn position(term: u64, index: u64) -> MembershipPosition {
+    MembershipPosition { term, index }
+}
+
 fn members_at(voter: &Voter) -> Option<(u64, u64)> {
     let at = voter.raft.status().borrow().members.at;
     at.map(|at| (at.term, at.index))
@@ -108,9 +112,17 @@ async fn voter_stays_if_it_knows_later_members_or_another_entry_at_that_index() 
     };
     until("it has applied its new address", has_moved).await;
     let (term, index) = members_at(&voter).unwrap();
-    assert!(voter.server.is_member_since((term - 1, index + 100)));
-    assert!(voter.server.is_member_since((term + 1, index)));
-    assert!(!voter.server.is_member_since((term + 1, index + 100)));
+    assert!(
+        voter
+            .server
+            .is_member_since(position(term - 1, index + 100))
+    );
+    assert!(voter.server.is_member_since(position(term + 1, index)));
+    assert!(
+        !voter
+            .server
+            .is_member_since(position(term + 1, index + 100))
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -119,5 +131,6 @@ async fn voter_does_not_stay_because_it_has_logged_the_very_entry_that_is_named(
     let members = "abc".chars().map(member).collect();
     voter.raft.initialize(members).await.unwrap();
     until("it is logged", || members_at(&voter).is_some()).await;
-    assert!(!voter.server.is_member_since(members_at(&voter).unwrap()));
+    let (term, index) = members_at(&voter).unwrap();
+    assert!(!voter.server.is_member_since(position(term, index)));
 }
