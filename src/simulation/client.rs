@@ -9,9 +9,7 @@ use rand::rngs::StdRng;
 use tokio::time::timeout;
 
 use super::handle::{Handle, is_slot, open};
-use super::leases::Held;
-use super::subscriber::Followed;
-use super::tasks::Started;
+use super::records::{Followed, Held, Started};
 use crate::sync::lock;
 use crate::testing::{Call, History, OpId, Outcome};
 use crate::{Claim, ClaimError, Error, Network, Pending, ReadError};
@@ -46,7 +44,7 @@ pub(super) struct Shared {
     pub(super) started: BTreeMap<u32, Started>,
     pub(super) held: Held,
     #[cfg(feature = "jobs")]
-    pub(super) ticks: super::jobs::Ticks,
+    pub(super) ticks: super::records::Ticks,
     /// What clients themselves have found to be wrong.
     pub(super) wrong: Vec<String>,
 }

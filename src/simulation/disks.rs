@@ -6,23 +6,9 @@ use std::sync::Arc;
 
 use rand::RngExt;
 
-use super::world::World;
+use super::world::{Away, Instead, World};
 use crate::NodeId;
 use crate::engine::storage::{Log, LogConfig, LogWriter, SimDisk};
-
-/// What is in the place of a voter's disk.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Instead {
-    Empty,
-    /// A copy of it, from before it acknowledged more.
-    Copy,
-}
-
-/// The disk that belongs to a voter, while another one is in its place.
-pub(super) struct Away {
-    disk: SimDisk,
-    instead: Instead,
-}
 
 /// What the log on a disk says: the number of its records, and what it knows of those of others.
 fn records(disk: &SimDisk) -> Option<(u64, BTreeMap<NodeId, u64>)> {

@@ -6,8 +6,7 @@ use rand::RngExt;
 use rand::seq::SliceRandom;
 
 use super::client::on;
-use super::disks::Instead;
-use super::world::{World, addr};
+use super::world::{Instead, World, addr};
 
 /// What a run may do to its nodes. The weights make most of a run one in which something can be
 /// decided.

@@ -1,7 +1,6 @@
 //! Workers that race for the ticks of one job. Whatever happens, a tick is started at most once,
 //! ticks are started in order, and an acknowledged success stays.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use rand::RngExt;
@@ -9,9 +8,10 @@ use rand::rngs::StdRng;
 use tokio::time::sleep;
 
 use super::client::{Board, on};
+use super::records::StartedTick;
+use crate::Network;
 use crate::engine::state_machine::task::{ClaimId, Outcome};
 use crate::job::{ClaimedTick, JobId, Jobs, Slot, State, Tick};
-use crate::{Network, Version};
 
 const JOB: &str = r#"{
     "schedule": "* * * * * *", "api": "https://example.com/", "type": "AT_MOST_ONCE",
@@ -21,15 +21,6 @@ const JOB: &str = r#"{
 /// Half of the executions that a job is sure to remember. Claims whose response was lost are among
 /// those, too.
 const CHECKED_TICKS: usize = 50;
-
-/// The ticks that workers have started.
-pub(super) type Ticks = BTreeMap<Slot, StartedTick>;
-
-#[derive(Debug, Clone, Copy)]
-pub(super) struct StartedTick {
-    version: Version,
-    has_succeeded: bool,
-}
 
 pub(super) async fn work(board: Board, network: Network, mut chance: StdRng) {
     let jobs = Jobs::new(&network, "jobs");

@@ -1,77 +1,24 @@
 //! Programs that hold leases, and programs that share slots. Whatever happens, no two rely on one
 //! lease at the same time, and tokens grow. When all is well again, every slot is soon held.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use rand::RngExt;
 use rand::rngs::StdRng;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 use super::client::{Board, on};
-use super::world::{RECOVER, World, until};
-use crate::lease::{Change, Lease, LeaseError, Leases};
-use crate::{Network, Version};
+use super::records::SLOTS;
+use crate::Network;
+use crate::lease::{Change, LeaseError, Leases};
 
 /// Short, so that holders are replaced while a run lasts.
 const TTL: Duration = Duration::from_secs(1);
 
 /// Few names, so that programs meet.
 const NAMES: u32 = 3;
-
-const SLOTS: u32 = 7;
-
-/// How long a slot may be without a holder once all is well and a leader answers. Where the answer
-/// to a hello was lost, the dialer gives up after 3 s, and the other side takes the link for a good
-/// one until then. After that the ttl and a little more: a leader gives all sessions their full
-/// time anew, also those of dead processes.
-const HELD_WITHIN: Duration = Duration::from_secs(6);
-
-/// The pause before a leader is asked again.
-const AGAIN: Duration = Duration::from_millis(20);
-
-/// What the programs of a run hold.
-#[derive(Default)]
-pub(super) struct Held {
-    /// By name: what the last ones hold, or have held, and in which life.
-    leases: BTreeMap<u32, Vec<(u64, Arc<Lease>)>>,
-    tokens: BTreeMap<String, Version>,
-    /// By life.
-    slots: BTreeMap<u64, BTreeSet<u32>>,
-    pub(super) acquired: u64,
-    pub(super) gained: u64,
-}
-
-impl Held {
-    /// A process has died.
-    pub(super) fn forget(&mut self, life: u64) {
-        for leases in self.leases.values_mut() {
-            leases.retain(|(of, _)| *of != life);
-        }
-        self.slots.remove(&life);
-    }
-
-    /// Returns what is wrong with the token of a new holder.
-    fn check_token(&mut self, name: &str, token: Version) -> Option<String> {
-        let last = self.tokens.insert(name.into(), token);
-        let last = last.filter(|last| *last >= token)?;
-        Some(format!("lease {name}: token {token} comes after {last}"))
-    }
-
-    /// Why the slots are not divided evenly among these lives.
-    fn uneven(&self, lives: &[u64]) -> Option<String> {
-        let mut held: Vec<u32> = self.slots.values().flatten().copied().collect();
-        held.sort_unstable();
-        let all: Vec<u32> = (0..SLOTS).collect();
-        let counts = lives
-            .iter()
-            .map(|life| self.slots.get(life).map_or(0, BTreeSet::len));
-        let (least, most) = (counts.clone().min()?, counts.max()?);
-        let is_even = held == all && most - least <= 1;
-        (!is_even).then(|| format!("slots are held so: {:?}", self.slots))
-    }
-}
 
 /// Acquires leases and holds them for a while.
 pub(super) async fn hold(board: Board, life: u64, network: Network, mut chance: StdRng) {
@@ -150,29 +97,5 @@ pub(super) async fn take_part(board: Board, life: u64, network: Network) {
             }
         };
         shared.wrong.extend(wrong);
-    }
-}
-
-/// All is well: every slot is held, by as many as there are.
-pub(super) async fn check(world: &World) -> Result<(), String> {
-    if !world.plan.has_leases {
-        return Ok(());
-    }
-    let networks = world.networks();
-    let leases = Leases::new(&networks[0], "slots");
-    let is_led = async {
-        while leases.holders().await.is_err() {
-            sleep(AGAIN).await;
-        }
-    };
-    if timeout(RECOVER, is_led).await.is_err() {
-        return Err("no leader answers although all is well".into());
-    }
-    let lives: Vec<u64> = world.lives().map(|life| life.number).collect();
-    let uneven = || on(&world.board).held.uneven(&lives);
-    if until(HELD_WITHIN, || uneven().is_none()).await {
-        Ok(())
-    } else {
-        Err(uneven().unwrap_or_default())
     }
 }

@@ -7,7 +7,8 @@ use rand::seq::SliceRandom;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::disks::has_log;
-use super::world::{NAMES, World, addr};
+use super::plan::NAMES;
+use super::world::{World, addr};
 use crate::engine::storage::SimDisk;
 use crate::{MemberRole, MemberStatus, MembersError, Network};
 

@@ -6,6 +6,7 @@
 //!     disks.rs  disks that are lost or put back               polls.rs  deaths between two polls
 //!     members.rs  operators who change the voters             slow.rs   lasting slowness
 //!     client.rs, tasks.rs, leases.rs, jobs.rs  what programs do
+//!     records.rs  what the workloads record                   lease_check.rs  lease liveness
 //!     run.rs    one seed to its verdict
 //!
 //! Start reading at [`run::run`].
@@ -16,10 +17,12 @@ mod faults;
 mod handle;
 #[cfg(feature = "jobs")]
 mod jobs;
+mod lease_check;
 mod leases;
 mod members;
 mod plan;
 mod polls;
+mod records;
 mod run;
 mod slow;
 mod subscriber;

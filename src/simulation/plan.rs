@@ -5,7 +5,10 @@ use std::time::Duration;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
-use super::slow::Slowness;
+pub(super) const NAMES: [&str; 5] = ["a", "b", "c", "d", "e"];
+
+/// The longest round trip and the longest fsync.
+const SLOW_MS_MAX: u64 = 400;
 
 /// How many steps a run takes before it heals: messages, syncs, calls of clients, faults.
 pub(super) const STEPS: u64 = 3_000;
@@ -93,6 +96,40 @@ impl Plan {
             }
         } else {
             plan
+        }
+    }
+}
+
+pub(super) const MACHINES: usize = NAMES.len();
+
+/// What is slow in one run. The last row and column of `latency_ms` are for all observers.
+#[derive(Debug, Clone)]
+pub(super) struct Slowness {
+    pub(super) latency_ms: [[u64; MACHINES + 1]; MACHINES + 1],
+    pub(super) sync_ms: [u64; MACHINES],
+}
+
+impl Slowness {
+    /// `delay` is what each message takes anyway.
+    pub(super) fn draw(chance: &mut StdRng, delay: Duration) -> Self {
+        let mut limit = || [0, 130, SLOW_MS_MAX, SLOW_MS_MAX][chance.random_range(0..4)];
+        let (round_trip_max, sync_max) = (limit(), limit());
+        let round_trip_max = round_trip_max.saturating_sub(2 * delay.as_millis() as u64);
+        // Either everything is at the limit, or each link and disk is somewhere below it.
+        let is_uniform = chance.random_bool(0.4);
+        let up_to = |chance: &mut StdRng, most| {
+            chance.random_range(if is_uniform { most } else { 0 }..=most)
+        };
+        let mut latency_ms = [[0; MACHINES + 1]; MACHINES + 1];
+        for (a, b) in (0..=MACHINES).flat_map(|a| (0..a).map(move |b| (a, b))) {
+            let round_trip = up_to(chance, round_trip_max);
+            latency_ms[a][b] = chance.random_range(0..=round_trip);
+            latency_ms[b][a] = round_trip - latency_ms[a][b];
+        }
+        let sync_ms = std::array::from_fn(|_| up_to(chance, sync_max));
+        Self {
+            latency_ms,
+            sync_ms,
         }
     }
 }

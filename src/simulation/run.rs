@@ -11,7 +11,7 @@ use super::client::{Board, on};
 use super::handle::{Handle, is_slot, open};
 use super::plan::Plan;
 use super::world::{RECOVER, World, until};
-use super::{leases, polls, slow, tasks};
+use super::{lease_check, polls, slow, tasks};
 use crate::Error;
 use crate::engine::raft::seed_elections;
 use crate::testing::{Call, Checked, Outcome};
@@ -208,7 +208,7 @@ async fn settle(world: &mut World) -> Result<(), String> {
     on(&world.board).stopped = true;
     meet(world).await?;
     tracing::info!(target: "simulation", "met");
-    leases::check(world).await?;
+    lease_check::check(world).await?;
     // Before any call that would bring it about.
     let decided = on(&world.board).history.decided();
     all_told(world, &decided).await?;

@@ -5,58 +5,20 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use futures::future::try_join_all;
-use rand::RngExt;
-use rand::rngs::StdRng;
 use tokio::time::{sleep, timeout};
 
 use super::client::on;
-use super::world::{NAMES, World, addr};
+use super::plan::MACHINES;
+use super::world::{World, addr};
 use crate::lease::Leases;
 use crate::task::{Claimed, Outcome, Tasks};
 use crate::{Network, NetworkStatus, Once};
-
-/// The longest round trip and the longest fsync.
-const SLOW_MS_MAX: u64 = 400;
 
 /// How long an operation that is retried may take, including an election or two.
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Longer than the default TTL of a lease.
 const QUIET: Duration = Duration::from_secs(16);
-
-const MACHINES: usize = NAMES.len();
-
-/// What is slow in one run. The last row and column of `latency_ms` are for all observers.
-#[derive(Debug, Clone)]
-pub(super) struct Slowness {
-    latency_ms: [[u64; MACHINES + 1]; MACHINES + 1],
-    pub(super) sync_ms: [u64; MACHINES],
-}
-
-impl Slowness {
-    /// `delay` is what each message takes anyway.
-    pub(super) fn draw(chance: &mut StdRng, delay: Duration) -> Self {
-        let mut limit = || [0, 130, SLOW_MS_MAX, SLOW_MS_MAX][chance.random_range(0..4)];
-        let (round_trip_max, sync_max) = (limit(), limit());
-        let round_trip_max = round_trip_max.saturating_sub(2 * delay.as_millis() as u64);
-        // Either everything is at the limit, or each link and disk is somewhere below it.
-        let is_uniform = chance.random_bool(0.4);
-        let up_to = |chance: &mut StdRng, most| {
-            chance.random_range(if is_uniform { most } else { 0 }..=most)
-        };
-        let mut latency_ms = [[0; MACHINES + 1]; MACHINES + 1];
-        for (a, b) in (0..=MACHINES).flat_map(|a| (0..a).map(move |b| (a, b))) {
-            let round_trip = up_to(chance, round_trip_max);
-            latency_ms[a][b] = chance.random_range(0..=round_trip);
-            latency_ms[b][a] = round_trip - latency_ms[a][b];
-        }
-        let sync_ms = std::array::from_fn(|_| up_to(chance, sync_max));
-        Self {
-            latency_ms,
-            sync_ms,
-        }
-    }
-}
 
 impl World {
     /// Applies the plan's latencies to the links between `node` and all voters. `machine` is

@@ -1,19 +1,11 @@
 //! Programs that follow a map: each must see every decision once and in order, whatever happens.
 
-use std::collections::BTreeSet;
-
 use futures::StreamExt;
 
 use super::client::{Board, on};
 use super::handle::open_map;
+use super::records::Followed;
 use crate::{Network, Version};
-
-/// What a stream has seen since its process began.
-#[derive(Default)]
-pub(super) struct Followed {
-    pub(super) slots: BTreeSet<u32>,
-    last: Version,
-}
 
 /// Follows the map until the process dies. Now and then the stream is dropped, and another one goes
 /// on after what was seen.

@@ -7,17 +7,12 @@ use rand::RngExt;
 use rand::rngs::StdRng;
 
 use super::client::{Board, on};
+use super::records::Started;
 use crate::Network;
 use crate::task::{Claimed, Outcome, State, TaskError, Tasks};
 
 /// How often a claim that is in doubt is repeated at most.
 const CLAIMS_MAX: u32 = 4;
-
-/// What became of one task.
-#[derive(Debug, Clone, Copy)]
-pub(super) struct Started {
-    pub(super) has_succeeded: bool,
-}
 
 pub(super) async fn work(board: Board, network: Network, mut chance: StdRng, think_ms: u64) {
     let tasks = Tasks::new(&network, "tasks");

@@ -13,9 +13,8 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use super::client::{Board, Client, on, watch};
-use super::disks::Away;
 use super::leases;
-use super::plan::Plan;
+use super::plan::{NAMES, Plan};
 use super::polls::Death;
 use super::subscriber::follow;
 use super::tasks::work;
@@ -23,8 +22,6 @@ use crate::clock::Clock;
 use crate::engine::storage::SimDisk;
 use crate::engine::transport::sim::SimNet;
 use crate::{Network, NetworkBuilder, NetworkError, Role};
-
-pub(super) const NAMES: [&str; 5] = ["a", "b", "c", "d", "e"];
 
 /// How long a cell may take to be writable again then, whatever the timeout of a single write.
 pub(super) const RECOVER: Duration = Duration::from_secs(10);
@@ -66,6 +63,20 @@ pub(super) struct Voter {
     /// Its own disk, if another one is in its place.
     pub(super) away: Option<Away>,
     clock: MachineClock,
+}
+
+/// What is in the place of a voter's disk.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Instead {
+    Empty,
+    /// A copy of it, from before it acknowledged more.
+    Copy,
+}
+
+/// The disk that belongs to a voter, while another one is in its place.
+pub(super) struct Away {
+    pub(super) disk: SimDisk,
+    pub(super) instead: Instead,
 }
 
 /// How far the clock of a machine is ahead, in milliseconds.

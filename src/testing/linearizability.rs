@@ -33,7 +33,7 @@
 //!
 //! Times that are equal order nothing: such operations may have overlapped.
 
-use super::check::Cell;
+use super::cell::Cell;
 use super::operation::Operation;
 use super::violation::Violation;
 

@@ -4,6 +4,7 @@
 //! partition. [`SimNet`] offers finer faults, and [`History`] checks what clients saw against the
 //! guarantees.
 
+mod cell;
 mod check;
 mod cluster;
 #[cfg(all(test, feature = "own-tests"))]

@@ -19,7 +19,7 @@
 
 use std::collections::{BTreeMap, HashMap};
 
-use super::check::Cell;
+use super::cell::Cell;
 use super::linearizability::last_empty;
 use super::operation::{Operation, Outcome};
 use super::violation::Violation;

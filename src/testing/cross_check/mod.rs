@@ -9,7 +9,8 @@ use std::collections::BTreeMap;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
-use super::check::{self, Cell};
+use super::cell::Cell;
+use super::check;
 use super::history::History;
 use super::operation::Operation;
 use super::violation::Violation;
