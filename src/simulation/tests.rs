@@ -163,6 +163,9 @@ fn play_seeds(plan: impl Fn(u64) -> Plan + Sync, least: &[(&str, u64)]) {
                 return;
             }
             let report = run(&plan(seed));
+            let (messages, history) = report.digest;
+            let history = data_encoding::HEXLOWER.encode(&history);
+            tracing::info!(target: "digest", seed, messages, %history);
             let mut total = total.lock().unwrap();
             for (what, times) in &report.counts {
                 *total.entry(what).or_default() += times;
