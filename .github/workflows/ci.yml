@@ -57,7 +57,7 @@ jobs:
       - uses: Swatinem/rust-cache@v2
       - run: cargo run --locked --example cluster
       - run: cargo test --locked --no-fail-fast
-      - run: cargo test --locked --all-features --test cli
+      - run: cargo test --locked --all-features --bin once --test cli
 
   windows:
     runs-on: windows-2025

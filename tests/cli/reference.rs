@@ -162,7 +162,7 @@ fn every_subcommand_is_listed_with_its_options() {
 
 #[apply(test_case!)]
 fn every_exit_code_is_listed() {
-    let problems = text("src/cli/problem.rs");
+    let problems = text("src/bin/once/error.rs");
     let constants = between(&problems, "pub(super) const ", ";");
     let values = constants.filter_map(|constant| Some(constant.split_once(": u8 = ")?.1));
     let real = values.chain(["0"]).map(Into::into).collect();
@@ -250,34 +250,34 @@ async fn limits_of_a_voter_have_the_listed_defaults_and_ranges() {
 
 /// The start of a row, then the file below `src` and the constant that hold its value.
 const CONSTANTS: &str = "\
-Voters: network/voter_list.rs VOTERS_MAX
+Voters: engine/peer/voter_list.rs VOTERS_MAX
 Encoded value: codec.rs VALUE_BYTES_CAP
-Value from: cli/cell_value.rs BYTES_MAX
-Encoded map key: state_machine/slots.rs SLOT_BYTES_MAX
-Task name: state_machine/task/record.rs NAME_BYTES_MAX
-Executor name: state_machine/task/record.rs WHO_BYTES_MAX
-Recorded failure: state_machine/task/record.rs REASON_BYTES_MAX
-Labels: state_machine/task/record.rs METADATA_BYTES_MAX
-Retries of a task: state_machine/task/record.rs RETRIES_MAX
-Tasks per: state_machine/task/mod.rs TASKS_MAX
-Held leases: state_machine/lease/mod.rs HELD_MAX
-Shortest lease: state_machine/lease/mod.rs TTL_MS_MIN
-Longest lease: state_machine/lease/mod.rs TTL_MS_MAX
+Value from: bin/once/cell_value.rs BYTES_MAX
+Encoded map key: engine/state_machine/slots.rs SLOT_BYTES_MAX
+Task name: engine/state_machine/task/record.rs NAME_BYTES_MAX
+Executor name: engine/state_machine/task/record.rs WHO_BYTES_MAX
+Recorded failure: engine/state_machine/task/record.rs REASON_BYTES_MAX
+Labels: engine/state_machine/task/record.rs METADATA_BYTES_MAX
+Retries of a task: engine/state_machine/task/record.rs RETRIES_MAX
+Tasks per: engine/state_machine/task/mod.rs TASKS_MAX
+Held leases: engine/state_machine/lease/mod.rs HELD_MAX
+Shortest lease: engine/state_machine/lease/mod.rs TTL_MS_MIN
+Longest lease: engine/state_machine/lease/mod.rs TTL_MS_MAX
 Slots: lease/share.rs SLOTS_MAX
-Jobs per: state_machine/job/table.rs JOBS_MAX
-Total size: state_machine/job/table.rs JOBS_BYTES_MAX
-Size of one job: state_machine/job/spec.rs SPEC_BYTES_MAX
-Job name: state_machine/job/spec.rs NAME_BYTES_MAX
+Jobs per: engine/state_machine/job/table.rs JOBS_MAX
+Total size: engine/state_machine/job/table.rs JOBS_BYTES_MAX
+Size of one job: engine/state_machine/job/spec.rs SPEC_BYTES_MAX
+Job name: engine/state_machine/job/spec.rs NAME_BYTES_MAX
 Retries of a job: job/document.rs RETRIES_MAX
-Ticket name: network/scope.rs NAME_BYTES_MAX
-Namespace name in a ticket: network/scope.rs NAMESPACE_BYTES_MAX
-Namespace name in local: cli/embedded/mod.rs NAMESPACE_BYTES_MAX
-Manifest: cli/manifest.rs MANIFEST_BYTES_MAX
-Map name: cli/http/parameters.rs NAME_LENGTH_MAX
-HTTP wait: cli/http/parameters.rs WAIT_S_MAX
-Waiting HTTP: cli/http/place.rs WAITING_MAX
-Items per: cli/http/query.rs LIMIT_MAX
-Kubernetes watches: cli/http/kube/watch_limit.rs WATCHES_MAX";
+Ticket name: engine/peer/auth/scope.rs NAME_BYTES_MAX
+Namespace name in a ticket: engine/peer/auth/scope.rs NAMESPACE_BYTES_MAX
+Namespace name in local: bin/once/local/mod.rs NAMESPACE_BYTES_MAX
+Manifest: bin/once/resource/manifest.rs MANIFEST_BYTES_MAX
+Map name: bin/once/http/parameters.rs NAME_LENGTH_MAX
+HTTP wait: bin/once/http/parameters.rs WAIT_S_MAX
+Waiting HTTP: bin/once/http/permits.rs WAITING_MAX
+Items per: bin/once/http/query.rs LIMIT_MAX
+Kubernetes watches: bin/once/http/kube/watch_limit.rs WATCHES_MAX";
 
 /// Evaluates a constant: a product, less other products.
 fn constant(file: &str, name: &str) -> u64 {
@@ -393,7 +393,7 @@ fn every_endpoint_and_field_of_the_api_is_listed() {
 
 #[apply(test_case!)]
 fn every_health_check_is_listed() {
-    let routes = text("src/cli/http/probes.rs");
+    let routes = text("src/bin/once/http/health.rs");
     let real = between(&routes, ".route(\"", "\"").map(Into::into);
     let listed = first_column("docs/monitoring.md", "Health checks");
     assert_same("health checks", &listed, &real.collect());
@@ -448,7 +448,7 @@ fn every_json_field_of_the_command_is_listed() {
     let fields = rows.iter().map(|row| (&*row[0], codes(&row[2])));
     let mut fields: BTreeMap<_, _> = fields.collect();
     // Some fields appear only after faults, so the source vouches for those that no script prints.
-    let source = source("src/cli").replace('_', "").to_lowercase();
+    let source = source("src/bin/once").replace('_', "").to_lowercase();
     for field in fields.values().flatten().flat_map(|path| path.split('.')) {
         let name = field.to_lowercase();
         let forms = [format!("\"{name}\""), format!(" {name}: ")];

@@ -12,15 +12,8 @@ use super::web::{Node, TOKEN};
 
 /// A hash of the files of the page.
 fn source(root: &Path) -> String {
-    let files = fs::read_dir(root.join("src/cli/http")).unwrap();
+    let files = fs::read_dir(root.join("src/bin/once/http/dashboard")).unwrap();
     let mut files: Vec<_> = files.map(|file| file.unwrap().path()).collect();
-    files.retain(|file| {
-        file.file_name()
-            .unwrap()
-            .to_str()
-            .unwrap()
-            .starts_with("page")
-    });
     files.sort();
     let all: Vec<_> = files.iter().map(|file| fs::read(file).unwrap()).collect();
     blake3::hash(&all.concat()).to_string()

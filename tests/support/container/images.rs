@@ -25,7 +25,7 @@ pub fn replaced(text: &str, old: &str, new: &str) -> String {
 const CARGO: &str = r#"#!/bin/sh
 set -e
 [ "$1 $2 $3" = "install --path ." ]
-[ -e Cargo.toml ] && [ -e Cargo.lock ] && [ -e src/bin/once.rs ] && [ -e .cargo/config.toml ]
+[ -e Cargo.toml ] && [ -e Cargo.lock ] && [ -e src/bin/once/main.rs ] && [ -e .cargo/config.toml ]
 while [ "$1" != --root ]; do shift; done
 mkdir -p "$2/bin"
 cp /usr/local/bin/once "$2/bin/once"
