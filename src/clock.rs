@@ -1,33 +1,35 @@
-//! The wall clock: the one place where the library asks what time it is.
+//! The wall clock. The library reads the time of day only through this module.
 
 use std::fmt;
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-/// A source of wall-clock time. The system's, unless a test brings its own.
+/// A source of wall-clock time: the system clock, unless a test injects another.
 #[derive(Clone)]
 pub struct Clock(Arc<dyn Fn() -> u64 + Send + Sync>);
 
 impl Clock {
-    /// A clock that answers in milliseconds since the Unix epoch.
+    /// Creates a clock from a function that returns milliseconds since the Unix epoch.
     #[cfg(any(test, feature = "testing"))]
     pub(crate) fn new(now_ms: impl Fn() -> u64 + Send + Sync + 'static) -> Self {
         Self(Arc::new(now_ms))
     }
 
-    /// Milliseconds since the Unix epoch.
+    /// Returns the milliseconds since the Unix epoch.
     pub fn now_ms(&self) -> u64 {
         (self.0)()
     }
 }
 
-/// The system's clock.
+/// Uses the system clock.
 impl Default for Clock {
     fn default() -> Self {
         Self(Arc::new(|| {
-            // A clock before 1970 carries no information.
-            let since = SystemTime::now().duration_since(UNIX_EPOCH);
-            since.map_or(0, |since| since.as_millis().try_into().unwrap_or(u64::MAX))
+            // A time before 1970 is meaningless, so report 0.
+            let elapsed = SystemTime::now().duration_since(UNIX_EPOCH);
+            elapsed.map_or(0, |elapsed| {
+                elapsed.as_millis().try_into().unwrap_or(u64::MAX)
+            })
         }))
     }
 }

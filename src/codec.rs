@@ -1,8 +1,7 @@
-//! Values and frames as bytes. The only module that names bincode.
+//! Serialization. This is the only module that depends on bincode.
 //!
-//! Values of users go through serde, into bincode or a [`self_describing`] format; structs of
-//! our own (wire and disk) through bincode's own traits, with a version byte in front and no byte
-//! allowed after.
+//! User values go through serde, into bincode or a [`self_describing`] format. Internal wire and
+//! disk types use bincode's own traits, with a leading version byte and no trailing bytes.
 
 mod extended;
 #[cfg(test)]
@@ -14,11 +13,11 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use bincode::config::{Configuration, Limit, LittleEndian, Varint};
 pub(crate) use bincode::{Decode, Encode};
-pub(crate) use extended::Grown;
+pub(crate) use extended::Extended;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-/// Gives types `encode` and `decode`, with a version of the format in front.
+/// Implements `encode` and `decode` with a leading format version.
 macro_rules! versioned {
     ($version:ident: $($type:ty),+) => {$(
         #[allow(dead_code, reason = "some are only written, or only read")]
@@ -35,59 +34,59 @@ macro_rules! versioned {
 }
 pub(crate) use versioned;
 
-/// The largest value that a cell can be allowed to hold, in bytes. All commands share one log, and
-/// a large value holds up those behind it.
+/// The upper bound on a cell's configurable value size. All commands share one log, so a large
+/// value causes head-of-line blocking.
 pub const VALUE_BYTES_CAP: usize = 1024 * 1024;
 
-/// The largest frame between two nodes, in bytes: all jobs of a namespace, and what travels around
-/// them.
+/// The largest frame between two nodes: all jobs of a namespace, plus their envelope.
 pub(crate) const FRAME_BYTES_MAX: usize = 17 * 1024 * 1024;
 
-/// The most bytes that one decoded struct of our own may claim to hold. A claim is believed
-/// before it is checked against what is there, so this bounds what hostile bytes can allocate.
+/// The most memory that decoding an internal type may allocate. bincode allocates for a length
+/// prefix before it reads the data, so this bounds what hostile input can cost.
 pub(crate) const DECODE_BYTES_MAX: usize = FRAME_BYTES_MAX;
 
-/// The most memory that decoding one value of a user may claim, in bytes: a number of 16 bytes
-/// takes one when it is small. A value of no more than [`SMALL_VALUE_BYTES_MAX`] may claim
-/// [`SMALL_VALUE_DECODE_BYTES_MAX`].
+/// The most memory that decoding a user value may allocate. It far exceeds the value's size,
+/// because a 16-byte integer can be encoded in one byte. Values up to [`SMALL_VALUE_BYTES_MAX`] are
+/// limited to [`SMALL_VALUE_DECODE_BYTES_MAX`] instead.
 pub(crate) const VALUE_DECODE_BYTES_MAX: usize = 512 * 1024 * 1024;
 
-/// Values of this size, in bytes, are what cells are for.
+/// The size up to which a value counts as small. Cells are designed for such values.
 pub(crate) const SMALL_VALUE_BYTES_MAX: usize = 512 * 1024;
 
-/// Less than a frame: a few bytes in a cell must not make all its readers allocate more.
+/// Less than a frame, so that a few bytes in a cell cannot force a large allocation on all of its
+/// readers.
 pub(crate) const SMALL_VALUE_DECODE_BYTES_MAX: usize = 16 * 1024 * 1024;
 
-/// Room for most of what is encoded, in bytes: growing step by step costs more than the encoding.
-const USUAL_BYTES: usize = 256;
+/// Fits most encodings. Growing the buffer incrementally would cost more than the encoding itself.
+const INITIAL_CAPACITY: usize = 256;
 
-const OWN: Configuration<LittleEndian, Varint, Limit<DECODE_BYTES_MAX>> =
+const INTERNAL_CONFIG: Configuration<LittleEndian, Varint, Limit<DECODE_BYTES_MAX>> =
     bincode::config::standard().with_limit::<DECODE_BYTES_MAX>();
-const VALUE: Configuration<LittleEndian, Varint, Limit<VALUE_DECODE_BYTES_MAX>> =
+const VALUE_CONFIG: Configuration<LittleEndian, Varint, Limit<VALUE_DECODE_BYTES_MAX>> =
     bincode::config::standard().with_limit::<VALUE_DECODE_BYTES_MAX>();
-const SMALL_VALUE: Configuration<LittleEndian, Varint, Limit<SMALL_VALUE_DECODE_BYTES_MAX>> =
+const SMALL_VALUE_CONFIG: Configuration<LittleEndian, Varint, Limit<SMALL_VALUE_DECODE_BYTES_MAX>> =
     bincode::config::standard().with_limit::<SMALL_VALUE_DECODE_BYTES_MAX>();
 
 /// How a value is stored: see [`OnceConfig::encoding`](crate::OnceConfig::encoding).
 ///
-/// The encoding is no part of a cell's identity. Readers detect it for each value.
+/// The encoding is not part of a cell's identity. Readers detect it for each value.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Encoding {
-    /// Stores a value in bincode, which identifies fields and variants by position, so its type must
-    /// not change afterward. A value that bincode cannot carry, such as a `serde_json::Value` or a
-    /// type with `tag`, `untagged` or `flatten`, is stored as with `SelfDescribing`.
+    /// Stores a value in bincode, which identifies fields and variants by position, so its type
+    /// must not change afterward. A value that bincode cannot carry, such as a `serde_json::Value`
+    /// or a type with `tag`, `untagged` or `flatten`, is stored as with `SelfDescribing`.
     #[default]
     Auto,
-    /// Stores every value in MessagePack with the names of its fields and variants. The type can then
-    /// evolve by serde's usual rules: add a field with `#[serde(default)]`, rename one with
+    /// Stores every value in MessagePack with the names of its fields and variants. The type can
+    /// then evolve by serde's usual rules: add a field with `#[serde(default)]`, rename one with
     /// `#[serde(alias)]`, and reorder freely.
     ///
     /// Releases before 0.1.2 get a [`DecodeError`] for such a value.
     SelfDescribing,
 }
 
-/// Why a value could not be turned into bytes. Nothing was sent.
+/// Why a value could not be encoded. Nothing was sent.
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum EncodeError {
@@ -97,7 +96,7 @@ pub enum EncodeError {
          raise OnceConfig::value_bytes_max (1 MiB at most), or store a reference to the data"
     )]
     TooLarge {
-        /// The limit in force, in bytes.
+        /// The applicable limit, in bytes.
         bytes_max: usize,
     },
     /// The encoded key of a map is empty or too long.
@@ -106,7 +105,7 @@ pub enum EncodeError {
          use a digest of it as the key"
     )]
     KeyLength {
-        /// What this key takes, in bytes.
+        /// The size of the encoded key, in bytes.
         bytes: usize,
         /// The limit, in bytes.
         bytes_max: usize,
@@ -116,18 +115,18 @@ pub enum EncodeError {
     Serialize(String),
     /// The value would not be read back as it was written.
     ///
-    /// Its `Serialize` and `Deserialize` disagree, or it is ambiguous in a self-describing format, as
-    /// `Some(None)` is, and as an `untagged` variant that an earlier variant also accepts.
+    /// Its `Serialize` and `Deserialize` disagree, or it is ambiguous in a self-describing format,
+    /// as `Some(None)` is, and as an `untagged` variant that an earlier variant also accepts.
     #[error(
-        "no node could read this value as it was written: {0}; make sure that its type deserializes \
-         what it serializes"
+        "no node could read this value as it was written: {0}; make sure that its type \
+         deserializes what it serializes"
     )]
     Unreadable(String),
 }
 
 debug_is_display!(EncodeError);
 
-/// Why committed bytes could not be turned into a value of the reader's type.
+/// Why a committed value could not be decoded as the reader's type.
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
     "the committed value ({bytes} bytes) is not a {type_name}: {reason}; \
@@ -135,29 +134,29 @@ debug_is_display!(EncodeError);
      Encoding::SelfDescribing, and a new field needs #[serde(default)]"
 )]
 pub struct DecodeError {
-    /// The name of the type that was asked for.
+    /// The name of the requested type.
     pub type_name: &'static str,
     /// The size of the committed value, in bytes.
     pub bytes: usize,
-    /// What did not fit.
+    /// The decoder's description of the mismatch.
     pub reason: String,
 }
 
 debug_is_display!(DecodeError);
 
-/// A writer that refuses to grow beyond its limit, so that an endless value cannot fill memory.
-struct Limited {
+/// A writer with a size limit, so that an unbounded value cannot exhaust memory.
+struct BoundedWriter {
     bytes: Vec<u8>,
     bytes_max: usize,
-    overflown: bool,
+    has_overflowed: bool,
 }
 
-impl Limited {
+impl BoundedWriter {
     fn new(bytes_max: usize) -> Self {
         Self {
-            bytes: Vec::with_capacity(USUAL_BYTES.min(bytes_max)),
+            bytes: Vec::with_capacity(INITIAL_CAPACITY.min(bytes_max)),
             bytes_max,
-            overflown: false,
+            has_overflowed: false,
         }
     }
 
@@ -167,22 +166,22 @@ impl Limited {
         if fits {
             self.bytes.extend_from_slice(bytes);
         }
-        self.overflown |= !fits;
+        self.has_overflowed |= !fits;
         fits
     }
 
     /// Returns the bytes, given the result of the serializer that wrote them.
-    fn finish(self, written: Result<(), impl ToString>) -> Result<Vec<u8>, EncodeError> {
+    fn finish(self, result: Result<(), impl ToString>) -> Result<Vec<u8>, EncodeError> {
         let bytes_max = self.bytes_max;
-        match written {
+        match result {
             Ok(()) => Ok(self.bytes),
-            Err(_) if self.overflown => Err(EncodeError::TooLarge { bytes_max }),
+            Err(_) if self.has_overflowed => Err(EncodeError::TooLarge { bytes_max }),
             Err(error) => Err(EncodeError::Serialize(error.to_string())),
         }
     }
 }
 
-impl bincode::enc::write::Writer for Limited {
+impl bincode::enc::write::Writer for BoundedWriter {
     fn write(&mut self, bytes: &[u8]) -> Result<(), bincode::error::EncodeError> {
         if self.append(bytes) {
             Ok(())
@@ -194,9 +193,9 @@ impl bincode::enc::write::Writer for Limited {
 
 /// Encodes a user's value in bincode, into at most `bytes_max` bytes.
 pub fn encode_value<T: Serialize>(value: &T, bytes_max: usize) -> Result<Vec<u8>, EncodeError> {
-    let mut writer = Limited::new(bytes_max);
-    let written = bincode::serde::encode_into_writer(value, &mut writer, VALUE);
-    writer.finish(written)
+    let mut writer = BoundedWriter::new(bytes_max);
+    let result = bincode::serde::encode_into_writer(value, &mut writer, VALUE_CONFIG);
+    writer.finish(result)
 }
 
 /// Encodes a value that is about to be stored permanently, and refuses it unless it reads back with
@@ -215,7 +214,7 @@ pub(crate) fn encode_readable_value<T: Serialize + DeserializeOwned>(
     }
     let mut bytes = self_describing::encode(value, bytes_max)?;
     let decoded = read_back(&bytes)?;
-    verified(|| {
+    run_check(|| {
         round_trip::verify_named(value, &decoded).or_else(|mismatch| {
             // A type may normalize its input. That is harmless if bincode, where it can be proven,
             // yields the same result.
@@ -229,14 +228,14 @@ pub(crate) fn encode_readable_value<T: Serialize + DeserializeOwned>(
     Ok(bytes)
 }
 
-/// Encodes a value in bincode if it survives that. Also returns the value as readers will see it.
+/// Encodes a value in bincode if it round-trips. Also returns the value as readers will decode it.
 fn encode_positional<T: Serialize + DeserializeOwned>(
     value: &T,
     bytes_max: usize,
 ) -> Result<(Vec<u8>, T), EncodeError> {
     let bytes = encode_value(value, bytes_max)?;
     let decoded = read_back(&bytes)?;
-    verified(|| round_trip::verify(value, &decoded))?;
+    run_check(|| round_trip::verify(value, &decoded))?;
     Ok((bytes, decoded))
 }
 
@@ -244,14 +243,14 @@ fn read_back<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, EncodeError> {
     decode_value(bytes).map_err(|error| EncodeError::Unreadable(error.reason))
 }
 
-/// Runs a round-trip check, which calls `Serialize` on a value that the type's author may never have
-/// passed to it.
-fn verified<E: ToString>(check: impl FnOnce() -> Result<(), E>) -> Result<(), EncodeError> {
-    let verdict = match catch_unwind(AssertUnwindSafe(check)) {
-        Ok(verdict) => verdict.map_err(|mismatch| mismatch.to_string()),
+/// Runs a round-trip check, which calls `Serialize` on a value that the type's author may never
+/// have passed to it.
+fn run_check<E: ToString>(check: impl FnOnce() -> Result<(), E>) -> Result<(), EncodeError> {
+    let result = match catch_unwind(AssertUnwindSafe(check)) {
+        Ok(result) => result.map_err(|mismatch| mismatch.to_string()),
         Err(_) => Err("its Serialize or Deserialize panicked".into()),
     };
-    verdict.map_err(EncodeError::Unreadable)
+    result.map_err(EncodeError::Unreadable)
 }
 
 /// Returns whether a stored value is in the self-describing format.
@@ -275,25 +274,25 @@ pub fn decode_value<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError>
 }
 
 fn catch_panic<T>(decode: impl FnOnce() -> Result<T, String>) -> Result<T, String> {
-    // What a panic leaves behind is dropped with the value.
+    // Unwind safety: any state that the panic leaves behind is dropped with the value.
     catch_unwind(AssertUnwindSafe(decode))
         .unwrap_or_else(|_| Err("its Deserialize panicked".into()))
 }
 
 fn decode_positional<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
     let decoded = if bytes.len() <= SMALL_VALUE_BYTES_MAX {
-        bincode::serde::decode_from_slice(bytes, SMALL_VALUE)
+        bincode::serde::decode_from_slice(bytes, SMALL_VALUE_CONFIG)
     } else {
-        bincode::serde::decode_from_slice(bytes, VALUE)
+        bincode::serde::decode_from_slice(bytes, VALUE_CONFIG)
     };
-    let (value, used) = decoded.map_err(|error| error.to_string())?;
-    match bytes.len() - used {
+    let (value, consumed) = decoded.map_err(|error| error.to_string())?;
+    match bytes.len() - consumed {
         0 => Ok(value),
-        left_over => Err(format!("{left_over} bytes are left over")),
+        trailing => Err(format!("{trailing} bytes are left over")),
     }
 }
 
-/// Why bytes from a peer or a disk are not what they should be.
+/// Why bytes from a peer or from disk could not be decoded.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum MalformedError {
     #[error("empty where a version byte belongs")]
@@ -306,16 +305,16 @@ pub enum MalformedError {
     Trailing(usize),
 }
 
-/// Encodes a struct of our own, after a version byte.
+/// Encodes an internal type after a version byte.
 pub(crate) fn encode<T: Encode>(version: u8, body: &T) -> Vec<u8> {
-    let mut bytes = Vec::with_capacity(USUAL_BYTES);
+    let mut bytes = Vec::with_capacity(INITIAL_CAPACITY);
     bytes.push(version);
-    bincode::encode_into_std_write(body, &mut bytes, OWN)
+    bincode::encode_into_std_write(body, &mut bytes, INTERNAL_CONFIG)
         .expect("our own structs encode into memory without fail");
     bytes
 }
 
-/// Decodes a struct of our own; another version or trailing bytes are an error.
+/// Decodes an internal type. Another version or trailing bytes are an error.
 pub(crate) fn decode<T: Decode<()>>(version: u8, bytes: &[u8]) -> Result<T, MalformedError> {
     let (&found, body) = bytes.split_first().ok_or(MalformedError::Empty)?;
     if found != version {
@@ -324,27 +323,29 @@ pub(crate) fn decode<T: Decode<()>>(version: u8, bytes: &[u8]) -> Result<T, Malf
             known: version,
         });
     }
-    let (value, used) = bincode::decode_from_slice(body, OWN)
+    let (value, consumed) = bincode::decode_from_slice(body, INTERNAL_CONFIG)
         .map_err(|error| MalformedError::Body(error.to_string()))?;
-    if used != body.len() {
-        return Err(MalformedError::Trailing(body.len() - used));
+    if consumed != body.len() {
+        return Err(MalformedError::Trailing(body.len() - consumed));
     }
     Ok(value)
 }
 
-/// Keeps the number of a variant that no release has ever written. Decoding it is an error.
+/// Reserves the discriminant of a variant that no release has ever written. Decoding it is an
+/// error.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub enum Unused {}
 
-/// A list of no more than `MAX` items: one that says it is longer is refused before there is any
-/// memory for it.
+/// A list of at most `MAX` items. Decoding rejects a greater length before it allocates.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AtMost<T, const MAX: usize>(Vec<T>);
 
 impl<T, const MAX: usize> AtMost<T, MAX> {
+    /// Wraps `items`.
+    ///
     /// # Panics
     ///
-    /// If there are more: nobody could read what is sent then.
+    /// Panics if there are more than `MAX`, because no receiver could decode them.
     pub(crate) fn new(items: Vec<T>) -> Self {
         assert!(items.len() <= MAX, "{} of {MAX} items", items.len());
         Self(items)
@@ -372,7 +373,7 @@ impl<T: Encode + 'static, const MAX: usize> Encode for AtMost<T, MAX> {
     }
 }
 
-/// As a `Vec` is decoded.
+/// Uses the encoding of a `Vec`.
 impl<C, T: Decode<C>, const MAX: usize> Decode<C> for AtMost<T, MAX> {
     fn decode<D: bincode::de::Decoder<Context = C>>(
         decoder: &mut D,
@@ -384,7 +385,7 @@ impl<C, T: Decode<C>, const MAX: usize> Decode<C> for AtMost<T, MAX> {
         decoder.claim_container_read::<T>(length)?;
         let mut items = Vec::with_capacity(length);
         for _ in 0..length {
-            // What an item takes is claimed once more where it is read.
+            // Undo this item's share of the claim above, because decoding the item claims it again.
             decoder.unclaim_bytes_read(size_of::<T>());
             items.push(T::decode(decoder)?);
         }

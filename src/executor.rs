@@ -1,9 +1,9 @@
 //! Lets the public futures run on any executor.
 //!
-//! tokio's timers, sockets and blocking pool need a runtime's context when they are created, but not
-//! when they are polled. A caller inside a tokio runtime keeps its own, so paused time works. Any other
-//! caller borrows a process-wide runtime that starts on first use. It is not the node's, because a
-//! timer panics if it is polled after its runtime has shut down.
+//! tokio's timers, sockets and blocking pool need a runtime's context when they are created, but
+//! not when they are polled. A caller inside a tokio runtime keeps its own, so paused time works.
+//! Any other caller borrows a process-wide runtime that starts on first use. It is not the node's,
+//! because a timer panics if it is polled after its runtime has shut down.
 
 use std::future::{pending, poll_fn};
 use std::pin::Pin;
@@ -35,7 +35,7 @@ fn start_fallback() -> io::Result<()> {
     let (tx, rx) = mpsc::channel();
     let run = move || match Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => {
-            // Of several threads that race to start it, one stays.
+            // If several threads race to start the runtime, only the winner keeps running.
             let is_first = FALLBACK.set(runtime.handle().clone()).is_ok();
             let _ = tx.send(Ok(()));
             if is_first {
@@ -58,8 +58,9 @@ pub(crate) fn in_runtime<F: Future + Unpin>(mut future: F) -> impl Future<Output
     })
 }
 
-/// Like [`in_runtime`], and erases the future's type. That keeps the caller's future small, and spares
-/// the user's compiler from proving `Send` through iroh, which can exceed its recursion limit.
+/// Like [`in_runtime`], and erases the future's type. That keeps the caller's future small, and
+/// spares the user's compiler from proving `Send` through iroh, which can exceed its recursion
+/// limit.
 pub(crate) fn boxed_in_runtime<'a, T: 'a>(
     future: impl Future<Output = T> + Send + 'a,
 ) -> impl Future<Output = T> + Send + 'a {

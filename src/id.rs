@@ -1,4 +1,4 @@
-//! Names of things: stores, groups, nodes, versions, proposals.
+//! Identifiers of stores, groups, clusters, nodes, versions and proposals.
 
 use std::fmt;
 use std::str::FromStr;
@@ -27,21 +27,21 @@ pub use store_id::StoreId;
 pub struct UniqueId([u8; 32]);
 
 impl UniqueId {
-    /// The identifier with exactly these bytes.
+    /// Creates an identifier from exactly these bytes.
     pub const fn from_bytes(bytes: [u8; 32]) -> Self {
         Self(bytes)
     }
 
-    /// The 32 bytes of this identifier.
+    /// Returns the 32 bytes of this identifier.
     pub const fn as_bytes(&self) -> &[u8; 32] {
         &self.0
     }
 
-    /// A new identifier that depends on this one and on `with`: `blake3(self || with)`.
-    pub fn derive(&self, with: impl AsRef<[u8]>) -> Self {
+    /// Derives a new identifier as `blake3(self || suffix)`.
+    pub fn derive(&self, suffix: impl AsRef<[u8]>) -> Self {
         let mut hasher = blake3::Hasher::new();
         hasher.update(&self.0);
-        hasher.update(with.as_ref());
+        hasher.update(suffix.as_ref());
         Self(*hasher.finalize().as_bytes())
     }
 }
@@ -103,18 +103,18 @@ fn write_hex(bytes: &[u8], f: &mut fmt::Formatter<'_>) -> fmt::Result {
     bytes.iter().try_for_each(|byte| write!(f, "{byte:02x}"))
 }
 
-/// 64 hexadecimal digits as 32 bytes, or `None`.
+/// Parses exactly 64 hexadecimal digits.
 fn unhex(text: &str) -> Option<[u8; 32]> {
     blake3::Hash::from_hex(text).ok().map(Into::into)
 }
 
-/// How the id of a map's group ends, and those of groups of tasks, of jobs and of leases.
-const MAP_MARK: [u8; 8] = *b"once-map";
-const TASKS_MARK: [u8; 8] = *b"oncetask";
-const JOBS_MARK: [u8; 8] = *b"oncejobs";
-const LEASES_MARK: [u8; 8] = *b"oncelock";
+/// The last 8 bytes of a group ID encode its kind. A cell's ID has no tag.
+const MAP_TAG: [u8; 8] = *b"once-map";
+const TASKS_TAG: [u8; 8] = *b"oncetask";
+const JOBS_TAG: [u8; 8] = *b"oncejobs";
+const LEASES_TAG: [u8; 8] = *b"oncelock";
 
-/// What a group holds.
+/// What a group contains.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum GroupKind {
     /// One slot.
@@ -129,19 +129,19 @@ pub enum GroupKind {
     Leases,
 }
 
-/// The id of a [`Once`](crate::Once) cell, of an [`OnceMap`](crate::OnceMap), or of a namespace of
+/// The ID of a [`Once`](crate::Once) cell, of an [`OnceMap`](crate::OnceMap), or of a namespace of
 /// [tasks](crate::task) or [leases](crate::lease).
 ///
-/// For a cell it is derived from the store id and the name of the value type, byte for byte the
-/// same on every node and in every version of this library.
+/// A cell's ID is derived from its store ID and the name of its value type. It is identical on
+/// every node and in every version of this library.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
 pub struct GroupId(UniqueId);
 
 impl GroupId {
-    /// What belongs to the network itself. No hash has these bytes.
+    /// The group for cluster-wide state. In practice, no hash is all zeros.
     pub(crate) const NETWORK: Self = Self::from_bytes([0; 32]);
 
-    /// The id of the cell `store_id` with values of the type called `type_name`.
+    /// Returns the ID of the cell `store_id` with the value type `type_name`.
     #[doc(hidden)]
     pub fn of_once(store_id: impl AsRef<[u8]>, type_name: &str) -> Self {
         Self(
@@ -151,16 +151,16 @@ impl GroupId {
         )
     }
 
-    /// The id of the map `store_id` with slots of the type called `type_name`.
+    /// Returns the ID of the map `store_id` with slots of the type `type_name`.
     ///
-    /// Its last bytes say that it is a map. So a voter that meets the id for the first time knows
-    /// what may be proposed there. The chance that the id of a cell ends so is 1 in 2^64.
+    /// Its tag lets a voter validate proposals for a group that it has never seen. A cell's ID ends
+    /// with the same bytes with probability 2^-64.
     #[doc(hidden)]
     pub fn of_map(store_id: impl AsRef<[u8]>, type_name: &str) -> Self {
         let derived = UniqueId::from("raft_once_map")
             .derive(store_id)
             .derive(type_name);
-        Self::marked(derived, MAP_MARK)
+        Self::tagged(derived, MAP_TAG)
     }
 
     /// Returns the internal map that holds the first type name of each map's store ID.
@@ -168,49 +168,49 @@ impl GroupId {
         Self::of_map("raft-once/map-types", "type name")
     }
 
-    /// The id of the tasks of a namespace. Its last bytes say so, as those of a map.
+    /// Returns the tagged ID of a namespace's tasks.
     #[doc(hidden)]
     pub fn of_tasks(namespace: &str) -> Self {
         let derived = UniqueId::from("raft_once_tasks").derive(namespace);
-        Self::marked(derived, TASKS_MARK)
+        Self::tagged(derived, TASKS_TAG)
     }
 
-    /// The id of the jobs of a namespace. Its last bytes say so, as those of a map.
+    /// Returns the tagged ID of a namespace's jobs.
     pub(crate) fn of_jobs(namespace: &str) -> Self {
         let derived = UniqueId::from("raft_once_jobs").derive(namespace);
-        Self::marked(derived, JOBS_MARK)
+        Self::tagged(derived, JOBS_TAG)
     }
 
-    /// The id of the leases of a namespace. Its last bytes say so, as those of a map.
+    /// Returns the tagged ID of a namespace's leases.
     #[doc(hidden)]
     pub fn of_leases(namespace: &str) -> Self {
         let derived = UniqueId::from("raft_once_leases").derive(namespace);
-        Self::marked(derived, LEASES_MARK)
+        Self::tagged(derived, LEASES_TAG)
     }
 
-    fn marked(derived: UniqueId, mark: [u8; 8]) -> Self {
+    fn tagged(derived: UniqueId, tag: [u8; 8]) -> Self {
         let mut bytes = *derived.as_bytes();
-        bytes[32 - mark.len()..].copy_from_slice(&mark);
+        bytes[32 - tag.len()..].copy_from_slice(&tag);
         Self::from_bytes(bytes)
     }
 
     #[doc(hidden)]
     pub fn kind(&self) -> GroupKind {
         let bytes = self.as_bytes();
-        if bytes.ends_with(&MAP_MARK) {
+        if bytes.ends_with(&MAP_TAG) {
             GroupKind::Map
-        } else if bytes.ends_with(&TASKS_MARK) {
+        } else if bytes.ends_with(&TASKS_TAG) {
             GroupKind::Tasks
-        } else if bytes.ends_with(&JOBS_MARK) {
+        } else if bytes.ends_with(&JOBS_TAG) {
             GroupKind::Jobs
-        } else if bytes.ends_with(&LEASES_MARK) {
+        } else if bytes.ends_with(&LEASES_TAG) {
             GroupKind::Leases
         } else {
             GroupKind::Cell
         }
     }
 
-    /// It is a map's: its slots have names, and there is no limit to their number.
+    /// Returns whether this is a map, which has any number of keyed slots.
     pub(crate) fn is_map(&self) -> bool {
         self.kind() == GroupKind::Map
     }
@@ -227,17 +227,16 @@ impl GroupId {
         self.kind() == GroupKind::Leases
     }
 
-    /// It is that of one slot.
+    /// Returns whether this is a cell, which has a single slot.
     pub(crate) fn is_cell(&self) -> bool {
         self.kind() == GroupKind::Cell
     }
 
-    /// The id with exactly these bytes.
     pub(crate) const fn from_bytes(bytes: [u8; 32]) -> Self {
         Self(UniqueId::from_bytes(bytes))
     }
 
-    /// The 32 bytes of this identifier.
+    /// Returns the 32 bytes of this identifier.
     pub const fn as_bytes(&self) -> &[u8; 32] {
         self.0.as_bytes()
     }
@@ -249,14 +248,14 @@ impl fmt::Display for GroupId {
     }
 }
 
-/// The first 8 digits: enough for a person to tell groups apart in a log.
+/// Prints the first 8 hex digits, which suffice to distinguish groups in a log.
 impl fmt::Debug for GroupId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write_hex(&self.as_bytes()[..4], f)
     }
 }
 
-/// The identity of a network: random, drawn at its first start. Two networks may share a name.
+/// The identity of a cluster, drawn at random during bootstrap. Unlike its name, it is unique.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
 pub struct NetworkId(pub(crate) [u8; 16]);
 
@@ -272,27 +271,27 @@ impl fmt::Debug for NetworkId {
     }
 }
 
-/// The identity of a node on its network. A voter's is random and belongs to its data directory;
-/// an observer's is a hash of its key, which is new at each start.
+/// The identity of a node in its cluster. A voter's is random and belongs to its data directory; an
+/// observer's is a hash of its key, which is new at each start.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
 pub struct NodeId(u64);
 
 impl NodeId {
-    /// The id of an observer with this key.
+    /// Returns the ID of the observer with this key.
     pub(crate) fn of_key(key: &[u8; 32]) -> Self {
         let hash = blake3::derive_key("raft-once observer id v1", key);
         Self::from_hash(&hash)
     }
 
-    /// The id of a new data directory.
+    /// Returns the ID for a new data directory.
     pub(crate) fn from_random(bytes: [u8; 8]) -> Self {
         Self(u64::from_le_bytes(bytes).max(1))
     }
 
     fn from_hash(hash: &[u8; 32]) -> Self {
-        let mut first = [0; 8];
-        first.copy_from_slice(&hash[..8]);
-        Self(u64::from_le_bytes(first).max(1))
+        let mut prefix = [0; 8];
+        prefix.copy_from_slice(&hash[..8]);
+        Self(u64::from_le_bytes(prefix).max(1))
     }
 
     #[doc(hidden)]
@@ -300,7 +299,7 @@ impl NodeId {
         Self(id)
     }
 
-    /// The id as a number, never zero.
+    /// Returns the ID as a number, which is never zero.
     pub const fn as_u64(self) -> u64 {
         self.0
     }
@@ -345,8 +344,8 @@ serde_as_hex! {
 
 /// A position in the history of one cell: the log index of a committed command.
 ///
-/// Every acknowledged write has one, whether it won or was ignored; a later write has a greater
-/// one. [`Version::ZERO`] stands for a cell to which nothing was written yet.
+/// Every acknowledged write has a version, whether it won or was ignored, and later writes have
+/// greater versions. [`Version::ZERO`] denotes a cell that was never written.
 #[derive(
     Clone,
     Copy,
@@ -366,15 +365,15 @@ serde_as_hex! {
 pub struct Version(u64);
 
 impl Version {
-    /// The version of a cell to which nothing was ever written.
+    /// The version of a cell that was never written.
     pub const ZERO: Self = Self(0);
 
-    /// The version with this number.
+    /// Creates a version from its number.
     pub const fn new(number: u64) -> Self {
         Self(number)
     }
 
-    /// The version as a number.
+    /// Returns the version as a number.
     pub const fn as_u64(self) -> u64 {
         self.0
     }
@@ -392,10 +391,10 @@ impl fmt::Display for Version {
     }
 }
 
-/// The identity of one proposal. All retries of a proposal carry the same one, so that the
-/// proposer of a decided value is known to have won, however often it asked.
+/// The idempotency key of a proposal. All retries carry the same ID, so the proposer of the decided
+/// value learns that it won however often it retried.
 ///
-/// It never outlives its process.
+/// An ID is never reused by a later process.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
 pub struct ProposalId {
     pub random: [u8; 16],
@@ -418,8 +417,8 @@ impl ProposalId {
         self.node
     }
 
-    /// It was made for exactly this value.
-    pub(crate) fn is_of(&self, value: &[u8]) -> bool {
+    /// Returns whether this ID was created for exactly `value`.
+    pub(crate) fn matches_value(&self, value: &[u8]) -> bool {
         self.value_hash == *blake3::hash(value).as_bytes()
     }
 }

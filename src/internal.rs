@@ -5,7 +5,7 @@
 //! voter's state directly. Each module here mirrors the private module of the same name.
 
 pub mod client {
-    pub use crate::engine::client::NoAnswer;
+    pub use crate::engine::client::RequestError;
 }
 
 pub mod clock {
@@ -60,7 +60,7 @@ pub mod job {
     }
 
     pub mod explain {
-        pub use crate::job::explain::called;
+        pub use crate::job::explain::display_name;
     }
 
     pub mod json {
@@ -88,17 +88,18 @@ pub mod node {
 
 pub mod protocol {
     pub use crate::engine::protocol::{
-        AsOf, Ask, Process, Response, Seen, StateQuery, TasksAnswer, TasksQuery,
+        AsOf, ObservedTask, Process, RequestBody, Response, StateQuery, TasksQuery, TasksResponse,
     };
 }
 
 pub mod server {
     pub use crate::engine::server::{
-        HISTORY, LEADER_CHANGES, QUORUM_TIMEOUT, RENEW_MS, SILENT_MS, Server,
+        AUDIT_TARGET, HEARTBEAT_INTERVAL_MS, LEADER_CHANGES_TARGET, LIVENESS_TIMEOUT_MS,
+        QUORUM_TIMEOUT, Server,
     };
 
     pub mod leader {
-        pub use crate::engine::server::leader::Failed;
+        pub use crate::engine::server::leader::LeaderError;
 
         pub mod tasks {
             pub use crate::engine::server::leader::tasks::{TaskBackend, TaskLeader};
@@ -106,13 +107,13 @@ pub mod server {
     }
 
     pub mod local_tasks {
-        pub use crate::engine::server::local_tasks::{catch_up, changes, read_snapshot};
+        pub use crate::engine::server::local_tasks::{catch_up, read_snapshot, subscribe_changes};
     }
 }
 
 pub mod state_machine {
     pub use crate::engine::state_machine::{
-        CellName, Command, KeyRange, Op, Place, Proposal, Record, Reply, Rows, RowsMut, SlotKey,
+        CellName, Command, KeyRange, Op, Proposal, Record, Reply, Rows, RowsMut, SlotKey, WatchKey,
         apply, version,
     };
 
@@ -126,8 +127,8 @@ pub mod state_machine {
 
     pub mod task {
         pub use crate::engine::state_machine::task::{
-            AttemptResult, AttemptRow, FirstTask, REASON_BYTES_MAX, TASKS_MAX, TaskCommand,
-            TaskMetadata, TaskOrigin, TaskRefusal, TaskRow, TaskSpec, TaskStep, WHO_BYTES_MAX,
+            ACTOR_BYTES_MAX, AttemptResult, AttemptRow, BaseTask, REASON_BYTES_MAX, TASKS_MAX,
+            TaskCommand, TaskMetadata, TaskOrigin, TaskRefusal, TaskRow, TaskSpec, TaskStep,
             check_name, get,
         };
 
@@ -142,13 +143,13 @@ pub mod state_machine {
 pub mod storage {
     use rusqlite::ErrorCode;
 
-    pub use crate::engine::storage::StorageFailed;
+    pub use crate::engine::storage::StorageError;
 
     // The orphan rule keeps this conversion out of the command.
-    impl From<rusqlite::Error> for StorageFailed {
+    impl From<rusqlite::Error> for StorageError {
         fn from(error: rusqlite::Error) -> Self {
             let reason = error.to_string().into();
-            if is_damage(&error) {
+            if is_corruption(&error) {
                 Self::Read(reason)
             } else {
                 Self::Poisoned(reason)
@@ -156,7 +157,7 @@ pub mod storage {
         }
     }
 
-    pub fn is_damage(error: &rusqlite::Error) -> bool {
+    pub fn is_corruption(error: &rusqlite::Error) -> bool {
         let code = error.sqlite_error_code();
         matches!(
             code,
@@ -170,7 +171,7 @@ pub mod storage {
 }
 
 pub mod subscription {
-    pub use crate::subscription::PlaceHandle;
+    pub use crate::subscription::Subscription;
 }
 
 pub mod sync {
@@ -178,15 +179,15 @@ pub mod sync {
 }
 
 pub mod task {
-    pub use crate::task::steps::{TaskLink, TaskLinkError, history, page_at};
+    pub use crate::task::steps::{TaskLinkError, TaskService, history, page_at};
 
     pub mod steps {
-        pub use crate::task::steps::{Steps, TaskClaim};
+        pub use crate::task::steps::{TaskClaim, TaskClient};
     }
 }
 
 pub mod transport {
-    pub use crate::engine::transport::{NewcomerPermits, RelayUrl};
+    pub use crate::engine::transport::{AdmissionSlots, RelayUrl};
 
     #[cfg(feature = "testing")]
     pub mod sim {

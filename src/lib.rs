@@ -1,30 +1,30 @@
-//! Write a value once, for a whole cluster. The first write wins and stays, through crashes,
-//! restarts and partitions.
+//! Write-once cells replicated with Raft. The first committed write wins and survives crashes,
+//! restarts and network partitions.
 //!
-//! A [`Once<T>`] is to a cluster what `tokio::sync::OnceCell` is to a process. It runs inside your
-//! service: there is no server to install. One, three or five nodes, the *voters*, keep one
-//! replicated log on their disks. Any number of other nodes, the *observers*, read and write
+//! A [`Once<T>`] is to a cluster what `tokio::sync::OnceCell` is to a process. It is embedded in
+//! your service, so there is no separate server to operate. One, three or five nodes, the *voters*,
+//! replicate a log on their disks. Any number of other nodes, the *observers*, read and write
 //! through them.
 //!
-//! # Which type for what
+//! # Choosing a type
 //!
 //! | You want | Use |
 //! |---|---|
 //! | one value that all replicas agree on | [`Once::get_or_init`] |
 //! | a value that one replica creates, while the others wait | [`Once::get_or_init_exclusive`] |
 //! | to know who was first | [`Once::claim`] |
-//! | an owner for each of many things, for ever | [`OnceMap`] |
+//! | a permanent owner for each of many keys | [`OnceMap`] |
 //! | an action that one process runs, while the others wait | [`task`] |
-//! | a leader, and its address | [`Leases::lead`](lease::Leases::lead) |
-//! | a lock, or a share of the work, held while its holder lives | [`lease`] |
+//! | leader election, with the leader's address | [`Leases::lead`](lease::Leases::lead) |
+//! | a distributed lock, or a share of the work | [`lease`] |
 //! | calls and commands on a schedule | `job`, with the feature `jobs` |
 //! | to wait for a value | [`Once::wait`] |
-//! | to join a network from another process | [`Network::join`] with a [`Ticket`] |
+//! | to join a cluster from another process | [`Network::join`] with a [`Ticket`] |
 //! | to test your service under crashes and partitions | `testing::Cluster`, with the feature `testing` |
 //!
-//! # Start
+//! # Getting started
 //!
-//! For a first try or a test, one node in memory is enough:
+//! A single in-memory node is enough for experiments and tests:
 //!
 //! ```
 //! use raft_once::{Network, Once};
@@ -43,7 +43,7 @@
 //! }
 //! ```
 //!
-//! In a service, give all replicas the same environment: see [`Network::from_env`]. This sample
+//! In a service, give all replicas the same environment: see [`Network::from_env`]. This example
 //! tolerates replicas that start minutes apart, and a restart during an outage.
 //!
 //! ```no_run
@@ -58,12 +58,13 @@
 //! # }
 //! ```
 //!
-//! [`NetworkBuilder`] does the same in code. A stateless replica needs only a [`Ticket`].
+//! [`NetworkBuilder`] configures a node in code instead. A stateless replica needs only a
+//! [`Ticket`].
 //!
 //! # Waiting for events
 //!
-//! [`Once::when`] returns a [`When`], whose futures resolve when the cell goes online or offline, is
-//! updated, or reaches a version.
+//! [`Once::when`] returns a [`When`], whose futures resolve when the cell goes online or offline,
+//! is updated, or reaches a version.
 //!
 //! # Guarantees
 //!
@@ -82,7 +83,8 @@
 //! * **Idle cost** (P7): an idle cell costs no message, timer or task.
 //! * **Authentication** (P8): reading and writing need the secret or a ticket, and only voters
 //!   vote. Malformed input neither crashes a node nor exhausts its memory.
-//! * **At most once** (P9): at most one process starts a claimed action until the [`task`] is reset.
+//! * **At most once** (P9): at most one process starts a claimed action until the [`task`] is
+//!   reset.
 //! * **Membership changes** (P10): voters can be added, removed or replaced while writes continue.
 //!
 //! These hold under any crash, restart, partition, loss, duplication, reordering, delay, pause and
@@ -90,17 +92,16 @@
 //!
 //! **Not** guaranteed:
 //!
-//! * *Exactly once.* A winner can crash before it acts. Then nobody acts. No library can prevent
-//!   that.
-//! * *Release of a cell.* A cell is decided for ever. To hold something for a while, use a
-//!   [`lease`].
-//! * *Safety from people who have the secret.* They are trusted.
+//! * *Exactly-once execution.* A winner can crash before it acts, and then no node acts. No library
+//!   can prevent that.
+//! * *Release of a cell.* A decision is permanent. For temporary ownership, use a [`lease`].
+//! * *Byzantine fault tolerance.* Every holder of the cluster secret is trusted.
 //!
 //! # Recipes
 //!
-//! ## All nodes start with the same configuration
+//! ## Agree on a configuration
 //!
-//! Each node offers its own configuration. All nodes get the first one that is committed.
+//! Each node proposes its own configuration, and all nodes receive the first one that commits.
 //!
 //! ```
 //! use raft_once::{Encoding, Network, Once, OnceConfig};
@@ -127,7 +128,7 @@
 //! # }
 //! ```
 //!
-//! ## A value that is made when it is first needed
+//! ## Initialize a value lazily
 //!
 //! The initializer runs only if the cell is empty, on one node at a time. If it fails or its node
 //! dies, another caller takes over.
@@ -146,7 +147,7 @@
 //! # }
 //! ```
 //!
-//! ## An action that must not start twice
+//! ## Start an action at most once
 //!
 //! Use a [`task`]. One replica runs the action, and the others wait until it has succeeded.
 //!
@@ -166,11 +167,11 @@
 //! # }
 //! ```
 //!
-//! ## A leader for each term
+//! ## Elect one leader per term
 //!
-//! Each term has a cell of its own. To replace a leader, go on to the next term. A leader that
-//! restarts and claims again loses to its own earlier claim. So compare the winner with your own
-//! name, which must stay the same after a restart.
+//! Each term has its own cell, so a leader is replaced by moving to the next term. A leader that
+//! restarts and claims again loses to its own earlier claim. To recognize that case, compare the
+//! winner with your own name, which must be stable across restarts.
 //!
 //! ```
 //! # use raft_once::{Claim, Network, Once};
@@ -190,9 +191,9 @@
 //! # }
 //! ```
 //!
-//! ## An observer waits for a value
+//! ## Wait for a value on an observer
 //!
-//! Waiting costs nothing until the value is there.
+//! Waiting involves no polling: the voters push the value when it is decided.
 //!
 //! ```
 //! # use raft_once::{Network, Once};
@@ -212,10 +213,10 @@
 //! # }
 //! ```
 //!
-//! ## A claim without an answer
+//! ## Retry a claim that timed out
 //!
-//! If the cluster does not answer in time, you get a [`Pending`]. The claim may still win. Claim
-//! with the `Pending` again to learn that.
+//! A claim that times out may still win. The error contains a [`Pending`]; claim with it again to
+//! learn the result.
 //!
 //! The loop below needs no backoff, because a claim waits before it returns `Offline`. The voters
 //! may also have refused this node permanently, for example after its ticket was revoked. The log
@@ -233,7 +234,7 @@
 //! let claim = loop {
 //!     match slot.claim(pending).await {
 //!         Err(ClaimError::Offline(same)) => pending = same,
-//!         answer => break answer?,
+//!         result => break result?,
 //!     }
 //! };
 //! assert!(claim.is_won());
@@ -242,66 +243,66 @@
 //! # }
 //! ```
 //!
-//! # Questions
+//! # FAQ
 //!
-//! **How many voters?** Three: one may be down. Five: two may be down, and each write waits for
-//! one more disk. One is for tests and for a single machine. More readers need no more voters: let
-//! them be observers.
+//! **How many voters?** Three voters tolerate one failure. Five tolerate two, and each write waits
+//! for one more fsync. A single voter suits tests and single machines. To add readers, add
+//! observers rather than voters.
 //!
-//! **Why must all voters be up at the first start?** An empty disk can be new, or it can replace a
-//! lost disk. Only the other voters know which. So the voter asks each of them once. Later a
-//! majority is enough. [`Network::status`] says which voters are missing.
+//! **Why must all voters be up to bootstrap?** A voter with an empty disk may be new, or may have
+//! lost its disk. Only the other voters can tell which, so it must reach each of them once. After
+//! that a quorum is enough. [`Network::status`] lists the missing voters.
 //!
 //! **What if the winner crashes after claiming?** The cell stays decided, and [`Once::decision`]
-//! says by whom. Only the action's own traces can tell whether it happened. Go on to another cell
-//! (`"job/2"`), or run such actions as a [`task`].
+//! names the winner. Only the action's side effects can show whether it ran. Move on to another
+//! cell (`"job/2"`), or run such actions as a [`task`].
 //!
-//! **Can I change a value?** No. Put a version into the id (`"config/2"`). Or keep the changing
-//! data elsewhere, and write its address here.
+//! **Can I change a value?** No. Put a version into the ID (`"config/2"`), or keep the mutable data
+//! elsewhere and store its address in the cell.
 //!
-//! **Why should I set a `type_name`?** A cell belongs to its id *and* to the name of its value
-//! type. By default the compiler gives that name. If you move or rename the type, or change the
-//! compiler, the new build may open a new, empty cell. In a rolling upgrade that is **two cells
-//! and two winners**. Set [`OnceConfig::type_name`] for every type of your own.
+//! **Why should I set a `type_name`?** A cell is identified by its ID *and* the name of its value
+//! type, which by default comes from the compiler. If you move or rename the type, or change the
+//! compiler, the new build may open a new, empty cell. In a rolling upgrade that means **two cells
+//! and two winners**. Set [`OnceConfig::type_name`] for every type that you define.
 //!
-//! **Can a stored type change?** Only if it was stored with [`Encoding::SelfDescribing`]. The default
-//! encoding identifies fields by position, so it misreads a value whose type has changed.
+//! **Can a stored type change?** Only if it was stored with [`Encoding::SelfDescribing`]. The
+//! default encoding identifies fields by position, so it misreads a value whose type has changed.
 //!
-//! **Can two types have the same id?** They are two cells, and the log has a warning. If both have the
-//! same `type_name`, they are one cell, and a reader that cannot decode the value gets a
+//! **Can two types share an ID?** They open separate cells, and a warning is logged. If both have
+//! the same `type_name`, they share one cell, and a reader that cannot decode the value gets a
 //! [`DecodeError`].
 //!
 //! **Do I need tokio?** No: calls work on any executor, and with `block_on` from a plain thread.
 //!
-//! **What does `None` mean?** No value is known *here, now*. The cell may be empty, or the value
-//! may be on its way, or this node cannot decode it ([`Once::is_some`] is true then). If something
-//! depends on a `None`, use [`Once::read_linearizable`].
+//! **What does `None` mean?** This node has no value *yet*. The cell may be empty, the value may be
+//! in flight, or this node may be unable to decode it (in which case [`Once::is_some`] is true). If
+//! correctness depends on a `None`, use [`Once::read_linearizable`].
 //!
-//! **How large may a value be?** 1 MiB when encoded. A larger one is refused with
+//! **How large can a value be?** 1 MiB when encoded. A larger value is rejected with
 //! [`EncodeError::TooLarge`] before anything is sent. [`OnceConfig::value_bytes_max`] sets a lower
 //! limit.
 //!
 //! # Logs and metrics
 //!
-//! Events go to [`tracing`](https://docs.rs/tracing), to the subscriber that is set when the node
-//! starts. A warning or an error says what is wrong. `RUST_LOG=raft_once=debug` also shows links,
-//! refusals, and the way of each proposal by its id: `proposed`, `asked to commit`, `applied`,
-//! `committed`. Values and secrets are never logged.
+//! Events go to the [`tracing`](https://docs.rs/tracing) subscriber that is active when the node
+//! starts. `RUST_LOG=raft_once=debug` also shows connections, rejections, and the progress of each
+//! proposal by its ID: `proposed`, `asked to commit`, `applied`, `committed`. Values and secrets
+//! are never logged.
 //!
-//! [`Network::status`] has what a node knows and what it has counted ([`Metrics`]). The same
-//! numbers go to the [`metrics`](https://docs.rs/metrics) facade. Install your recorder before the
-//! node starts. docs/monitoring.md lists the metrics and the alerts.
+//! [`Network::status`] returns a node's state and its [`Metrics`]. The same metrics go to the
+//! [`metrics`](https://docs.rs/metrics) facade; install your recorder before the node starts.
+//! docs/monitoring.md lists the metrics and alerts.
 
-// Steps of a test may take over the name of the step before.
+// Tests may reuse a variable name from one step to the next.
 #![cfg_attr(not(test), warn(clippy::shadow_unrelated))]
 
-/// Compiles the samples of these pages.
+/// Compiles the examples in these pages as doc tests.
 #[cfg(doctest)]
 #[doc = include_str!("../README.md")]
 #[doc = include_str!("../docs/library.md")]
 struct Pages;
 
-/// `main` and `unwrap` print errors with `Debug`. So `Debug` says the same sentence as `Display`.
+/// Implements `Debug` as `Display`, because `main` and `unwrap` print errors with `Debug`.
 macro_rules! debug_is_display {
     ($error:ident $(<$type:ident>)?) => {
         impl$(<$type>)? std::fmt::Debug for $error$(<$type>)? {

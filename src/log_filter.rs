@@ -1,24 +1,24 @@
-//! A subscriber that withholds part of a dependency's tracing output from the program's subscriber.
+//! A subscriber that hides part of a dependency's tracing output from the application's subscriber.
 
 use tracing::level_filters::LevelFilter;
 use tracing::span::{Attributes, Id, Record};
 use tracing::subscriber::Interest;
 use tracing::{Dispatch, Event, Metadata, Subscriber};
 
-/// Returns the current subscriber, minus the spans and events that `mutes` selects.
-pub(crate) fn muting(mutes: impl Mute) -> Dispatch {
+/// Returns the current subscriber, minus the spans and events that `filter` selects.
+pub(crate) fn muting(filter: impl Mute) -> Dispatch {
     Dispatch::new(Filtered {
         inner: tracing::dispatcher::get_default(Dispatch::clone),
-        hint: LevelFilter::current(),
-        mutes,
+        max_level: LevelFilter::current(),
+        filter,
     })
 }
 
 pub(crate) trait Mute: Send + Sync + 'static {
-    /// Returns whether a callsite may ever be muted. tracing caches the answer.
+    /// Returns whether a callsite may ever be muted. tracing caches the result.
     fn may_mute(&self, metadata: &Metadata<'_>) -> bool;
 
-    /// Returns whether such a callsite is muted now.
+    /// Returns whether a callsite that `may_mute` selects is currently muted.
     fn is_muted(&self, _metadata: &Metadata<'_>) -> bool {
         true
     }
@@ -26,14 +26,14 @@ pub(crate) trait Mute: Send + Sync + 'static {
 
 struct Filtered<M> {
     inner: Dispatch,
-    /// The most verbose level that is listened to.
-    hint: LevelFilter,
-    mutes: M,
+    /// The most verbose level that any subscriber has enabled.
+    max_level: LevelFilter,
+    filter: M,
 }
 
 impl<M: Mute> Subscriber for Filtered<M> {
     fn register_callsite(&self, metadata: &'static Metadata<'static>) -> Interest {
-        if self.mutes.may_mute(metadata) {
+        if self.filter.may_mute(metadata) {
             Interest::sometimes()
         } else {
             self.inner.register_callsite(metadata)
@@ -41,12 +41,12 @@ impl<M: Mute> Subscriber for Filtered<M> {
     }
 
     fn enabled(&self, metadata: &Metadata<'_>) -> bool {
-        let is_muted = self.mutes.may_mute(metadata) && self.mutes.is_muted(metadata);
+        let is_muted = self.filter.may_mute(metadata) && self.filter.is_muted(metadata);
         !is_muted && self.inner.enabled(metadata)
     }
 
     fn max_level_hint(&self) -> Option<LevelFilter> {
-        Some(self.hint)
+        Some(self.max_level)
     }
 
     fn new_span(&self, span: &Attributes<'_>) -> Id {

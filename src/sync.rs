@@ -1,7 +1,7 @@
-//! The one way to take a lock.
+//! Lock helpers that ignore poisoning. All `std` locks are taken through them.
 //!
-//! A thread that panics while it holds a lock leaves the lock "poisoned". Here this means nothing:
-//! no function leaves shared data half changed, so the next thread goes on with it.
+//! Invariant: no critical section leaves shared data inconsistent if it panics, so the next thread
+//! can safely continue.
 
 use std::sync::{Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 

@@ -1,5 +1,5 @@
-//! The file of a backup: eight bytes that say what it is, and then pieces, each after its length
-//! and its checksum.
+//! The backup file format: a magic number followed by length-prefixed, CRC-32-checksummed frames.
+//! The end frame has the page count, so truncation is detected.
 //!
 //! ```text
 //! "oncebak1" | length 4 | crc 4 | head | length 4 | crc 4 | page | ... | length 4 | crc 4 | end
@@ -17,25 +17,25 @@ use crate::id::GroupId;
 
 const MAGIC: &[u8; 8] = b"oncebak1";
 
-/// What is in a backup. Every row was read.
+/// A summary of a backup, computed by decoding every row.
 pub(super) struct BackupContents {
     pub(super) head: BackupHead,
     pub(super) decided: u64,
     pub(super) tasks: u64,
     pub(super) jobs: u64,
-    /// Jobs that would start by themselves.
+    /// The jobs that would fire on their schedule.
     pub(super) active_jobs: Vec<(GroupId, JobId)>,
 }
 
-/// A file that gets a backup, piece by piece.
+/// Writes a backup file frame by frame.
 pub(super) struct BackupWriter(File);
 
 impl BackupWriter {
-    /// Begins anew, whatever is in the file.
+    /// Truncates the file and writes the magic number.
     pub(super) fn new(mut file: File) -> Result<Self, BackupError> {
-        let begun = file.set_len(0).and_then(|()| file.rewind());
-        let begun = begun.and_then(|()| file.write_all(MAGIC));
-        begun.map(|()| Self(file)).map_err(BackupError::File)
+        let result = file.set_len(0).and_then(|()| file.rewind());
+        let result = result.and_then(|()| file.write_all(MAGIC));
+        result.map(|()| Self(file)).map_err(BackupError::File)
     }
 
     pub(super) fn write(mut self, piece: &[u8]) -> Result<Self, BackupError> {
@@ -48,41 +48,41 @@ impl BackupWriter {
     }
 }
 
-fn damaged(what: &dyn std::fmt::Display) -> BackupError {
-    BackupError::Damaged(what.to_string())
+fn corrupt(reason: &dyn std::fmt::Display) -> BackupError {
+    BackupError::Damaged(reason.to_string())
 }
 
-/// Reads a backup from its first byte to its last, and checks all of it.
+/// Reads and verifies a whole backup, passing each frame to `visit`.
 pub(super) fn read(
     file: &File,
-    mut take: impl FnMut(&BackupPiece) -> Result<(), BackupError>,
+    mut visit: impl FnMut(&BackupPiece) -> Result<(), BackupError>,
 ) -> Result<BackupContents, BackupError> {
     let mut file = BufReader::new(file);
     file.rewind().map_err(BackupError::File)?;
     let mut magic = [0; MAGIC.len()];
     if file.read_exact(&mut magic).is_err() || magic != *MAGIC {
-        return Err(damaged(&"it does not begin as one"));
+        return Err(corrupt(&"it does not begin as one"));
     }
-    let mut next = || -> Result<BackupPiece, BackupError> {
+    let mut read_frame = || -> Result<BackupPiece, BackupError> {
         let mut header = [0; 8];
-        let cut = |error: io::Error| damaged(&error);
-        file.read_exact(&mut header).map_err(cut)?;
+        let truncated = |error: io::Error| corrupt(&error);
+        file.read_exact(&mut header).map_err(truncated)?;
         let [l0, l1, l2, l3, c0, c1, c2, c3] = header;
         let length = u32::from_le_bytes([l0, l1, l2, l3]) as usize;
         if length > FRAME_BYTES_MAX {
-            return Err(damaged(&"a piece is too long"));
+            return Err(corrupt(&"a piece is too long"));
         }
         let mut piece = vec![0; length];
-        file.read_exact(&mut piece).map_err(cut)?;
+        file.read_exact(&mut piece).map_err(truncated)?;
         if crc32fast::hash(&piece) != u32::from_le_bytes([c0, c1, c2, c3]) {
-            return Err(damaged(&"a checksum is wrong"));
+            return Err(corrupt(&"a checksum is wrong"));
         }
-        BackupPiece::decode(&piece).map_err(|error| damaged(&error))
+        BackupPiece::decode(&piece).map_err(|error| corrupt(&error))
     };
-    let head = next()?;
-    take(&head)?;
+    let head = read_frame()?;
+    visit(&head)?;
     let BackupPiece::Head(head) = head else {
-        return Err(damaged(&"it has no head"));
+        return Err(corrupt(&"it has no head"));
     };
     let mut contents = BackupContents {
         head,
@@ -91,28 +91,29 @@ pub(super) fn read(
         jobs: 0,
         active_jobs: Vec::new(),
     };
-    let mut read = 0;
+    let mut pages_read = 0;
     loop {
-        let piece = next()?;
-        take(&piece)?;
+        let piece = read_frame()?;
+        visit(&piece)?;
         match piece {
             BackupPiece::Page(page) => {
-                read += 1;
+                pages_read += 1;
                 for row in page.rows() {
                     let inspected = row.and_then(|(key, value)| {
+                        // Tickets are stored as map slots, but do not count as user data.
                         let is_ticket = key.get(1..33) == Some(tickets::group().as_bytes());
-                        let found = inspect(key, value)?;
+                        let inspected = inspect(key, value)?;
                         Ok(if is_ticket {
                             InspectedRow::Other
                         } else {
-                            found
+                            inspected
                         })
                     });
-                    contents.count(inspected.map_err(|error| damaged(&error))?);
+                    contents.count(inspected.map_err(|error| corrupt(&error))?);
                 }
             }
-            BackupPiece::End { pages } if pages == read => return Ok(contents),
-            _ => return Err(damaged(&"pieces are missing")),
+            BackupPiece::End { pages } if pages == pages_read => return Ok(contents),
+            _ => return Err(corrupt(&"pieces are missing")),
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Backups: all that a network has decided, in one file.
+//! Backup and restore: a cluster's committed state in one file.
 //!
 //! ```no_run
 //! // no_run: it needs voters that run.
@@ -12,21 +12,21 @@
 //! let saved = backup::save(&network, &file).await?;
 //! println!("{} cells, as of {:?}", saved.decided, saved.at);
 //!
-//! // On another day, when most disks are lost:
+//! // After a quorum of disks is lost:
 //! let file = File::open("monday.backup")?;
 //! backup::restore(&file, "/var/lib/shop/a", "a").await?;
 //! # Ok(()) }
 //! ```
 //!
-//! The command `once backup` makes the same files. A backup holds every value, so let nobody else
-//! read it.
+//! `once backup` writes the same format. A backup contains every value, so restrict who can read
+//! it.
 //!
 //! # After a restore
 //!
-//! The restored voter is the only one of a **new** network. It knows nothing of what was decided
-//! after the backup, and its jobs are paused. Start it with a new secret: with the old one, old
-//! voters that come back take over, and revoked tickets work again. Then add other voters, with
-//! empty data directories, by [`Network::set_voters`].
+//! The restored voter is the only voter of a **new** cluster. Everything that was decided after the
+//! backup is lost, and all jobs are paused. Start it with a new secret, because with the old one,
+//! returning old voters would take over and revoked tickets would work again. Then add other
+//! voters, with empty data directories, using [`Network::set_voters`].
 
 mod format;
 
@@ -40,43 +40,44 @@ use futures::executor::block_on;
 use crate::engine::peer::Denied;
 use crate::engine::peer::voter_list::check_voter_name;
 use crate::engine::server::{BackupPages, BackupPiece};
-use crate::engine::storage::StorageFailed;
+use crate::engine::storage::StorageError;
 use crate::executor::boxed_in_runtime;
 use crate::id::Version;
-use crate::node::stopped::{NewVoter, StoppedVoter};
+use crate::node::stopped::{RestoringVoter, StoppedVoter};
 use crate::node::{Network, NetworkError};
 
 use format::{BackupContents, BackupWriter, read};
 
-/// So many voters are asked for a backup, one after the other.
+/// How many times a backup is requested from a voter before `save` fails.
 const TRIES_MAX: u32 = 3;
 
-/// What a backup holds. Every row of it was read.
+/// A summary of a backup whose every row has been verified.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Backup {
-    /// The name of the network.
+    /// The name of the cluster.
     pub network: String,
-    /// All that was committed before is in it. By the clock of the voter that made it.
+    /// When the backup was taken, by the voter's wall clock. It includes everything committed
+    /// earlier.
     pub at: SystemTime,
-    /// The last change that is in it.
+    /// The version of the last change that it includes.
     pub version: Version,
-    /// How many cells and keys of maps are decided.
+    /// The number of decided cells and map slots.
     pub decided: u64,
-    /// How many tasks there are.
+    /// The number of tasks.
     pub tasks: u64,
-    /// How many jobs there are.
+    /// The number of jobs.
     pub jobs: u64,
-    /// How many of these jobs start by themselves. A restore pauses them.
+    /// The number of jobs that fire on their schedule. A restore pauses them.
     pub active_jobs: u64,
 }
 
 impl From<BackupContents> for Backup {
     fn from(contents: BackupContents) -> Self {
-        let made_at = Duration::from_millis(contents.head.made_at_ms);
+        let created_at = Duration::from_millis(contents.head.created_at_ms);
         Self {
             network: contents.head.network_name,
-            at: UNIX_EPOCH.checked_add(made_at).unwrap_or(UNIX_EPOCH),
+            at: UNIX_EPOCH.checked_add(created_at).unwrap_or(UNIX_EPOCH),
             version: Version::new(contents.head.at.index),
             decided: contents.decided,
             tasks: contents.tasks,
@@ -86,23 +87,23 @@ impl From<BackupContents> for Backup {
     }
 }
 
-/// Why there is no backup, or nothing was restored.
+/// Error returned when saving, checking or restoring a backup.
 #[derive(thiserror::Error)]
 #[non_exhaustive]
 pub enum BackupError {
     /// The file cannot be read or written.
     #[error("the file of the backup cannot be used: {0}")]
     File(io::Error),
-    /// What is in the file is no whole backup.
+    /// The file is corrupt, truncated or not a backup.
     #[error("the file is damaged, or is not a backup: {0}")]
     Damaged(String),
     /// No voter could send all of its data.
     #[error("no voter could send all of its data: try again when a majority of them is up")]
     Offline,
-    /// A voter cannot read or send its data. Another one may.
+    /// A voter cannot read or send its data. Another voter may be able to.
     #[error("a voter cannot send its data: {0}")]
     Voter(String),
-    /// The ticket of this node does not allow it.
+    /// This node's ticket does not permit backups.
     #[error(transparent)]
     Denied(#[from] Denied),
     /// The data directory cannot be used.
@@ -112,49 +113,50 @@ pub enum BackupError {
 
 debug_is_display!(BackupError);
 
-/// Saves all that the network has committed before this call, and reads the file again: what cannot
-/// be read is no backup. What was in the file is lost. After an error it holds nothing of use.
+/// Saves everything that the cluster committed before this call, then verifies the file by reading
+/// it back. The file is overwritten, and is unusable after an error.
 ///
 /// # Errors
 ///
-/// [`BackupError::Offline`], [`BackupError::Voter`], [`BackupError::File`]. [`BackupError::Denied`]
-/// without [`TicketScope::admin`](crate::TicketScope::admin).
+/// Returns [`BackupError::Offline`] or [`BackupError::Voter`] if no voter sends a complete backup,
+/// [`BackupError::File`] on an I/O error, and [`BackupError::Denied`] without
+/// [`TicketScope::admin`](crate::TicketScope::admin).
 ///
 /// # Cancel safety
 ///
-/// Dropping the future leaves half a backup in the file.
+/// Dropping the future leaves a partial backup in the file.
 pub async fn save(network: &Network, file: &File) -> Result<Backup, BackupError> {
-    let mut last = BackupError::Offline;
+    let mut last_error = BackupError::Offline;
     for _ in 0..TRIES_MAX {
-        // It may have broken off: each begins anew.
+        // An interrupted transfer cannot be resumed, so each try starts over.
         match boxed_in_runtime(receive(network, file)).await {
             Ok(true) => return check(file).await,
             Ok(false) => {}
-            Err(error @ BackupError::Voter(_)) => last = error,
+            Err(error @ BackupError::Voter(_)) => last_error = error,
             Err(error) => return Err(error),
         }
     }
-    Err(last)
+    Err(last_error)
 }
 
-/// Returns whether all of it has arrived.
+/// Writes one voter's backup to `file`, and returns whether it arrived completely.
 async fn receive(network: &Network, file: &File) -> Result<bool, BackupError> {
-    let new = file.try_clone().map_err(BackupError::File)?;
-    if let Some(pages) = network.client().own_backup().await {
-        let broken = |error: StorageFailed| BackupError::Voter(error.to_string());
-        on_disk(move || write_all(pages, new, broken)).await?;
+    let output = file.try_clone().map_err(BackupError::File)?;
+    if let Some(pages) = network.client().local_backup().await {
+        let to_error = |error: StorageError| BackupError::Voter(error.to_string());
+        run_blocking(move || write_all(pages, output, to_error)).await?;
         return Ok(true);
     }
     let Some(mut stream) = network.client().open_backup().await? else {
         return Ok(false);
     };
-    let mut writer = on_disk(move || BackupWriter::new(new)).await?;
+    let mut writer = run_blocking(move || BackupWriter::new(output)).await?;
     while let Ok(Some(piece)) = stream.recv().await {
         let is_last = match BackupPiece::decode(&piece) {
             Ok(BackupPiece::Refused { reason }) => return Err(BackupError::Voter(reason)),
             decoded => matches!(decoded, Ok(BackupPiece::End { .. })),
         };
-        writer = on_disk(move || writer.write(&piece)).await?;
+        writer = run_blocking(move || writer.write(&piece)).await?;
         if is_last {
             return Ok(true);
         }
@@ -162,8 +164,8 @@ async fn receive(network: &Network, file: &File) -> Result<bool, BackupError> {
     Ok(false)
 }
 
-/// Saves the data of a voter that does not run: for when no majority is left. Entries may be in it
-/// that were never acknowledged.
+/// Saves the data of a stopped voter, for disaster recovery after quorum loss. The backup may
+/// include entries that were never acknowledged.
 ///
 /// # Errors
 ///
@@ -171,20 +173,21 @@ async fn receive(network: &Network, file: &File) -> Result<bool, BackupError> {
 ///
 /// # Cancel safety
 ///
-/// Dropping the future does not end the work.
+/// The operation continues in the background if the future is dropped.
 pub async fn save_stopped(data_dir: impl AsRef<Path>, file: &File) -> Result<Backup, BackupError> {
     let dir = data_dir.as_ref().to_owned();
-    let new = file.try_clone().map_err(BackupError::File)?;
-    on_disk(move || {
+    let output = file.try_clone().map_err(BackupError::File)?;
+    run_blocking(move || {
         let voter = StoppedVoter::open(&dir)?;
-        let broken = |error: &dyn std::fmt::Display| NetworkError::of_data(&dir, error);
+        let to_error = |error: &dyn std::fmt::Display| NetworkError::invalid_data(&dir, error);
         let pages = voter.backup().map_err(BackupError::from).and_then(|pages| {
-            let never = || broken(&"it has never taken part in a network");
-            Ok(pages.ok_or_else(never)?)
+            let never_joined = || to_error(&"it has never taken part in a network");
+            Ok(pages.ok_or_else(never_joined)?)
         });
-        let written = pages.and_then(|pages| write_all(pages, new, |error| broken(&error).into()));
+        let result =
+            pages.and_then(|pages| write_all(pages, output, |error| to_error(&error).into()));
         block_on(voter.close());
-        written
+        result
     })
     .await?;
     check(file).await
@@ -193,16 +196,16 @@ pub async fn save_stopped(data_dir: impl AsRef<Path>, file: &File) -> Result<Bac
 fn write_all(
     mut pages: BackupPages,
     file: File,
-    broken: impl Fn(StorageFailed) -> BackupError,
+    to_error: impl Fn(StorageError) -> BackupError,
 ) -> Result<(), BackupError> {
     let mut writer = BackupWriter::new(file)?;
-    while let Some(piece) = pages.next().map_err(&broken)? {
+    while let Some(piece) = pages.next().map_err(&to_error)? {
         writer = writer.write(&piece.encode())?;
     }
     Ok(())
 }
 
-/// Reads a backup from its first byte to its last.
+/// Verifies a backup by reading all of it, and returns its summary.
 ///
 /// # Errors
 ///
@@ -210,25 +213,25 @@ fn write_all(
 ///
 /// # Cancel safety
 ///
-/// Cancel safe: this only reads.
+/// This function is cancel safe because it only reads.
 pub async fn check(file: &File) -> Result<Backup, BackupError> {
     let file = file.try_clone().map_err(BackupError::File)?;
-    on_disk(move || read(&file, |_| Ok(())))
+    run_blocking(move || read(&file, |_| Ok(())))
         .await
         .map(Backup::from)
 }
 
-/// Makes the data directory of a voter with this name from a backup. The directory must be missing
-/// or empty. See [what follows](self#after-a-restore).
+/// Creates the data directory of a voter named `voter` from a backup. The directory must be missing
+/// or empty. See [After a restore](self#after-a-restore) for the next steps.
 ///
 /// # Errors
 ///
-/// [`BackupError::Damaged`], [`BackupError::File`]: nothing was written then.
-/// [`BackupError::DataDir`]: delete what is in the directory before you try again.
+/// After [`BackupError::Damaged`] or [`BackupError::File`], nothing was written. After
+/// [`BackupError::DataDir`], empty the directory before you retry.
 ///
 /// # Cancel safety
 ///
-/// Dropping the future does not end the work.
+/// The operation continues in the background if the future is dropped.
 pub async fn restore(
     file: &File,
     data_dir: impl AsRef<Path>,
@@ -237,24 +240,24 @@ pub async fn restore(
     let file = file.try_clone().map_err(BackupError::File)?;
     let (dir, name): (PathBuf, String) = (data_dir.as_ref().into(), voter.into());
     check_voter_name(&name).map_err(NetworkError::from)?;
-    let restored = on_disk(move || {
-        // Before anything is written.
+    let restored = run_blocking(move || {
+        // Verify the whole file before writing anything.
         read(&file, |_| Ok(()))?;
-        let new = NewVoter::begin(&dir)?;
+        let new_voter = RestoringVoter::begin(&dir)?;
         let contents = read(&file, |piece| match piece {
-            BackupPiece::Page(page) => Ok(new.take(page)?),
+            BackupPiece::Page(page) => Ok(new_voter.put_page(page)?),
             _ => Ok(()),
         })?;
-        block_on(new.finish(&contents.head, &name, &contents.active_jobs))?;
+        block_on(new_voter.finish(&contents.head, &name, &contents.active_jobs))?;
         Ok(contents)
     });
     restored.await.map(Backup::from)
 }
 
-/// Disks can be slow: the threads of the program go on meanwhile.
-async fn on_disk<T: Send + 'static>(
+/// Runs disk I/O on the blocking pool, so that it does not stall the caller's executor.
+async fn run_blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, BackupError> + Send + 'static,
 ) -> Result<T, BackupError> {
-    let done = boxed_in_runtime(async { tokio::task::spawn_blocking(work).await }).await;
-    done.unwrap_or_else(|ended| Err(BackupError::File(ended.into())))
+    let result = boxed_in_runtime(async { tokio::task::spawn_blocking(work).await }).await;
+    result.unwrap_or_else(|join_error| Err(BackupError::File(join_error.into())))
 }

@@ -1,16 +1,17 @@
-//! What a release writes stays as it is for ever, because programs of old releases still run.
+//! Golden tests for released formats, which must never change because old releases are still
+//! running.
 //!
-//! Each folder with formats has a test `tests/released.rs` and a file `released.txt`. The test makes
-//! a value of each kind. The file has a line for each of them: its name, and the bytes that release
-//! 0.1.0 made of it, or the release that brought it. Never change a line that a release has. For a new
-//! kind, add a value to the test: it then tells the line that belongs at the end of the file.
+//! Each module with formats has a test `tests/released.rs` and a file `released.txt`. The test
+//! encodes a sample of each kind. The file has one line per sample: its name, and the bytes that
+//! 0.1.0, or the release that introduced it, produced. Never change a released line. For a new
+//! kind, add a sample to the test, which then prints the line to append.
 
 use std::collections::BTreeMap;
 use std::fmt::{Debug, Write};
 
 use super::{Decode, Encode, MalformedError};
 
-/// The name of a format, and a sample of it as text.
+/// The name of a format, and its sample as text.
 pub(crate) type Line = (String, String);
 
 pub(crate) fn hex(bytes: &[u8]) -> String {
@@ -20,7 +21,7 @@ pub(crate) fn hex(bytes: &[u8]) -> String {
     })
 }
 
-/// The line of a value, which is also read back.
+/// Returns the golden line for `value`, and checks that it round-trips.
 pub(crate) fn line<T: PartialEq + Debug>(
     name: &str,
     value: &T,
@@ -32,38 +33,38 @@ pub(crate) fn line<T: PartialEq + Debug>(
     (name.into(), hex(&bytes))
 }
 
-/// The line of a part of a message.
+/// Returns the golden line for a part of a message.
 pub(crate) fn part<T: PartialEq + Debug + Encode + Decode<()>>(name: &str, value: T) -> Line {
     let encode = |value: &T| super::encode(1, value);
     line(name, &value, encode, |bytes| super::decode(1, bytes))
 }
 
-/// Compares lines with those in a file.
+/// Asserts that `lines` match `text`, the contents of the golden file at `file`.
 pub(crate) fn check(file: &str, text: &str, lines: &[Line]) {
-    let written = text.lines().filter(|line| !line.starts_with('#'));
-    let written = written.map(|line| line.split_once(": ").expect("a name and a sample"));
-    let mut written: BTreeMap<&str, &str> = written.collect();
-    let (mut faults, mut new) = (Vec::new(), String::new());
-    for (name, now) in lines {
-        match written.remove(name.as_str()) {
-            Some(before) if before == now => {}
-            Some(before) => faults.push(format!(
+    let released = text.lines().filter(|line| !line.starts_with('#'));
+    let released = released.map(|line| line.split_once(": ").expect("a name and a sample"));
+    let mut released: BTreeMap<&str, &str> = released.collect();
+    let (mut errors, mut missing_lines) = (Vec::new(), String::new());
+    for (name, actual) in lines {
+        match released.remove(name.as_str()) {
+            Some(expected) if expected == actual => {}
+            Some(expected) => errors.push(format!(
                 "{name}: this has changed, but programs of old releases still run.\n\
-                 Leave it as it is, and add a new kind beside it.\n  was {before}\n  is  {now}"
+                 Leave it as it is, and add a new kind beside it.\n  was {expected}\n  is  {actual}"
             )),
-            None => new += &format!("{name}: {now}\n"),
+            None => missing_lines += &format!("{name}: {actual}\n"),
         }
     }
-    for (name, before) in written {
-        faults.push(format!("{name}: no test makes this any more: {before}"));
+    for (name, expected) in released {
+        errors.push(format!("{name}: no test makes this any more: {expected}"));
     }
-    if !new.is_empty() {
-        faults.push(format!("Add at the end of {file}:\n{new}"));
+    if !missing_lines.is_empty() {
+        errors.push(format!("Add at the end of {file}:\n{missing_lines}"));
     }
-    assert!(faults.is_empty(), "\n{}\n", faults.join("\n"));
+    assert!(errors.is_empty(), "\n{}\n", errors.join("\n"));
 }
 
-/// What users put into cells. The format has no names of fields.
+/// User values in the positional format, which has no field names.
 mod values {
     use std::time::Duration;
 
@@ -90,7 +91,7 @@ mod values {
         })
     }
 
-    /// A key of a map with another encoding would be another slot.
+    /// Returns the golden line for a map key. A changed encoding would address another slot.
     fn key<K: PartialEq + Debug + MapKey>(name: &str, key: K) -> Line {
         let mut bytes = Vec::new();
         key.encode(&mut bytes);
@@ -99,7 +100,7 @@ mod values {
     }
 
     #[test]
-    fn values_of_users_are_written_as_every_release_writes_them() {
+    fn user_values_match_released_bytes() {
         let named = Shape::Named {
             name: "n".into(),
             tags: vec![None, Some(-1)],

@@ -4,16 +4,17 @@
 //! `flatten`, `tag` and `untagged`, where serde always reads the human-readable form. Unlike JSON,
 //! MessagePack also carries NaN, byte strings and map keys of any type.
 //!
-//! The header is a run of `0xFF` and a signature. Releases before 0.1.2 read every value as bincode,
-//! in which `0xFF` is valid only inside a `u8`, an `i8` or a float. They therefore report a decode
-//! error unless the type begins with a longer run of those, and the writer checks for that case.
+//! The header is a run of `0xFF` and a signature. Releases before 0.1.2 read every value as
+//! bincode, in which `0xFF` is valid only inside a `u8`, an `i8` or a float. They therefore report
+//! a decode error unless the type begins with a longer run of those, and the writer checks for that
+//! case.
 
 use std::io::{self, Cursor};
 
 use serde::de::{DeserializeOwned, IgnoredAny};
 use serde::{Deserialize, Serialize};
 
-use super::{EncodeError, Limited};
+use super::{BoundedWriter, EncodeError};
 
 const PADDING: u8 = 0xFF;
 
@@ -34,18 +35,18 @@ pub(crate) fn body(bytes: &[u8]) -> Option<&[u8]> {
 
 /// Encodes `value` and its header into at most `bytes_max` bytes.
 pub(crate) fn encode<T: Serialize>(value: &T, bytes_max: usize) -> Result<Vec<u8>, EncodeError> {
-    let mut writer = Limited::new(bytes_max);
+    let mut writer = BoundedWriter::new(bytes_max);
     let header = [&[PADDING; PADDING_BYTES_MIN][..], SIGNATURE].concat();
     if !writer.append(&header) {
         return Err(EncodeError::TooLarge { bytes_max });
     }
     let serializer = rmp_serde::Serializer::new(&mut writer);
-    let written = value.serialize(&mut serializer.with_struct_map().with_human_readable());
-    writer.finish(written)
+    let result = value.serialize(&mut serializer.with_struct_map().with_human_readable());
+    writer.finish(result)
 }
 
-/// Lengthens the header until `is_misread` no longer accepts the bytes. A type that takes the header
-/// for its own data consumes an exact number of bytes, so one more almost always suffices.
+/// Lengthens the header until `is_misread` no longer accepts the bytes. A type that takes the
+/// header for its own data consumes an exact number of bytes, so one more almost always suffices.
 pub(super) fn disambiguate(
     bytes: &mut Vec<u8>,
     bytes_max: usize,
@@ -66,13 +67,13 @@ pub(super) fn disambiguate(
 
 /// Decodes a [`body`].
 pub(super) fn decode<T: DeserializeOwned>(body: &[u8]) -> Result<T, String> {
-    // rmp-serde does not count the depth of enums, and types allocate for the lengths that the input
-    // claims. An untyped pass bounds both before the type sees anything.
+    // rmp-serde does not count the depth of enums, and types allocate for the lengths that the
+    // input claims. An untyped pass bounds both before the type sees anything.
     let mut scan = rmp_serde::Deserializer::new(Cursor::new(body));
     scan.set_max_depth(DEPTH_MAX + 1);
     IgnoredAny::deserialize(&mut scan).map_err(describe)?;
-    if let left_over @ 1.. = body.len() as u64 - scan.position() {
-        return Err(format!("{left_over} bytes are left over"));
+    if let trailing @ 1.. = body.len() as u64 - scan.position() {
+        return Err(format!("{trailing} bytes are left over"));
     }
     let mut typed = rmp_serde::Deserializer::new(body).with_human_readable();
     typed.set_max_depth(DEPTH_MAX + 1);
@@ -88,7 +89,7 @@ fn describe(error: rmp_serde::decode::Error) -> String {
     }
 }
 
-impl io::Write for Limited {
+impl io::Write for BoundedWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         if self.append(bytes) {
             Ok(bytes.len())
@@ -124,7 +125,7 @@ mod tests {
 
     /// `decode_positional` is how releases before 0.1.2 read every value.
     #[test]
-    fn earlier_releases_read_it_as_no_type() {
+    fn earlier_releases_reject_it_for_every_type() {
         macro_rules! assert_refused {
             ($bytes:expr; $($type:ty),+) => {
                 $(assert!(decode_positional::<$type>($bytes).is_err(), stringify!($type));)+
@@ -138,21 +139,21 @@ mod tests {
     }
 
     #[test]
-    fn header_grows_for_a_type_that_would_take_it_for_data() {
+    fn header_grows_if_bincode_would_misread_value() {
         type Key = [[u8; 32]; 4];
-        let mut grown = 0;
+        let mut lengthened = 0;
         // Each `0x80` takes one byte more than a zero, so one of these has the length of a `Key`.
         for large in 0..32 {
             let mut key = [[0_u8; 32]; 1];
             key[0][..large].fill(0x80);
             let mut bytes = encode(&(key, [0_u8; 20]), 999).unwrap();
             let is_misread = |bytes: &[u8]| decode_positional::<Key>(bytes).is_ok();
-            grown += usize::from(is_misread(&bytes));
+            lengthened += usize::from(is_misread(&bytes));
             disambiguate(&mut bytes, 999, is_misread).unwrap();
             assert!(!is_misread(&bytes));
             assert_eq!(decode_value(&bytes), Ok((key, [0_u8; 20])));
         }
-        assert_eq!(grown, 1);
+        assert_eq!(lengthened, 1);
     }
 
     #[test]

@@ -3,24 +3,24 @@
 use super::*;
 
 #[test]
-fn a_list_is_read_as_any_other_unless_it_says_that_it_is_too_long() {
+fn bounded_list_matches_vec_and_rejects_excess_length() {
     let list = AtMost::<u64, 3>::new(vec![1, 300, 2]);
     let bytes = encode(1, &list);
     assert_eq!(bytes, encode(1, &vec![1_u64, 300, 2]));
     assert_eq!(decode(1, &bytes), Ok(list));
     for length in [4, 1 << 20, u64::MAX] {
-        let refused = decode::<AtMost<u64, 3>>(1, &encode(1, &length)).unwrap_err();
-        let MalformedError::Body(reason) = refused else {
-            panic!("{refused}");
+        let error = decode::<AtMost<u64, 3>>(1, &encode(1, &length)).unwrap_err();
+        let MalformedError::Body(reason) = error else {
+            panic!("{error}");
         };
         assert!(reason.contains("longer than it may be"), "{reason}");
     }
-    // Believed, and not there.
+    // The length is within the limit, but the items are missing.
     assert!(decode::<AtMost<u64, 3>>(1, &encode(1, &3_u64)).is_err());
 }
 
 #[test]
-fn a_value_over_the_limit_is_refused_with_the_limit() {
+fn oversized_value_error_reports_limit() {
     let value = vec![7_u8; 100];
     assert!(encode_value(&value, 101).is_ok());
     assert_eq!(
@@ -30,7 +30,7 @@ fn a_value_over_the_limit_is_refused_with_the_limit() {
 }
 
 #[test]
-fn a_failing_serialize_is_reported_in_its_own_words() {
+fn serialize_error_message_is_preserved() {
     struct Broken;
     impl Serialize for Broken {
         fn serialize<S: serde::Serializer>(&self, _: S) -> Result<S::Ok, S::Error> {
@@ -42,7 +42,7 @@ fn a_failing_serialize_is_reported_in_its_own_words() {
 }
 
 #[test]
-fn left_over_bytes_are_an_error() {
+fn trailing_bytes_are_an_error() {
     let mut bytes = encode_value(&5_u32, 100).unwrap();
     assert_eq!(decode_value::<u32>(&bytes).unwrap(), 5);
     bytes.push(0);
@@ -51,7 +51,7 @@ fn left_over_bytes_are_an_error() {
 }
 
 #[test]
-fn own_structs_round_trip_and_refuse_other_versions_and_trailing_bytes() {
+fn internal_types_round_trip_and_reject_malformed_input() {
     let bytes = encode(3, &(7_u64, vec![1_u8, 2]));
     assert_eq!(
         decode::<(u64, Vec<u8>)>(3, &bytes).unwrap(),
@@ -71,9 +71,9 @@ fn own_structs_round_trip_and_refuse_other_versions_and_trailing_bytes() {
     assert_eq!(decode::<u64>(3, &[]), Err(MalformedError::Empty));
 }
 
-/// 16 bytes of memory for one in the encoding, which is as much as any number takes.
+/// One encoded byte expands to 16 in memory, the worst case for any integer.
 #[test]
-fn values_that_take_the_most_memory_for_their_size_are_decoded() {
+fn values_with_worst_case_expansion_are_decoded() {
     for count in [SMALL_VALUE_BYTES_MAX - 5, SMALL_VALUE_BYTES_MAX] {
         let value = vec![1_u128; count];
         let bytes = encode_value(&value, VALUE_BYTES_CAP).unwrap();
@@ -86,18 +86,22 @@ fn values_that_take_the_most_memory_for_their_size_are_decoded() {
 }
 
 #[test]
-fn a_small_value_that_claims_much_is_refused() {
-    let claim = |bytes: u32| [&[252][..], &bytes.to_le_bytes()].concat();
-    let most = SMALL_VALUE_DECODE_BYTES_MAX as u32;
-    let error = decode_value::<String>(&claim(most)).unwrap_err().reason;
+fn small_value_with_huge_length_prefix_is_rejected() {
+    let length_prefix = |bytes: u32| [&[252][..], &bytes.to_le_bytes()].concat();
+    let limit = SMALL_VALUE_DECODE_BYTES_MAX as u32;
+    let error = decode_value::<String>(&length_prefix(limit))
+        .unwrap_err()
+        .reason;
     assert!(error.contains("LimitExceeded"), "{error}");
-    let error = decode_value::<String>(&claim(most / 2)).unwrap_err().reason;
+    let error = decode_value::<String>(&length_prefix(limit / 2))
+        .unwrap_err()
+        .reason;
     assert!(error.contains("UnexpectedEnd"), "{error}");
 }
 
 #[test]
-fn a_claimed_length_beyond_the_limit_is_refused_before_it_is_allocated() {
+fn excess_length_prefix_is_rejected_before_allocation() {
     let mut bytes = vec![0];
-    bincode::encode_into_std_write(u64::MAX / 2, &mut bytes, OWN).unwrap();
+    bincode::encode_into_std_write(u64::MAX / 2, &mut bytes, INTERNAL_CONFIG).unwrap();
     assert!(decode::<Vec<u8>>(0, &bytes).is_err());
 }

@@ -1,41 +1,42 @@
-//! How much memory a thread holds. The allocator of all unit tests, and of the fuzz targets.
+//! A global allocator that tracks each thread's peak memory, for unit tests and fuzz targets.
 
 #![allow(unsafe_code, reason = "an allocator cannot be written without")]
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
 
-struct Counting;
+struct CountingAllocator;
 
 #[global_allocator]
-static COUNTING: Counting = Counting;
+static ALLOCATOR: CountingAllocator = CountingAllocator;
 
 thread_local! {
-    /// What this thread has allocated and nobody has freed on it: what another thread frees stays
-    /// counted, what another one allocated counts as less.
-    static HELD: Cell<isize> = const { Cell::new(0) };
+    /// Bytes allocated minus bytes freed on this thread. Memory that crosses threads skews it in
+    /// either direction.
+    static ALLOCATED: Cell<isize> = const { Cell::new(0) };
     static PEAK: Cell<isize> = const { Cell::new(0) };
 }
 
 fn count(bytes: isize) {
-    HELD.with(|held| {
-        held.set(held.get().wrapping_add(bytes));
-        PEAK.with(|peak| peak.set(peak.get().max(held.get())));
+    ALLOCATED.with(|allocated| {
+        allocated.set(allocated.get().wrapping_add(bytes));
+        PEAK.with(|peak| peak.set(peak.get().max(allocated.get())));
     });
 }
 
-// SAFETY: every call goes to the system's allocator as it came; counting allocates nothing.
-unsafe impl GlobalAlloc for Counting {
+// SAFETY: every call is forwarded unchanged to the system allocator, and counting does not
+// allocate.
+unsafe impl GlobalAlloc for CountingAllocator {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         count(layout.size() as isize);
-        // SAFETY: the caller's promises are those that the system's allocator asks for.
+        // SAFETY: the caller upholds the contract of `GlobalAlloc`, which is also that of `System`.
         unsafe { System.alloc(layout) }
     }
 
-    unsafe fn dealloc(&self, at: *mut u8, layout: Layout) {
+    unsafe fn dealloc(&self, ptr: *mut u8, layout: Layout) {
         count(-(layout.size() as isize));
         // SAFETY: as above.
-        unsafe { System.dealloc(at, layout) }
+        unsafe { System.dealloc(ptr, layout) }
     }
 
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
@@ -44,18 +45,18 @@ unsafe impl GlobalAlloc for Counting {
         unsafe { System.alloc_zeroed(layout) }
     }
 
-    unsafe fn realloc(&self, at: *mut u8, layout: Layout, size: usize) -> *mut u8 {
-        // Both are there while one is copied to the other.
+    unsafe fn realloc(&self, ptr: *mut u8, layout: Layout, size: usize) -> *mut u8 {
+        // Both blocks exist while one is copied to the other.
         count(size as isize);
         count(-(layout.size() as isize));
         // SAFETY: as above.
-        unsafe { System.realloc(at, layout, size) }
+        unsafe { System.realloc(ptr, layout, size) }
     }
 }
 
-/// The most bytes that this thread held at once during the call, beside what it held before.
+/// Returns the peak number of additional bytes that this thread had allocated during `run`.
 pub fn peak_bytes(run: impl FnOnce()) -> usize {
-    let before = HELD.get();
+    let before = ALLOCATED.get();
     PEAK.set(before);
     run();
     usize::try_from(PEAK.get().wrapping_sub(before)).unwrap_or(0)

@@ -1,8 +1,8 @@
-//! Fuzzing: a function for each kind of bytes that come from elsewhere. Each takes any bytes, and
-//! panics if the library does something wrong with them.
+//! Fuzz targets, one for each kind of untrusted input. Each accepts arbitrary bytes and panics if
+//! the library mishandles them.
 //!
-//! This module exists in tests, and for `tests/fuzz` under `--cfg fuzzing` with the feature `testing`.
-//! CONTRIBUTING.md says how to run the targets. Start reading at [`TARGETS`].
+//! This module is compiled for tests, and for `tests/fuzz` under `--cfg fuzzing` with the `testing`
+//! feature. CONTRIBUTING.md explains how to run the targets. Start reading at [`TARGETS`].
 
 #[cfg(test)]
 mod memory;
@@ -13,30 +13,31 @@ mod tests;
 mod value;
 
 #[cfg(test)]
-pub(crate) use tests::damaged_requests;
+pub(crate) use tests::corrupt_requests;
 
 use crate::codec::{DECODE_BYTES_MAX, SMALL_VALUE_DECODE_BYTES_MAX};
 use crate::engine::{peer, raft, server, storage, transport};
 
-/// What a fuzzer runs.
+/// A fuzz target.
 #[derive(Debug, Clone, Copy)]
 pub struct Target {
-    /// Its name, also in `tests/fuzz`.
+    /// The target's name, which `tests/fuzz` also uses.
     pub name: &'static str,
-    /// Reads the bytes and uses the result.
+    /// Decodes the input and exercises the result.
     pub run: fn(&[u8]),
-    /// The most memory that a run may hold at once, in bytes, beside [`PER_INPUT_BYTE`].
+    /// The peak memory that a run may use, in bytes, in addition to [`PER_INPUT_BYTE`].
     pub memory_bytes_max: usize,
 }
 
-/// The memory that a run may hold for each byte of its input. A byte can become a whole struct.
+/// The memory that a run may use per input byte. One byte can decode to a whole struct.
 pub const PER_INPUT_BYTE: usize = 512;
 
-/// The memory of everything else, such as a log on a simulated disk.
-const ROOM_BYTES: usize = 8 * 1024 * 1024;
+/// The allowance for fixed costs, such as a log on a simulated disk.
+const BASE_BYTES: usize = 8 * 1024 * 1024;
 
-/// A claimed length is believed up to the limit, and a shared slice is made of a vector.
-const CLAIMED_BYTES_MAX: usize = 2 * DECODE_BYTES_MAX + ROOM_BYTES;
+/// Decoders trust a length prefix up to the limit, and converting a `Vec` to an `Arc<[u8]>` copies
+/// it.
+const DECODER_BYTES_MAX: usize = 2 * DECODE_BYTES_MAX + BASE_BYTES;
 
 const fn target(name: &'static str, run: fn(&[u8]), memory_bytes_max: usize) -> Target {
     Target {
@@ -52,17 +53,17 @@ fn log_recovery(bytes: &[u8]) {
 
 /// All targets.
 pub const TARGETS: &[Target] = &[
-    target("frame", transport::fuzzing::frame, ROOM_BYTES),
-    target("admission", peer::fuzzing::admission, CLAIMED_BYTES_MAX),
-    target("identity", peer::fuzzing::identity, CLAIMED_BYTES_MAX),
-    target("ticket", peer::fuzzing::ticket, CLAIMED_BYTES_MAX),
-    target("requests", server::fuzzing::requests, CLAIMED_BYTES_MAX),
-    target("answers", server::fuzzing::answers, CLAIMED_BYTES_MAX),
-    target("raft", raft::fuzzing::messages, CLAIMED_BYTES_MAX),
-    target("log_recovery", log_recovery, 2 * ROOM_BYTES),
+    target("frame", transport::fuzzing::frame, BASE_BYTES),
+    target("admission", peer::fuzzing::admission, DECODER_BYTES_MAX),
+    target("identity", peer::fuzzing::identity, DECODER_BYTES_MAX),
+    target("ticket", peer::fuzzing::ticket, DECODER_BYTES_MAX),
+    target("requests", server::fuzzing::requests, DECODER_BYTES_MAX),
+    target("answers", server::fuzzing::responses, DECODER_BYTES_MAX),
+    target("raft", raft::fuzzing::messages, DECODER_BYTES_MAX),
+    target("log_recovery", log_recovery, 2 * BASE_BYTES),
     target(
         "value",
         value::value,
-        SMALL_VALUE_DECODE_BYTES_MAX + ROOM_BYTES,
+        SMALL_VALUE_DECODE_BYTES_MAX + BASE_BYTES,
     ),
 ];

@@ -1,4 +1,4 @@
-//! Good bytes for each target: where damage starts, here and in `tests/fuzz`.
+//! The seed corpus: valid inputs for each target, which the unit tests and `tests/fuzz` mutate.
 
 use std::collections::BTreeMap;
 
@@ -8,35 +8,36 @@ use serde_json::json;
 
 use crate::codec::{AtMost, encode_value, self_describing};
 use crate::engine::protocol::{
-    AsOf, Ask, Follow, JobsQuery, LeasesQuery, News, PlaceNews, PlaceState, Request, Response,
-    StateQuery, TasksQuery,
+    AsOf, JobsQuery, KeyState, KeyUpdate, LeasesQuery, Request, RequestBody, Response, StateQuery,
+    TasksQuery, WatchRequest, WatchUpdate,
 };
 use crate::engine::state_machine::generate::{
     self, job, lease, list, maybe, number, task, version,
 };
-use crate::engine::state_machine::{Place, Range};
+use crate::engine::state_machine::{Range, WatchKey};
 use crate::engine::{peer, raft};
 use crate::id::{GroupId, NodeId};
 
-/// How many samples are drawn for a target.
-const DRAWN: usize = 60;
+/// The number of samples generated per target.
+const SAMPLE_COUNT: usize = 60;
 
-/// The same at each call.
-pub(super) fn of(target: &str) -> Vec<Vec<u8>> {
+/// Returns the samples for `target`. The result is deterministic.
+pub(super) fn for_target(target: &str) -> Vec<Vec<u8>> {
     let mut rng = StdRng::seed_from_u64(1);
-    let mut drawn = |draw: fn(&mut StdRng) -> Vec<u8>| (0..DRAWN).map(|_| draw(&mut rng)).collect();
+    let mut draw_samples =
+        |draw: fn(&mut StdRng) -> Vec<u8>| (0..SAMPLE_COUNT).map(|_| draw(&mut rng)).collect();
     match target {
-        "frame" => drawn(frame),
-        "requests" => drawn(requests),
-        "answers" => drawn(answer),
-        "value" => drawn(value),
-        // It is a script, and any bytes are one.
-        "log_recovery" => drawn(|rng| generate::bytes(rng, 200)),
+        "frame" => draw_samples(frame),
+        "requests" => draw_samples(requests),
+        "answers" => draw_samples(response),
+        "value" => draw_samples(value),
+        // The input is a script, and any bytes form a valid one.
+        "log_recovery" => draw_samples(|rng| generate::bytes(rng, 200)),
         "raft" => raft::fuzzing::samples::all(),
         target => {
             let all = peer::fuzzing::samples::all().into_iter();
-            let own = all.filter(|(of, _)| *of == target);
-            own.map(|(_, bytes)| bytes).collect()
+            let matching = all.filter(|(name, _)| *name == target);
+            matching.map(|(_, bytes)| bytes).collect()
         }
     }
 }
@@ -47,11 +48,11 @@ fn frame(rng: &mut StdRng) -> Vec<u8> {
     [&[rng.random()], &length[..], &body].concat()
 }
 
-fn place(rng: &mut StdRng) -> Place {
+fn watch_key(rng: &mut StdRng) -> WatchKey {
     if rng.random() {
-        Place::of_group(generate::cell_name(rng).group())
+        WatchKey::for_group(generate::cell_name(rng).group())
     } else {
-        Place::new(generate::map(), vec![rng.random_range(0..20)])
+        WatchKey::new(generate::map(), vec![rng.random_range(0..20)])
     }
 }
 
@@ -65,7 +66,7 @@ fn range(rng: &mut StdRng) -> Range {
 fn query(rng: &mut StdRng) -> StateQuery {
     let group = generate::map();
     match rng.random_range(0..9) {
-        0 => StateQuery::Place(place(rng)),
+        0 => StateQuery::Key(watch_key(rng)),
         1 => StateQuery::Page {
             group,
             range: range(rng),
@@ -96,7 +97,7 @@ fn query(rng: &mut StdRng) -> StateQuery {
     }
 }
 
-/// Some commands that a log may have in this order, and questions about what they did.
+/// Generates a length-prefixed sequence of valid commands and queries.
 fn requests(rng: &mut StdRng) -> Vec<u8> {
     let mut bytes = Vec::new();
     for _ in 0..9 {
@@ -108,64 +109,64 @@ fn requests(rng: &mut StdRng) -> Vec<u8> {
 }
 
 pub(super) fn request(rng: &mut StdRng) -> Vec<u8> {
-    let ask = match rng.random_range(0..10) {
-        0 => Ask::ReadIndex,
-        1 => Ask::Tasks {
+    let body = match rng.random_range(0..10) {
+        0 => RequestBody::ReadIndex,
+        1 => RequestBody::Tasks {
             group: GroupId::of_tasks("default"),
-            query: TasksQuery::Look {
+            query: TasksQuery::Get {
                 task: task::name(rng),
             },
         },
-        2 => Ask::Jobs {
+        2 => RequestBody::Jobs {
             group: GroupId::of_jobs("default"),
             query: JobsQuery::Page { from: job::id(rng) },
         },
-        3 => Ask::Leases {
+        3 => RequestBody::Leases {
             group: GroupId::of_leases("default"),
             query: LeasesQuery::Renew(lease::session(rng)),
         },
-        4..7 => Ask::Read {
+        4..7 => RequestBody::Read {
             as_of: AsOf::AtLeast(version(rng)),
             query: query(rng),
         },
-        _ => Ask::Commit(generate::sound_command(rng, 9).encode()),
+        _ => RequestBody::Commit(generate::valid_command(rng, 9).encode()),
     };
     let request = Request {
-        ask,
+        body,
         hops_left: rng.random_range(0..3),
-        within_ms: number(rng),
+        timeout_ms: number(rng),
         ticket: None,
     };
     request.encode()
 }
 
-fn standing(rng: &mut StdRng) -> PlaceState {
-    PlaceState {
+fn key_state(rng: &mut StdRng) -> KeyState {
+    KeyState {
         version: version(rng),
         record: maybe(rng, |rng| generate::record(rng).into()),
     }
 }
 
-fn answer(rng: &mut StdRng) -> Vec<u8> {
+fn response(rng: &mut StdRng) -> Vec<u8> {
     let leader = NodeId::from_u64(number(rng));
     match rng.random_range(0..6) {
-        0 => Response::Place(standing(rng)).encode(),
-        1 => Response::Unclear.encode(),
-        2 => Follow::Add(AtMost::new(list(rng, place))).encode(),
+        0 => Response::Key(key_state(rng)).encode(),
+        1 => Response::Indeterminate.encode(),
+        2 => WatchRequest::Add(AtMost::new(list(rng, watch_key))).encode(),
         3 => {
-            let places = list(rng, |rng| PlaceNews {
-                place: place(rng),
-                standing: standing(rng),
+            let keys = list(rng, |rng| KeyUpdate {
+                key: watch_key(rng),
+                state: key_state(rng),
                 is_current: rng.random(),
             });
-            let news = News {
+            let update = WatchUpdate {
                 leader: Some(leader),
                 is_connected: true,
                 refused: 0,
                 voters: AtMost::new(Vec::new()),
-                places: AtMost::new(places),
+                keys: AtMost::new(keys),
             };
-            news.encode()
+            update.encode()
         }
         _ => {
             let reply = generate::reply(rng);
@@ -174,7 +175,7 @@ fn answer(rng: &mut StdRng) -> Vec<u8> {
     }
 }
 
-/// The first byte chooses the type, see `value.rs`.
+/// Generates an encoded value. The first byte selects its type: see `value.rs`.
 fn value(rng: &mut StdRng) -> Vec<u8> {
     let (text, number) = ("text".repeat(rng.random_range(0..5)), number(rng));
     let named = |value: serde_json::Value| {

@@ -1,4 +1,4 @@
-//! Runs every target for a moment. The bytes are seeded, so that a failure comes again.
+//! Runs every fuzz target briefly. The inputs are seeded, so failures are reproducible.
 
 use std::path::Path;
 
@@ -6,13 +6,14 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
 use super::{PER_INPUT_BYTE, TARGETS, Target, memory, samples};
-use crate::engine::protocol::{Follow, News, Request, Response};
+use crate::engine::protocol::{Request, Response, WatchRequest, WatchUpdate};
 use crate::engine::state_machine::generate;
 
-/// Names a folder. If it is set, the samples are written there, for `tests/fuzz`.
+/// If this environment variable names a directory, the samples are written there for `tests/fuzz`.
 const CORPUS: &str = "RAFT_ONCE_CORPUS";
 
-/// Runs of a target. Those that open a log or a state take a millisecond or so.
+/// Returns how many inputs to try. Targets that open a log or a state take about a millisecond
+/// each.
 fn rounds(target: &Target) -> usize {
     match target.name {
         "log_recovery" | "raft" => 200,
@@ -21,8 +22,8 @@ fn rounds(target: &Target) -> usize {
 }
 
 fn run(target: &Target, bytes: &[u8]) {
-    let ran = std::panic::catch_unwind(|| memory::peak_bytes(|| (target.run)(bytes)));
-    let Ok(peak) = ran else {
+    let result = std::panic::catch_unwind(|| memory::peak_bytes(|| (target.run)(bytes)));
+    let Ok(peak) = result else {
         panic!("{} fails on {bytes:?}", target.name);
     };
     let allowed = target.memory_bytes_max + bytes.len() * PER_INPUT_BYTE;
@@ -34,9 +35,9 @@ fn run(target: &Target, bytes: &[u8]) {
 }
 
 #[test]
-fn good_bytes_are_read() {
+fn valid_samples_pass_every_target() {
     for target in TARGETS {
-        let samples = samples::of(target.name);
+        let samples = samples::for_target(target.name);
         assert!(!samples.is_empty(), "{} has no samples", target.name);
         samples.iter().for_each(|sample| run(target, sample));
         if let Some(corpus) = std::env::var_os(CORPUS) {
@@ -45,38 +46,38 @@ fn good_bytes_are_read() {
     }
 }
 
-/// The targets pass over what they cannot read.
+/// The targets skip undecodable input, so invalid samples would otherwise go unnoticed.
 #[test]
-fn samples_of_messages_can_be_read() {
-    for sample in samples::of("requests") {
+fn message_samples_decode() {
+    for sample in samples::for_target("requests") {
         let length = usize::from(u16::from_le_bytes([sample[0], sample[1]]));
         assert!(Request::decode(&sample[2..][..length]).is_ok());
     }
-    for sample in samples::of("answers") {
-        let is_read = Response::decode(&sample).is_ok()
-            || News::decode(&sample).is_ok()
-            || Follow::decode(&sample).is_ok();
-        assert!(is_read, "{sample:?}");
+    for sample in samples::for_target("answers") {
+        let decodes = Response::decode(&sample).is_ok()
+            || WatchUpdate::decode(&sample).is_ok()
+            || WatchRequest::decode(&sample).is_ok();
+        assert!(decodes, "{sample:?}");
     }
 }
 
-fn save(folder: &Path, samples: &[Vec<u8>]) {
-    std::fs::create_dir_all(folder).unwrap();
+fn save(dir: &Path, samples: &[Vec<u8>]) {
+    std::fs::create_dir_all(dir).unwrap();
     for (number, sample) in samples.iter().enumerate() {
-        std::fs::write(folder.join(format!("sample-{number:03}")), sample).unwrap();
+        std::fs::write(dir.join(format!("sample-{number:03}")), sample).unwrap();
     }
 }
 
-/// The second segment says another state than the first one. When the first was gone, the log could
-/// not be opened any more.
+/// Regression test: the second segment records a different state than the first, and the log failed
+/// to open only after the first was purged.
 #[test]
-fn a_log_whose_segments_disagree_is_refused_at_once() {
+fn log_with_inconsistent_segments_is_rejected_immediately() {
     let target = TARGETS.iter().find(|target| target.name == "log_recovery");
     run(target.unwrap(), &[3, 0, 0, 0, 0, 0, 0, 255, 255]);
 }
 
 #[test]
-fn random_bytes_do_no_harm() {
+fn random_input_is_handled_safely() {
     let mut rng = StdRng::seed_from_u64(1);
     for target in TARGETS {
         for _ in 0..rounds(target) {
@@ -86,25 +87,26 @@ fn random_bytes_do_no_harm() {
 }
 
 #[test]
-fn damaged_bytes_do_no_harm() {
+fn mutated_input_is_handled_safely() {
     let mut rng = StdRng::seed_from_u64(2);
     for target in TARGETS {
-        let samples = samples::of(target.name);
+        let samples = samples::for_target(target.name);
         for _ in 0..rounds(target) {
-            run(target, &damaged(&mut rng, &samples));
+            run(target, &mutate(&mut rng, &samples));
         }
     }
 }
 
-/// Single frames.
-pub(crate) fn damaged_requests(count: usize) -> impl Iterator<Item = Vec<u8>> {
+/// Returns `count` mutated request frames.
+pub(crate) fn corrupt_requests(count: usize) -> impl Iterator<Item = Vec<u8>> {
     let mut rng = StdRng::seed_from_u64(3);
     let frames: Vec<_> = (0..100).map(|_| samples::request(&mut rng)).collect();
-    (0..count).map(move |_| damaged(&mut rng, &frames))
+    (0..count).map(move |_| mutate(&mut rng, &frames))
 }
 
-/// Flips, cuts and inserts, writes a length that nothing has, or goes on as another sample does.
-fn damaged(rng: &mut StdRng, samples: &[Vec<u8>]) -> Vec<u8> {
+/// Mutates a random sample: flips bits, truncates, inserts bytes, writes an implausible length, or
+/// splices in another sample.
+fn mutate(rng: &mut StdRng, samples: &[Vec<u8>]) -> Vec<u8> {
     let mut bytes = samples[rng.random_range(0..samples.len())].clone();
     for _ in 0..rng.random_range(1..4) {
         let at = rng.random_range(0..=bytes.len());
@@ -119,7 +121,7 @@ fn damaged(rng: &mut StdRng, samples: &[Vec<u8>]) -> Vec<u8> {
                 bytes.splice(at.., other[from..].iter().copied());
             }
             _ => {
-                // As bincode writes a number of eight bytes.
+                // bincode's varint encoding of an eight-byte integer.
                 let length = u64::MAX >> rng.random_range(0..64);
                 let length = [&[253], &length.to_le_bytes()[..]].concat();
                 let to = bytes.len().min(at + rng.random_range(0..2));
@@ -130,23 +132,24 @@ fn damaged(rng: &mut StdRng, samples: &[Vec<u8>]) -> Vec<u8> {
     bytes
 }
 
-/// The reader allocated 500 MB for these ten bytes once.
+/// Regression test: these ten bytes must not make the decoder allocate 500 MB.
 #[test]
-fn small_value_that_claims_to_be_a_long_text_takes_little_memory() {
+fn small_value_with_huge_length_prefix_uses_little_memory() {
     let claimed = 500_000_000_u64.to_le_bytes();
     let value = TARGETS.iter().find(|target| target.name == "value");
     run(value.unwrap(), &[&[1, 253], &claimed[..]].concat());
 }
 
-/// The length of its schedule is a zero in three bytes. Written back, the page could not be read.
+/// Regression test: the schedule's length is zero, encoded in three bytes. The page did not decode
+/// after it was re-encoded.
 #[test]
-fn job_with_an_empty_schedule_is_not_read() {
+fn job_with_empty_schedule_is_rejected() {
     let page = b"020801010101fb0000000101010101010101010101000101010101010101\
         010128010101010000000000000101010001014242424242010101000101\
         0103010101010100000101010101010101010101010101010101";
-    let answers = TARGETS.iter().find(|target| target.name == "answers");
+    let target = TARGETS.iter().find(|target| target.name == "answers");
     run(
-        answers.unwrap(),
+        target.unwrap(),
         &data_encoding::HEXLOWER.decode(page).unwrap(),
     );
 }

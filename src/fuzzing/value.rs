@@ -1,7 +1,8 @@
-//! Values of users: with a ticket, anybody can commit any bytes in any cell.
+//! Fuzz target for user values. Any ticket holder can commit arbitrary bytes to a cell, so decoding
+//! must be safe.
 //!
-//! Recursive types are only given the self-describing format, because bincode reads them as deep as
-//! the bytes say, until the stack is used up.
+//! Recursive types are tested only in the self-describing format, because bincode recurses as deep
+//! as the input says and would overflow the stack.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -39,8 +40,8 @@ enum Tagged {
     },
 }
 
-/// Reads `body` as a `T` in the self-describing format.
-fn check_named<T: DeserializeOwned>(body: &[u8]) {
+/// Decodes `body` as a `T` in the self-describing format.
+fn check_self_describing<T: DeserializeOwned>(body: &[u8]) {
     let mut bytes = self_describing::encode(&(), VALUE_BYTES_CAP).expect("a header fits");
     bytes.pop();
     bytes.extend_from_slice(body);
@@ -49,41 +50,43 @@ fn check_named<T: DeserializeOwned>(body: &[u8]) {
     }
 }
 
-/// Reads the bytes as a `T`; what is read is written as bytes that are read as the same.
-fn check<T: Serialize + DeserializeOwned>(bytes: &[u8]) {
+/// Decodes the bytes as a `T` and, on success, checks that the value round-trips.
+fn check_round_trip<T: Serialize + DeserializeOwned>(bytes: &[u8]) {
     match decode_value::<T>(bytes) {
         Ok(value) => {
-            let again = encode_value(&value, VALUE_BYTES_CAP).expect("it was a value before");
-            let is_shortest = again.len() <= bytes.len() || self_describing::body(bytes).is_some();
+            let reencoded = encode_value(&value, VALUE_BYTES_CAP).expect("it was a value before");
+            let is_shortest =
+                reencoded.len() <= bytes.len() || self_describing::body(bytes).is_some();
             assert!(is_shortest, "the shortest form is written");
-            let value = decode_value::<T>(&again).expect("it was written by us");
-            // Values are not compared, a number may be none; nor bytes, a map has no order.
+            let value = decode_value::<T>(&reencoded).expect("it was written by us");
+            // Compare only lengths: values may contain NaN, and a `HashMap` has no stable byte
+            // order.
             let last = encode_value(&value, VALUE_BYTES_CAP).expect("it was a value before");
-            assert_eq!(last.len(), again.len());
+            assert_eq!(last.len(), reencoded.len());
         }
         Err(error) => assert!(error.to_string().contains("the committed value")),
     }
 }
 
-/// The first byte chooses the type.
+/// Decodes a value of the type that the first byte selects.
 pub(crate) fn value(bytes: &[u8]) {
     let Some((&kind, bytes)) = bytes.split_first() else {
         return;
     };
     match kind % 14 {
-        0 => check::<u64>(bytes),
-        1 => check::<String>(bytes),
-        2 => check::<Vec<u8>>(bytes),
-        3 => check::<Vec<String>>(bytes),
-        4 => check::<(i8, u16, i32, i64, u128, f32, bool, char)>(bytes),
-        5 => check::<Option<Box<[u32]>>>(bytes),
-        6 => check::<BTreeMap<String, Vec<u64>>>(bytes),
-        7 => check::<HashMap<u8, (u128, [u64; 8])>>(bytes),
-        8 => check::<Vec<Result<std::net::SocketAddr, std::time::Duration>>>(bytes),
-        9 => check::<Shape>(bytes),
-        10 => check_named::<Tree>(bytes),
-        11 => check_named::<Tagged>(bytes),
-        12 => check_named::<BTreeMap<String, Vec<u64>>>(bytes),
-        _ => check_named::<Vec<(u128, std::net::SocketAddr, char)>>(bytes),
+        0 => check_round_trip::<u64>(bytes),
+        1 => check_round_trip::<String>(bytes),
+        2 => check_round_trip::<Vec<u8>>(bytes),
+        3 => check_round_trip::<Vec<String>>(bytes),
+        4 => check_round_trip::<(i8, u16, i32, i64, u128, f32, bool, char)>(bytes),
+        5 => check_round_trip::<Option<Box<[u32]>>>(bytes),
+        6 => check_round_trip::<BTreeMap<String, Vec<u64>>>(bytes),
+        7 => check_round_trip::<HashMap<u8, (u128, [u64; 8])>>(bytes),
+        8 => check_round_trip::<Vec<Result<std::net::SocketAddr, std::time::Duration>>>(bytes),
+        9 => check_round_trip::<Shape>(bytes),
+        10 => check_self_describing::<Tree>(bytes),
+        11 => check_self_describing::<Tagged>(bytes),
+        12 => check_self_describing::<BTreeMap<String, Vec<u64>>>(bytes),
+        _ => check_self_describing::<Vec<(u128, std::net::SocketAddr, char)>>(bytes),
     }
 }

@@ -1,4 +1,4 @@
-//! What a cell is called.
+//! The user-facing name of a cell or map.
 
 use std::cmp::Ordering;
 use std::convert::Infallible;
@@ -9,11 +9,11 @@ use std::sync::Arc;
 
 use super::UniqueId;
 
-/// What a cell is opened by: a name, or 32 bytes of your own.
+/// The name of a cell: a string, or 32 bytes of your own.
 ///
-/// [`Once`](crate::Once) handles with one `StoreId` and one value type are one cell, wherever on
-/// the network they are opened. Two store ids are equal if their 32 bytes are; a name is kept with
-/// them, so that operators can read it.
+/// [`Once`](crate::Once) handles with the same `StoreId` and value type refer to the same cell,
+/// anywhere in the cluster. Store IDs are compared by their 32 bytes; the string is kept only for
+/// display to operators.
 ///
 /// ```
 /// use raft_once::{StoreId, UniqueId};
@@ -29,7 +29,7 @@ pub struct StoreId {
 }
 
 impl StoreId {
-    /// The 32 bytes.
+    /// Returns the 32-byte identifier.
     pub fn unique_id(&self) -> UniqueId {
         self.id
     }
@@ -114,7 +114,7 @@ impl Ord for StoreId {
     }
 }
 
-/// The name, or 64 hexadecimal digits.
+/// Prints the name, or 64 hexadecimal digits if there is none.
 impl fmt::Display for StoreId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.name {

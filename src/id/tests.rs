@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-fn a_group_id_is_byte_for_byte_that_of_the_reference() {
+fn cell_id_matches_reference_vector() {
     let id = GroupId::of_once(StoreId::from("cell-0"), "u64");
     assert_eq!(
         id.to_string(),
@@ -12,7 +12,7 @@ fn a_group_id_is_byte_for_byte_that_of_the_reference() {
 }
 
 #[test]
-fn a_map_is_another_group_than_a_cell_and_known_as_one() {
+fn map_id_is_tagged_and_distinct_from_cell_id() {
     let (id, name) = (UniqueId::from("slots"), "u64");
     assert!(GroupId::of_map(id, name).is_map());
     assert!(!GroupId::of_once(id, name).is_map());
@@ -22,7 +22,7 @@ fn a_map_is_another_group_than_a_cell_and_known_as_one() {
 }
 
 #[test]
-fn a_namespace_of_tasks_is_a_group_of_its_own_and_known_as_one() {
+fn namespace_ids_are_tagged_by_kind() {
     let id = GroupId::of_tasks("default");
     assert!(id.is_tasks() && !id.is_map() && !id.is_cell());
     let jobs = GroupId::of_jobs("default");
@@ -33,7 +33,7 @@ fn a_namespace_of_tasks_is_a_group_of_its_own_and_known_as_one() {
 }
 
 #[test]
-fn sixty_four_hex_digits_are_the_bytes_themselves() {
+fn sixty_four_hex_digits_are_parsed_not_hashed() {
     let text = "00ff".repeat(16);
     assert_eq!(UniqueId::from(text.as_str()).to_string(), text);
     assert_eq!(UniqueId::from(text.to_uppercase()).to_string(), text);
@@ -48,7 +48,7 @@ fn sixty_four_hex_digits_are_the_bytes_themselves() {
 }
 
 #[test]
-fn a_node_id_is_never_zero() {
+fn node_id_is_never_zero() {
     assert_eq!(NodeId::from_random([0; 8]).as_u64(), 1);
     assert_eq!(NodeId::from_hash(&[0; 32]).as_u64(), 1);
 }

@@ -1,4 +1,8 @@
-//! The call itself: made once, bounded in time and in what is read of the answer.
+//! Runs a job's action: an HTTP call or a command.
+//!
+//! Each run makes a single attempt, bounded in time and in captured output. The HTTP client never
+//! retries and never reuses a connection, because a hidden retry would break the at-most-once
+//! guarantee.
 
 use std::error::Error;
 use std::io;
@@ -16,28 +20,27 @@ use url::Url;
 use super::command::command;
 use super::delivery::DeliveryError;
 use super::failure_report::FailureReport;
-use super::outcome::{EndedExecution, Tail};
-use super::targets::Targets;
+use super::outcome::{AttemptResult, OutputTail};
+use super::targets::TargetFilter;
 use super::{crypto, duration, headers, response, webhook};
 use crate::engine::state_machine::job::{Action, Call, JobSpec};
 use crate::engine::state_machine::task::{Failure, Outcome};
 use crate::limits::JobRules;
 
-/// How many redirects are followed.
 const REDIRECTS_MAX: usize = 5;
 
-/// How long a call or a command about a failure may take.
+/// Timeout for the call or command that delivers a failure notification.
 const NOTIFY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A notification whose connection times out was certainly not delivered, so it can be retried.
 const NOTIFY_CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
-const NOT_ALLOWED: &str = "this worker does not allow this command: allow it on all voters";
+const COMMAND_NOT_ALLOWED: &str = "this worker does not allow this command: allow it on all voters";
 
-/// The header that says which tick a call is for.
+/// The header that identifies the tick of a call, so that the target can deduplicate retries.
 const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
 
-/// Names and values, as they are sent.
+/// Header names and values, with secrets resolved.
 type Headers = Vec<(String, String)>;
 
 /// Why a call did not succeed.
@@ -49,114 +52,118 @@ enum RequestFailure {
     Rejected(String, Box<Response>),
 }
 
-/// What runs the actions of jobs. Calls use the proxies that `HTTP_PROXY`, `HTTPS_PROXY` and
-/// `NO_PROXY` name.
+/// Runs the actions of jobs. HTTP calls honor `HTTP_PROXY`, `HTTPS_PROXY` and `NO_PROXY`.
 #[derive(Clone)]
-pub(crate) struct Caller {
+pub(crate) struct ActionRunner {
     client: Result<Client, String>,
     notification_client: Result<Client, String>,
     rules: JobRules,
-    targets: Targets,
-    /// Why no call by https can be made here, if none can.
-    trusts_nobody: Option<String>,
+    targets: TargetFilter,
+    /// The error from loading the system's trust roots. If set, HTTPS calls fail with it.
+    trust_store_error: Option<String>,
     #[cfg(test)]
-    instead: Option<Instead>,
+    stub: Option<ActionStub>,
 }
 
-/// What tests do in place of a call.
+/// Replaces the action in tests. Receives the idempotency key and the attempt number.
 #[cfg(test)]
-pub(crate) type Instead =
+pub(crate) type ActionStub =
     Arc<dyn Fn(String, u32) -> futures::future::BoxFuture<'static, Outcome> + Send + Sync>;
 
-impl Caller {
-    /// It trusts whom this machine trusts. Where that is nobody, calls by https fail.
+impl ActionRunner {
+    /// Creates a runner that uses the system's trust roots. If they cannot be loaded, only HTTPS
+    /// calls fail.
     pub(super) fn new(rules: &JobRules) -> Self {
-        let trusting = builder().and_then(|builder| builder.with_platform_verifier());
-        let (config, trusts_nobody) = match trusting {
+        let platform_config = tls_builder().and_then(|builder| builder.with_platform_verifier());
+        let (config, trust_store_error) = match platform_config {
             Ok(config) => (Ok(config.with_no_client_auth()), None),
-            Err(error) => (trusting_only(RootCertStore::empty()), Some(error)),
+            Err(error) => (tls_config_with_roots(RootCertStore::empty()), Some(error)),
         };
         Self {
-            trusts_nobody: trusts_nobody.map(|error| error.to_string()),
-            ..Self::with(rules, config)
+            trust_store_error: trust_store_error.map(|error| error.to_string()),
+            ..Self::with_tls_config(rules, config)
         }
     }
 
-    fn with(rules: &JobRules, config: Result<ClientConfig, rustls::Error>) -> Self {
-        let targets = Targets {
+    fn with_tls_config(rules: &JobRules, config: Result<ClientConfig, rustls::Error>) -> Self {
+        let targets = TargetFilter {
             allow_local: rules.local_calls,
         };
-        let client = |connect_timeout: Option<Duration>| {
+        let build_client = |connect_timeout: Option<Duration>| {
             let mut client = Client::builder()
                 .tls_backend_preconfigured(config.clone().map_err(|error| error.to_string())?)
                 .retry(reqwest::retry::never())
-                // They are followed here, where the method is known.
+                // `call` follows redirects itself, because the decision depends on the method.
                 .redirect(Redirects::none())
-                // A connection that is used again may turn out to be closed, and the call be
-                // made again.
+                // Disable pooling: if a reused connection turns out to be closed, the client may
+                // resend the request.
                 .pool_max_idle_per_host(0)
                 .dns_resolver(Arc::new(targets))
                 .user_agent(concat!("raft-once/", env!("CARGO_PKG_VERSION")));
-            if let Some(within) = connect_timeout {
-                client = client.connect_timeout(within);
+            if let Some(connect_timeout) = connect_timeout {
+                client = client.connect_timeout(connect_timeout);
             }
-            client.build().map_err(|error| reason(&error))
+            client.build().map_err(|error| describe_error(&error))
         };
         Self {
-            client: client(None),
-            notification_client: client(Some(NOTIFY_CONNECT_TIMEOUT)),
+            client: build_client(None),
+            notification_client: build_client(Some(NOTIFY_CONNECT_TIMEOUT)),
             rules: rules.clone(),
             targets,
-            trusts_nobody: None,
+            trust_store_error: None,
             #[cfg(test)]
-            instead: None,
+            stub: None,
         }
     }
 
     #[cfg(test)]
-    pub(crate) fn instead(instead: Instead) -> Self {
+    pub(crate) fn stub(stub: ActionStub) -> Self {
         Self {
-            instead: Some(instead),
-            ..Self::with(&JobRules::new(), trusting_only(RootCertStore::empty()))
+            stub: Some(stub),
+            ..Self::with_tls_config(
+                &JobRules::new(),
+                tls_config_with_roots(RootCertStore::empty()),
+            )
         }
     }
 
-    /// Runs the action of a job once, whatever comes of it.
-    pub(super) async fn run(&self, spec: &JobSpec, key: &str, attempt: u32) -> EndedExecution {
-        let within = Duration::from_millis(spec.timeout_ms);
+    /// Makes one attempt at a job's action. Every failure is reported in the result.
+    pub(super) async fn run(&self, spec: &JobSpec, key: &str, attempt: u32) -> AttemptResult {
+        let time_limit = Duration::from_millis(spec.timeout_ms);
         let timed_out =
-            |_| EndedExecution::failed(format!("timed out after {}", duration::format(within)));
+            |_| AttemptResult::failed(format!("timed out after {}", duration::format(time_limit)));
         #[cfg(test)]
-        if let Some(instead) = &self.instead {
-            let called = timeout(within, instead(key.into(), attempt)).await;
-            return called.map_or_else(timed_out, EndedExecution::from);
+        if let Some(stub) = &self.stub {
+            let outcome = timeout(time_limit, stub(key.into(), attempt)).await;
+            return outcome.map_or_else(timed_out, AttemptResult::from);
         }
         match &spec.action {
             Action::Call(call) => {
-                let until = Instant::now() + within;
-                match timeout_at(until, self.call(&self.client, call, key)).await {
-                    Ok(Ok(response)) => response::succeeded(response, until).await,
-                    // Its status counts, however long its body takes.
+                let deadline = Instant::now() + time_limit;
+                match timeout_at(deadline, self.call(&self.client, call, key)).await {
+                    Ok(Ok(response)) => response::read_success(response, deadline).await,
+                    // Read the body outside the timeout, so that a slow body cannot hide the
+                    // status.
                     Ok(Err(RequestFailure::Rejected(reason, response))) => {
-                        response::failed(*response, reason).await
+                        response::read_failure(*response, reason).await
                     }
                     Ok(Err(
                         RequestFailure::NotSent(reason) | RequestFailure::NoResponse(reason),
-                    )) => EndedExecution::failed(reason),
+                    )) => AttemptResult::failed(reason),
                     Err(elapsed) => timed_out(elapsed),
                 }
             }
-            // The job may have changed since this worker asked for it.
+            // Check again, because the job may have changed since this worker decided to claim it.
             Action::Command(argv) if !argv.first().is_some_and(|name| self.rules.allows(name)) => {
-                EndedExecution::failed(NOT_ALLOWED)
+                AttemptResult::failed(COMMAND_NOT_ALLOWED)
             }
             Action::Command(argv) => {
-                let mut tail = Tail::default();
+                let mut tail = OutputTail::default();
                 let user = self.rules.user.as_deref();
-                let variables = [("ONCE_ATTEMPT", &*attempt.to_string())];
-                let running = timeout(within, command(argv, key, &variables, user, &mut tail));
-                let ended = running.await.map_or_else(timed_out, EndedExecution::from);
-                ended.saying(tail.as_bytes())
+                let env = [("ONCE_ATTEMPT", &*attempt.to_string())];
+                let running = timeout(time_limit, command(argv, key, &env, user, &mut tail));
+                let result = running.await.map_or_else(timed_out, AttemptResult::from);
+                result.with_output(tail.as_bytes())
             }
         }
     }
@@ -172,25 +179,25 @@ impl Caller {
         let (method, mut url, headers) = self.prepare(call).map_err(RequestFailure::NotSent)?;
         let mut redirects = 0;
         loop {
-            let request = self.request(&client, call, &method, &url, &headers);
+            let request = self.build_request(&client, call, &method, &url, &headers);
             let request = request.map_err(RequestFailure::NotSent)?;
             let response = request.header(IDEMPOTENCY_KEY, key).send().await;
-            // The URL may be a credential.
+            // Strip the URL from the error, because it may be a credential.
             let response = response.map_err(|error| match error.without_url() {
-                cause if cause.is_connect() => RequestFailure::NotSent(reason(&cause)),
-                cause => RequestFailure::NoResponse(reason(&cause)),
+                cause if cause.is_connect() => RequestFailure::NotSent(describe_error(&cause)),
+                cause => RequestFailure::NoResponse(describe_error(&cause)),
             })?;
-            if is_done(&method, response.status()) {
+            if is_completed(&method, response.status()) {
                 return Ok(response);
             }
             let location = response.headers().get(LOCATION);
             let location = location.and_then(|location| location.to_str().ok());
-            match redirect(&method, &url, response.status(), location) {
+            match redirect_target(&method, &url, response.status(), location) {
                 Ok(_) if redirects == REDIRECTS_MAX => {
                     let reason = format!("more than {REDIRECTS_MAX} redirects");
                     return Err(RequestFailure::Rejected(reason, response.into()));
                 }
-                Ok(to) => url = to,
+                Ok(target) => url = target,
                 Err(reason) => return Err(RequestFailure::Rejected(reason, response.into())),
             }
             redirects += 1;
@@ -234,20 +241,20 @@ impl Caller {
         let url = webhook::resolve(&call.url, self.rules.secrets.as_deref());
         call.url = url.map_err(DeliveryError::refused)?;
         call.body.clone_from(&report.json);
-        let is_type =
+        let is_content_type =
             |(name, _): &(String, String)| name.to_ascii_lowercase().starts_with("content-type");
-        if !call.headers.iter().any(is_type) {
+        if !call.headers.iter().any(is_content_type) {
             let json = ("Content-Type".into(), "application/json".into());
             call.headers.push(json);
         }
-        let called = self.call(&self.notification_client, &call, &report.key);
-        called.await.map(drop).map_err(|error| match error {
+        let request = self.call(&self.notification_client, &call, &report.key);
+        request.await.map(drop).map_err(|error| match error {
             RequestFailure::NotSent(reason) => DeliveryError::refused(reason),
             RequestFailure::NoResponse(reason) => DeliveryError::Unconfirmed(reason),
-            // Without the body, which may quote the URL.
+            // Omit the body, which may quote the URL.
             RequestFailure::Rejected(reason, response) => {
                 let retry_after = response::retry_after(&response);
-                DeliveryError::of_response(response.status(), reason, retry_after)
+                DeliveryError::from_response(response.status(), reason, retry_after)
             }
         })
     }
@@ -258,20 +265,21 @@ impl Caller {
         report: &FailureReport,
     ) -> Result<(), DeliveryError> {
         if !argv.first().is_some_and(|name| self.rules.allows(name)) {
-            return Err(DeliveryError::refused(NOT_ALLOWED));
+            return Err(DeliveryError::refused(COMMAND_NOT_ALLOWED));
         }
-        let (mut tail, user) = (Tail::default(), self.rules.user.as_deref());
-        let variables = [
+        let (mut tail, user) = (OutputTail::default(), self.rules.user.as_deref());
+        let env = [
             ("ONCE_FAILURE", report.json.as_str()),
             ("ONCE_FAILURE_TEXT", report.text.as_str()),
         ];
-        match command(argv, &report.key, &variables, user, &mut tail).await {
+        match command(argv, &report.key, &env, user, &mut tail).await {
             Outcome::Succeeded { .. } => Ok(()),
-            // A command that has started ends with an exit code or a signal.
+            // `Failure::Error` means that the command did not start: one that did ends with an exit
+            // code or a signal.
             Outcome::Failed(Failure::Error(reason)) => Err(DeliveryError::refused(reason)),
             failed @ Outcome::Failed(_) => {
-                let ended = EndedExecution::from(failed).saying(tail.as_bytes());
-                Err(DeliveryError::Unconfirmed(ended.reason()))
+                let result = AttemptResult::from(failed).with_output(tail.as_bytes());
+                Err(DeliveryError::Unconfirmed(result.reason()))
             }
         }
     }
@@ -281,13 +289,13 @@ impl Caller {
         let method = method.map_err(|_| format!("invalid method {:?}", call.method))?;
         let url = Url::parse(&call.url);
         let url = url.map_err(|error| format!("invalid URL: {error}"))?;
-        let folder = self.rules.secrets.as_deref();
+        let secrets_dir = self.rules.secrets.as_deref();
         let headers = call.headers.iter();
-        let headers = headers.map(|header| headers::resolve(header, folder));
+        let headers = headers.map(|header| headers::resolve(header, secrets_dir));
         Ok((method, url, headers.collect::<Result<_, _>>()?))
     }
 
-    fn request(
+    fn build_request(
         &self,
         client: &Client,
         call: &Call,
@@ -296,16 +304,16 @@ impl Caller {
         headers: &Headers,
     ) -> Result<RequestBuilder, String> {
         self.targets.check(url)?;
-        if let Some(why) = &self.trusts_nobody
+        if let Some(error) = &self.trust_store_error
             && url.scheme() == "https"
         {
-            return Err(format!("no call by https can be made from here: {why}"));
+            return Err(format!("no call by https can be made from here: {error}"));
         }
         let mut request = client.request(method.clone(), url.clone());
         for (name, value) in headers {
             request = request.header(name, value);
         }
-        // What the answer says is shown to people. Without this header it may come compressed.
+        // The response body is shown to users, so prevent the server from compressing it.
         let names = headers.iter().map(|(name, _)| name);
         if !names
             .into_iter()
@@ -316,23 +324,25 @@ impl Caller {
         if !call.body.is_empty() {
             request = request.body(call.body.clone());
         } else if matches!(*method, Method::POST | Method::PUT | Method::PATCH) {
-            // hyper sends no length for an empty body, and some servers answer 411 then.
+            // hyper omits the length of an empty body, which some servers reject with 411.
             request = request.header(CONTENT_LENGTH, "0");
         }
         Ok(request)
     }
 }
 
-/// Whether the server has done the work. A 303 names a page about the result, unless the call only
-/// asked for a page.
-fn is_done(method: &Method, status: StatusCode) -> bool {
-    let only_reads = matches!(*method, Method::GET | Method::HEAD);
-    status.is_success() || (status == StatusCode::SEE_OTHER && !only_reads)
+/// Returns whether the server has processed the call. After a method other than GET or HEAD, a 303
+/// points to the result and counts as success.
+fn is_completed(method: &Method, status: StatusCode) -> bool {
+    let is_read_only = matches!(*method, Method::GET | Method::HEAD);
+    status.is_success() || (status == StatusCode::SEE_OTHER && !is_read_only)
 }
 
-/// Where an answer that is no success sends the call, if the same call is to be made there. What
-/// is in it is for nobody else.
-fn redirect(
+/// Returns the URL at which to repeat the call, or the reason not to follow the redirect.
+///
+/// A redirect must preserve the method and the origin, because the headers and body may contain
+/// credentials. An upgrade from HTTP to HTTPS on the default ports is allowed.
+fn redirect_target(
     method: &Method,
     from: &Url,
     status: StatusCode,
@@ -353,12 +363,12 @@ fn redirect(
         }
         _ => return Err(format!("HTTP {status}")),
     }
-    let secured = from.scheme() == "http"
+    let is_https_upgrade = from.scheme() == "http"
         && to.scheme() == "https"
         && from.host() == to.host()
         && from.port().is_none()
         && to.port().is_none();
-    if from.origin() == to.origin() || secured {
+    if from.origin() == to.origin() || is_https_upgrade {
         Ok(to)
     } else {
         Err(format!(
@@ -368,37 +378,39 @@ fn redirect(
     }
 }
 
-fn builder() -> Result<rustls::ConfigBuilder<ClientConfig, rustls::WantsVerifier>, rustls::Error> {
+fn tls_builder() -> Result<rustls::ConfigBuilder<ClientConfig, rustls::WantsVerifier>, rustls::Error>
+{
     ClientConfig::builder_with_provider(crypto::provider()).with_safe_default_protocol_versions()
 }
 
-fn trusting_only(roots: RootCertStore) -> Result<ClientConfig, rustls::Error> {
-    Ok(builder()?
+fn tls_config_with_roots(roots: RootCertStore) -> Result<ClientConfig, rustls::Error> {
+    Ok(tls_builder()?
         .with_root_certificates(roots)
         .with_no_client_auth())
 }
 
-/// The innermost cause says what happened.
-fn reason(error: &reqwest::Error) -> String {
+/// Describes a request error by its root cause.
+fn describe_error(error: &reqwest::Error) -> String {
     let mut cause: &(dyn Error + 'static) = error;
     loop {
-        if let Some(words) = tls_error(cause).and_then(reason_of_tls) {
-            return format!("cannot connect: {words}");
+        if let Some(message) = tls_error(cause).and_then(describe_tls_error) {
+            return format!("cannot connect: {message}");
         }
         match cause.source() {
             Some(inner) => cause = inner,
             None => break,
         }
     }
-    let what = if error.is_connect() {
+    let summary = if error.is_connect() {
         "cannot connect"
     } else {
         "the call failed"
     };
-    format!("{what}: {cause}")
+    format!("{summary}: {cause}")
 }
 
-/// An error of TLS comes in an error of IO, or in two, which do not name it as their source.
+/// Extracts a TLS error from any number of `io::Error` wrappers, which do not expose it as their
+/// `source`.
 fn tls_error<'a>(cause: &'a (dyn Error + 'static)) -> Option<&'a rustls::Error> {
     match cause.downcast_ref::<io::Error>() {
         Some(io) => tls_error(io.get_ref()?),
@@ -406,14 +418,14 @@ fn tls_error<'a>(cause: &'a (dyn Error + 'static)) -> Option<&'a rustls::Error> 
     }
 }
 
-/// The usual cases, with what to do.
-fn reason_of_tls(error: &rustls::Error) -> Option<&'static str> {
+/// Describes the common TLS errors, with a remedy where there is one.
+fn describe_tls_error(error: &rustls::Error) -> Option<&'static str> {
     use rustls::CertificateError::*;
     use rustls::Error::*;
     Some(match error {
         InvalidCertificate(UnknownIssuer | BadSignature) => {
-            "this machine does not trust the CA of the server's certificate: add it to the CA certificates \
-             of the machine"
+            "this machine does not trust the CA of the server's certificate: add it to the CA \
+             certificates of the machine"
         }
         InvalidCertificate(Expired | ExpiredContext { .. }) => {
             "the server's certificate has expired"

@@ -1,39 +1,42 @@
-//! The changes of a namespace's jobs, as a worker reads them.
+//! The change feed from which a worker learns about the jobs of a namespace.
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
 
-use super::leader::JobsLeader;
-use crate::engine::client::NoAnswer;
-use crate::engine::protocol::{JobsAnswer, Response, StateQuery};
+use super::leader::JobsClient;
+use crate::engine::client::RequestError;
+use crate::engine::protocol::{JobsResponse, Response, StateQuery};
 use crate::engine::state_machine::job::{self, JobRow};
 use crate::id::Version;
-use crate::subscription::PlaceWatcher;
+use crate::subscription::KeyWatcher;
 
 /// The version up to which the list of changes is complete, and the changed jobs.
 type JobChanges = (Version, Vec<Arc<JobRow>>);
 
 /// Waits for jobs that have changed since version `after`.
-pub(super) fn changes(
-    leader: JobsLeader,
+pub(super) fn wait_for_changes(
+    client: JobsClient,
     after: Version,
-) -> BoxFuture<'static, Result<JobChanges, NoAnswer>> {
+) -> BoxFuture<'static, Result<JobChanges, RequestError>> {
     Box::pin(async move {
-        let (hold, group) = (&*leader.hold, leader.group());
-        let mut watcher = PlaceWatcher::new(hold, None);
+        let (subscription, group) = (&*client.subscription, client.group());
+        let mut watcher = KeyWatcher::new(subscription, None);
         loop {
             let query = StateQuery::JobChanges { group, after };
-            let read = hold.read_seen(query).await.map(|answer| match answer {
-                Response::Jobs(JobsAnswer::Changes(job::ChangedJobs { jobs, upto }))
-                    if upto > after =>
-                {
-                    ControlFlow::Break((upto, jobs))
-                }
-                _ => ControlFlow::Continue(after),
-            });
-            if let Some(changes) = watcher.found(read).await? {
+            let read = subscription
+                .read_monotonic(query)
+                .await
+                .map(|response| match response {
+                    Response::Jobs(JobsResponse::Changes(job::ChangedJobs { jobs, upto }))
+                        if upto > after =>
+                    {
+                        ControlFlow::Break((upto, jobs))
+                    }
+                    _ => ControlFlow::Continue(after),
+                });
+            if let Some(changes) = watcher.break_or_wait(read).await? {
                 return Ok(changes);
             }
         }

@@ -1,4 +1,4 @@
-//! Voters on simulated disks that lose power and come back, for tests.
+//! Test fixture: three voters on simulated disks, which can be crashed and restarted.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use crate::node::{Network, NetworkBuilder};
 
 const NAMES: [&str; 3] = ["a", "b", "c"];
 
-/// What the wall clock says when a cluster is made.
+/// The wall-clock time at which a cluster starts: 2024-01-01T00:00:00Z.
 pub(super) const START_MS: u64 = 1_704_067_200_000;
 
 pub(super) fn addr(n: usize) -> SocketAddr {
@@ -27,16 +27,16 @@ pub(super) struct JobCluster {
 }
 
 impl JobCluster {
-    /// Three voters, started on empty disks, once they can write.
+    /// Starts three voters on empty disks and waits until they accept writes.
     pub(super) async fn start(seed: u64) -> Self {
-        let began = Instant::now();
+        let started_at = Instant::now();
         let disks = (0..3).map(|n| SimDisk::new(seed * 16 + n));
         let mut cluster = Self {
             net: SimNet::new(seed),
             disks: disks.collect(),
             nodes: Default::default(),
-            // The simulated time is that of all wall clocks.
-            clock: Clock::new(move || START_MS + began.elapsed().as_millis() as u64),
+            // All wall clocks follow the simulated time.
+            clock: Clock::new(move || START_MS + started_at.elapsed().as_millis() as u64),
         };
         for n in 0..3 {
             cluster.power_up(n).await;
@@ -54,43 +54,48 @@ impl JobCluster {
     }
 
     pub(super) fn leader(&self) -> usize {
-        let up = self.nodes.iter().flatten();
-        let newest = up.map(Network::status).max_by_key(|status| status.term);
+        let live_nodes = self.nodes.iter().flatten();
+        let newest = live_nodes
+            .map(Network::status)
+            .max_by_key(|status| status.term);
         let leader = newest.and_then(|status| status.leader);
-        let leads = |node: &Option<Network>| {
+        let is_leader = |node: &Option<Network>| {
             let id = node.as_ref().map(Network::node_id);
             id.is_some() && id == leader
         };
-        self.nodes.iter().position(leads).expect("somebody leads")
+        self.nodes
+            .iter()
+            .position(is_leader)
+            .expect("somebody leads")
     }
 
-    /// Waits until all voters that are up can write, and are linked to each other.
+    /// Waits until all live voters accept writes and are connected to each other.
     pub(super) async fn ready(&self) {
-        let up = self.nodes.iter().flatten().count();
+        let live_count = self.nodes.iter().flatten().count();
         let wait = async {
             for node in self.nodes.iter().flatten() {
                 assert!(node.ready().await);
-                let linked = || node.status().voters.iter().filter(|v| v.linked).count();
-                while linked() < up {
+                let linked_count = || node.status().voters.iter().filter(|v| v.linked).count();
+                while linked_count() < live_count {
                     sleep(Duration::from_millis(1)).await;
                 }
             }
         };
-        let waited = timeout(Duration::from_secs(60), wait).await;
-        assert!(waited.is_ok(), "no majority within a simulated minute");
+        let result = timeout(Duration::from_secs(60), wait).await;
+        assert!(result.is_ok(), "no majority within a simulated minute");
     }
 
-    /// The process dies and the power fails with it: un-synced pages are lost or not.
+    /// Simulates a power failure: the process dies, and pages that were not fsynced may be lost.
     pub(super) fn cut_power(&mut self, n: usize) {
-        self.end(n, self.disks[n].cut_power());
+        self.stop_node(n, self.disks[n].cut_power());
     }
 
-    /// The process dies, and all that it wrote is there.
+    /// Simulates a process crash, which loses no writes.
     pub(super) fn kill(&mut self, n: usize) {
-        self.end(n, self.disks[n].kill());
+        self.stop_node(n, self.disks[n].kill());
     }
 
-    fn end(&mut self, n: usize, disk: SimDisk) {
+    fn stop_node(&mut self, n: usize, disk: SimDisk) {
         self.disks[n] = disk;
         self.net.kill(addr(n));
         self.nodes[n] = None;
@@ -102,7 +107,7 @@ impl JobCluster {
         self.nodes[n] = Some(node.await.unwrap());
     }
 
-    /// An observer whose wall clock is behind.
+    /// Starts an observer whose wall clock lags by `behind_ms`.
     pub(super) async fn observer(&self, behind_ms: u64) -> Network {
         let clock = self.clock.clone();
         let clock = Clock::new(move || clock.now_ms() - behind_ms);

@@ -1,5 +1,4 @@
-//! A command of a job: in a session of its own. Its process group is killed as a whole when the
-//! command is given up.
+//! Runs a job's command in its own session. Cancelling it kills the whole process group.
 
 use std::fs::File;
 use std::io::{self, Read};
@@ -13,59 +12,60 @@ use process_wrap::tokio::{CommandWrap, CommandWrapper, ProcessSession};
 use tokio::net::unix::pipe::Receiver;
 use tokio::process::{Child, Command};
 
-use super::outcome::Tail;
+use super::outcome::OutputTail;
 use crate::engine::state_machine::task::{Failure, Outcome};
 
-/// Settings of the voter, its secrets among them: none is for commands.
-const SETTINGS: &str = "ONCE_";
+/// Prefix of the voter's environment variables. They include secrets, so commands do not inherit
+/// them.
+const VOTER_ENV_PREFIX: &str = "ONCE_";
 
 /// Set for a command that runs on behalf of a cluster, so that a `once` in it warns if it has no
 /// ticket.
 pub const OUTER_CLUSTER: &str = "ONCE_OUTER_CLUSTER";
 
 /// The first descriptor after the standard streams.
-const FIRST_FILE: i32 = 3;
+const FIRST_NON_STDIO_FD: i32 = 3;
 
-/// How many bytes of output are read at once, and how many such pieces are read after the end of
-/// the command. A child in the background may write for ever.
-const PIECE_BYTES: usize = 4 * 1024;
-const REST_PIECES_MAX: usize = 256;
+/// The size of one read of the output, and the number of such reads after the command exits. The
+/// number is bounded because a background child may keep writing forever.
+const CHUNK_BYTES: usize = 4 * 1024;
+const DRAIN_CHUNKS_MAX: usize = 256;
 
-/// Runs a command with some variables, as `user` if there is one. `tail` gets the end of the output. If the future is
-/// dropped, the command dies with all processes of its group.
+/// Runs a command with the additional variables `env`, as `user` if given, and captures the end of
+/// its output in `tail`. Dropping the future kills the command's process group.
 pub(super) async fn command(
     argv: &[String],
     key: &str,
-    variables: &[(&str, &str)],
+    env: &[(&str, &str)],
     user: Option<&str>,
-    tail: &mut Tail,
+    tail: &mut OutputTail,
 ) -> Outcome {
     let Some((program, arguments)) = argv.split_first() else {
         return Outcome::failed("there is no program");
     };
-    let mut command = prepared(program, arguments, key, variables);
+    let mut command = build_command(program, arguments, key, env);
     let user = match user.map(|user| run_as(&mut command, user)).transpose() {
         Ok(user) => user,
         Err(reason) => return Outcome::failed(reason),
     };
-    let started = io::pipe().and_then(|(output, input)| {
-        // Scripts open `/dev/stderr`, and only the owner of a pipe may do that. A container may
-        // forbid this change. Then only such scripts fail.
+    let spawned = io::pipe().and_then(|(output, input)| {
+        // Scripts open `/dev/stderr`, which requires owning the pipe. If a container forbids the
+        // change of owner, only those scripts fail.
         if user.is_some() {
             let _ = fchown(&input, user, None);
         }
         command.stdout(input.try_clone()?).stderr(input);
         let output = Receiver::from_owned_fd(output.into())?;
-        separate(&mut command)?;
+        isolate(&mut command)?;
         Ok((command.spawn()?, output))
     });
-    // The command has the only ends to write to.
+    // Close our copies of the pipe's write end, or the reader would never see EOF.
     drop(command);
-    let ended = match started {
-        Ok((child, output)) => Group(child).ended(output, tail).await,
+    let exit_status = match spawned {
+        Ok((child, output)) => ProcessGroup(child).wait_for_exit(output, tail).await,
         Err(error) => return Outcome::failed(format!("cannot start {program:?}: {error}")),
     };
-    match ended {
+    match exit_status {
         Ok(status) if status.success() => Outcome::SUCCESS,
         Ok(status) => Outcome::Failed(match status.code() {
             Some(code) => Failure::Exit(code),
@@ -75,10 +75,13 @@ pub(super) async fn command(
     }
 }
 
-fn prepared(program: &str, arguments: &[String], key: &str, variables: &[(&str, &str)]) -> Command {
+fn build_command(program: &str, arguments: &[String], key: &str, env: &[(&str, &str)]) -> Command {
     let mut command = Command::new(program);
     for (name, _) in std::env::vars_os() {
-        if name.as_encoded_bytes().starts_with(SETTINGS.as_bytes()) {
+        if name
+            .as_encoded_bytes()
+            .starts_with(VOTER_ENV_PREFIX.as_bytes())
+        {
             command.env_remove(name);
         }
     }
@@ -86,28 +89,30 @@ fn prepared(program: &str, arguments: &[String], key: &str, variables: &[(&str, 
         .args(arguments)
         .env("ONCE_IDEMPOTENCY_KEY", key)
         .env(OUTER_CLUSTER, "1")
-        .envs(variables.iter().copied())
+        .envs(env.iter().copied())
         .stdin(Stdio::null())
         .kill_on_drop(true);
     command
 }
 
-/// The command may run as a user who must not reach what this process has. With the terminal, it
-/// could type into the shell that has started this process.
-fn separate(command: &mut Command) -> io::Result<()> {
+/// Detaches the command from this process's terminal and file descriptors.
+///
+/// The command may run as a less privileged user. With the terminal, it could inject input into the
+/// shell that started this process.
+fn isolate(command: &mut Command) -> io::Result<()> {
     ProcessSession.pre_spawn(command, &CommandWrap::with_new("", |_| {}))?;
-    // The standard library does so with all that it opens, but not with what was open before.
-    close_fds::set_fds_cloexec_threadsafe(FIRST_FILE, &[]);
+    // The standard library sets close-on-exec on what it opens, but not on inherited descriptors.
+    close_fds::set_fds_cloexec_threadsafe(FIRST_NON_STDIO_FD, &[]);
     Ok(())
 }
 
-/// Returns the number of the user.
+/// Configures the command to run as user `name`, and returns that user's UID.
 fn run_as(command: &mut Command, name: &str) -> Result<u32, String> {
     let user = User::from_name(name).map_err(|error| error.to_string());
     let user = user.and_then(|user| user.ok_or("there is no such user".into()));
-    let user = user.map_err(|why| format!("cannot run it as {name}: {why}"))?;
+    let user = user.map_err(|error| format!("cannot run it as {name}: {error}"))?;
     let uid = user.uid.as_raw();
-    // The groups of root go with its rights.
+    // Setting the UID also drops root's supplementary groups.
     command
         .uid(uid)
         .gid(user.gid.as_raw())
@@ -118,11 +123,15 @@ fn run_as(command: &mut Command, name: &str) -> Result<u32, String> {
     Ok(uid)
 }
 
-/// The command, and what it has started.
-struct Group(Child);
+/// A command and its descendants. Dropping it before the command has been reaped kills them all.
+struct ProcessGroup(Child);
 
-impl Group {
-    async fn ended(mut self, output: Receiver, tail: &mut Tail) -> io::Result<ExitStatus> {
+impl ProcessGroup {
+    async fn wait_for_exit(
+        mut self,
+        output: Receiver,
+        tail: &mut OutputTail,
+    ) -> io::Result<ExitStatus> {
         let reading = async {
             read_all(&output, tail).await;
             std::future::pending::<()>().await;
@@ -131,42 +140,43 @@ impl Group {
             status = self.0.wait() => status,
             () = reading => unreachable!("it never ends"),
         };
-        // What the command itself has written is there by now, whether the runtime knows it or not.
-        let mut rest = File::from(output.into_nonblocking_fd()?);
-        let mut piece = [0; PIECE_BYTES];
-        for _ in 0..REST_PIECES_MAX {
-            match rest.read(&mut piece) {
+        // The command's own output is in the pipe by now, but the runtime may not have seen the
+        // readiness event, so read it directly.
+        let mut pipe = File::from(output.into_nonblocking_fd()?);
+        let mut chunk = [0; CHUNK_BYTES];
+        for _ in 0..DRAIN_CHUNKS_MAX {
+            match pipe.read(&mut chunk) {
                 Ok(0) | Err(_) => break,
-                Ok(count) => tail.push(&piece[..count]),
+                Ok(count) => tail.push(&chunk[..count]),
             }
         }
-        // What it has left in the background may write on.
-        let late = Receiver::from_owned_fd(rest.into())?;
-        tokio::spawn(async move { read_all(&late, &mut Tail::default()).await });
+        // Keep draining the pipe, because background children may continue to write.
+        let background_output = Receiver::from_owned_fd(pipe.into())?;
+        tokio::spawn(async move { read_all(&background_output, &mut OutputTail::default()).await });
         status
     }
 }
 
-/// Reads until there is nobody left to write.
-async fn read_all(output: &Receiver, tail: &mut Tail) {
-    let mut piece = [0; PIECE_BYTES];
+/// Reads until every writer has closed the pipe.
+async fn read_all(output: &Receiver, tail: &mut OutputTail) {
+    let mut chunk = [0; CHUNK_BYTES];
     while output.readable().await.is_ok() {
-        match output.try_read(&mut piece) {
+        match output.try_read(&mut chunk) {
             Ok(0) => return,
-            Ok(count) => tail.push(&piece[..count]),
+            Ok(count) => tail.push(&chunk[..count]),
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
             Err(_) => return,
         }
-        // A command that never stops writing must not hold up its own timeout.
+        // Yield, so that a command that never stops writing cannot starve its own timeout.
         tokio::task::consume_budget().await;
     }
 }
 
-impl Drop for Group {
+impl Drop for ProcessGroup {
     fn drop(&mut self) {
-        // A child that was waited for has no number any more: it may be another's by now.
+        // A reaped child has no ID, which prevents signaling a recycled PID.
         if let Some(group) = self.0.id() {
-            // There may be nobody left in it.
+            // The group may already be empty.
             let _ = killpg(Pid::from_raw(group as i32), Signal::SIGKILL);
         }
     }
@@ -180,14 +190,14 @@ mod tests {
 
     use super::*;
 
-    /// A command that leaves a child in the background, which says its number in `file`.
+    /// Returns a command that starts a background child and writes its PID to `file`.
     fn script(file: &std::path::Path, then: &str) -> [String; 3] {
         let file = file.display();
         let script = format!("sleep 1000 & echo $! > {file}.new; mv {file}.new {file}; {then}");
         ["sh".into(), "-c".into(), script]
     }
 
-    async fn child_of(file: &std::path::Path) -> nix::unistd::Pid {
+    async fn wait_for_child_pid(file: &std::path::Path) -> nix::unistd::Pid {
         loop {
             if let Ok(text) = std::fs::read_to_string(file) {
                 return nix::unistd::Pid::from_raw(text.trim().parse().unwrap());
@@ -196,7 +206,7 @@ mod tests {
         }
     }
 
-    /// A zombie is dead, too: the process that inherits it may not look.
+    /// A zombie counts as dead, because the process that inherits it may never reap it.
     fn is_alive(pid: nix::unistd::Pid) -> bool {
         let stat = std::fs::read_to_string(format!("/proc/{pid}/stat"));
         match stat {
@@ -206,15 +216,15 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_is_given_up_is_killed_with_all_that_it_has_started() {
-        let folder = tempfile::tempdir().unwrap();
-        let file = folder.path().join("pid");
+    async fn cancelled_command_is_killed_with_its_children() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("pid");
         let argv = script(&file, "wait");
-        let mut tail = Tail::default();
+        let mut tail = OutputTail::default();
         let running = command(&argv, "k", &[], None, &mut tail);
         let child = tokio::select! {
             outcome = running => panic!("it ends: {outcome:?}"),
-            child = child_of(&file) => child,
+            child = wait_for_child_pid(&file) => child,
         };
         while is_alive(child) {
             tokio::time::sleep(Duration::from_millis(5)).await;
@@ -222,31 +232,31 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_has_ended_is_not_signalled_any_more() {
-        let folder = tempfile::tempdir().unwrap();
-        let file = folder.path().join("pid");
-        let mut tail = Tail::default();
+    async fn background_child_survives_normal_exit() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("pid");
+        let mut tail = OutputTail::default();
         assert_eq!(
             command(&script(&file, "exit 0"), "k", &[], None, &mut tail).await,
             Outcome::SUCCESS
         );
-        let child = child_of(&file).await;
+        let child = wait_for_child_pid(&file).await;
         assert!(is_alive(child));
         nix::sys::signal::kill(child, nix::sys::signal::Signal::SIGKILL).unwrap();
     }
 
     #[tokio::test]
-    async fn command_gets_neither_the_terminal_nor_the_open_files_of_the_voter() {
+    async fn command_inherits_neither_terminal_nor_open_files() {
         use std::os::fd::AsRawFd;
-        let folder = tempfile::tempdir().unwrap();
-        let file = folder.path().join("pid");
-        // As one that a shell has opened with `exec 9<key`.
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("pid");
+        // Mimics a descriptor inherited from a shell that ran `exec 9<key`.
         let key = File::open("/dev/null").unwrap();
         rustix::io::fcntl_setfd(&key, rustix::io::FdFlags::empty()).unwrap();
         let argv = script(&file, &format!("[ ! -e /dev/fd/{} ]", key.as_raw_fd()));
-        let outcome = command(&argv, "k", &[], None, &mut Tail::default()).await;
-        let child = child_of(&file).await;
-        // A session has one terminal, or none.
+        let outcome = command(&argv, "k", &[], None, &mut OutputTail::default()).await;
+        let child = wait_for_child_pid(&file).await;
+        // A controlling terminal belongs to a single session, so comparing sessions is enough.
         let session = nix::unistd::getsid(Some(child));
         nix::sys::signal::kill(child, Signal::SIGKILL).unwrap();
         assert_ne!(session, nix::unistd::getsid(None));
@@ -264,7 +274,7 @@ mod tests {
         }
         let script = "echo out > /dev/stdout && echo err > /dev/stderr";
         let argv = ["sh", "-c", script].map(String::from);
-        let mut tail = Tail::default();
+        let mut tail = OutputTail::default();
         let outcome = command(&argv, "k", &[], Some("nobody"), &mut tail).await;
         assert_eq!(outcome, Outcome::SUCCESS);
     }

@@ -1,10 +1,10 @@
-//! The cryptography behind all TLS of jobs and of the API.
+//! The TLS crypto provider for job calls and the HTTP API.
 
 use std::sync::Arc;
 
 use rustls::crypto::CryptoProvider;
 
-/// iroh uses ring as well, so a program has one such library.
+/// Returns the ring provider. iroh also uses ring, so a program links only one crypto library.
 #[allow(
     deprecated,
     reason = "rustls prefers aws-lc-rs, which needs more tools to build"

@@ -1,10 +1,11 @@
-//! Why a failure notification was not delivered, and when it may be sent again.
+//! Classifies failed notification deliveries and computes their retry backoff.
 
 use std::time::Duration;
 
 use reqwest::StatusCode;
 
-/// The pause between two requests to one destination. Slack allows a webhook one message a second.
+/// The minimum time between two requests to one destination. Slack limits a webhook to one message
+/// per second.
 pub(super) const SEND_INTERVAL: Duration = Duration::from_secs(1);
 
 const BACKOFF_MAX: Duration = Duration::from_secs(5 * 60);
@@ -33,7 +34,7 @@ impl DeliveryError {
 
     /// Classifies a response that is not a success. A proxy responds with 502 while its server is
     /// down, whereas 500 and 504 come after the server has received the request.
-    pub(super) fn of_response(status: StatusCode, reason: String, retry_after: Duration) -> Self {
+    pub(super) fn from_response(status: StatusCode, reason: String, retry_after: Duration) -> Self {
         let is_down = [StatusCode::BAD_GATEWAY, StatusCode::SERVICE_UNAVAILABLE].contains(&status);
         if status.is_server_error() && !is_down {
             Self::Unconfirmed(reason)
@@ -57,7 +58,7 @@ impl DeliveryError {
     }
 }
 
-/// Returns the pause after a refused attempt; the first is 1.
+/// Returns the exponential backoff after a refused attempt. Attempts count from 1.
 pub(super) fn backoff(attempt: u32) -> Duration {
     let factor = 2_u32.saturating_pow(attempt.saturating_sub(1));
     SEND_INTERVAL.saturating_mul(factor).min(BACKOFF_MAX)
@@ -68,10 +69,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_refusal_is_retried() {
+    fn only_refusals_are_retried() {
         let is_retried = |status| {
             let status = StatusCode::from_u16(status).unwrap();
-            DeliveryError::of_response(status, String::new(), Duration::ZERO).is_safe_to_retry()
+            DeliveryError::from_response(status, String::new(), Duration::ZERO).is_safe_to_retry()
         };
         assert!([302, 404, 408, 429, 502, 503].into_iter().all(is_retried));
         assert!(![500, 504].into_iter().any(is_retried));

@@ -14,7 +14,7 @@ use tokio_util::sync::CancellationToken;
 use super::JobsError;
 use super::delivery::{self, DeliveryError, SEND_INTERVAL};
 use super::failure_report::Incident;
-use super::leader::{JobStepped, until_known};
+use super::leader::{StepResponse, retry_while_offline};
 use super::notifier::Notifier;
 use crate::engine::protocol::NotificationPage;
 use crate::engine::state_machine::job::{
@@ -24,14 +24,15 @@ use crate::engine::state_machine::job::{
 use crate::engine::state_machine::task::ClaimId;
 use crate::id::Version;
 
-/// The pause between two listings of the queue. It grows with the queue, to spare the leader.
+/// The delay between two listings of the queue. It grows with the queue to limit the load on the
+/// leader.
 const LIST_INTERVAL: Duration = Duration::from_millis(500);
 const LIST_INTERVAL_PER_ROW: Duration = Duration::from_millis(5);
 
 /// How often a busy destination is checked: its claim usually ends long before its timeout.
 const BUSY_INTERVAL: Duration = Duration::from_secs(5);
 
-/// How long a worker that stops waits for the leader before it leaves the queue to others.
+/// How long a stopping worker waits for the leader before it leaves the queue to other workers.
 const STOP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The most destinations that one worker sends to concurrently.
@@ -40,14 +41,14 @@ const SENDERS_MAX: usize = 256;
 /// How long a refused notification is retried.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// How long operators see a notification that was not delivered.
+/// How long an undelivered notification stays visible to operators.
 const UNDELIVERED_TTL: Duration = Duration::from_secs(7 * 24 * 60 * 60);
 
 /// How long a notification without a destination waits for a worker that has `--on-failure`.
 const NO_DESTINATION_TTL: Duration = Duration::from_secs(10 * 60);
 
-/// Sends notifications until `stop`, and then one more to each destination that is free.
-pub(super) async fn dispatch(notifier: Arc<Notifier>, stop: CancellationToken) {
+/// Sends notifications until `stop` is cancelled, and then one more to each idle destination.
+pub(super) async fn run_dispatcher(notifier: Arc<Notifier>, stop: CancellationToken) {
     let mut dispatcher = Dispatcher {
         notifier,
         stop: stop.clone(),
@@ -76,11 +77,11 @@ impl Dispatcher {
                 Ok(None) => (0, Duration::MAX),
                 Err(_) => (0, Duration::ZERO),
             };
-            let pause = LIST_INTERVAL + LIST_INTERVAL_PER_ROW * rows as u32;
-            sleep(pause).await;
+            let interval = LIST_INTERVAL + LIST_INTERVAL_PER_ROW * rows as u32;
+            sleep(interval).await;
             tokio::select! {
                 () = self.notifier.changed.notified() => {}
-                () = sleep(next_due.saturating_sub(pause)) => {}
+                () = sleep(next_due.saturating_sub(interval)) => {}
                 Some(_) = self.senders.join_next() => {}
             }
             while self.senders.try_join_next().is_some() {}
@@ -90,7 +91,7 @@ impl Dispatcher {
     /// Starts a sender for each idle destination with work, and returns when more work is due.
     fn start_due(&mut self, mut queue: NotificationPage) -> Duration {
         self.active.retain(|_, sender| !sender.is_finished());
-        queue.queued.sort_by_key(|one| one.row.queued);
+        queue.queued.sort_by_key(|entry| entry.row.queued);
         let mut due = BTreeMap::<DestinationId, Vec<DueNotification>>::new();
         let mut next_due = Duration::MAX;
         for QueuedNotification { row, destination } in queue.queued {
@@ -128,16 +129,16 @@ impl Dispatcher {
 
 struct DueNotification {
     row: NotificationRow,
-    /// It is to be discarded instead of sent.
+    /// Whether to discard the notification instead of sending it.
     is_expired: bool,
     retry_until: Instant,
 }
 
 enum NotificationClaim {
     Won(ClaimId, Action, Arc<JobRow>),
-    /// The destination is busy for this long at most.
+    /// The destination is busy for at most this long.
     Busy(Duration),
-    /// Another worker has handled the notification, or it has no destination any more.
+    /// Another worker has handled the notification, or it no longer has a destination.
     Gone,
 }
 
@@ -150,11 +151,11 @@ struct DestinationSender {
 impl DestinationSender {
     async fn run(self, notifications: Vec<DueNotification>) {
         for due in notifications {
-            let claimed = tokio::select! {
-                claimed = self.claim(&due) => claimed,
-                () = self.stopped_long_ago() => return,
+            let claim = tokio::select! {
+                claim = self.claim(&due) => claim,
+                () = self.wait_for_stop_timeout() => return,
             };
-            let (pause, has_lost) = match claimed {
+            let (delay, has_lost) = match claim {
                 Ok(NotificationClaim::Won(id, action, job)) => {
                     (self.attempt(&due, id, &action, &job).await, false)
                 }
@@ -162,21 +163,21 @@ impl DestinationSender {
                 Ok(NotificationClaim::Gone) => (Duration::ZERO, false),
                 Err(_) => return,
             };
-            let paused = sleep(pause.min(BUSY_INTERVAL));
-            if self.stop.run_until_cancelled(paused).await.is_none() || has_lost {
+            let delay_elapsed = sleep(delay.min(BUSY_INTERVAL));
+            if self.stop.run_until_cancelled(delay_elapsed).await.is_none() || has_lost {
                 return;
             }
         }
     }
 
-    async fn stopped_long_ago(&self) {
+    async fn wait_for_stop_timeout(&self) {
         self.stop.cancelled().await;
         sleep(STOP_TIMEOUT).await;
     }
 
     /// Claims the notification, or discards it if it has expired.
     async fn claim(&self, due: &DueNotification) -> Result<NotificationClaim, JobsError> {
-        let id = self.notifier.leader.new_claim_id();
+        let id = self.notifier.client.new_claim_id();
         let attempts = due.row.attempts;
         if due.is_expired {
             let discard = NotifyStep::Discard { attempts };
@@ -190,15 +191,16 @@ impl DestinationSender {
             let attempt = attempts.saturating_add(1);
             let claim = NotifyStep::Claim { attempt };
             let wait = match self.commit(&due.row, id, claim).await? {
-                JobStepped::NotYet { wait_ms } => Duration::from_millis(wait_ms),
-                JobStepped::Taken(reply) => {
-                    return Ok(match (reply.refused, reply.job) {
+                StepResponse::NotYet { wait_ms } => Duration::from_millis(wait_ms),
+                StepResponse::Committed(reply) => {
+                    return Ok(match (reply.refusal, reply.job) {
                         (None, Some(job)) => NotificationClaim::Won(id, action, job),
                         _ => NotificationClaim::Gone,
                     });
                 }
             };
-            // Giving up over the usual pause would leave the destination idle until the next listing.
+            // Wait out the normal send interval here. Giving up would leave the destination idle
+            // until the next listing.
             if wait > SEND_INTERVAL {
                 return Ok(NotificationClaim::Busy(wait));
             }
@@ -221,20 +223,20 @@ impl DestinationSender {
             reason: row.reason.clone(),
             worker: row.worker.clone(),
         };
-        let (result, pause) = match self.notifier.send(action, job, &incident).await {
+        let (result, busy_for) = match self.notifier.send(action, job, &incident).await {
             Ok(()) => (DeliveryResult::Delivered, SEND_INTERVAL),
             Err(error) => {
                 let is_retried = error.is_safe_to_retry() && Instant::now() < due.retry_until;
                 self.notifier.log_failure(job, &error, is_retried);
-                let result = failed(&error, is_retried, row.attempts.saturating_add(1));
+                let result = failure_result(&error, is_retried, row.attempts.saturating_add(1));
                 (result, error.retry_after().max(SEND_INTERVAL))
             }
         };
-        let pause_ms = pause.as_millis() as u64;
+        let pause_ms = busy_for.as_millis() as u64;
         let settle = NotifyStep::Settle { result, pause_ms };
-        // It fails only if this node shuts down, and then the claim expires.
+        // This fails only if the node shuts down, in which case the claim expires.
         let _ = self.commit(row, id, settle).await;
-        pause
+        busy_for
     }
 
     async fn commit(
@@ -242,19 +244,19 @@ impl DestinationSender {
         row: &NotificationRow,
         id: ClaimId,
         step: NotifyStep,
-    ) -> Result<JobStepped, JobsError> {
-        let leader = &self.notifier.leader;
+    ) -> Result<StepResponse, JobsError> {
+        let client = &self.notifier.client;
         let step = JobStep::Notify(NotifyCommand {
             kind: row.kind,
             queued: row.queued,
             step,
         });
-        let command = leader.command(row.job, id, Version::ZERO, step);
-        until_known(|| async { Ok(leader.step(command.clone()).await?) }).await
+        let command = client.command(row.job, id, Version::ZERO, step);
+        retry_while_offline(|| async { Ok(client.propose(command.clone()).await?) }).await
     }
 }
 
-fn failed(cause: &DeliveryError, is_retried: bool, attempt: u32) -> DeliveryResult {
+fn failure_result(cause: &DeliveryError, is_retried: bool, attempt: u32) -> DeliveryResult {
     let mut error = cause.to_string();
     error.truncate(error.floor_char_boundary(ERROR_BYTES_MAX));
     if is_retried {

@@ -1,8 +1,8 @@
-//! Durations as people write them: `90s`, `1h30m`, `1.5h`, `7d`.
+//! Parses and formats human-readable durations: `90s`, `1h30m`, `1.5h`, `7d`.
 
 use std::time::Duration;
 
-/// Of each unit, in milliseconds. The longer spelling of two that begin alike comes first.
+/// Each unit and its length in milliseconds. Units are matched by prefix, so `ms` must precede `m`.
 const UNITS: [(&str, f64); 6] = [
     ("ms", 1.0),
     ("s", 1_000.0),
@@ -12,26 +12,27 @@ const UNITS: [(&str, f64); 6] = [
     ("w", 604_800_000.0),
 ];
 
-/// Longer ones are taken for mistakes.
+/// Longer durations are rejected as likely mistakes.
 const DAYS_MAX: f64 = 36_500.0;
 
-/// Reads one or several numbers, each with its unit.
+/// Parses one or more numbers, each followed by a unit.
 pub fn parse(text: &str) -> Result<Duration, String> {
-    let bad = || {
+    let invalid = || {
         format!(
-            "invalid duration {text:?}: write numbers with units, as in 90s, 1h30m or 7d (ms, s, m, h, d, w)"
+            "invalid duration {text:?}: write numbers with units, as in 90s, 1h30m or 7d (ms, s, \
+             m, h, d, w)"
         )
     };
-    let mut rest = text;
+    let mut remaining = text;
     let mut ms = 0.0;
-    while !rest.is_empty() {
-        let digits = rest.find(|c: char| !c.is_ascii_digit() && c != '.');
-        let (number, behind) = rest.split_at(digits.ok_or_else(bad)?);
-        let number: f64 = number.parse().map_err(|_| bad())?;
-        let unit = UNITS.iter().find(|(unit, _)| behind.starts_with(unit));
-        let (unit, unit_ms) = unit.ok_or_else(bad)?;
+    while !remaining.is_empty() {
+        let digits = remaining.find(|c: char| !c.is_ascii_digit() && c != '.');
+        let (number, suffix) = remaining.split_at(digits.ok_or_else(invalid)?);
+        let number: f64 = number.parse().map_err(|_| invalid())?;
+        let unit = UNITS.iter().find(|(unit, _)| suffix.starts_with(unit));
+        let (unit, unit_ms) = unit.ok_or_else(invalid)?;
         ms += number * unit_ms;
-        rest = &behind[unit.len()..];
+        remaining = &suffix[unit.len()..];
     }
     if ms > DAYS_MAX * 86_400_000.0 {
         return Err(format!("{text:?} is longer than a hundred years"));
@@ -42,7 +43,7 @@ pub fn parse(text: &str) -> Result<Duration, String> {
     Ok(Duration::from_millis(ms.round() as u64))
 }
 
-/// Writes it as [`parse`] reads it.
+/// Formats a duration in the syntax that [`parse`] accepts.
 pub fn format(duration: Duration) -> String {
     let mut ms = duration.as_millis() as u64;
     let mut text = String::new();
@@ -61,7 +62,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_written_is_read() {
+    fn valid_durations_parse_and_round_trip() {
         for (text, ms) in [
             ("1h", 3_600_000),
             ("24h", 86_400_000),
@@ -79,7 +80,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_duration_is_refused() {
+    fn invalid_durations_are_rejected() {
         for text in [
             "",
             "1",

@@ -1,10 +1,10 @@
-//! One execution of a job, as callers see it.
+//! The public view of one execution of a job.
 
 use std::time::{Duration, SystemTime};
 
 use serde_json::Value;
 
-use super::view::{ExecutionView, time, to_json};
+use super::view::{ExecutionView, format_time, to_json};
 use crate::engine::state_machine::job::{JobId, Slot};
 use crate::id::Version;
 
@@ -12,22 +12,22 @@ use crate::id::Version;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum State {
-    /// A worker runs it.
+    /// A worker is running it.
     Running,
-    /// An attempt has failed, and another one follows.
+    /// An attempt has failed and will be retried.
     Retrying,
-    /// It has succeeded.
+    /// The last attempt succeeded.
     Succeeded,
-    /// It has failed, and has no retries left.
+    /// The last attempt failed, and no retries are left.
     Failed,
-    /// It did not run: no worker was there in time, or the job was still running.
+    /// It did not run, because no worker was available in time or the job was still running.
     Missed,
-    /// Its worker has stopped reporting, and nobody else may run it.
+    /// Its worker stopped sending heartbeats, and no other worker may run it.
     Abandoned,
 }
 
 impl State {
-    /// The name of the state in answers of the API.
+    /// Returns the name of the state in API responses.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Running => "RUNNING",
@@ -40,7 +40,7 @@ impl State {
     }
 }
 
-/// One execution of a job, in its last attempt.
+/// One execution of a job, as of its latest attempt.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Execution {
@@ -52,7 +52,7 @@ pub struct Execution {
     pub state: State,
     /// The number of retries.
     pub retries: u32,
-    /// The worker that ran it, or that found it missed.
+    /// The worker that ran it or recorded it as missed.
     pub worker: String,
     /// When the last attempt began, by the leader's clock.
     pub at: SystemTime,
@@ -60,17 +60,17 @@ pub struct Execution {
     pub duration: Option<Duration>,
     /// Why it failed.
     pub error: Option<String>,
-    /// The end of what it has said, if it has succeeded.
+    /// The end of the response body or command output, if it succeeded.
     pub output: Option<String>,
-    /// If this tick was missed: how many ticks in a row, this one included. 1,000 means 1,000 or
-    /// more.
+    /// For a missed tick, the number of consecutive missed ticks including this one. Saturates at
+    /// 1,000.
     pub missed: u32,
     /// The fencing token of this execution.
     pub version: Version,
 }
 
 impl Execution {
-    /// As JSON.
+    /// Returns the execution as JSON, in the format of the HTTP API.
     pub fn to_json(&self) -> Value {
         to_json(&self.view())
     }
@@ -81,12 +81,12 @@ impl Execution {
             id: self.job.as_u64(),
             status: self.state.as_str(),
             retry_count: self.retries,
-            execution_time: time(self.at),
+            execution_time: format_time(self.at),
             error: self.error.clone(),
             output: self.output.clone(),
             worker: self.worker.clone(),
             tick: self.slot.to_string(),
-            duration_ms: self.duration.map(|took| took.as_millis() as u64),
+            duration_ms: self.duration.map(|duration| duration.as_millis() as u64),
             version: self.version.as_u64(),
         }
     }

@@ -1,5 +1,5 @@
-//! What a worker does about one job: it claims a slot, runs it, says that a tick was missed, or
-//! asks how the job stands.
+//! Performs a worker's steps on one job: claims a slot, runs it while sending heartbeats, records
+//! missed ticks, or has the leader check another worker's liveness.
 
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
@@ -10,194 +10,209 @@ use futures::future::BoxFuture;
 use tokio::time::sleep;
 
 use super::Slot;
-use super::call::Caller;
+use super::call::ActionRunner;
 use super::document::{AT_LEAST_ONCE, AT_MOST_ONCE};
 use super::failure_report::Incident;
 use super::heartbeat::LeaderTime;
-use super::leader::{JobsLeader, until_known};
+use super::leader::{JobsClient, retry_while_offline};
 use super::notifier::Notifier;
-use super::outcome::EndedExecution;
-use super::tick::{self, ClaimedTick, key};
+use super::outcome::AttemptResult;
+use super::tick::{self, ClaimResult, idempotency_key};
 use crate::engine::protocol::JobsQuery;
-use crate::engine::server::{RENEW_MS, SILENT_MS};
+use crate::engine::server::{HEARTBEAT_INTERVAL_MS, LIVENESS_TIMEOUT_MS};
 use crate::engine::state_machine::job::{ExecutionRow, FailureKind, JobRow, Retry, SkippedTicks};
 use crate::engine::state_machine::task::{ClaimId, Outcome};
-use crate::metrics::{Counter, Counts};
+use crate::metrics::{Counter, NodeMetrics};
 
-/// What the answer to a claim may take without being late, in milliseconds.
-const ANSWER_MS: u64 = 10_000;
+/// How long after its start deadline a claim may be confirmed and still run.
+const CLAIM_GRACE_MS: u64 = 10_000;
 
-/// What a worker does about a job.
-pub(super) enum Todo {
+/// A step that a worker performs on a job.
+pub(super) enum WorkerStep {
     Claim(ExecutionClaim),
     Skip(SkippedTicks),
-    /// Ask the leader whether it still hears from the worker that runs it. Look at the job again
-    /// before this pause is over.
-    Look(Duration),
+    /// Has the leader check the liveness of the worker that runs the job. The job must be evaluated
+    /// again within this duration.
+    CheckLiveness(Duration),
 }
 
-/// What is claimed, and by which id.
+/// A claim on one attempt at a slot.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct ExecutionClaim {
     pub(super) id: ClaimId,
     pub(super) slot: Slot,
     pub(super) attempt: u32,
-    /// By when it must have started, in milliseconds since 1970.
+    /// The start deadline, in Unix milliseconds.
     pub(super) start_by_ms: u64,
 }
 
 /// The result of a step.
-pub(super) enum Progress {
-    /// The job is so now, if it is there.
+pub(super) enum StepOutcome {
+    /// The job's current row, or `None` if it was deleted.
     Job(Option<Arc<JobRow>>),
-    /// The job is so now, and a tick that did not run is to be reported.
+    /// The job's current row, and a future that reports the tick that did not run.
     NotRun(Option<Arc<JobRow>>, BoxFuture<'static, ()>),
-    /// An attempt is to be run here.
+    /// This worker won the claim and must run the attempt.
     Claimed {
         id: ClaimId,
         execution: ExecutionRow,
         job: Arc<JobRow>,
     },
-    /// Not before this pause.
-    Later(Duration),
-    /// The network goes down, or cannot be asked.
+    /// Evaluate the job again after this delay.
+    RetryAfter(Duration),
+    /// The node is shutting down, or the request failed permanently.
     Down,
 }
 
-/// Acts on one job for a worker.
+/// Performs a worker's steps on one job.
 #[derive(Clone)]
 pub(super) struct Executor {
-    pub(super) leader: JobsLeader,
-    pub(super) caller: Caller,
+    pub(super) client: JobsClient,
+    pub(super) runner: ActionRunner,
     pub(super) notifier: Arc<Notifier>,
-    /// The cluster queued notifications before this executor recorded anything.
+    /// Whether the cluster's notification queue was active before this executor recorded anything.
     pub(super) has_queue: bool,
     pub(super) job: Arc<JobRow>,
     pub(super) time: LeaderTime,
 }
 
 impl Executor {
-    pub(super) async fn run(&self, todo: Todo) -> Progress {
-        match todo {
-            Todo::Claim(claim) => self.claim(claim).await,
-            Todo::Skip(skipped) => self.skip(skipped).await,
-            // The leader judges when it is asked, and what comes of it is a change.
-            Todo::Look(pause) => match self.leader.look(JobsQuery::Look { job: self.job.id }).await
+    pub(super) async fn run(&self, step: WorkerStep) -> StepOutcome {
+        match step {
+            WorkerStep::Claim(claim) => self.claim(claim).await,
+            WorkerStep::Skip(skipped) => self.skip(skipped).await,
+            // The query makes the leader expire overdue attempts. The worker sees the result in the
+            // change feed.
+            WorkerStep::CheckLiveness(max_delay) => match self
+                .client
+                .lookup(JobsQuery::Get { job: self.job.id })
+                .await
             {
-                Ok(looked) if looked.seen.is_none() => Progress::Job(None),
-                _ => Progress::Later(pause.min(Duration::from_millis(SILENT_MS / 3))),
+                Ok(lookup) if lookup.snapshot.is_none() => StepOutcome::Job(None),
+                _ => StepOutcome::RetryAfter(
+                    max_delay.min(Duration::from_millis(LIVENESS_TIMEOUT_MS / 3)),
+                ),
             },
         }
     }
 
-    fn slots(&self) -> tick::WorkerJob {
-        tick::WorkerJob::new(self.leader.clone(), self.job.id)
+    fn job_handle(&self) -> tick::WorkerJob {
+        tick::WorkerJob::new(self.client.clone(), self.job.id)
     }
 
-    async fn skip(&self, skipped: SkippedTicks) -> Progress {
-        let (job, id) = (self.slots(), self.leader.new_claim_id());
-        match until_known(|| job.skip(id, skipped)).await {
-            Ok((now, is_recorded)) => {
+    async fn skip(&self, skipped: SkippedTicks) -> StepOutcome {
+        let (job, id) = (self.job_handle(), self.client.new_claim_id());
+        match retry_while_offline(|| job.skip(id, skipped)).await {
+            Ok((row, is_recorded)) => {
                 let SkippedTicks { ticks, last, .. } = skipped;
                 if is_recorded {
-                    self.count(|counts| &counts.job_executions_missed, "missed");
+                    self.count_execution(|metrics| &metrics.job_executions_missed, "missed");
                     tracing::warn!(
                         job = self.job.spec.name(),
                         "Job {} ({}) missed {last}, not run; ticks missed: {ticks}",
                         self.job.id,
-                        kind(&self.job)
+                        job_type(&self.job)
                     );
                     let reason = format!("ticks missed: {ticks}");
                     let incident = self.incident(FailureKind::Missed, Slot::Tick(last), reason);
-                    return Progress::NotRun(now, self.alert(incident));
+                    return StepOutcome::NotRun(row, self.alert(incident));
                 }
-                Progress::Job(now)
+                StepOutcome::Job(row)
             }
-            Err(_) => Progress::Down,
+            Err(_) => StepOutcome::Down,
         }
     }
 
-    async fn claim(&self, claim: ExecutionClaim) -> Progress {
-        let job = self.slots();
+    async fn claim(&self, claim: ExecutionClaim) -> StepOutcome {
+        let job = self.job_handle();
         let (id, slot) = (claim.id, claim.slot);
-        // If an answer is lost, repeat the claim with the same id. Then the next answer says who
-        // has the slot.
-        match until_known(|| job.claim(id, slot, claim.attempt)).await {
-            Ok(ClaimedTick::Here(execution, job)) => {
-                let time = if self.time.is_known(self.leader.hold.network().clock()) {
+        // If a response is lost, retry with the same claim ID. The next response tells who owns the
+        // slot.
+        match retry_while_offline(|| job.claim(id, slot, claim.attempt)).await {
+            Ok(ClaimResult::Won(execution, job)) => {
+                let time = if self
+                    .time
+                    .is_valid(self.client.subscription.network().clock())
+                {
                     self.time
                 } else {
-                    LeaderTime::ask(&self.leader).await
+                    LeaderTime::fetch(&self.client).await
                 };
                 let late_ms = time.now_ms().saturating_sub(claim.start_by_ms);
-                if late_ms > ANSWER_MS {
-                    self.give_up(claim, late_ms, job).await
+                if late_ms > CLAIM_GRACE_MS {
+                    self.fail_late_claim(claim, late_ms, job).await
                 } else {
-                    Progress::Claimed { id, execution, job }
+                    StepOutcome::Claimed { id, execution, job }
                 }
             }
-            Ok(ClaimedTick::RetryAfter(pause)) => Progress::Later(pause),
-            Ok(ClaimedTick::Elsewhere(job)) => Progress::Job(job),
-            Err(_) => Progress::Down,
+            Ok(ClaimResult::RetryAfter(delay)) => StepOutcome::RetryAfter(delay),
+            Ok(ClaimResult::Lost(job)) => StepOutcome::Job(job),
+            Err(_) => StepOutcome::Down,
         }
     }
 
-    /// The claim was in doubt for so long that nobody expects the call any more.
-    async fn give_up(&self, claim: ExecutionClaim, late_ms: u64, claimed: Arc<JobRow>) -> Progress {
-        let late = late_ms / 1_000;
-        let mut ended = EndedExecution::failed(format!(
-            "claimed {late} s too late, not run: no majority answered in time"
+    /// Records an attempt as failed without running it, because its claim was confirmed too long
+    /// after the start deadline.
+    async fn fail_late_claim(
+        &self,
+        claim: ExecutionClaim,
+        late_ms: u64,
+        row: Arc<JobRow>,
+    ) -> StepOutcome {
+        let late_s = late_ms / 1_000;
+        let mut result = AttemptResult::failed(format!(
+            "claimed {late_s} s too late, not run: no majority answered in time"
         ));
-        let (job, slot) = (self.slots(), claim.slot);
+        let (job, slot) = (self.job_handle(), claim.slot);
         if matches!(slot, Slot::Tick(_)) {
-            // A retry would be later still.
-            ended.retry = Some(Retry::Never);
+            // A retry would be even later.
+            result.retry = Some(Retry::Never);
         }
-        if until_known(|| job.finish(claim.id, slot, ended.clone()))
+        if retry_while_offline(|| job.finish(claim.id, slot, result.clone()))
             .await
             .is_err()
         {
-            return Progress::Down;
+            return StepOutcome::Down;
         }
-        self.count(|counts| &counts.job_executions_missed, "missed");
-        let (id, kind) = (self.job.id, kind(&self.job));
+        self.count_execution(|metrics| &metrics.job_executions_missed, "missed");
+        let (id, kind) = (self.job.id, job_type(&self.job));
         tracing::error!(
             job = self.job.spec.name(),
-            "Job {id} ({kind}) was claimed {late} s too late for {slot}, not run"
+            "Job {id} ({kind}) was claimed {late_s} s too late for {slot}, not run"
         );
         if matches!(slot, Slot::Tick(_)) {
-            let incident = self.incident(FailureKind::Failed, slot, ended.reason());
-            return Progress::NotRun(Some(claimed), self.alert(incident));
+            let incident = self.incident(FailureKind::Failed, slot, result.reason());
+            return StepOutcome::NotRun(Some(row), self.alert(incident));
         }
-        Progress::Job(Some(claimed))
+        StepOutcome::Job(Some(row))
     }
 
-    /// Runs it, and has its outcome recorded.
+    /// Runs a claimed attempt while sending heartbeats, and records its outcome.
     pub(super) async fn execute(&self, id: ClaimId, execution: &ExecutionRow) {
         let (spec, slot) = (&self.job.spec, execution.slot);
-        let key = key(&self.job, slot);
-        let job = self.slots();
-        let ended = {
-            let running = self.caller.run(spec, &key, execution.attempt);
+        let key = idempotency_key(&self.job, slot);
+        let job = self.job_handle();
+        let result = {
+            let running = self.runner.run(spec, &key, execution.attempt);
             let running = AssertUnwindSafe(running).catch_unwind();
-            let renewing = async {
+            let heartbeats = async {
                 loop {
-                    sleep(Duration::from_millis(RENEW_MS)).await;
-                    // Ignore the answer: the action has started and goes on in any case.
+                    sleep(Duration::from_millis(HEARTBEAT_INTERVAL_MS)).await;
+                    // Ignore the response: the action has started and continues regardless.
                     let _ = job.renew(id, slot).await;
                 }
             };
             tokio::select! {
-                ended = running => ended.unwrap_or_else(|_| Outcome::failed("the worker panicked").into()),
-                () = renewing => unreachable!("it never ends"),
+                result = running => result.unwrap_or_else(|_| Outcome::failed("the worker panicked").into()),
+                () = heartbeats => unreachable!("it never ends"),
             }
         };
-        self.log(execution, &ended);
-        // It ends when it is known, or with the network.
-        let recorded = until_known(|| job.finish(id, slot, ended.clone())).await;
-        let has_failed = matches!(ended.outcome, Outcome::Failed(_));
-        if recorded == Ok(true) && has_failed && self.is_last(execution, &ended) {
-            let incident = self.incident(FailureKind::Failed, slot, ended.reason());
+        self.log_result(execution, &result);
+        // Retry until the leader responds or the node shuts down.
+        let recorded = retry_while_offline(|| job.finish(id, slot, result.clone())).await;
+        let has_failed = matches!(result.outcome, Outcome::Failed(_));
+        if recorded == Ok(true) && has_failed && self.is_last_attempt(execution, &result) {
+            let incident = self.incident(FailureKind::Failed, slot, result.reason());
             self.alert(incident).await;
         }
     }
@@ -207,7 +222,7 @@ impl Executor {
             kind,
             slot,
             reason,
-            worker: self.leader.who.clone(),
+            worker: self.client.who.clone(),
         }
     }
 
@@ -222,23 +237,23 @@ impl Executor {
         })
     }
 
-    /// No retry follows.
-    fn is_last(&self, execution: &ExecutionRow, ended: &EndedExecution) -> bool {
-        execution.attempt > self.job.retries() || ended.retry == Some(Retry::Never)
+    /// Returns whether no retry follows this attempt.
+    fn is_last_attempt(&self, execution: &ExecutionRow, result: &AttemptResult) -> bool {
+        execution.attempt > self.job.retries() || result.retry == Some(Retry::Never)
     }
 
-    pub(super) fn log(&self, execution: &ExecutionRow, ended: &EndedExecution) {
-        let (id, kind, name) = (self.job.id, kind(&self.job), self.job.spec.name());
-        let verb = match &ended.outcome {
+    pub(super) fn log_result(&self, execution: &ExecutionRow, result: &AttemptResult) {
+        let (id, kind, name) = (self.job.id, job_type(&self.job), self.job.spec.name());
+        let outcome_word = match &result.outcome {
             Outcome::Succeeded { .. } => {
-                self.count(|counts| &counts.job_executions_succeeded, "succeeded");
+                self.count_execution(|metrics| &metrics.job_executions_succeeded, "succeeded");
                 tracing::info!(job = name, "Job {id} ({kind}) succeeded");
                 "executed"
             }
             Outcome::Failed(_) => {
-                self.count(|counts| &counts.job_executions_failed, "failed");
-                let (attempt, reason) = (execution.attempt, ended.reason());
-                let is_last = self.is_last(execution, ended);
+                self.count_execution(|metrics| &metrics.job_executions_failed, "failed");
+                let (attempt, reason) = (execution.attempt, result.reason());
+                let is_last = self.is_last_attempt(execution, result);
                 match (self.job.is_at_least_once(), is_last) {
                     (true, false) => tracing::warn!(
                         job = name,
@@ -260,19 +275,19 @@ impl Executor {
             }
         };
         if !self.job.spec.is_recurring && matches!(execution.slot, Slot::Tick(_)) {
-            tracing::info!("Non-recurring job {id} {verb}, schedule deleted");
+            tracing::info!("Non-recurring job {id} {outcome_word}, schedule deleted");
         }
     }
 
-    fn count(&self, all: impl Fn(&Counts) -> &Counter, outcome: &'static str) {
-        let counts = &self.leader.hold.network().client().counts;
-        all(counts).one();
-        let (group, job) = (self.leader.group(), self.job.id.as_u64());
-        counts.by_job.one(group, job, outcome);
+    fn count_execution(&self, total: impl Fn(&NodeMetrics) -> &Counter, outcome: &'static str) {
+        let metrics = &self.client.subscription.network().client().metrics;
+        total(metrics).increment();
+        let (group, job) = (self.client.group(), self.job.id.as_u64());
+        metrics.by_job.increment(group, job, outcome);
     }
 }
 
-fn kind(job: &JobRow) -> &'static str {
+fn job_type(job: &JobRow) -> &'static str {
     if job.is_at_least_once() {
         AT_LEAST_ONCE
     } else {

@@ -1,47 +1,49 @@
-//! When a job runs, and why not, in sentences for people.
+//! Explains in prose when a job runs next, or why it does not.
 
 use jiff::Timestamp;
 
-use super::view::time;
+use super::view::format_time;
 use super::{NextRun, Status};
 
-/// How many of the next runs are told.
-const RUNS_TOLD: usize = 5;
+const UPCOMING_RUNS_SHOWN: usize = 5;
 
-pub fn called(job: &Status) -> String {
+pub fn display_name(job: &Status) -> String {
     match job.name() {
         Some(name) => format!("job {name}"),
         None => format!("job {}", job.id()),
     }
 }
 
-/// When a job runs, and what people may not expect of it: sentences for a page or a log. Their words
-/// may change with each release.
+/// Returns sentences for a dashboard or log that describe when a job runs and point out likely
+/// surprises. The wording may change in any release.
 pub fn explain(job: &Status) -> Vec<String> {
-    let (zone, name) = (job.zone(), called(job));
-    // The weekday shows at a glance whether days were meant as another tool reads them.
-    let shown = |run: &NextRun| {
+    let (zone, name) = (job.zone(), display_name(job));
+    // The weekday reveals a schedule written for a tool that numbers days differently.
+    let format_run = |run: &NextRun| {
         let at = Timestamp::try_from(run.at).unwrap_or_default();
         let local = at.to_zoned_datetime(zone.clone());
         local.strftime("%a %Y-%m-%dT%H:%M:%S").to_string()
     };
-    let mut all = Vec::new();
-    if let Some((first, others)) = job.next_runs(RUNS_TOLD).split_first() {
-        let often = if job.is_recurring() { "next" } else { "once" };
-        let (at, in_utc) = (shown(first), time(first.at).unwrap_or_default());
-        let mut text = format!("{name} runs {often} on {at} {} ({in_utc})", job.timezone());
-        let later: Vec<String> = others.iter().map(shown).collect();
+    let mut sentences = Vec::new();
+    if let Some((first, others)) = job.next_runs(UPCOMING_RUNS_SHOWN).split_first() {
+        let frequency = if job.is_recurring() { "next" } else { "once" };
+        let (at, in_utc) = (format_run(first), format_time(first.at).unwrap_or_default());
+        let mut text = format!(
+            "{name} runs {frequency} on {at} {} ({in_utc})",
+            job.timezone()
+        );
+        let later: Vec<String> = others.iter().map(format_run).collect();
         if !later.is_empty() {
             text.push_str(&format!(", then on {}", later.join(", ")));
         }
-        all.push(text);
+        sentences.push(text);
     }
     if job.is_paused() {
-        all.push(format!(
+        sentences.push(format!(
             "{name} is paused: `once jobs resume` starts its schedule again"
         ));
     }
-    all.extend(job.hint());
-    all.extend(job.note());
-    all
+    sentences.extend(job.hint());
+    sentences.extend(job.note());
+    sentences
 }

@@ -3,7 +3,7 @@
 use serde_json::json;
 
 use super::Slot;
-use super::tick::key;
+use super::tick::idempotency_key;
 use crate::engine::state_machine::job::{FailureKind, JobRow};
 
 /// An execution that failed after its retries, was missed or was abandoned.
@@ -30,7 +30,7 @@ impl FailureReport {
             reason,
             worker,
         } = incident;
-        let how = match kind {
+        let status = match kind {
             FailureKind::Failed => "failed",
             FailureKind::Missed => "missed",
             FailureKind::Abandoned => "abandoned",
@@ -41,22 +41,23 @@ impl FailureReport {
             Slot::Tick(tick) => format!("{tick} {}", job.spec.zone),
             Slot::Now(_) => slot.to_string(),
         };
-        // As code, and without brackets: a chat would call people whom a server names in its answer.
+        // Quote the reason as code and replace angle brackets, so that a target's response cannot
+        // inject chat mentions.
         let quoted = reason.replace('`', "'").replace('<', "(").replace('>', ")");
         let text =
-            format!("Job {name} {how}: `{quoted}` ({when}, namespace {namespace}, on {worker})");
+            format!("Job {name} {status}: `{quoted}` ({when}, namespace {namespace}, on {worker})");
         let message = json!({
             "text": text,
             "namespace": namespace,
             "job": name,
             "id": job.id.as_u64(),
             "tick": slot.to_string(),
-            "status": how.to_uppercase(),
+            "status": status.to_uppercase(),
             "error": reason,
             "worker": worker,
         });
         Self {
-            key: format!("{}-{how}", key(job, *slot)),
+            key: format!("{}-{status}", idempotency_key(job, *slot)),
             text,
             json: message.to_string(),
         }

@@ -1,4 +1,4 @@
-//! The handle of a namespace of jobs.
+//! `Jobs`, the public handle to a namespace of jobs.
 
 use std::fmt;
 use std::sync::Arc;
@@ -6,110 +6,115 @@ use std::sync::Arc;
 use serde_json::Value;
 use tokio::time::Instant;
 
-use super::call::Caller;
-use super::leader::{JobsLeader, TRIES_MAX};
+use super::call::ActionRunner;
+use super::leader::{CONFLICT_RETRIES_MAX, JobsClient};
 #[cfg(test)]
 use super::tick;
 use super::view::to_json;
 use super::{Execution, JobError, JobId, JobsError, Status, document, webhook, worker};
-use crate::engine::protocol::{JobsAnswer, JobsQuery};
-use crate::engine::state_machine::Place;
+use crate::engine::protocol::{JobsQuery, JobsResponse};
+use crate::engine::state_machine::WatchKey;
 use crate::engine::state_machine::job::{ALL_JOBS, JobStep};
-use crate::engine::state_machine::task::WHO_BYTES_MAX;
+use crate::engine::state_machine::task::ACTOR_BYTES_MAX;
 use crate::executor::in_runtime;
 use crate::id::{GroupId, Version};
 use crate::node::Network;
 use crate::once::When;
-use crate::subscription::PlaceHandle;
+use crate::subscription::Subscription;
 use crate::task::HistoryEntry;
 
-/// The longest key by which a job is created once, in bytes.
+/// Maximum length of the idempotency key of `create_once`.
 const KEY_BYTES_MAX: usize = 255;
 
-/// The jobs of one namespace. Handles with the same name share it, on any node. A handle keeps its
-/// node alive.
+/// A handle to the jobs of one namespace. Handles with the same namespace share its jobs across
+/// nodes. A handle keeps its node alive.
 ///
 /// # Cancel safety
 ///
-/// Reading is cancel safe. If you drop a future that changes a job, the change may still be made.
+/// Reads are cancel safe. If you drop a future that changes a job, the change may still commit.
 #[derive(Clone)]
 pub struct Jobs {
     shared: Arc<SharedJobs>,
 }
 
 struct SharedJobs {
-    leader: JobsLeader,
+    client: JobsClient,
     when: When,
 }
 
-/// What [`Jobs::apply`] has done.
+/// The effect of [`Jobs::apply`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Applied {
-    /// There was no job with this name.
+    /// No job had this name, so one was created.
     Created,
-    /// The job is another one now, with the same id and history.
+    /// The job was updated and keeps its ID and history.
     Changed,
-    /// The job was so already.
+    /// The job already matched the document.
     Unchanged,
 }
 
 impl Jobs {
-    /// Opens a namespace. It returns at once: the node connects in the background, see
+    /// Opens a namespace. Returns immediately while the node connects in the background; see
     /// [`when`](Self::when).
     pub fn new(network: &Network, namespace: impl AsRef<str>) -> Self {
         let node = network.node_id();
         let who = network.name_of(node).unwrap_or_else(|| node.to_string());
         let namespace = namespace.as_ref().to_owned();
-        let place = Place::of_group(GroupId::of_jobs(&namespace));
-        let hold = Arc::new(PlaceHandle::new(network, place));
-        Self::of(JobsLeader {
-            hold,
+        let key = WatchKey::for_group(GroupId::of_jobs(&namespace));
+        let subscription = Arc::new(Subscription::new(network, key));
+        Self::from_client(JobsClient {
+            subscription,
             who,
             namespace,
         })
     }
 
-    fn of(mut leader: JobsLeader) -> Self {
-        // It is shown on terminals, and what is committed holds no other name.
-        let who = &mut leader.who;
-        who.retain(|letter| !letter.is_control());
-        who.truncate(who.floor_char_boundary(WHO_BYTES_MAX));
-        let when = When::new(leader.hold.view().clone(), leader.hold.clone());
-        let shared = Arc::new(SharedJobs { leader, when });
+    fn from_client(mut client: JobsClient) -> Self {
+        // Sanitize the name: it is printed on terminals, and committed names must satisfy these
+        // limits.
+        let who = &mut client.who;
+        who.retain(|c| !c.is_control());
+        who.truncate(who.floor_char_boundary(ACTOR_BYTES_MAX));
+        let when = When::new(
+            client.subscription.view().clone(),
+            client.subscription.clone(),
+        );
+        let shared = Arc::new(SharedJobs { client, when });
         Self { shared }
     }
 
-    /// The same namespace, acting in another name, of which 128 bytes are kept, and no control
-    /// characters. Information only: nothing is decided by it.
+    /// Returns a handle to the same namespace that records its changes under another name. The name
+    /// is truncated to 128 bytes and stripped of control characters. It is informational and grants
+    /// nothing.
     #[must_use]
     pub fn identity(&self, who: impl Into<String>) -> Self {
-        let mut leader = self.leader().clone();
-        leader.who = who.into();
-        Self::of(leader)
+        let mut client = self.client().clone();
+        client.who = who.into();
+        Self::from_client(client)
     }
 
-    /// Creates a job of a JSON document. Its ticks are those after now.
+    /// Creates a job from a JSON document. Its first tick is the next one after now.
     ///
     /// # Errors
     ///
-    /// [`JobsError::Refused`] with the field that is wrong: `command`, too, if the voters do not
-    /// [allow commands](crate::JobRules). [`JobsError::NameTaken`], [`JobsError::Full`],
-    /// [`JobsError::ClockJumped`], [`JobsError::Offline`], [`JobsError::NetworkDown`],
+    /// [`JobsError::Refused`] names the invalid field, which is `command` if the voters do not
+    /// [allow commands](crate::JobRules). Also [`JobsError::NameTaken`], [`JobsError::Full`],
+    /// [`JobsError::ClockJumped`], [`JobsError::Offline`], [`JobsError::NetworkDown`] and
     /// [`JobsError::Busy`].
     pub async fn create(&self, json: &str) -> Result<Status, JobsError> {
-        let job = self.leader().read(json, None)?;
-        self.leader()
-            .create_as(self.leader().new_claim_id(), &job)
+        let job = self.client().parse_document(json, None)?;
+        self.client()
+            .create_with_id(self.client().new_claim_id(), &job)
             .await
     }
 
-    /// Creates at most one job for each key, while that job exists. So if an answer was lost, call
-    /// this again with the same key.
+    /// Creates a job idempotently: a key creates at most one job for as long as that job exists. If
+    /// the response is lost, retry with the same key.
     ///
     /// # Errors
     ///
-    /// As [`create`](Self::create). A key has 1 to 255 bytes. If the key has created a different
-    /// job, you get an error for the field `idempotency-key`.
+    /// As for [`create`](Self::create). Fails for the field `idempotency-key` if the key is not 1
+    /// to 255 bytes long or has already created a different job.
     pub async fn create_once(&self, key: &str, json: &str) -> Result<Status, JobsError> {
         let refused = |message: String| {
             JobsError::Refused(JobError {
@@ -120,105 +125,116 @@ impl Jobs {
         if !(1..=KEY_BYTES_MAX).contains(&key.len()) {
             return Err(refused("a key has 1 to 255 bytes".into()));
         }
-        let document = self.leader().read(json, None)?;
-        // Only a node that has had an answer knows its network.
+        let document = self.client().parse_document(json, None)?;
+        // The claim ID depends on the network ID, which a node learns from its first response.
         let job = JobId::default();
-        self.leader().look(JobsQuery::Look { job }).await?;
-        let id = self.leader().claim_id_of(key).ok_or(JobsError::Offline)?;
-        let status = match self.leader().create_as(id, &document).await {
-            // Its only tick is over, and it may have been created in time.
-            Err(JobsError::Refused(over)) => {
-                let made = self.leader().look(JobsQuery::LookUpMade { by: id }).await?;
-                self.leader().status(made).ok_or(JobsError::Refused(over))?
+        self.client().lookup(JobsQuery::Get { job }).await?;
+        let id = self
+            .client()
+            .claim_id_for_key(key)
+            .ok_or(JobsError::Offline)?;
+        let status = match self.client().create_with_id(id, &document).await {
+            // The job's only tick has passed, but an earlier call may have created it in time.
+            Err(JobsError::Refused(error)) => {
+                let lookup = self
+                    .client()
+                    .lookup(JobsQuery::GetByCreation { by: id })
+                    .await?;
+                self.client()
+                    .status(lookup)
+                    .ok_or(JobsError::Refused(error))?
             }
             created => created?,
         };
-        if !status.is_made_of(&document.spec) {
-            let what = format!("this key has created another job, {}", status.id());
-            return Err(refused(what));
+        if !status.matches_spec(&document.spec) {
+            let message = format!("this key has created another job, {}", status.id());
+            return Err(refused(message));
         }
         Ok(status)
     }
 
-    /// Creates the job, unless a job has this name. You can repeat the call on any node. `name`
-    /// counts only if the document has no name.
+    /// Creates the job unless one with this name exists. The call is idempotent, on any node.
+    /// `name` is used only if the document has none.
     ///
     /// # Errors
     ///
-    /// As [`create`](Self::create). [`JobsError::NameTaken`] if there is a job with this name, and
-    /// the document is another one: [`apply`](Self::apply) changes that job.
+    /// As for [`create`](Self::create). Returns [`JobsError::NameTaken`] if a job with this name
+    /// has a different document; use [`apply`](Self::apply) to change it.
     pub async fn create_named(
         &self,
         name: &str,
         json: &str,
     ) -> Result<(Status, Applied), JobsError> {
-        self.settle(name, json, false).await
+        self.upsert(name, json, false).await
     }
 
-    /// Creates the job, or changes it to match the document. So you can apply the same document at
-    /// each deployment. The job keeps its id and its history. `name` counts only if the document
-    /// has no name.
+    /// Creates the job, or updates it to match the document. The call is idempotent, so every
+    /// deployment can apply the same document. An updated job keeps its ID and history. `name` is
+    /// used only if the document has none.
     ///
-    /// If the schedule changes, the job goes on with the ticks after now.
+    /// If the schedule changes, the job continues with the next tick after now.
     ///
     /// # Errors
     ///
-    /// As [`create`](Self::create), without [`JobsError::NameTaken`].
+    /// As for [`create`](Self::create), except [`JobsError::NameTaken`].
     pub async fn apply(&self, name: &str, json: &str) -> Result<(Status, Applied), JobsError> {
-        self.settle(name, json, true).await
+        self.upsert(name, json, true).await
     }
 
-    async fn settle(
+    async fn upsert(
         &self,
         name: &str,
         json: &str,
         may_change: bool,
     ) -> Result<(Status, Applied), JobsError> {
-        let document = self.leader().read(json, Some(name))?;
-        let id = self.leader().new_claim_id();
-        for _ in 0..TRIES_MAX {
-            let done = match self.find(&document.spec.more.name).await? {
-                None => match self.leader().create_as(id, &document).await {
-                    // Another one was faster.
+        let document = self.client().parse_document(json, Some(name))?;
+        let id = self.client().new_claim_id();
+        for _ in 0..CONFLICT_RETRIES_MAX {
+            let result = match self.find(&document.spec.extension.name).await? {
+                None => match self.client().create_with_id(id, &document).await {
+                    // A concurrent call created it first.
                     Err(JobsError::NameTaken) => continue,
                     created => (created?, Applied::Created),
                 },
-                Some(known) if known.is_all_of(&document) => (known, Applied::Unchanged),
+                Some(existing) if existing.matches_document(&document) => {
+                    (existing, Applied::Unchanged)
+                }
                 Some(_) if !may_change => return Err(JobsError::NameTaken),
-                Some(known) => match self.leader().change(id, &known, &document).await {
-                    // It was deleted meanwhile.
+                Some(existing) => match self.client().change(id, &existing, &document).await {
+                    // It was deleted concurrently.
                     Err(JobsError::Missing) => continue,
                     changed => (changed?, Applied::Changed),
                 },
             };
-            return Ok(done);
+            return Ok(result);
         }
         Err(JobsError::Busy)
     }
 
-    /// How a job stands.
+    /// Returns the status of a job, or `None` if it does not exist.
     ///
     /// # Errors
     ///
     /// [`JobsError::Offline`], [`JobsError::NetworkDown`].
     pub async fn get(&self, id: JobId) -> Result<Option<Status>, JobsError> {
-        self.leader().find(JobsQuery::Look { job: id }).await
+        self.client().find(JobsQuery::Get { job: id }).await
     }
 
-    /// How the job with this name or number stands.
+    /// Returns the status of the job with this name or numeric ID, or `None` if it does not exist.
     ///
     /// # Errors
     ///
     /// [`JobsError::Offline`], [`JobsError::NetworkDown`].
     pub async fn find(&self, name: &str) -> Result<Option<Status>, JobsError> {
         let query = match name.parse() {
-            Ok(job) => JobsQuery::Look { job },
-            Err(_) => JobsQuery::LookUp { name: name.into() },
+            Ok(job) => JobsQuery::Get { job },
+            Err(_) => JobsQuery::GetByName { name: name.into() },
         };
-        self.leader().find(query).await
+        self.client().find(query).await
     }
 
-    /// How all jobs stand, by id. Each is as of now, all together are not of one moment.
+    /// Returns the status of all jobs, ordered by ID. Each status is current, but the list is not
+    /// an atomic snapshot.
     ///
     /// # Errors
     ///
@@ -227,8 +243,8 @@ impl Jobs {
         Ok(self.page(JobId::default(), usize::MAX).await?.0)
     }
 
-    /// How jobs stand, by id: those from an id on, so many at most, and where to go on if there
-    /// are more.
+    /// Returns up to `limit` jobs in ID order, starting at `from`, and the start of the next page
+    /// if there is one.
     ///
     /// # Errors
     ///
@@ -236,37 +252,37 @@ impl Jobs {
     pub async fn page(
         &self,
         from: JobId,
-        at_most: usize,
+        limit: usize,
     ) -> Result<(Vec<Status>, Option<JobId>), JobsError> {
         let (mut page, mut from) = (Vec::new(), Some(from));
         while let Some(id) = from
-            && page.len() < at_most
+            && page.len() < limit
         {
-            match self.leader().query(JobsQuery::Page { from: id }).await? {
-                JobsAnswer::Page {
+            match self.client().query(JobsQuery::Page { from: id }).await? {
+                JobsResponse::Page {
                     jobs,
                     next,
                     workers,
                     ..
                 } => {
                     let jobs = jobs.into_iter();
-                    page.extend(jobs.map(|seen| self.leader().status_of(seen, &workers)));
+                    page.extend(jobs.map(|snapshot| self.client().to_status(snapshot, &workers)));
                     from = next;
                 }
                 _ => return Err(JobsError::Offline),
             }
         }
-        if let Some(beyond) = page.get(at_most) {
-            from = Some(beyond.id());
-            page.truncate(at_most);
+        if let Some(first_excluded) = page.get(limit) {
+            from = Some(first_excluded.id());
+            page.truncate(limit);
         }
-        self.leader().add_notifications(&mut page).await?;
+        self.client().add_notifications(&mut page).await?;
         Ok((page, from))
     }
 
-    /// The executions of a job, latest first: those that were claimed before a version, and so many
-    /// at most. At least the last 100 are remembered. The version of the last one is where to go
-    /// on.
+    /// Returns up to `limit` executions of a job that were claimed before version `before`, latest
+    /// first. At least the last 100 are retained. To get the next page, pass the version of the
+    /// last result.
     ///
     /// # Errors
     ///
@@ -275,46 +291,49 @@ impl Jobs {
         &self,
         id: JobId,
         before: Option<Version>,
-        at_most: usize,
+        limit: usize,
     ) -> Result<Vec<Execution>, JobsError> {
         let job = self.get(id).await?.ok_or(JobsError::Missing)?;
         let before = before.unwrap_or(Version::new(u64::MAX));
         let query = JobsQuery::Executions { job: id, before };
-        let JobsAnswer::Executions(past) = self.leader().query(query).await? else {
+        let JobsResponse::Executions(archived) = self.client().query(query).await? else {
             return Err(JobsError::Offline);
         };
         let mut executions = job.history();
-        executions.retain(|one| one.version < before);
-        executions.extend(past.iter().map(|one| job.past_execution(one)));
-        // One that runs for long is older than some that the job has no room for any more.
-        executions.sort_by_key(|one| std::cmp::Reverse(one.version));
-        // An execution may move from the job to the older rows between the two reads. Then both
-        // lists have this execution.
-        executions.dedup_by_key(|one| one.version);
-        executions.truncate(at_most);
+        executions.retain(|execution| execution.version < before);
+        executions.extend(
+            archived
+                .iter()
+                .map(|execution| job.archived_execution(execution)),
+        );
+        // A long-running execution stays in the job's row, so it can be older than archived ones.
+        executions.sort_by_key(|execution| std::cmp::Reverse(execution.version));
+        // An execution that is archived between the two reads appears in both lists.
+        executions.dedup_by_key(|execution| execution.version);
+        executions.truncate(limit);
         Ok(executions)
     }
 
-    /// Starts none of its ticks until it is resumed. What runs goes on.
+    /// Pauses a job, so that no tick starts until it is resumed. Running executions continue.
     ///
     /// # Errors
     ///
     /// [`JobsError::Missing`], [`JobsError::Offline`], [`JobsError::NetworkDown`],
     /// [`JobsError::Busy`].
     pub async fn pause(&self, id: JobId) -> Result<Status, JobsError> {
-        self.operate(id, JobStep::Pause).await
+        self.commit_step(id, JobStep::Pause).await
     }
 
-    /// Goes on with the ticks after now. Ticks that came during the pause do not run. If a clock
-    /// was ahead, later ticks may have run already. They run once more.
+    /// Resumes a job with the next tick after now. Ticks that were due during the pause do not run.
+    /// Future ticks that already ran because a clock was ahead will run again.
     ///
     /// # Errors
     ///
-    /// As [`pause`](Self::pause), and [`JobsError::ClockJumped`].
+    /// As for [`pause`](Self::pause), and [`JobsError::ClockJumped`].
     pub async fn resume(&self, id: JobId) -> Result<Status, JobsError> {
-        let operation = self.leader().new_claim_id();
-        self.leader()
-            .change_by(operation, id, |job, _| {
+        let operation = self.client().new_claim_id();
+        self.client()
+            .update(operation, id, |job, _| {
                 let after = job.and_then(Status::resumes_after);
                 let after = after.ok_or(JobsError::Missing)?;
                 Ok(JobStep::ResumeFrom { after })
@@ -322,129 +341,149 @@ impl Jobs {
             .await
     }
 
-    /// Runs the job once, now, even if it is paused or over. An AT_LEAST_ONCE job first finishes
-    /// the tick that it retries. If the job is paused, that tick and this run wait.
+    /// Requests one immediate run, even if the job is paused or over. An `AT_LEAST_ONCE` job first
+    /// finishes a tick that it is retrying; while the job is paused, that tick and this run both
+    /// wait.
     ///
     /// # Errors
     ///
-    /// As [`pause`](Self::pause), and [`JobsError::AlreadyRequested`].
+    /// As for [`pause`](Self::pause), and [`JobsError::AlreadyRequested`].
     pub async fn run_now(&self, id: JobId) -> Result<Status, JobsError> {
-        self.operate(id, JobStep::RunNow).await
+        self.commit_step(id, JobStep::RunNow).await
     }
 
-    /// What operators did: the last 256 times that a job was created, paused, resumed, deleted or
-    /// asked to run.
+    /// Returns the audit log of the namespace: the last 256 times that a job was created, paused,
+    /// resumed, deleted or run manually.
     ///
     /// # Errors
     ///
     /// [`JobsError::Offline`], [`JobsError::NetworkDown`].
     pub async fn history(&self) -> Result<Vec<HistoryEntry>, JobsError> {
-        match self.leader().query(JobsQuery::History).await? {
-            JobsAnswer::History(history) => Ok(history.into_iter().map(HistoryEntry::of).collect()),
+        match self.client().query(JobsQuery::History).await? {
+            JobsResponse::History(history) => {
+                Ok(history.into_iter().map(HistoryEntry::from_row).collect())
+            }
             _ => Err(JobsError::Offline),
         }
     }
 
-    /// Deletes it with its history. What runs goes on, and its outcome is not recorded.
+    /// Deletes a job and its history. Running executions continue, but their outcomes are not
+    /// recorded.
     ///
     /// # Errors
     ///
-    /// As [`pause`](Self::pause), without [`JobsError::Missing`]: a job that is gone is deleted.
+    /// As for [`pause`](Self::pause), except [`JobsError::Missing`]: deleting a missing job
+    /// succeeds.
     pub async fn delete(&self, id: JobId) -> Result<(), JobsError> {
-        let operation = self.leader().new_claim_id();
+        let operation = self.client().new_claim_id();
         let delete = |_: Option<&Status>, _| Ok(JobStep::Delete);
-        self.leader().act(operation, id, delete).await.map(drop)
+        self.client()
+            .commit_with_retry(operation, id, delete)
+            .await
+            .map(drop)
     }
 
-    /// Runs jobs until the network is shut down: claims ticks, makes calls or runs commands, and
-    /// records the outcomes. Any number of nodes can work at a time; one of them gets each tick.
+    /// Runs a worker until the network is shut down. It claims ticks, makes calls or runs commands,
+    /// and records the outcomes. Any number of nodes can run workers concurrently, and each tick
+    /// goes to one of them.
     ///
-    /// A node leaves jobs with commands to others, unless it
-    /// [allows commands](crate::JobRules).
+    /// A worker leaves jobs with commands to others unless its node [allows
+    /// commands](crate::JobRules).
     ///
     /// # Errors
     ///
-    /// [`JobsError::NetworkDown`] at the end.
+    /// Returns [`JobsError::NetworkDown`] when the network is shut down.
     ///
     /// # Cancel safety
     ///
-    /// If you drop the future, running commands are killed and calls are broken off. At-most-once
-    /// jobs show these executions as abandoned. Use [`work_until`](Self::work_until) to end well.
+    /// Dropping the future kills running commands and aborts calls. At-most-once jobs report those
+    /// executions as abandoned. Use [`work_until`](Self::work_until) for a graceful shutdown.
     pub async fn work(&self) -> Result<(), JobsError> {
         self.work_until(std::future::pending()).await
     }
 
-    /// As [`work`](Self::work), until `stop` resolves. Then it claims nothing more, and returns
-    /// when everything that runs has ended and is recorded. That needs a majority. To end sooner,
-    /// shut the network down, or drop the future.
+    /// Runs a worker like [`work`](Self::work) until `stop` resolves. The worker then stops
+    /// claiming, and returns once all its executions have finished and been recorded, which
+    /// requires a quorum. To stop sooner, shut the network down or drop the future.
     ///
     /// # Errors
     ///
-    /// [`JobsError::NetworkDown`] if the network is shut down before.
+    /// Returns [`JobsError::NetworkDown`] if the network is shut down first.
     pub async fn work_until(&self, stop: impl Future<Output = ()>) -> Result<(), JobsError> {
-        // Taken first: on a busy machine a `Caller` takes long to make, and ticks come meanwhile.
-        let since = Instant::now();
-        let caller = Caller::new(self.leader().hold.network().job_rules());
-        in_runtime(Box::pin(worker::work(self.leader(), caller, since, stop))).await
+        // Read the start time first: building an `ActionRunner` is slow on a busy machine, and
+        // ticks that come due meanwhile must not count as missed.
+        let started_at = Instant::now();
+        let runner = ActionRunner::new(self.client().subscription.network().job_rules());
+        in_runtime(Box::pin(worker::run_worker(
+            self.client(),
+            runner,
+            started_at,
+            stop,
+        )))
+        .await
     }
 
     #[cfg(test)]
     pub(crate) fn job(&self, id: JobId) -> tick::WorkerJob {
-        tick::WorkerJob::new(self.leader().clone(), id)
+        tick::WorkerJob::new(self.client().clone(), id)
     }
 
-    /// Futures for what happens to the namespace.
+    /// Returns futures that wait for events of the namespace, such as coming online.
     pub fn when(&self) -> &When {
         &self.shared.when
     }
 
-    /// The highest version of the namespace that this node has seen.
+    /// Returns the highest version of the namespace that this node has seen.
     pub fn version(&self) -> Version {
-        self.leader().hold.view().version()
+        self.client().subscription.view().version()
     }
 
     /// Returns the group ID of this namespace.
     pub fn group_id(&self) -> GroupId {
-        self.leader().group()
+        self.client().group()
     }
 
-    pub(super) fn leader(&self) -> &JobsLeader {
-        &self.shared.leader
+    pub(super) fn client(&self) -> &JobsClient {
+        &self.shared.client
     }
 
-    /// What is done when a job fails that has no `onFailure` of its own, as JSON with the URL masked.
+    /// Returns the namespace's default failure notification as JSON, with the URL masked. It
+    /// applies to jobs without their own `onFailure`.
     ///
     /// # Errors
     ///
     /// [`JobsError::Offline`], [`JobsError::NetworkDown`].
     pub async fn on_failure(&self) -> Result<Option<Value>, JobsError> {
-        let more = self.leader().more(ALL_JOBS).await?;
-        Ok(more
+        let details = self.client().details(ALL_JOBS).await?;
+        Ok(details
             .on_failure
             .as_ref()
-            .map(|action| to_json(&webhook::show(action))))
+            .map(|action| to_json(&webhook::masked(action))))
     }
 
-    /// Sets what is done when a job fails that has no `onFailure` of its own: a JSON with an `api` or
-    /// a `command`. `None`: nothing, or what the voters were started with.
+    /// Sets the default failure notification for jobs without their own `onFailure`. `json` is an
+    /// object with an `api` or a `command`. `None` removes the default, which leaves the voters'
+    /// own setting, if any.
     ///
     /// # Errors
     ///
-    /// [`JobsError::Refused`] with the field that is wrong, [`JobsError::Offline`],
-    /// [`JobsError::NetworkDown`], [`JobsError::Busy`].
+    /// [`JobsError::Refused`] names the invalid field. Also [`JobsError::Offline`],
+    /// [`JobsError::NetworkDown`] and [`JobsError::Busy`].
     pub async fn set_on_failure(&self, json: Option<&str>) -> Result<(), JobsError> {
-        let action = json.map(document::read_on_failure).transpose();
+        let action = json.map(document::parse_on_failure).transpose();
         let action = action.map_err(JobsError::Refused)?.map(Arc::new);
-        self.leader().check_supported(action.as_deref())?;
-        let (id, step) = (self.leader().new_claim_id(), JobStep::SetOnFailure(action));
-        let set = self.leader().act(id, ALL_JOBS, |_, _| Ok(step.clone()));
+        self.client().check_supported(action.as_deref())?;
+        let (id, step) = (self.client().new_claim_id(), JobStep::SetOnFailure(action));
+        let set = self
+            .client()
+            .commit_with_retry(id, ALL_JOBS, |_, _| Ok(step.clone()));
         set.await.map(drop)
     }
 
-    async fn operate(&self, id: JobId, step: JobStep) -> Result<Status, JobsError> {
-        let operation = self.leader().new_claim_id();
-        self.leader()
-            .change_by(operation, id, |_, _| Ok(step.clone()))
+    async fn commit_step(&self, id: JobId, step: JobStep) -> Result<Status, JobsError> {
+        let operation = self.client().new_claim_id();
+        self.client()
+            .update(operation, id, |_, _| Ok(step.clone()))
             .await
     }
 }
@@ -454,7 +493,7 @@ impl fmt::Debug for Jobs {
         f.debug_struct("Jobs")
             .field("group", &self.group_id())
             .field("version", &self.version())
-            .field("who", &self.leader().who)
+            .field("who", &self.client().who)
             .finish()
     }
 }

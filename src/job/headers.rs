@@ -1,90 +1,91 @@
-//! Headers whose values are in files on the worker: no voter, backup or reader of the job has them.
+//! Job headers, whose values may be secrets. A value can be read from a file on the worker, which
+//! keeps it out of the replicated state, backups and API responses.
 
 use std::io::Read;
 use std::path::Path;
 
 use super::new_job::HeaderValue;
 
-/// Behind the name of a header whose value is in a file. No header has a colon in its name, so that
-/// a build that does not know this makes no call.
-const FROM_FILE: &str = ":file";
+/// Suffix of a stored header name whose value is a file name. A colon is invalid in a header name,
+/// so a release without this feature fails the call instead of sending it.
+const FILE_SUFFIX: &str = ":file";
 
-/// What a value is shown as.
-pub(super) const HIDDEN: &str = "***";
+/// Replaces a masked value.
+pub(super) const MASK: &str = "***";
 
 pub(super) const INVALID_FILE_NAME: &str =
     "invalid file name: it must not contain a slash or begin with a dot";
 
-/// The longest value, in bytes.
 const VALUE_BYTES_MAX: u64 = 8 * 1024;
 
-/// A header as a job has it. An error says what is wrong.
-pub(super) fn read(name: &str, value: HeaderValue) -> Result<(String, String), &'static str> {
+/// Validates a header and returns it in its stored form.
+pub(super) fn to_stored(name: &str, value: HeaderValue) -> Result<(String, String), &'static str> {
     match value {
-        HeaderValue::File { file } if is_file_name(&file) => {
-            Ok((format!("{name}{FROM_FILE}"), file))
+        HeaderValue::File { file } if is_valid_file_name(&file) => {
+            Ok((format!("{name}{FILE_SUFFIX}"), file))
         }
         HeaderValue::File { .. } => Err(INVALID_FILE_NAME),
-        HeaderValue::Text(text) if text == HIDDEN => {
+        HeaderValue::Text(text) if text == MASK => {
             Err("this value was hidden: write the value itself")
         }
-        HeaderValue::Text(text) if is_value(&text) => Ok((name.into(), text)),
+        HeaderValue::Text(text) if is_valid_value(&text) => Ok((name.into(), text)),
         HeaderValue::Text(_) => Err("the value of a header is printable ASCII"),
     }
 }
 
-/// As it is shown: values may be credentials.
-pub(super) fn show((name, value): &(String, String)) -> (String, HeaderValue) {
-    match name.strip_suffix(FROM_FILE) {
+/// Returns a header for display. Its value is masked, because it may be a credential.
+pub(super) fn masked((name, value): &(String, String)) -> (String, HeaderValue) {
+    match name.strip_suffix(FILE_SUFFIX) {
         Some(name) => {
             let file = value.clone();
             (name.into(), HeaderValue::File { file })
         }
-        None => (name.clone(), HeaderValue::Text(HIDDEN.into())),
+        None => (name.clone(), HeaderValue::Text(MASK.into())),
     }
 }
 
-/// As it is sent.
+/// Returns a header for sending, reading its value from the secrets directory if necessary.
 pub(super) fn resolve(
     (name, value): &(String, String),
-    folder: Option<&Path>,
+    dir: Option<&Path>,
 ) -> Result<(String, String), String> {
-    let Some(name) = name.strip_suffix(FROM_FILE) else {
+    let Some(name) = name.strip_suffix(FILE_SUFFIX) else {
         return Ok((name.clone(), value.clone()));
     };
-    let secret = read_secret(&format!("the header {name}"), value, folder)?;
+    let secret = read_secret(&format!("the header {name}"), value, dir)?;
     Ok((name.into(), secret))
 }
 
-/// Reads the line in a file of the secrets directory. `what` names it in errors.
-pub(super) fn read_secret(what: &str, file: &str, folder: Option<&Path>) -> Result<String, String> {
-    let failed = |why: &str| format!("{what} is in the file {file:?}, and {why}");
-    let folder = folder.ok_or_else(|| {
-        failed("this worker has no such files: start it with --job-secrets FOLDER")
+/// Reads a single-line file in the secrets directory. `label` names the secret in errors.
+pub(super) fn read_secret(label: &str, file: &str, dir: Option<&Path>) -> Result<String, String> {
+    let error_message = |cause: &str| format!("{label} is in the file {file:?}, and {cause}");
+    let dir = dir.ok_or_else(|| {
+        error_message("this worker has no such files: start it with --job-secrets FOLDER")
     })?;
-    // The state has what another voter has checked, and a path would lead anywhere.
-    if !is_file_name(file) {
-        return Err(failed("that name is invalid"));
+    // Guard against path traversal here too, because the stored name was validated by another node.
+    if !is_valid_file_name(file) {
+        return Err(error_message("that name is invalid"));
     }
     let mut text = String::new();
-    let read = std::fs::File::open(folder.join(file));
-    let read = read.and_then(|open| open.take(VALUE_BYTES_MAX + 1).read_to_string(&mut text));
-    let length = read.map_err(|error| failed(&format!("the worker cannot read it: {error}")))?;
+    let read = std::fs::File::open(dir.join(file));
+    let read = read.and_then(|handle| handle.take(VALUE_BYTES_MAX + 1).read_to_string(&mut text));
+    let length =
+        read.map_err(|error| error_message(&format!("the worker cannot read it: {error}")))?;
     let text = text.trim_end_matches(['\r', '\n']);
-    if is_value(text) && length as u64 <= VALUE_BYTES_MAX {
+    if is_valid_value(text) && length as u64 <= VALUE_BYTES_MAX {
         Ok(text.into())
     } else {
-        Err(failed(
+        Err(error_message(
             "it is not one line of up to 8 KiB of printable ASCII",
         ))
     }
 }
 
-pub(super) fn is_file_name(name: &str) -> bool {
+pub(super) fn is_valid_file_name(name: &str) -> bool {
     !name.is_empty() && !name.starts_with('.') && !name.contains(['/', '\\', '\0'])
 }
 
-fn is_value(value: &str) -> bool {
+fn is_valid_value(value: &str) -> bool {
     value
         .bytes()
         .all(|byte| byte == b'\t' || (0x20..0x7f).contains(&byte))
@@ -103,29 +104,29 @@ mod tests {
     }
 
     #[test]
-    fn value_from_a_file_is_sent_and_never_shown() {
-        let folder = tempfile::tempdir().unwrap();
-        std::fs::write(folder.path().join("token"), "Bearer x\n").unwrap();
-        let header = read("Authorization", file("token")).unwrap();
-        let sent = resolve(&header, Some(folder.path()));
-        assert_eq!(sent, Ok(("Authorization".into(), "Bearer x".into())));
-        let shown = show(&header);
-        assert_eq!(shown, ("Authorization".into(), file("token")));
+    fn file_value_is_sent_but_never_displayed() {
+        let dir = tempfile::tempdir().unwrap();
+        std::fs::write(dir.path().join("token"), "Bearer x\n").unwrap();
+        let header = to_stored("Authorization", file("token")).unwrap();
+        let resolved = resolve(&header, Some(dir.path()));
+        assert_eq!(resolved, Ok(("Authorization".into(), "Bearer x".into())));
+        let displayed = masked(&header);
+        assert_eq!(displayed, ("Authorization".into(), file("token")));
         let error = resolve(&header, None).unwrap_err();
         assert!(error.contains("--job-secrets"), "{error}");
-        let plain = read("X-Key", text("secret")).unwrap();
-        assert_eq!(show(&plain), ("X-Key".into(), text("***")));
-        assert!(read("X-Key", text("***")).is_err());
+        let plain = to_stored("X-Key", text("secret")).unwrap();
+        assert_eq!(masked(&plain), ("X-Key".into(), text("***")));
+        assert!(to_stored("X-Key", text("***")).is_err());
     }
 
-    /// The attack: a job sends the secret of the cluster to its author.
+    /// Path traversal would let a job send the cluster secret to its author.
     #[test]
-    fn file_outside_of_the_folder_is_refused() {
-        let folder = tempfile::tempdir().unwrap();
+    fn file_outside_secrets_dir_is_rejected() {
+        let dir = tempfile::tempdir().unwrap();
         for name in ["../secret", "/etc/passwd", "..", ".", "", "a/b"] {
-            assert!(read("X", file(name)).is_err(), "{name}");
-            let forged = (format!("X{FROM_FILE}"), name.into());
-            assert!(resolve(&forged, Some(folder.path())).is_err(), "{name}");
+            assert!(to_stored("X", file(name)).is_err(), "{name}");
+            let forged = (format!("X{FILE_SUFFIX}"), name.into());
+            assert!(resolve(&forged, Some(dir.path())).is_err(), "{name}");
         }
     }
 }

@@ -1,71 +1,73 @@
-//! A worker tells the leader that it is there, and learns the leader's time. So all workers agree
-//! when a tick is due, whatever their own clocks say.
+//! Worker heartbeats. Each response carries the leader's time, so all workers agree on when a tick
+//! is due regardless of their own clock skew.
 
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use super::leader::JobsLeader;
-use super::plan::LATE_MS_MAX;
+use super::leader::JobsClient;
+use super::plan::DEFAULT_START_WITHIN_MS;
 use crate::clock::Clock;
-use crate::engine::protocol::{JobWorkers, JobsAnswer, JobsQuery};
-use crate::engine::server::RENEW_MS;
+use crate::engine::protocol::{JobWorkers, JobsQuery, JobsResponse};
+use crate::engine::server::HEARTBEAT_INTERVAL_MS;
 
-/// The pause after the leader could not be asked.
-const AGAIN: Duration = Duration::from_millis(200);
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
-/// What time it was at the leader, and when that was told.
+/// A sample of the leader's wall clock, extrapolated with the local monotonic clock.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct LeaderTime {
-    told: Instant,
-    ms: u64,
-    /// What the own clock said then.
-    own_ms: u64,
+    received_at: Instant,
+    leader_ms: u64,
+    /// The local wall clock at `received_at`.
+    local_ms: u64,
 }
 
 impl LeaderTime {
-    /// What time it was then, in milliseconds since 1970.
+    /// Returns the leader's time at the instant `at`, in Unix milliseconds.
     pub(super) fn ms_at(&self, at: Instant) -> u64 {
-        let since_ms = at.saturating_duration_since(self.told).as_millis() as u64;
-        let before_ms = self.told.saturating_duration_since(at).as_millis() as u64;
-        (self.ms + since_ms).saturating_sub(before_ms)
+        let since_ms = at.saturating_duration_since(self.received_at).as_millis() as u64;
+        let before_ms = self.received_at.saturating_duration_since(at).as_millis() as u64;
+        (self.leader_ms + since_ms).saturating_sub(before_ms)
     }
 
     pub(super) fn now_ms(&self) -> u64 {
         self.ms_at(Instant::now())
     }
 
-    /// `false` if the own clock has jumped since. The machine may have slept, and [`Instant`]
-    /// stands still then.
-    pub(super) fn is_known(&self, clock: &Clock) -> bool {
-        let since_ms = self.told.elapsed().as_millis() as u64;
-        clock.now_ms().abs_diff(self.own_ms + since_ms) <= LATE_MS_MAX
+    /// Returns `false` if the local wall clock has jumped since the sample. The machine may have
+    /// been suspended, during which [`Instant`] does not advance.
+    pub(super) fn is_valid(&self, clock: &Clock) -> bool {
+        let since_ms = self.received_at.elapsed().as_millis() as u64;
+        clock.now_ms().abs_diff(self.local_ms + since_ms) <= DEFAULT_START_WITHIN_MS
     }
 
-    /// Asks until there is an answer.
-    pub(super) async fn ask(leader: &JobsLeader) -> Self {
-        let rules = leader.hold.network().job_rules();
-        let programs = JobWorkers::told(rules.programs_allowed());
+    /// Sends a heartbeat, retrying until the leader responds with its time.
+    pub(super) async fn fetch(client: &JobsClient) -> Self {
+        let rules = client.subscription.network().job_rules();
+        let programs = JobWorkers::advertised_programs(rules.programs_allowed());
         loop {
-            let attend = JobsQuery::Attend {
-                worker: leader.who.clone(),
+            let heartbeat = JobsQuery::WorkerHeartbeat {
+                worker: client.who.clone(),
                 programs: programs.clone(),
             };
-            match leader.query(attend).await {
-                Ok(JobsAnswer::Time(ms)) => {
-                    let told = Instant::now();
-                    let own_ms = leader.hold.network().clock().now_ms();
-                    return Self { told, ms, own_ms };
+            match client.query(heartbeat).await {
+                Ok(JobsResponse::Time(leader_ms)) => {
+                    let received_at = Instant::now();
+                    let local_ms = client.subscription.network().clock().now_ms();
+                    return Self {
+                        received_at,
+                        leader_ms,
+                        local_ms,
+                    };
                 }
-                _ => sleep(AGAIN).await,
+                _ => sleep(RETRY_INTERVAL).await,
             }
         }
     }
 
-    /// Waits until the next report is due, then reports to the leader and returns the leader's
-    /// time.
-    pub(super) async fn next(leader: &JobsLeader) -> Self {
-        sleep(Duration::from_millis(RENEW_MS)).await;
-        Self::ask(leader).await
+    /// Waits for one heartbeat interval, then sends a heartbeat and returns the leader's time.
+    pub(super) async fn next_heartbeat(client: &JobsClient) -> Self {
+        sleep(Duration::from_millis(HEARTBEAT_INTERVAL_MS)).await;
+        Self::fetch(client).await
     }
 }

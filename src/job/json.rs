@@ -1,24 +1,24 @@
-//! JSON in which no name stands twice in one object: of two values one would be lost without a
-//! word.
+//! A JSON deserializer that rejects duplicate keys, where `serde_json` would silently drop one
+//! value.
 
 use std::fmt;
 
 use serde::de::{Deserialize, Deserializer, Error, MapAccess, SeqAccess, Visitor};
 use serde_json::{Map, Number, Value};
 
-pub(super) struct UniqueNames(pub(super) Value);
+pub(super) struct UniqueKeys(pub(super) Value);
 
-impl<'de> Deserialize<'de> for UniqueNames {
-    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-        from.deserialize_any(ValueVisitor).map(Self)
+impl<'de> Deserialize<'de> for UniqueKeys {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_any(ValueVisitor).map(Self)
     }
 }
 
-/// The value of a name that stands there already. As an error of the value, it has the name in its
-/// path.
-struct Repeated;
+/// Fails to deserialize. It is used for the value of a duplicate key, so that the error's path
+/// includes the key.
+struct DuplicateKey;
 
-impl<'de> Deserialize<'de> for Repeated {
+impl<'de> Deserialize<'de> for DuplicateKey {
     fn deserialize<D: Deserializer<'de>>(_: D) -> Result<Self, D::Error> {
         Err(D::Error::custom("this field appears twice"))
     }
@@ -37,8 +37,8 @@ impl<'de> Visitor<'de> for ValueVisitor {
         Ok(Value::Null)
     }
 
-    fn visit_bool<E: Error>(self, is: bool) -> Result<Value, E> {
-        Ok(is.into())
+    fn visit_bool<E: Error>(self, value: bool) -> Result<Value, E> {
+        Ok(value.into())
     }
 
     fn visit_i64<E: Error>(self, number: i64) -> Result<Value, E> {
@@ -59,23 +59,23 @@ impl<'de> Visitor<'de> for ValueVisitor {
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<Value, A::Error> {
-        let mut all = Vec::new();
-        while let Some(UniqueNames(item)) = items.next_element()? {
-            all.push(item);
+        let mut array = Vec::new();
+        while let Some(UniqueKeys(item)) = items.next_element()? {
+            array.push(item);
         }
-        Ok(all.into())
+        Ok(array.into())
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut fields: A) -> Result<Value, A::Error> {
-        let mut all = Map::new();
+        let mut object = Map::new();
         while let Some(name) = fields.next_key::<String>()? {
-            if all.contains_key(&name) {
-                fields.next_value::<Repeated>()?;
+            if object.contains_key(&name) {
+                fields.next_value::<DuplicateKey>()?;
             }
-            let UniqueNames(field) = fields.next_value()?;
-            all.insert(name, field);
+            let UniqueKeys(field) = fields.next_value()?;
+            object.insert(name, field);
         }
-        Ok(all.into())
+        Ok(object.into())
     }
 }
 
@@ -95,9 +95,9 @@ pub fn without_rust_types(message: &str) -> String {
         ),
         ("variant identifier", "a string"),
     ];
-    let reworded = ENDINGS
-        .iter()
-        .find_map(|(rust, usual)| Some(format!("{}{usual}", message.strip_suffix(rust)?)));
+    let reworded = ENDINGS.iter().find_map(|(rust, replacement)| {
+        Some(format!("{}{replacement}", message.strip_suffix(rust)?))
+    });
     reworded.unwrap_or_else(|| match message.rsplit_once("expected struct ") {
         Some((start, _)) => format!("{start}expected an object"),
         None => message.into(),

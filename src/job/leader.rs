@@ -1,4 +1,9 @@
-//! What a handle and a worker ask the leader of a namespace.
+//! The client through which handles and workers send queries and commands for one namespace to the
+//! Raft leader.
+//!
+//! Operator changes use optimistic concurrency control: read the job, commit a step conditional on
+//! that version, and retry on conflict. All retries share one claim ID, which makes them
+//! idempotent.
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;
@@ -10,9 +15,9 @@ use tokio::time::sleep;
 use super::document::{self, JobDocument};
 use super::schedule::timestamp;
 use super::{JobId, JobsError, Status};
-use crate::engine::client::{JobStepResponse, NoAnswer};
+use crate::engine::client::{JobStepResponse, RequestError};
 use crate::engine::protocol::{
-    Ask, JobMore, JobSeen, JobWorkers, JobsAnswer, JobsQuery, NotificationPage,
+    JobDetails, JobWorkers, JobsQuery, JobsResponse, NotificationPage, ObservedJob, RequestBody,
 };
 use crate::engine::state_machine::job::{
     Action, JobCommand, JobRefusal, JobReply, JobStep, QUEUE_LEVEL,
@@ -20,133 +25,135 @@ use crate::engine::state_machine::job::{
 use crate::engine::state_machine::task::ClaimId;
 use crate::engine::state_machine::{Op, level};
 use crate::id::{GroupId, Version};
-use crate::subscription::PlaceHandle;
+use crate::subscription::Subscription;
 
-/// How often something is tried on a job that changes all the time.
-pub(super) const TRIES_MAX: u32 = 64;
+/// Maximum attempts at a change that conflicts with concurrent ones.
+pub(super) const CONFLICT_RETRIES_MAX: u32 = 64;
 
-/// A new network gets its level a moment after it begins. Until then it refuses what is new, and is
-/// asked again so often, with this pause.
-const LEVEL_TRIES_MAX: u32 = 40;
-const LEVEL_PAUSE: Duration = Duration::from_millis(50);
+/// A new cluster commits its feature level shortly after bootstrap and rejects newer commands until
+/// then. These bound the retries.
+const LEVEL_RETRIES_MAX: u32 = 40;
+const LEVEL_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
-/// The pauses between two tries to reach a leader, in milliseconds: doubled from the first up to
-/// the second.
-const RETRY_MS: u64 = 100;
-const RETRY_MS_MAX: u64 = 5_000;
+/// Bounds of the exponential backoff while no leader is reachable.
+const INITIAL_BACKOFF_MS: u64 = 100;
+const BACKOFF_MS_MAX: u64 = 5_000;
 
-/// One namespace, asked in somebody's name.
+/// Sends requests for one namespace to the leader, on behalf of `who`.
 #[derive(Clone)]
-pub(super) struct JobsLeader {
-    pub(super) hold: Arc<PlaceHandle>,
+pub(super) struct JobsClient {
+    pub(super) subscription: Arc<Subscription>,
     pub(super) who: String,
     pub(super) namespace: String,
 }
 
-/// What became of a step.
-pub(super) enum JobStepped {
-    /// It was committed, and this is the answer.
-    Taken(Box<JobReply>),
-    /// A claim that came too soon: nothing was committed.
+/// The leader's response to a proposed step.
+pub(super) enum StepResponse {
+    /// The step was committed. The reply may still be a refusal.
+    Committed(Box<JobReply>),
+    /// The claim came too early, and nothing was committed.
     NotYet { wait_ms: u64 },
 }
 
-/// How a job stands, if it is there.
-pub(super) struct Looked {
+/// The result of looking up one job. `snapshot` is `None` if the job does not exist.
+pub(super) struct JobLookup {
     pub(super) version: Version,
-    pub(super) seen: Option<Box<JobSeen>>,
+    pub(super) snapshot: Option<Box<ObservedJob>>,
     pub(super) workers: JobWorkers,
 }
 
-impl JobsLeader {
+impl JobsClient {
     pub(super) fn group(&self) -> GroupId {
-        self.hold.group()
+        self.subscription.group()
     }
 
     pub(super) fn command(
         &self,
         job: JobId,
         id: ClaimId,
-        seen: Version,
+        base_version: Version,
         step: JobStep,
     ) -> JobCommand {
         JobCommand {
             job,
             id,
             by: self.who.clone(),
-            seen,
+            read_version: base_version,
             at_ms: 0,
             step,
         }
     }
 
-    /// A new id, at random.
+    /// Returns a random claim ID.
     pub(super) fn new_claim_id(&self) -> ClaimId {
-        ClaimId(self.hold.network().random_id())
+        ClaimId(self.subscription.network().random_id())
     }
 
-    /// The same id for each command with this key. `None` until this node is linked.
-    pub(super) fn claim_id_of(&self, key: &str) -> Option<ClaimId> {
-        // It is part of the key of each call, so no other cluster or namespace may make the same
-        // id.
+    /// Derives a deterministic claim ID from an idempotency key. Returns `None` until this node has
+    /// connected.
+    pub(super) fn claim_id_for_key(&self, key: &str) -> Option<ClaimId> {
+        // The ID becomes part of each call's idempotency key, so it must differ across clusters and
+        // namespaces.
         let mut hasher = blake3::Hasher::new();
-        hasher.update(&self.hold.network().network_id()?.0);
-        hasher.update(self.hold.group().as_bytes());
+        hasher.update(&self.subscription.network().network_id()?.0);
+        hasher.update(self.subscription.group().as_bytes());
         hasher.update(key.as_bytes());
         let mut id = ClaimId([0; 16]);
         id.0.copy_from_slice(&hasher.finalize().as_bytes()[..16]);
         Some(id)
     }
 
-    pub(super) async fn look(&self, query: JobsQuery) -> Result<Looked, NoAnswer> {
+    pub(super) async fn lookup(&self, query: JobsQuery) -> Result<JobLookup, RequestError> {
         match self.query(query).await? {
-            JobsAnswer::Seen {
+            JobsResponse::Job {
                 version,
-                seen,
+                observed: snapshot,
                 workers,
-            } => Ok(Looked {
+            } => Ok(JobLookup {
                 version,
-                seen,
+                snapshot,
                 workers,
             }),
-            _ => Err(NoAnswer::Offline),
+            _ => Err(RequestError::Offline),
         }
     }
 
-    /// Whether a voter that this node is linked to runs the first release.
+    /// Returns whether a connected voter runs the first release.
     pub(super) fn has_old_voters(&self) -> bool {
-        self.hold.network().client().oldest_voter() == level::FIRST
+        self.subscription.network().client().min_voter_level() == level::INITIAL
     }
 
-    /// What belongs to a job beside its row. Voters of the first release have nothing there.
-    pub(super) async fn more(&self, job: JobId) -> Result<JobMore, NoAnswer> {
+    /// Returns the data stored beside a job's row, which is empty while a voter runs the first
+    /// release.
+    pub(super) async fn details(&self, job: JobId) -> Result<JobDetails, RequestError> {
         if self.has_old_voters() {
-            return Ok(JobMore::default());
+            return Ok(JobDetails::default());
         }
-        match self.query(JobsQuery::More { job }).await {
-            Ok(JobsAnswer::More(more)) => Ok(*more),
-            Err(NoAnswer::Offline) if self.has_old_voters() => Ok(JobMore::default()),
+        match self.query(JobsQuery::Details { job }).await {
+            Ok(JobsResponse::Details(details)) => Ok(*details),
+            Err(RequestError::Offline) if self.has_old_voters() => Ok(JobDetails::default()),
             Err(error) => Err(error),
-            Ok(_) => Err(NoAnswer::Offline),
+            Ok(_) => Err(RequestError::Offline),
         }
     }
 
-    /// Lists the undelivered notifications of these jobs, or returns `None` if the cluster's feature
-    /// level has no queue.
+    /// Lists the undelivered notifications of these jobs, or returns `None` if the cluster's
+    /// feature level has no queue.
     pub(super) async fn notifications(
         &self,
         jobs: RangeInclusive<JobId>,
-    ) -> Result<Option<NotificationPage>, NoAnswer> {
-        let is_unsupported = || self.hold.network().client().oldest_voter() < QUEUE_LEVEL;
+    ) -> Result<Option<NotificationPage>, RequestError> {
+        let is_unsupported =
+            || self.subscription.network().client().min_voter_level() < QUEUE_LEVEL;
         let (mut from, to) = jobs.into_inner();
         let mut queued = Vec::new();
         while !is_unsupported() {
             let page = match self.query(JobsQuery::Notifications { from, to }).await {
-                Ok(JobsAnswer::Notifications(Some(page))) => page,
-                Ok(JobsAnswer::Notifications(None)) => break,
-                Err(NoAnswer::Offline) if is_unsupported() => break,
+                Ok(JobsResponse::Notifications(Some(page))) => page,
+                Ok(JobsResponse::Notifications(None)) => break,
+                Err(RequestError::Offline) if is_unsupported() => break,
                 Err(error) => return Err(error),
-                Ok(_) => return Err(NoAnswer::Offline),
+                Ok(_) => return Err(RequestError::Offline),
             };
             queued.extend(page.queued);
             match page.next {
@@ -158,14 +165,14 @@ impl JobsLeader {
     }
 
     /// Adds the errors of undelivered notifications to jobs that are sorted by ID.
-    pub(super) async fn add_notifications(&self, jobs: &mut [Status]) -> Result<(), NoAnswer> {
+    pub(super) async fn add_notifications(&self, jobs: &mut [Status]) -> Result<(), RequestError> {
         let Some((first, last)) = jobs.first().zip(jobs.last()) else {
             return Ok(());
         };
         let page = self.notifications(first.id()..=last.id()).await?;
         for queued in page.into_iter().flat_map(|page| page.queued) {
-            if let Ok(at) = jobs.binary_search_by_key(&queued.row.job, Status::id) {
-                jobs[at].add_notification(&queued.row);
+            if let Ok(index) = jobs.binary_search_by_key(&queued.row.job, Status::id) {
+                jobs[index].add_notification(&queued.row);
             }
         }
         Ok(())
@@ -173,7 +180,7 @@ impl JobsLeader {
 
     /// Refuses an `onFailure` that a connected voter's release could not use.
     pub(super) fn check_supported(&self, action: Option<&Action>) -> Result<(), JobsError> {
-        let oldest = self.hold.network().client().oldest_voter();
+        let oldest = self.subscription.network().client().min_voter_level();
         let needs_newer = action.is_some_and(Action::has_url_file) && oldest < QUEUE_LEVEL;
         if needs_newer || self.has_old_voters() {
             return Err(JobsError::not_finalized());
@@ -181,56 +188,66 @@ impl JobsLeader {
         Ok(())
     }
 
-    pub(super) async fn query(&self, query: JobsQuery) -> Result<JobsAnswer, NoAnswer> {
+    pub(super) async fn query(&self, query: JobsQuery) -> Result<JobsResponse, RequestError> {
         let group = self.group();
-        let answer = self.hold.ask(Ask::Jobs { group, query }).await?;
-        if let JobsAnswer::Seen { version, .. } | JobsAnswer::Page { version, .. } = &answer {
-            self.hold.observe_version(*version, None);
+        let response = self
+            .subscription
+            .request(RequestBody::Jobs { group, query })
+            .await?;
+        if let JobsResponse::Job { version, .. } | JobsResponse::Page { version, .. } = &response {
+            self.subscription.observe_version(*version, None);
         }
-        Ok(answer)
+        Ok(response)
     }
 
-    /// Commits a step for which a leader never answers `NotYet`.
-    pub(super) async fn commit(&self, command: JobCommand) -> Result<JobReply, NoAnswer> {
-        match self.step(command).await? {
-            JobStepped::Taken(answer) => Ok(*answer),
-            JobStepped::NotYet { .. } => Err(NoAnswer::Offline),
+    /// Commits a step to which the leader never responds with `NotYet`.
+    pub(super) async fn commit(&self, command: JobCommand) -> Result<JobReply, RequestError> {
+        match self.propose(command).await? {
+            StepResponse::Committed(reply) => Ok(*reply),
+            StepResponse::NotYet { .. } => Err(RequestError::Offline),
         }
     }
 
-    /// Commits a step, the same one until it is answered or time is up.
-    pub(super) async fn step(&self, command: JobCommand) -> Result<JobStepped, NoAnswer> {
-        match self.hold.commit(Op::JobStep(command)).await? {
+    /// Proposes a step, resending it until the leader responds or the write timeout expires.
+    pub(super) async fn propose(&self, command: JobCommand) -> Result<StepResponse, RequestError> {
+        match self.subscription.commit(Op::JobStep(command)).await? {
             JobStepResponse::Committed(reply) => {
-                self.hold.observe_version(reply.version, None);
-                reply.job.map(JobStepped::Taken).ok_or(NoAnswer::Offline)
+                self.subscription.observe_version(reply.version, None);
+                reply
+                    .job
+                    .map(StepResponse::Committed)
+                    .ok_or(RequestError::Offline)
             }
-            JobStepResponse::NotYet { wait_ms } => Ok(JobStepped::NotYet { wait_ms }),
+            JobStepResponse::NotYet { wait_ms } => Ok(StepResponse::NotYet { wait_ms }),
         }
     }
 
     pub(super) async fn find(&self, query: JobsQuery) -> Result<Option<Status>, JobsError> {
-        let looked = self.look(query).await?;
-        let Some(status) = self.status(looked) else {
+        let lookup = self.lookup(query).await?;
+        let Some(status) = self.status(lookup) else {
             return Ok(None);
         };
-        let more = self.more(status.id()).await?;
-        let mut status = status.with_more(more);
+        let details = self.details(status.id()).await?;
+        let mut status = status.with_details(details);
         self.add_notifications(std::slice::from_mut(&mut status))
             .await?;
         Ok(Some(status))
     }
 
-    pub(super) fn status(&self, looked: Looked) -> Option<Status> {
-        Some(self.status_of(*looked.seen?, &looked.workers))
+    pub(super) fn status(&self, lookup: JobLookup) -> Option<Status> {
+        Some(self.to_status(*lookup.snapshot?, &lookup.workers))
     }
 
-    pub(super) fn status_of(&self, seen: JobSeen, workers: &JobWorkers) -> Status {
-        Status::new(seen, workers, &self.namespace)
+    pub(super) fn to_status(&self, snapshot: ObservedJob, workers: &JobWorkers) -> Status {
+        Status::new(snapshot, workers, &self.namespace)
     }
 
-    pub(super) fn read(&self, json: &str, name: Option<&str>) -> Result<JobDocument, JobsError> {
-        let document = JobDocument::read(json, self.now(), name);
+    pub(super) fn parse_document(
+        &self,
+        json: &str,
+        name: Option<&str>,
+    ) -> Result<JobDocument, JobsError> {
+        let document = JobDocument::parse(json, self.now(), name);
         let document = document.map_err(JobsError::Refused)?;
         if let Some(action) = &document.on_failure {
             self.check_supported(Some(action))?;
@@ -238,13 +255,14 @@ impl JobsLeader {
         Ok(document)
     }
 
-    pub(super) async fn create_as(
+    pub(super) async fn create_with_id(
         &self,
         id: ClaimId,
         document: &JobDocument,
     ) -> Result<Status, JobsError> {
-        let created = self.change_by(id, JobId::default(), |_, now| {
-            let spec = document::made_at(&document.spec, now).map_err(JobsError::Refused)?;
+        let created = self.update(id, JobId::default(), |_, now| {
+            let spec =
+                document::spec_created_at(&document.spec, now).map_err(JobsError::Refused)?;
             Ok(match &document.on_failure {
                 None => JobStep::Create(spec.into()),
                 Some(action) => JobStep::CreateWith(spec.into(), action.clone().into()),
@@ -256,19 +274,20 @@ impl JobsLeader {
     pub(super) async fn change(
         &self,
         id: ClaimId,
-        known: &Status,
+        existing: &Status,
         document: &JobDocument,
     ) -> Result<Status, JobsError> {
+        // Keep past failures final, so that a change that adds retries does not run them again.
         let keep_id = self.new_claim_id();
-        let job = known.id();
-        let keep = self.command(job, keep_id, Version::ZERO, JobStep::KeepFailures);
+        let job = existing.id();
+        let keep = self.command(job, keep_id, Version::ZERO, JobStep::FinalizeFailures);
         self.commit(keep).await?;
-        // Voters of the first release know only this form.
-        let is_old_form = document.on_failure.is_none() && !known.has_on_failure();
-        let changed = self.change_by(id, job, |job, _| {
-            let spec = job.ok_or(JobsError::Missing)?.changed_to(&document.spec);
+        // Voters of the first release understand only `Change`.
+        let use_legacy_step = document.on_failure.is_none() && !existing.has_on_failure();
+        let changed = self.update(id, job, |job, _| {
+            let spec = job.ok_or(JobsError::Missing)?.updated_spec(&document.spec);
             let spec = spec.map_err(JobsError::Refused)?.into();
-            Ok(if is_old_form {
+            Ok(if use_legacy_step {
                 JobStep::Change(spec)
             } else {
                 let action = document.on_failure.clone();
@@ -278,70 +297,73 @@ impl JobsLeader {
         Ok(changed.await?.with_on_failure(document))
     }
 
-    pub(super) async fn change_by(
+    pub(super) async fn update(
         &self,
         id: ClaimId,
         job: JobId,
         step: impl Fn(Option<&Status>, Timestamp) -> Result<JobStep, JobsError>,
     ) -> Result<Status, JobsError> {
-        let (answer, workers) = self.act(id, job, step).await?;
-        let seen = JobSeen {
-            job: answer.job.ok_or(JobsError::Missing)?,
-            // The leader heard of what runs a moment ago, or nothing says otherwise.
-            silent_ms: Vec::new(),
+        let (reply, workers) = self.commit_with_retry(id, job, step).await?;
+        let snapshot = ObservedJob {
+            job: reply.job.ok_or(JobsError::Missing)?,
+            // A reply has no heartbeat ages, so assume that running executions are alive.
+            heartbeat_ages_ms: Vec::new(),
         };
-        Ok(self.status_of(seen, &workers))
+        Ok(self.to_status(snapshot, &workers))
     }
 
-    /// Makes a step from the current job and the leader's time, and commits the step. If somebody
-    /// changes the job meanwhile, this starts again with the changed job. All tries have the same
-    /// id, so at most one of them takes effect.
-    pub(super) async fn act(
+    /// Builds a step from the job's current status and the leader's time, and commits it. If the
+    /// job changes concurrently, starts over with the new status. All attempts share `id`, so at
+    /// most one takes effect.
+    pub(super) async fn commit_with_retry(
         &self,
         id: ClaimId,
         job: JobId,
         step: impl Fn(Option<&Status>, Timestamp) -> Result<JobStep, JobsError>,
     ) -> Result<(JobReply, JobWorkers), JobsError> {
-        let mut waits = 0..LEVEL_TRIES_MAX;
-        for _ in 0..TRIES_MAX {
-            let looked = self.look(JobsQuery::Look { job }).await?;
-            let (version, workers) = (looked.version, looked.workers.clone());
-            let status = self.status(looked);
+        let mut level_retries = 0..LEVEL_RETRIES_MAX;
+        for _ in 0..CONFLICT_RETRIES_MAX {
+            let lookup = self.lookup(JobsQuery::Get { job }).await?;
+            let (version, workers) = (lookup.version, lookup.workers.clone());
+            let status = self.status(lookup);
             let step = step(status.as_ref(), timestamp(workers.now_ms))?;
             let programs = step.programs().collect::<Vec<_>>().join(",");
             let command = self.command(job, id, version, step);
-            let answer = self.commit(command).await?;
-            match answer.refused {
-                None => return Ok((answer, workers)),
+            let reply = self.commit(command).await?;
+            match reply.refusal {
+                None => return Ok((reply, workers)),
                 Some(JobRefusal::Changed) => {}
-                Some(JobRefusal::NotFinalized) if waits.next().is_some() => {
-                    sleep(LEVEL_PAUSE).await;
+                Some(JobRefusal::NotFinalized) if level_retries.next().is_some() => {
+                    sleep(LEVEL_RETRY_INTERVAL).await;
                 }
-                Some(refusal) => return Err(JobsError::of(refusal, &programs)),
+                Some(refusal) => return Err(JobsError::from_refusal(refusal, &programs)),
             }
         }
         Err(JobsError::Busy)
     }
 
-    /// The wall clock of this node.
+    /// Returns this node's wall-clock time.
     pub(super) fn now(&self) -> Timestamp {
-        timestamp(self.hold.network().clock().now_ms())
+        timestamp(self.subscription.network().clock().now_ms())
     }
 }
 
-/// Asks until there is an answer. It ends when the network is shut down.
-pub(super) async fn until_known<T, F>(mut ask: impl FnMut() -> F) -> Result<T, JobsError>
+/// Retries `request` with exponential backoff while it fails with `Offline`. A shutdown ends the
+/// loop with `NetworkDown`.
+pub(super) async fn retry_while_offline<T, F>(
+    mut request: impl FnMut() -> F,
+) -> Result<T, JobsError>
 where
     F: Future<Output = Result<T, JobsError>>,
 {
-    let mut pause_ms = RETRY_MS;
+    let mut backoff_ms = INITIAL_BACKOFF_MS;
     loop {
-        match ask().await {
+        match request().await {
             Err(JobsError::Offline) => {
-                sleep(Duration::from_millis(pause_ms)).await;
-                pause_ms = (pause_ms * 2).min(RETRY_MS_MAX);
+                sleep(Duration::from_millis(backoff_ms)).await;
+                backoff_ms = (backoff_ms * 2).min(BACKOFF_MS_MAX);
             }
-            known => return known,
+            result => return result,
         }
     }
 }

@@ -1,8 +1,8 @@
 //! Jobs: HTTP calls and commands on a schedule.
 //!
-//! A job is a JSON document. Its schedule has six fields, **seconds first**. Each planned run is a
-//! *tick*. One worker of the cluster claims the tick, and a majority of the voters commits the
-//! claim, before the run starts.
+//! A job is a JSON document. Its cron schedule has six fields, **seconds first**. Each scheduled
+//! run is a *tick*. Before a tick runs, one worker claims it and a quorum of the voters commits the
+//! claim.
 //!
 //! ```
 //! use raft_once::Network;
@@ -71,6 +71,6 @@ pub use handle::{Applied, Jobs};
 pub use new_job::JobError;
 pub use status::{NextRun, Status};
 #[cfg(test)]
-pub(crate) use tick::ClaimedTick;
+pub(crate) use tick::ClaimResult;
 
 pub use crate::engine::state_machine::job::{JobId, Slot, Tick, TickError};

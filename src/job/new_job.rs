@@ -1,4 +1,4 @@
-//! The JSON of a job, and its description for the API.
+//! The JSON format of a job, and its OpenAPI schema.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -9,15 +9,15 @@ use serde_json::Value;
 use serde_path_to_error::Segment;
 use utoipa::ToSchema;
 
-use super::json::{UniqueNames, without_rust_types};
+use super::json::{UniqueKeys, without_rust_types};
 
-/// Why a job is refused: the field, and what is wrong with it.
+/// A validation error in a job document.
 #[derive(Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct JobError {
-    /// The field's name; empty if it is about the document as a whole.
+    /// The name of the invalid field, or empty if the error concerns the whole document.
     pub field: String,
-    /// What is wrong, in words.
+    /// A description of the error.
     pub message: String,
 }
 
@@ -36,14 +36,14 @@ impl std::error::Error for JobError {}
 
 pub type Result<T> = std::result::Result<T, JobError>;
 
-pub(super) fn wrong<T>(field: &str, message: impl Into<String>) -> Result<T> {
+pub(super) fn invalid<T>(field: &str, message: impl Into<String>) -> Result<T> {
     Err(JobError {
         field: field.into(),
         message: message.into(),
     })
 }
 
-/// A job to be created. It has an `api` or a `command`.
+/// A job definition. It has either an `api` or a `command`.
 #[derive(Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 #[schema(examples(json!({
@@ -53,42 +53,42 @@ pub(super) fn wrong<T>(field: &str, message: impl Into<String>) -> Result<T> {
     "isRecurring": true
 })))]
 pub struct NewJob {
-    /// Unique in the namespace. With a name you can apply the same document again.
+    /// Unique within the namespace. A name lets you apply the same document repeatedly.
     #[schema(pattern = "^(?![0-9]+$)[A-Za-z0-9][A-Za-z0-9._-]{0,62}$")]
     pub(super) name: Option<String>,
-    /// Six fields, seconds first: second, minute, hour, day of month, month, day of week, with
-    /// names like MON-FRI. Or a short form like @daily and @every 5m, or a date and time.
+    /// A cron expression of six fields: second, minute, hour, day of month, month, day of week.
+    /// Names such as MON-FRI are allowed. Alternatively, a shorthand such as @daily or @every 5m,
+    /// or a single date and time.
     #[schema(min_length = 1, max_length = 128, example = "0 0 12 * * MON-FRI")]
     pub(super) schedule: String,
-    /// A name of the IANA database.
+    /// An IANA time zone name.
     #[schema(default = "UTC")]
     pub(super) timezone: Option<String>,
-    /// The http or https URL that is called.
+    /// The HTTP or HTTPS URL to call.
     pub(super) api: Option<String>,
     #[schema(default = "POST", pattern = "^(GET|HEAD|POST|PUT|PATCH|DELETE)$")]
     pub(super) method: Option<String>,
-    /// The headers of the call. Each is a value, or the name of a file in the folder of
+    /// The request headers. Each value is a string, or names a file in the directory of
     /// --job-secrets.
     pub(super) headers: Option<BTreeMap<String, HeaderValue>>,
-    /// A text as it stands. Any other JSON is sent as JSON.
+    /// The request body. A string is sent verbatim, and any other value as JSON.
     #[schema(value_type = Option<Value>)]
-    #[serde(default, deserialize_with = "null_too")]
+    #[serde(default, deserialize_with = "deserialize_present")]
     pub(super) body: Option<Value>,
-    /// In place of `api`: a program and its arguments. Refused unless the voters are started with
+    /// A program and its arguments, as an alternative to `api`. Rejected unless the voters run with
     /// --allow-commands.
     #[schema(min_items = 1, max_items = 64)]
     pub(super) command: Option<Vec<String>>,
     pub(super) r#type: JobType,
-    /// If this is left out, the job runs once.
+    /// Whether the job repeats. By default it runs once.
     #[schema(default = false)]
     pub(super) is_recurring: Option<bool>,
-    /// The most retries of an AT_LEAST_ONCE job. If this is left out: 3.
+    /// The maximum number of retries of an AT_LEAST_ONCE job. Defaults to 3.
     #[schema(maximum = 1000)]
     pub(super) max_retry_count: Option<u32>,
-    /// The pause before the first retry: 10s, if this is left out. Each pause is twice the one
-    /// before.
+    /// The delay before the first retry, which doubles with each further retry. Defaults to 10s.
     pub(super) retry_delay: Option<Duration>,
-    /// The limit for one attempt, from 100ms to 30 days. If this is left out: 30s for a call, none
+    /// The timeout of one attempt, from 100ms to 30 days. Defaults to 30s for a call and to none
     /// for a command.
     pub(super) timeout: Option<Duration>,
     pub(super) overlap: Option<OverlapType>,
@@ -99,12 +99,12 @@ pub struct NewJob {
     pub(super) on_failure: Option<OnFailure>,
 }
 
-/// What is done when a job has failed for good, was missed, or lost its worker: a call with a small
-/// JSON about the failure, or a command.
+/// The notification for an execution that failed permanently, was missed or lost its worker: an
+/// HTTP call with a small JSON report, or a command.
 #[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub(crate) struct OnFailure {
-    /// The http or https URL that is called. Slack and Mattermost show the `text` of the JSON.
+    /// The HTTP or HTTPS URL to call. Slack and Mattermost display the report's `text` field.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) api: Option<WebhookUrl>,
     #[schema(default = "POST", pattern = "^(POST|PUT|PATCH)$")]
@@ -112,7 +112,7 @@ pub(crate) struct OnFailure {
     pub(super) method: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) headers: Option<BTreeMap<String, HeaderValue>>,
-    /// In place of `api`: a program and its arguments.
+    /// A program and its arguments, as an alternative to `api`.
     #[schema(min_items = 1, max_items = 64)]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) command: Option<Vec<String>>,
@@ -125,7 +125,8 @@ pub(super) enum JobType {
     AtLeastOnce,
 }
 
-/// What happens to a tick that comes while the job runs: it starts, it waits, or it is not run.
+/// How to handle a tick that is due while the job is running: start it (allow), delay it (forbid)
+/// or drop it (skip).
 #[derive(Clone, Copy, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub(super) enum OverlapType {
@@ -169,57 +170,59 @@ pub(super) enum WebhookUrl {
     File { file: String },
 }
 
-/// A field that is there with null is not left out.
-fn null_too<'de, D: Deserializer<'de>>(from: D) -> std::result::Result<Option<Value>, D::Error> {
-    Value::deserialize(from).map(Some)
+/// Deserializes an explicit `null` as `Some(Value::Null)`, to distinguish it from an absent field.
+fn deserialize_present<'de, D: Deserializer<'de>>(
+    deserializer: D,
+) -> std::result::Result<Option<Value>, D::Error> {
+    Value::deserialize(deserializer).map(Some)
 }
 
 impl NewJob {
-    /// Reads JSON. Whether the job makes sense is another question.
-    pub(super) fn read(text: &str) -> Result<Self> {
-        read(text)
+    /// Deserializes a job without validating its values.
+    pub(super) fn parse(text: &str) -> Result<Self> {
+        parse(text)
     }
 }
 
 impl OnFailure {
-    pub(super) fn read(text: &str) -> Result<Self> {
-        read(text)
+    pub(super) fn parse(text: &str) -> Result<Self> {
+        parse(text)
     }
 }
 
-fn read<T: DeserializeOwned>(text: &str) -> Result<T> {
+fn parse<T: DeserializeOwned>(text: &str) -> Result<T> {
     let mut json = serde_json::Deserializer::from_str(text);
-    let UniqueNames(document) =
-        serde_path_to_error::deserialize(&mut json).map_err(|error| refused(&error))?;
-    json.end().map_err(|error| not_json(&error))?;
+    let UniqueKeys(document) =
+        serde_path_to_error::deserialize(&mut json).map_err(|error| field_error(&error))?;
+    json.end().map_err(|error| syntax_error(&error))?;
     if !document.is_object() {
-        return wrong("", "a job is a JSON object");
+        return invalid("", "a job is a JSON object");
     }
-    serde_path_to_error::deserialize(document).map_err(|error| refused(&error))
+    serde_path_to_error::deserialize(document).map_err(|error| field_error(&error))
 }
 
-fn not_json(error: &serde_json::Error) -> JobError {
+fn syntax_error(error: &serde_json::Error) -> JobError {
     JobError {
         field: String::new(),
         message: format!("this is not valid JSON: {error}"),
     }
 }
 
-/// Names the field as people wrote it, without places in lists.
-fn refused(error: &serde_path_to_error::Error<serde_json::Error>) -> JobError {
+/// Converts a deserialization error, naming the field by its dotted path without array indexes.
+fn field_error(error: &serde_path_to_error::Error<serde_json::Error>) -> JobError {
     if !error.inner().is_data() {
-        return not_json(error.inner());
+        return syntax_error(error.inner());
     }
     let names = error.path().iter().filter_map(|part| match part {
         Segment::Map { key } => Some(key.as_str()),
         _ => None,
     });
     let field = names.collect::<Vec<_>>().join(".");
-    let said = error.inner().to_string();
-    // Only serde's message names a field that is missing.
-    let (what, name) = said.split_once(" field `").unwrap_or_default();
-    let (name, known) = name.split_once('`').unwrap_or_default();
-    match what {
+    let text = error.inner().to_string();
+    // The name of a missing field appears only in serde's message.
+    let (kind, name) = text.split_once(" field `").unwrap_or_default();
+    let (name, expected_fields) = name.split_once('`').unwrap_or_default();
+    match kind {
         "missing" => JobError {
             field: name.into(),
             message: "a job needs this field".into(),
@@ -228,15 +231,15 @@ fn refused(error: &serde_path_to_error::Error<serde_json::Error>) -> JobError {
             field,
             message: format!(
                 "a job has no such field{}",
-                known
+                expected_fields
                     .replace('`', "")
                     .replace(", expected one of", "; it has")
             ),
         },
         _ => JobError {
             field,
-            // The line is that of the whole value.
-            message: without_rust_types(said.split(" at line ").next().unwrap_or(&said)),
+            // Drop the line number, which refers to the whole value.
+            message: without_rust_types(text.split(" at line ").next().unwrap_or(&text)),
         },
     }
 }

@@ -1,6 +1,6 @@
 //! Commands of jobs on systems that are no Unix: there are none.
 
-use super::outcome::Tail;
+use super::outcome::OutputTail;
 use crate::engine::state_machine::task::Outcome;
 
 pub(super) async fn command(
@@ -8,7 +8,7 @@ pub(super) async fn command(
     _: &str,
     _: &[(&str, &str)],
     _: Option<&str>,
-    _: &mut Tail,
+    _: &mut OutputTail,
 ) -> Outcome {
     Outcome::failed("jobs run commands only on Unix systems: use an api")
 }

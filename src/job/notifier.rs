@@ -11,46 +11,47 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
 
-use super::call::Caller;
+use super::call::ActionRunner;
 use super::delivery::{self, DeliveryError};
 use super::failure_report::{FailureReport, Incident};
-use super::leader::{JobsLeader, until_known};
+use super::leader::{JobsClient, retry_while_offline};
 use super::{JobId, JobsError};
-use crate::engine::client::NoAnswer;
+use crate::engine::client::RequestError;
 use crate::engine::protocol::NotificationPage;
 use crate::engine::state_machine::job::{
-    Action, FailureKind, JobRefusal, JobRow, JobStep, TOLD_PAUSE_MS, failure_of,
+    Action, FailureKind, JobRefusal, JobRow, JobStep, REPORT_INTERVAL_MS, failure_of,
 };
 use crate::id::Version;
-use crate::metrics::Counts;
+use crate::metrics::NodeMetrics;
 use crate::sync::lock;
 
-const QUIET_PERIOD: Duration = Duration::from_millis(TOLD_PAUSE_MS);
+const QUIET_PERIOD: Duration = Duration::from_millis(REPORT_INTERVAL_MS);
 
 /// How long a direct notification is retried. A graceful shutdown waits for it.
 const DIRECT_RETRY_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// What the tasks of one worker share to send notifications.
+/// The notification state that the tasks of one worker share.
 pub(super) struct Notifier {
-    pub(super) leader: JobsLeader,
-    caller: Caller,
+    pub(super) client: JobsClient,
+    runner: ActionRunner,
     /// Signaled when the namespace changes, because a notification may have been queued.
     pub(super) changed: Notify,
     has_queue: AtomicBool,
-    /// The direct notifications of the last quiet period that the cluster has not recorded.
-    sent: Mutex<BTreeMap<(JobId, FailureKind), Instant>>,
+    /// When each direct notification of the current quiet period was sent, unless the cluster
+    /// recorded it.
+    sent_at: Mutex<BTreeMap<(JobId, FailureKind), Instant>>,
     #[cfg(test)]
     pub(super) ignores_queue: bool,
 }
 
 impl Notifier {
-    pub(super) fn new(leader: JobsLeader, caller: Caller) -> Self {
+    pub(super) fn new(client: JobsClient, runner: ActionRunner) -> Self {
         Self {
-            leader,
-            caller,
+            client,
+            runner,
             changed: Notify::new(),
             has_queue: AtomicBool::new(false),
-            sent: Mutex::default(),
+            sent_at: Mutex::default(),
             #[cfg(test)]
             ignores_queue: false,
         }
@@ -63,33 +64,33 @@ impl Notifier {
 
     /// Returns whether this worker has a URL for jobs and namespaces without `onFailure`.
     pub(super) fn has_fallback(&self) -> bool {
-        self.caller.fallback().is_some()
+        self.runner.fallback().is_some()
     }
 
     /// Lists the queue, or returns `None` if the cluster has none yet.
-    pub(super) async fn queue(&self) -> Result<Option<NotificationPage>, NoAnswer> {
-        let queue = self.leader.notifications(JobId::ALL).await?;
+    pub(super) async fn queue(&self) -> Result<Option<NotificationPage>, RequestError> {
+        let queue = self.client.notifications(JobId::ALL).await?;
         self.has_queue.fetch_or(queue.is_some(), Ordering::Relaxed);
         Ok(queue)
     }
 
-    /// Returns where the notifications of a job go now.
+    /// Returns the current destination for a job's notifications.
     pub(super) async fn destination(&self, job: JobId) -> Result<Option<Action>, JobsError> {
-        let more = until_known(|| async { Ok(self.leader.more(job).await?) }).await?;
-        let configured = more.on_failure.or(more.of_all);
-        Ok(configured.or_else(|| self.caller.fallback()))
+        let details = retry_while_offline(|| async { Ok(self.client.details(job).await?) }).await?;
+        let configured = details.on_failure.or(details.default_on_failure);
+        Ok(configured.or_else(|| self.runner.fallback()))
     }
 
-    /// Makes one attempt.
+    /// Makes one delivery attempt.
     pub(super) async fn send(
         &self,
         action: &Action,
         job: &JobRow,
         incident: &Incident,
     ) -> Result<(), DeliveryError> {
-        let report = FailureReport::new(&self.leader.namespace, job, incident);
-        self.caller.notify(action, &report).await?;
-        self.counts().job_notifications_delivered.one();
+        let report = FailureReport::new(&self.client.namespace, job, incident);
+        self.runner.notify(action, &report).await?;
+        self.metrics().job_notifications_delivered.increment();
         Ok(())
     }
 
@@ -97,16 +98,16 @@ impl Notifier {
     pub(super) fn log_failure(&self, job: &JobRow, error: &DeliveryError, is_retried: bool) {
         let (id, name) = (job.id, job.spec.name());
         if is_retried {
-            self.counts().job_notifications_retried.one();
+            self.metrics().job_notifications_retried.increment();
             tracing::warn!(job = name, %error, "notification failed for job {id}, to be retried");
         } else {
-            self.counts().job_notifications_failed.one();
+            self.metrics().job_notifications_failed.increment();
             tracing::error!(job = name, %error, "notification failed for job {id}, given up");
         }
     }
 
-    fn counts(&self) -> &Counts {
-        &self.leader.hold.network().client().counts
+    fn metrics(&self) -> &NodeMetrics {
+        &self.client.subscription.network().client().metrics
     }
 
     /// Notifies of a failure that may have been recorded below feature level 3.
@@ -122,15 +123,15 @@ impl Notifier {
             let Err(error) = self.send(&action, job, incident).await else {
                 return;
             };
-            let pause = delivery::backoff(attempt).max(error.retry_after());
-            let is_retried = error.is_safe_to_retry() && Instant::now() + pause < deadline;
+            let delay = delivery::backoff(attempt).max(error.retry_after());
+            let is_retried = error.is_safe_to_retry() && Instant::now() + delay < deadline;
             self.log_failure(job, &error, is_retried);
             if !is_retried {
                 break;
             }
-            sleep(pause).await;
+            sleep(delay).await;
         }
-        lock(&self.sent).remove(&(job.id, incident.kind));
+        lock(&self.sent_at).remove(&(job.id, incident.kind));
     }
 
     async fn is_queued(&self, job: JobId, kind: FailureKind) -> bool {
@@ -138,25 +139,28 @@ impl Notifier {
         if self.ignores_queue {
             return false;
         }
-        let queue = until_known(|| async { Ok(self.leader.notifications(job..=job).await?) }).await;
-        // `TellFailure` respects the queue's quiet period, but a missed tick does not use that step.
-        let has_it = |page: NotificationPage| page.queued.iter().any(|one| one.row.kind == kind);
+        let queue =
+            retry_while_offline(|| async { Ok(self.client.notifications(job..=job).await?) }).await;
+        // `ClaimFailureReport` respects the queue's quiet period, but a missed tick does not use
+        // that step.
+        let contains_kind =
+            |page: NotificationPage| page.queued.iter().any(|entry| entry.row.kind == kind);
         queue
             .ok()
             .flatten()
-            .is_some_and(|page| kind == FailureKind::Missed || has_it(page))
+            .is_some_and(|page| kind == FailureKind::Missed || contains_kind(page))
     }
 
-    /// Returns whether this worker sends the notification, and no other one.
+    /// Returns whether this worker wins the right to send the notification.
     async fn claim(&self, job: JobId, incident: &Incident) -> bool {
         // Level 2 has one quiet period for each job, which a missed tick must not start.
-        if incident.kind != FailureKind::Missed && !self.leader.has_old_voters() {
-            let id = self.leader.new_claim_id();
+        if incident.kind != FailureKind::Missed && !self.client.has_old_voters() {
+            let id = self.client.new_claim_id();
             let slot = incident.slot;
-            let step = JobStep::TellFailure { slot };
-            let command = self.leader.command(job, id, Version::ZERO, step);
-            let commit = || async { Ok(self.leader.commit(command.clone()).await?) };
-            match until_known(commit).await.map(|reply| reply.refused) {
+            let step = JobStep::ClaimFailureReport { slot };
+            let command = self.client.command(job, id, Version::ZERO, step);
+            let commit = || async { Ok(self.client.commit(command.clone()).await?) };
+            match retry_while_offline(commit).await.map(|reply| reply.refusal) {
                 Ok(Some(JobRefusal::NotFinalized)) => {}
                 refused => return refused == Ok(None),
             }
@@ -165,22 +169,23 @@ impl Notifier {
         if incident.kind == FailureKind::Abandoned {
             return false;
         }
-        let mut sent = lock(&self.sent);
-        sent.retain(|_, at| at.elapsed() < QUIET_PERIOD);
-        let is_first = !sent.contains_key(&(job, incident.kind));
-        sent.entry((job, incident.kind))
+        let mut sent_at = lock(&self.sent_at);
+        sent_at.retain(|_, at| at.elapsed() < QUIET_PERIOD);
+        let is_first = !sent_at.contains_key(&(job, incident.kind));
+        sent_at
+            .entry((job, incident.kind))
             .or_insert_with(Instant::now);
         is_first
     }
 }
 
-/// Returns the executions that have failed since a version and a time because their worker died.
-pub(super) fn abandoned(job: &JobRow, seen: Version, since_ms: u64) -> Vec<Incident> {
+/// Returns the executions that were abandoned after version `after` and time `since_ms`.
+pub(super) fn abandoned_incidents(job: &JobRow, after: Version, since_ms: u64) -> Vec<Incident> {
     let incidents = job.executions.iter().filter_map(|execution| {
         let end = execution.end.as_ref()?;
         let (kind, reason) = failure_of(job, execution)?;
-        let ended_ms = execution.at_ms.saturating_add(end.took_ms);
-        let is_new = end.version > seen && ended_ms > since_ms;
+        let ended_ms = execution.at_ms.saturating_add(end.duration_ms);
+        let is_new = end.version > after && ended_ms > since_ms;
         (kind == FailureKind::Abandoned && is_new).then(|| Incident {
             kind,
             slot: execution.slot,

@@ -1,99 +1,103 @@
-//! How an attempt has ended, and what the target or the command said about it.
+//! The result of one attempt, with the captured end of its response body or command output.
 
 use crate::engine::state_machine::job::{ERROR_BYTES_MAX, Retry};
 use crate::engine::state_machine::task::Outcome;
 
-/// How much of an answer or of the output of a command is kept for the log, in bytes. The history
-/// keeps less, see [`ERROR_BYTES_MAX`].
-pub(super) const SAID_BYTES_MAX: usize = 4 * 1024;
+/// How much of a response body or command output is kept for the log. The history keeps only
+/// `ERROR_BYTES_MAX`.
+pub(super) const OUTPUT_BYTES_MAX: usize = 4 * 1024;
 
-/// Stands where a text was cut.
-const CUT: &str = "[..] ";
+/// Marks the start of truncated output.
+const TRUNCATION_MARKER: &str = "[..] ";
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct EndedExecution {
+pub(crate) struct AttemptResult {
     pub(super) outcome: Outcome,
-    /// When the target can be called again, if it says so.
+    /// Overrides the job's retry policy, for example with the target's `Retry-After`.
     pub(super) retry: Option<Retry>,
-    /// The end of the answer or of the output, in one line.
-    pub(super) said: String,
+    /// The end of the response body or command output, as a single line.
+    pub(super) output: String,
 }
 
-impl From<Outcome> for EndedExecution {
+impl From<Outcome> for AttemptResult {
     fn from(outcome: Outcome) -> Self {
         Self {
             outcome,
             retry: None,
-            said: String::new(),
+            output: String::new(),
         }
     }
 }
 
-impl EndedExecution {
+impl AttemptResult {
     pub(super) fn failed(reason: impl Into<String>) -> Self {
         Outcome::failed(reason).into()
     }
 
-    /// What was said, made one line of plain text.
-    pub(super) fn saying(mut self, said: &[u8]) -> Self {
-        let from = said.len().saturating_sub(SAID_BYTES_MAX);
-        let text = String::from_utf8_lossy(&said[from..]);
-        let text = text.replace(|letter: char| letter.is_control(), " ");
-        self.said = text.split_whitespace().collect::<Vec<_>>().join(" ");
+    /// Attaches the end of `output`, normalized to one line of plain text.
+    pub(super) fn with_output(mut self, output: &[u8]) -> Self {
+        let from = output.len().saturating_sub(OUTPUT_BYTES_MAX);
+        let text = String::from_utf8_lossy(&output[from..]);
+        let text = text.replace(|c: char| c.is_control(), " ");
+        self.output = text.split_whitespace().collect::<Vec<_>>().join(" ");
         self
     }
 
-    /// What the history keeps: why it failed, and the last of what was said.
-    pub(super) fn recorded(&self) -> Outcome {
+    /// Returns the outcome for the history. A failure includes as much of the output's end as fits.
+    pub(super) fn recorded_outcome(&self) -> Outcome {
         let Outcome::Failed(failure) = &self.outcome else {
             return self.outcome.clone();
         };
-        let room = ERROR_BYTES_MAX.saturating_sub(failure.to_string().len() + ": ".len());
-        let said = self.last_of_said(room);
-        let outcome = match said.trim() {
+        let bytes_left = ERROR_BYTES_MAX.saturating_sub(failure.to_string().len() + ": ".len());
+        let output = self.output_suffix(bytes_left);
+        let outcome = match output.trim() {
             "" => self.outcome.clone(),
-            said => Outcome::failed(format!("{failure}: {said}")),
+            output => Outcome::failed(format!("{failure}: {output}")),
         };
-        outcome.shortened(ERROR_BYTES_MAX)
+        outcome.truncated(ERROR_BYTES_MAX)
     }
 
-    /// What the history keeps of what was said, if it has succeeded.
-    pub(super) fn output(&self) -> String {
+    /// Returns the output for the history: its end after a success, and nothing after a failure.
+    pub(super) fn recorded_output(&self) -> String {
         if self.outcome.is_success() {
-            self.last_of_said(ERROR_BYTES_MAX)
+            self.output_suffix(ERROR_BYTES_MAX)
         } else {
             String::new()
         }
     }
 
-    fn last_of_said(&self, bytes_max: usize) -> String {
-        if self.said.len() <= bytes_max {
-            return self.said.clone();
+    fn output_suffix(&self, bytes_max: usize) -> String {
+        if self.output.len() <= bytes_max {
+            return self.output.clone();
         }
-        let kept = bytes_max.saturating_sub(CUT.len());
-        let from = self.said.ceil_char_boundary(self.said.len() - kept);
-        format!("{CUT}{}", &self.said[from..])
+        let suffix_len = bytes_max.saturating_sub(TRUNCATION_MARKER.len());
+        let from = self
+            .output
+            .ceil_char_boundary(self.output.len() - suffix_len);
+        format!("{TRUNCATION_MARKER}{}", &self.output[from..])
     }
 
-    /// Why it failed, with all that was said.
+    /// Returns the failure reason followed by all captured output, or an empty string after a
+    /// success.
     pub(super) fn reason(&self) -> String {
-        match (&self.outcome, self.said.as_str()) {
+        match (&self.outcome, self.output.as_str()) {
             (Outcome::Succeeded { .. }, _) => String::new(),
             (Outcome::Failed(failure), "") => failure.to_string(),
-            (Outcome::Failed(failure), said) => format!("{failure}: {said}"),
+            (Outcome::Failed(failure), output) => format!("{failure}: {output}"),
         }
     }
 }
 
-/// The end of what a command writes.
+/// A bounded buffer that retains the end of a stream of output.
 #[derive(Default)]
-pub(super) struct Tail(Vec<u8>);
+pub(super) struct OutputTail(Vec<u8>);
 
-impl Tail {
+impl OutputTail {
     pub(super) fn push(&mut self, bytes: &[u8]) {
         self.0.extend_from_slice(bytes);
-        if self.0.len() > 2 * SAID_BYTES_MAX {
-            self.0.drain(..self.0.len() - SAID_BYTES_MAX);
+        // Trim only at twice the limit, to amortize the copy.
+        if self.0.len() > 2 * OUTPUT_BYTES_MAX {
+            self.0.drain(..self.0.len() - OUTPUT_BYTES_MAX);
         }
     }
 
@@ -108,19 +112,22 @@ mod tests {
     use crate::engine::state_machine::task::Failure;
 
     #[test]
-    fn history_keeps_the_end_of_what_was_said_behind_the_reason() {
-        let ended = |said: &str| {
-            let ended = EndedExecution::from(Outcome::Failed(Failure::Exit(3)));
-            ended.saying(said.as_bytes())
+    fn recorded_failure_ends_with_output_tail() {
+        let failure_with = |output: &str| {
+            let result = AttemptResult::from(Outcome::Failed(Failure::Exit(3)));
+            result.with_output(output.as_bytes())
         };
-        assert_eq!(ended("").recorded(), Outcome::Failed(Failure::Exit(3)));
-        let short = ended("cannot\n  open \u{7}x\n");
         assert_eq!(
-            short.recorded(),
+            failure_with("").recorded_outcome(),
+            Outcome::Failed(Failure::Exit(3))
+        );
+        let short = failure_with("cannot\n  open \u{7}x\n");
+        assert_eq!(
+            short.recorded_outcome(),
             Outcome::failed("exit code 3: cannot open x")
         );
-        let long = ended(&format!("{} the end", "é".repeat(3_000)));
-        let Outcome::Failed(Failure::Error(reason)) = long.recorded() else {
+        let long = failure_with(&format!("{} the end", "é".repeat(3_000)));
+        let Outcome::Failed(Failure::Error(reason)) = long.recorded_outcome() else {
             panic!("{long:?}")
         };
         assert!(reason.starts_with("exit code 3: [..] é") && reason.ends_with("é the end"));
@@ -129,11 +136,11 @@ mod tests {
     }
 
     #[test]
-    fn tail_of_an_endless_output_is_bounded() {
-        let mut tail = Tail::default();
+    fn tail_of_endless_output_is_bounded() {
+        let mut tail = OutputTail::default();
         for n in 0..100_000 {
             tail.push(format!("line {n}\n").as_bytes());
-            assert!(tail.as_bytes().len() <= 2 * SAID_BYTES_MAX);
+            assert!(tail.as_bytes().len() <= 2 * OUTPUT_BYTES_MAX);
         }
         assert!(tail.as_bytes().ends_with(b"line 99999\n"));
     }

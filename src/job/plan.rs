@@ -1,126 +1,125 @@
-//! What a worker is to do about a job: decided from how the job stands and what the clock says, and
-//! nothing else.
+//! The scheduling policy: a pure function from a job's row and the leader's time to a worker's next
+//! step.
 
 use super::schedule::{Schedule, timestamp};
 use crate::engine::state_machine::job::{
-    ExecutionPhase, JobRow, Overlap, SkippedTicks, Slot, Tick, Why,
+    ExecutionPhase, JobRow, Overlap, SkipReason, SkippedTicks, Slot, Tick,
 };
 
-/// For how long a tick of a job that runs at most once may be late, in milliseconds, if the job
-/// says nothing else.
-pub(super) const LATE_MS_MAX: u64 = 60_000;
+/// How late a tick of an at-most-once job may start, unless the job sets `startWithin`.
+pub(super) const DEFAULT_START_WITHIN_MS: u64 = 60_000;
 
-/// Ticks that are late by no more than this run one after the other, in milliseconds: a short pause
-/// of a machine or a change of the leader loses none. Of ticks that are later, only the last one
-/// runs.
-const IN_TURN_MS: u64 = 5_000;
+/// Ticks that are at most this late all run in order, so a short stall or a leader change loses
+/// none. Later ticks are coalesced: only the most recent one runs.
+const CATCH_UP_WINDOW_MS: u64 = 5_000;
 
-/// How long a worker may take to start, in milliseconds. A tick that is due in this time is not
-/// missed.
-const STARTING_MS: u64 = 500;
+/// A tick that was due at most this long before the worker started does not count as missed.
+const STARTUP_GRACE_MS: u64 = 500;
 
-/// The most ticks that are counted when they were not run: this number stands for more, too.
-pub(super) const COUNTED_MAX: u32 = 1_000;
+/// The count of skipped ticks saturates at this value.
+pub(super) const SKIPPED_COUNT_MAX: u32 = 1_000;
 
-/// What a worker knows of the leader's time, in milliseconds since 1970.
+/// A worker's view of the leader's clock, in Unix milliseconds.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct LeaderClock {
     pub(super) now_ms: u64,
-    /// Since when the worker has been there.
-    pub(super) since_ms: u64,
-    /// How much later than due it claims, so that not all do at once.
-    pub(super) delay_ms: u64,
+    /// When the worker started.
+    pub(super) started_ms: u64,
+    /// How long this worker delays a due claim, so that workers do not all claim simultaneously.
+    pub(super) jitter_ms: u64,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Plan {
-    /// Nothing, until the job changes.
-    Nothing,
-    /// Look again at this time.
-    At(u64),
+    /// There is nothing to do until the job changes.
+    Idle,
+    /// Evaluate the job again at this time.
+    WaitUntil(u64),
+    /// Claim this attempt at the slot.
     Claim(Slot, u32),
-    /// These ticks will not be run.
+    /// Record that these ticks will not run.
     Skip(SkippedTicks),
-    /// A worker runs it: ask the leader whether it still hears from that worker.
-    Look,
+    /// An execution is running: have the leader check its worker's liveness.
+    CheckLiveness,
 }
 
 pub(super) fn plan(job: &JobRow, schedule: &Schedule, clock: LeaderClock) -> Plan {
-    let open = job.open().next();
-    if let Some(open) = open.filter(|_| job.spec.runs_alone()) {
+    let open = job.active_executions().next();
+    if let Some(open) = open.filter(|_| job.spec.is_exclusive()) {
         let is_paused = job.is_paused && matches!(open.slot, Slot::Tick(_));
         return match job.phase(open) {
-            ExecutionPhase::Waiting if is_paused => Plan::Nothing,
+            ExecutionPhase::Waiting if is_paused => Plan::Idle,
             ExecutionPhase::Waiting => Plan::Claim(open.slot, open.attempt + 1),
-            _ => Plan::Look,
+            _ => Plan::CheckLiveness,
         };
     }
-    if let Some(asked) = job.requested() {
-        return Plan::Claim(Slot::Now(asked), 1);
+    if let Some(request) = job.pending_manual_run() {
+        return Plan::Claim(Slot::Now(request), 1);
     }
-    match (job.is_paused || job.is_over, open) {
-        (false, _) => of_ticks(job, schedule, clock),
-        (true, None) => Plan::Nothing,
-        (true, Some(_)) => Plan::Look,
+    match (job.is_paused || job.is_exhausted, open) {
+        (false, _) => plan_ticks(job, schedule, clock),
+        (true, None) => Plan::Idle,
+        (true, Some(_)) => Plan::CheckLiveness,
     }
 }
 
-fn of_ticks(job: &JobRow, schedule: &Schedule, clock: LeaderClock) -> Plan {
+fn plan_ticks(job: &JobRow, schedule: &Schedule, clock: LeaderClock) -> Plan {
     let ticks = Ticks {
         job,
         schedule,
         clock,
     };
-    let Some(first) = ticks.after(job.last) else {
-        return Plan::Nothing;
+    let Some(first) = ticks.after(job.last_tick) else {
+        return Plan::Idle;
     };
-    if first.due_ms + clock.delay_ms > clock.now_ms {
-        return Plan::At(first.due_ms + clock.delay_ms);
+    if first.due_ms + clock.jitter_ms > clock.now_ms {
+        return Plan::WaitUntil(first.due_ms + clock.jitter_ms);
     }
     if let Some(until_ms) = ticks.busy_until_ms()
         && first.due_ms < until_ms
     {
         let last = ticks.last_due(until_ms - 1).unwrap_or(first);
-        return ticks.skip(first, last, Why::Overlap);
+        return ticks.skip(first, last, SkipReason::Overlap);
     }
     let last = if job.spec.is_recurring {
         ticks
-            .last_due(clock.now_ms - clock.delay_ms)
+            .last_due(clock.now_ms - clock.jitter_ms)
             .unwrap_or(first)
     } else {
         first
     };
-    let in_turn_ms = start_by_ms(job, first.due_ms).min(first.due_ms + IN_TURN_MS);
-    let is_in_turn = clock.now_ms <= in_turn_ms;
-    let next = if is_in_turn { first } else { last };
+    let catch_up_until_ms = start_by_ms(job, first.due_ms).min(first.due_ms + CATCH_UP_WINDOW_MS);
+    let can_catch_up = clock.now_ms <= catch_up_until_ms;
+    let next = if can_catch_up { first } else { last };
     if ticks.may_start(next) {
         if next == first {
             return Plan::Claim(Slot::Tick(first.tick), 1);
         }
-        let passed = ticks.before(last).unwrap_or(first);
-        return ticks.skip(first, passed, ticks.why(passed.due_ms));
+        // Record the earlier ticks as skipped first. The next evaluation claims the latest one.
+        let last_skipped = ticks.before(last).unwrap_or(first);
+        return ticks.skip(first, last_skipped, ticks.skip_reason(last_skipped.due_ms));
     }
-    // Another worker may still start it.
-    let over_ms = if next == last {
+    // This worker may not start the tick, but another one may until the deadline.
+    let deadline_ms = if next == last {
         start_by_ms(job, last.due_ms)
     } else {
-        first.due_ms + IN_TURN_MS
+        first.due_ms + CATCH_UP_WINDOW_MS
     };
-    if clock.now_ms > over_ms {
-        return ticks.skip(first, last, ticks.why(over_ms));
+    if clock.now_ms > deadline_ms {
+        return ticks.skip(first, last, ticks.skip_reason(deadline_ms));
     }
     let later = ticks.after(last.tick).filter(|_| job.spec.is_recurring);
-    let later_ms = later.map_or(u64::MAX, |later| later.due_ms + clock.delay_ms);
-    Plan::At(later_ms.min(over_ms.saturating_add(1)))
+    let later_ms = later.map_or(u64::MAX, |later| later.due_ms + clock.jitter_ms);
+    Plan::WaitUntil(later_ms.min(deadline_ms.saturating_add(1)))
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Due {
+struct DueTick {
     tick: Tick,
     due_ms: u64,
 }
 
-/// The ticks of a job, seen at one moment.
+/// The ticks of a job, evaluated at one instant.
 struct Ticks<'a> {
     job: &'a JobRow,
     schedule: &'a Schedule,
@@ -128,91 +127,94 @@ struct Ticks<'a> {
 }
 
 impl Ticks<'_> {
-    fn due(&self, tick: Tick) -> Option<Due> {
+    fn due(&self, tick: Tick) -> Option<DueTick> {
         let due_ms = self.schedule.due(tick)?.as_millisecond();
         let due_ms = u64::try_from(due_ms).ok()?;
-        Some(Due { tick, due_ms })
+        Some(DueTick { tick, due_ms })
     }
 
-    fn after(&self, tick: Tick) -> Option<Due> {
+    fn after(&self, tick: Tick) -> Option<DueTick> {
         self.due(self.schedule.next(tick)?)
     }
 
-    fn before(&self, due: Due) -> Option<Due> {
+    fn before(&self, due: DueTick) -> Option<DueTick> {
         self.due(self.schedule.previous(due.tick)?)
     }
 
-    /// The last tick that is due by then.
-    fn last_due(&self, ms: u64) -> Option<Due> {
+    /// Returns the last tick that is due by time `ms`.
+    fn last_due(&self, ms: u64) -> Option<DueTick> {
         self.due(self.schedule.last_due(timestamp(ms))?)
     }
 
-    /// This worker may start it.
-    fn may_start(&self, due: Due) -> bool {
-        // A tick is missed if no worker was there when it was due, unless the job says otherwise.
-        let may_wait = self.job.is_at_least_once() || self.job.spec.more.start_within_ms.is_some();
-        let was_there = due.due_ms + STARTING_MS >= self.clock.since_ms;
-        self.clock.now_ms <= start_by_ms(self.job, due.due_ms) && (may_wait || was_there)
+    /// Returns whether this worker may start the tick now.
+    fn may_start(&self, due: DueTick) -> bool {
+        // By default, an at-most-once tick is missed if no worker was running when it came due.
+        let may_wait =
+            self.job.is_at_least_once() || self.job.spec.extension.start_within_ms.is_some();
+        let was_running = due.due_ms + STARTUP_GRACE_MS >= self.clock.started_ms;
+        self.clock.now_ms <= start_by_ms(self.job, due.due_ms) && (may_wait || was_running)
     }
 
-    /// Until when the last execution kept later ticks from running, if they do not wait for its
-    /// end.
+    /// With `overlap: skip`, returns when the last execution ended. Ticks that were due before then
+    /// are skipped.
     fn busy_until_ms(&self) -> Option<u64> {
-        if self.job.spec.more.overlap != Overlap::Skip {
+        if self.job.spec.extension.overlap != Overlap::Skip {
             return None;
         }
         last_end_ms(self.job)
     }
 
-    /// Why a tick had not started by this time.
-    fn why(&self, by_ms: u64) -> Why {
+    /// Returns the reason that a tick had not started by `by_ms`.
+    fn skip_reason(&self, by_ms: u64) -> SkipReason {
         let has_begun = self.job.last_run().is_some_and(|run| run.at_ms <= by_ms);
         let was_busy = has_begun && last_end_ms(self.job) > Some(by_ms);
-        if self.job.spec.runs_alone() && was_busy {
-            Why::Overlap
+        if self.job.spec.is_exclusive() && was_busy {
+            SkipReason::Overlap
         } else {
-            Why::Late
+            SkipReason::Late
         }
     }
 
-    fn skip(&self, first: Due, last: Due, why: Why) -> Plan {
+    fn skip(&self, first: DueTick, last: DueTick, reason: SkipReason) -> Plan {
         let mut ticks = 1;
-        let mut at = first;
-        while at.tick < last.tick
-            && ticks < COUNTED_MAX
-            && let Some(next) = self.after(at.tick)
+        let mut current = first;
+        while current.tick < last.tick
+            && ticks < SKIPPED_COUNT_MAX
+            && let Some(next) = self.after(current.tick)
         {
-            (at, ticks) = (next, ticks + 1);
+            (current, ticks) = (next, ticks + 1);
         }
         Plan::Skip(SkippedTicks {
             first: first.tick,
             last: last.tick,
             ticks,
-            why,
+            reason,
         })
     }
 }
 
-/// By when a tick must have started, in milliseconds since 1970.
+/// Returns the start deadline of a tick, in Unix milliseconds.
 pub(super) fn start_by_ms(job: &JobRow, due_ms: u64) -> u64 {
-    if let Some(within_ms) = job.spec.more.start_within_ms {
+    if let Some(within_ms) = job.spec.extension.start_within_ms {
         return due_ms.saturating_add(within_ms);
     }
     if job.is_at_least_once() {
         return u64::MAX;
     }
-    // A tick that had to wait for the last execution is not late yet.
-    let waited_until_ms = match job.spec.more.overlap {
+    // Time spent waiting for the previous execution does not count as lateness.
+    let waited_until_ms = match job.spec.extension.overlap {
         Overlap::Forbid => last_end_ms(job).unwrap_or(0),
         Overlap::Allow | Overlap::Skip => 0,
     };
-    due_ms.max(waited_until_ms).saturating_add(LATE_MS_MAX)
+    due_ms
+        .max(waited_until_ms)
+        .saturating_add(DEFAULT_START_WITHIN_MS)
 }
 
-/// When the last execution ended, in milliseconds since 1970.
+/// Returns when the last execution ended, in Unix milliseconds.
 fn last_end_ms(job: &JobRow) -> Option<u64> {
     let run = job.last_run()?;
-    Some(run.at_ms.saturating_add(run.end.as_ref()?.took_ms))
+    Some(run.at_ms.saturating_add(run.end.as_ref()?.duration_ms))
 }
 
 #[cfg(test)]

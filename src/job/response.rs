@@ -1,4 +1,5 @@
-//! What an HTTP answer that is no success says: why, and when to call again.
+//! Converts the HTTP response of a job's call into an attempt result: the captured body and the
+//! retry decision (status class and `Retry-After`).
 
 use std::time::Duration;
 
@@ -9,19 +10,20 @@ use reqwest::header::{CONTENT_TYPE, RETRY_AFTER};
 use reqwest::{Response, StatusCode};
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::outcome::{EndedExecution, Tail};
+use super::outcome::{AttemptResult, OutputTail};
 use crate::engine::state_machine::job::Retry;
 use crate::engine::state_machine::task::Outcome;
 
-/// How much is read of a response, in bytes, and for how long.
+/// Limits on reading the body of an error response.
 const RESPONSE_BYTES_MAX: usize = 64 * 1024;
-const RESPONSE_WITHIN: Duration = Duration::from_secs(5);
+const RESPONSE_READ_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The longest pause that a server can ask for, in milliseconds: a day.
-const PAUSE_MS_MAX: u64 = 24 * 60 * 60 * 1_000;
+/// Upper bound on the `Retry-After` that a server can request: one day.
+const RETRY_AFTER_MS_MAX: u64 = 24 * 60 * 60 * 1_000;
 
-/// What the answer says beside its status. `reason` says what the status means for the call.
-pub(super) async fn failed(response: Response, reason: String) -> EndedExecution {
+/// Builds the result of a failed call from `reason`, which describes the status, and the response's
+/// body and `Retry-After`.
+pub(super) async fn read_failure(response: Response, reason: String) -> AttemptResult {
     let status = response.status();
     let header = |name| {
         let value = response.headers().get(name);
@@ -30,47 +32,49 @@ pub(super) async fn failed(response: Response, reason: String) -> EndedExecution
             .unwrap_or("")
             .to_owned()
     };
-    let (pause, kind) = (header(RETRY_AFTER), header(CONTENT_TYPE));
-    let body = read(response).await;
-    let body = if kind.contains("html") {
-        without_tags(&body)
+    let (retry_after, content_type) = (header(RETRY_AFTER), header(CONTENT_TYPE));
+    let body = read_body(response).await;
+    let body = if content_type.contains("html") {
+        strip_html_tags(&body)
     } else {
         body
     };
-    EndedExecution {
-        retry: retry(status, &pause, Timestamp::now()),
-        ..EndedExecution::failed(reason).saying(&body)
+    AttemptResult {
+        retry: retry_decision(status, &retry_after, Timestamp::now()),
+        ..AttemptResult::failed(reason).with_output(&body)
     }
 }
 
-/// What an answer of success says. It is read to its end, because some servers stop their work when
-/// nobody listens. If that takes too long, it has succeeded all the same.
-pub(super) async fn succeeded(mut response: Response, until: Instant) -> EndedExecution {
-    let kind = response.headers().get(CONTENT_TYPE);
-    let kind = kind.and_then(|kind| kind.to_str().ok()).unwrap_or("text");
+/// Reads a successful response to its end, because some servers abort their work when the client
+/// disconnects. The call counts as successful even if the body is incomplete at `deadline`.
+pub(super) async fn read_success(mut response: Response, deadline: Instant) -> AttemptResult {
+    let content_type = response.headers().get(CONTENT_TYPE);
+    let content_type = content_type
+        .and_then(|content_type| content_type.to_str().ok())
+        .unwrap_or("text");
     let is_text = ["text", "json", "xml"]
         .iter()
-        .any(|text| kind.contains(text));
-    let is_html = kind.contains("html");
-    let mut tail = Tail::default();
-    let listen = async {
+        .any(|text| content_type.contains(text));
+    let is_html = content_type.contains("html");
+    let mut tail = OutputTail::default();
+    let drain = async {
         while let Ok(Some(chunk)) = response.chunk().await {
             if is_text {
                 tail.push(&chunk);
             }
         }
     };
-    let _ = timeout_at(until, listen).await;
-    let ended = EndedExecution::from(Outcome::SUCCESS);
+    let _ = timeout_at(deadline, drain).await;
+    let result = AttemptResult::from(Outcome::SUCCESS);
     if is_html {
-        ended.saying(&without_tags(tail.as_bytes()))
+        result.with_output(&strip_html_tags(tail.as_bytes()))
     } else {
-        ended.saying(tail.as_bytes())
+        result.with_output(tail.as_bytes())
     }
 }
 
-/// Reads what is there soon enough, and is not too long.
-async fn read(mut response: Response) -> Vec<u8> {
+/// Reads the body until it ends, reaches `RESPONSE_BYTES_MAX` or times out.
+async fn read_body(mut response: Response) -> Vec<u8> {
     let mut body = Vec::new();
     let reading = async {
         while body.len() < RESPONSE_BYTES_MAX
@@ -79,58 +83,64 @@ async fn read(mut response: Response) -> Vec<u8> {
             body.extend_from_slice(&chunk);
         }
     };
-    // What has arrived by then is enough.
-    let _ = timeout(RESPONSE_WITHIN, reading).await;
+    // On timeout, keep the partial body.
+    let _ = timeout(RESPONSE_READ_TIMEOUT, reading).await;
     body
 }
 
-/// When to call again, if that is not as usual. A call that the server calls wrong stays wrong, and
-/// a redirect that was not followed stays where it is.
-fn retry(status: StatusCode, pause: &str, now: Timestamp) -> Option<Retry> {
-    let is_for_now = matches!(
+/// Returns the retry decision that a response implies, or `None` to use the job's backoff. Client
+/// errors and unfollowed redirects are permanent, except for 408, 425 and 429.
+fn retry_decision(status: StatusCode, retry_after: &str, now: Timestamp) -> Option<Retry> {
+    let is_transient = matches!(
         status,
         StatusCode::REQUEST_TIMEOUT | StatusCode::TOO_EARLY | StatusCode::TOO_MANY_REQUESTS
     );
-    if (status.is_client_error() || status.is_redirection()) && !is_for_now {
+    if (status.is_client_error() || status.is_redirection()) && !is_transient {
         return Some(Retry::Never);
     }
-    let pause_ms = pause_ms(pause, now)?;
-    Some(Retry::After { pause_ms })
+    let pause_ms = parse_retry_after_ms(retry_after, now)?;
+    Some(Retry::After { delay_ms: pause_ms })
 }
 
-/// Returns the pause that a response asks for in `Retry-After`, or zero.
+/// Returns the delay that a response requests in `Retry-After`, or zero.
 pub(super) fn retry_after(response: &Response) -> Duration {
     let header = response.headers().get(RETRY_AFTER);
-    let pause = header.and_then(|value| pause_ms(value.to_str().ok()?, Timestamp::now()));
-    Duration::from_millis(pause.unwrap_or(0))
+    let delay_ms =
+        header.and_then(|value| parse_retry_after_ms(value.to_str().ok()?, Timestamp::now()));
+    Duration::from_millis(delay_ms.unwrap_or(0))
 }
 
-fn pause_ms(retry_after: &str, now: Timestamp) -> Option<u64> {
-    let pause_ms = match retry_after.parse::<u64>() {
+fn parse_retry_after_ms(retry_after: &str, now: Timestamp) -> Option<u64> {
+    let delay_ms = match retry_after.parse::<u64>() {
         Ok(seconds) => seconds.saturating_mul(1_000),
-        Err(_) => u64::try_from(date(retry_after)?.as_millisecond() - now.as_millisecond()).ok()?,
+        Err(_) => {
+            u64::try_from(parse_http_date(retry_after)?.as_millisecond() - now.as_millisecond())
+                .ok()?
+        }
     };
-    Some(pause_ms.min(PAUSE_MS_MAX))
+    Some(delay_ms.min(RETRY_AFTER_MS_MAX))
 }
 
-/// The three forms of RFC 9110, section 5.6.7.
-fn date(text: &str) -> Option<Timestamp> {
-    let old_forms = ["%A, %d-%b-%y %H:%M:%S GMT", "%a %b %e %H:%M:%S %Y"];
-    let old = || {
-        let mut parsed = old_forms.iter().map(|form| strtime::parse(form, text));
+/// Parses an HTTP date in any of the three formats of RFC 9110, section 5.6.7.
+fn parse_http_date(text: &str) -> Option<Timestamp> {
+    let obsolete_formats = ["%A, %d-%b-%y %H:%M:%S GMT", "%a %b %e %H:%M:%S %Y"];
+    let parse_obsolete = || {
+        let mut parsed = obsolete_formats
+            .iter()
+            .map(|form| strtime::parse(form, text));
         let at = parsed.find_map(Result::ok)?.to_datetime().ok()?;
         TimeZone::UTC.to_timestamp(at).ok()
     };
-    rfc2822::parse(text).map_or_else(|_| old(), |at| Some(at.timestamp()))
+    rfc2822::parse(text).map_or_else(|_| parse_obsolete(), |at| Some(at.timestamp()))
 }
 
-fn without_tags(html: &[u8]) -> Vec<u8> {
-    let mut is_tag = false;
+fn strip_html_tags(html: &[u8]) -> Vec<u8> {
+    let mut in_tag = false;
     let text = html.iter().map(|byte| {
-        is_tag |= *byte == b'<';
-        let shown = if is_tag { b' ' } else { *byte };
-        is_tag &= *byte != b'>';
-        shown
+        in_tag |= *byte == b'<';
+        let replacement = if in_tag { b' ' } else { *byte };
+        in_tag &= *byte != b'>';
+        replacement
     });
     text.collect()
 }
@@ -140,10 +150,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn server_says_when_to_call_again_or_never() {
+    fn status_and_retry_after_determine_retry() {
         let now = "2015-10-21T07:27:00Z".parse().unwrap();
-        let after = |pause_ms| Some(Retry::After { pause_ms });
-        for (status, pause, expected) in [
+        let after = |pause_ms| Some(Retry::After { delay_ms: pause_ms });
+        for (status, retry_after, expected) in [
             (503, "", None),
             (503, "120", after(120_000)),
             (429, "1", after(1_000)),
@@ -152,7 +162,7 @@ mod tests {
             (503, "Wed Oct 21 07:28:00 2015", after(60_000)),
             (503, "Wed, 21 Oct 2015 07:26:00 GMT", None),
             (503, "99999999999999999999", None),
-            (503, "9999999", after(PAUSE_MS_MAX)),
+            (503, "9999999", after(RETRY_AFTER_MS_MAX)),
             (503, "soon", None),
             (408, "", None),
             (400, "1", Some(Retry::Never)),
@@ -160,14 +170,18 @@ mod tests {
             (302, "1", Some(Retry::Never)),
         ] {
             let status = StatusCode::from_u16(status).unwrap();
-            assert_eq!(retry(status, pause, now), expected, "{status} {pause}");
+            assert_eq!(
+                retry_decision(status, retry_after, now),
+                expected,
+                "{status} {retry_after}"
+            );
         }
     }
 
     #[test]
-    fn page_of_an_error_is_shown_without_its_tags() {
+    fn html_error_page_is_stripped_of_tags() {
         let page = b"<html><h1>503 Unavailable</h1><hr>nginx</html>";
-        let ended = EndedExecution::failed("x").saying(&without_tags(page));
-        assert_eq!(ended.said, "503 Unavailable nginx");
+        let result = AttemptResult::failed("x").with_output(&strip_html_tags(page));
+        assert_eq!(result.output, "503 Unavailable nginx");
     }
 }

@@ -1,4 +1,4 @@
-//! How a job stands, and what became of its executions.
+//! The public status of a job and its executions.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -10,22 +10,23 @@ use super::document::{self, AT_LEAST_ONCE, AT_MOST_ONCE, JobDocument};
 use super::execution::{Execution, State};
 use super::new_job::JobError;
 use super::schedule::{Schedule, timestamp};
-use super::view::{JobView, RunView, reason_of_skip, time, to_json};
+use super::view::{JobView, RunView, describe_skip, format_time, to_json};
 use super::{duration, headers, webhook};
-use crate::engine::protocol::{JobMore, JobSeen, JobWorkers};
-use crate::engine::server::SILENT_MS;
+use crate::engine::protocol::{JobDetails, JobWorkers, ObservedJob};
+use crate::engine::server::LIVENESS_TIMEOUT_MS;
 use crate::engine::state_machine::job::{
     self, Action, ExecutionEnd, ExecutionPhase, ExecutionResult, JobId, JobSpec, NO_TIMEOUT_MS,
-    NotificationRow, Overlap, Slot, Tick, Why,
+    NotificationRow, Overlap, SkipReason, Slot, Tick,
 };
 use crate::engine::state_machine::task::{Outcome, Policy};
 use crate::id::Version;
 
-/// The most executions that a job shows at once.
+/// The number of executions that count as recent.
 const RECENT_MAX: usize = 10;
 
-/// A tick that was taken so much before it was due was taken by a wrong clock, in milliseconds.
-const AHEAD_MS: i64 = 60_000;
+/// If the last claimed tick is further in the future than this, it was claimed under a skewed
+/// clock.
+const CLOCK_AHEAD_THRESHOLD_MS: i64 = 60_000;
 
 /// A time at which a job runs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -33,26 +34,26 @@ const AHEAD_MS: i64 = 60_000;
 pub struct NextRun {
     /// The date and time in the job's own time zone.
     pub tick: Tick,
-    /// When that is.
+    /// The instant at which the tick is due.
     pub at: SystemTime,
 }
 
-/// How a job stands, as of now. All times are by the leader's clock.
+/// A snapshot of a job. All times are by the leader's clock.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Status {
-    seen: JobSeen,
-    /// What belongs to it beside its row. A list of jobs has nothing of it.
-    more: JobMore,
+    snapshot: ObservedJob,
+    /// The data stored beside the job's row. Empty in listings.
+    details: JobDetails,
     notification_error: Option<String>,
-    /// Why no worker runs it.
-    no_worker: Option<String>,
+    /// The explanation if no worker can run the job.
+    no_worker_note: Option<String>,
     now: Timestamp,
 }
 
 impl Status {
-    pub(super) fn new(seen: JobSeen, workers: &JobWorkers, namespace: &str) -> Self {
-        let program = seen.job.spec.program();
-        let no_worker = match (workers.can_run(program), program) {
+    pub(super) fn new(snapshot: ObservedJob, workers: &JobWorkers, namespace: &str) -> Self {
+        let program = snapshot.job.spec.program();
+        let no_worker_note = match (workers.can_run(program), program) {
             (true, _) => None,
             (false, Some(program)) if workers.count > 0 => Some(format!(
                 "no worker allows {program}: start a voter with `once serve --jobs {namespace} \
@@ -63,19 +64,20 @@ impl Status {
             )),
         };
         Self {
-            seen,
-            more: JobMore::default(),
+            snapshot,
+            details: JobDetails::default(),
             notification_error: None,
-            no_worker,
+            no_worker_note,
             now: timestamp(workers.now_ms),
         }
     }
 
-    pub(super) fn with_more(self, more: JobMore) -> Self {
-        Self { more, ..self }
+    pub(super) fn with_details(self, details: JobDetails) -> Self {
+        Self { details, ..self }
     }
 
-    /// Takes the error of a queued notification. Of several, the most severe kind comes first.
+    /// Records the error of a queued notification. The first error is kept, and the queue lists the
+    /// most severe kind first.
     pub(super) fn add_notification(&mut self, queued: &NotificationRow) {
         let Some(error) = &queued.error else { return };
         let next = match queued.retry {
@@ -93,82 +95,83 @@ impl Status {
         self.notification_error.as_deref()
     }
 
-    /// It was just made of this document.
+    /// Copies `onFailure` from the document that was just committed.
     pub(super) fn with_on_failure(mut self, document: &JobDocument) -> Self {
-        self.more.on_failure.clone_from(&document.on_failure);
+        self.details.on_failure.clone_from(&document.on_failure);
         self
     }
 
     pub(super) fn has_on_failure(&self) -> bool {
-        self.more.on_failure.is_some()
+        self.details.on_failure.is_some()
     }
 
-    /// Its number. No other job ever has it.
+    /// Returns the job's ID, which is never reused.
     pub fn id(&self) -> JobId {
-        self.seen.job.id
+        self.snapshot.job.id
     }
 
-    /// Its name, if it has one.
+    /// Returns the job's name, if it has one.
     pub fn name(&self) -> Option<&str> {
-        self.seen.job.spec.name()
+        self.snapshot.job.spec.name()
     }
 
-    /// Whether it is the job that this document describes, whenever it was made.
-    pub(super) fn is_made_of(&self, spec: &JobSpec) -> bool {
-        let known = &self.seen.job.spec;
+    /// Returns whether the job has this spec, ignoring when it was created.
+    pub(super) fn matches_spec(&self, spec: &JobSpec) -> bool {
+        let current = &self.snapshot.job.spec;
         let mut spec = spec.clone();
-        spec.base.after = known.after;
-        **known == spec
+        spec.base.after = current.after;
+        **current == spec
     }
 
-    /// The same, with what is done when it fails.
-    pub(super) fn is_all_of(&self, document: &JobDocument) -> bool {
-        self.is_made_of(&document.spec) && self.more.on_failure == document.on_failure
+    /// Returns whether the job has this document's spec and `onFailure`.
+    pub(super) fn matches_document(&self, document: &JobDocument) -> bool {
+        self.matches_spec(&document.spec) && self.details.on_failure == document.on_failure
     }
 
     pub(super) fn zone(&self) -> TimeZone {
-        // A name that this build does not know is not scheduled here either.
-        TimeZone::get(&self.seen.job.spec.zone).unwrap_or(TimeZone::UTC)
+        // The fallback only affects display: this build does not schedule a job whose zone it does
+        // not know.
+        TimeZone::get(&self.snapshot.job.spec.zone).unwrap_or(TimeZone::UTC)
     }
 
-    /// `None` if this build cannot read it.
+    /// Returns the parsed schedule, or `None` if this build cannot parse it.
     pub(super) fn schedule(&self) -> Option<Schedule> {
-        Schedule::of(&self.seen.job.spec).ok()
+        Schedule::from_spec(&self.snapshot.job.spec).ok()
     }
 
-    /// The job is paused: it does not run until somebody resumes it.
+    /// Returns whether the job is paused. Its ticks do not run until it is resumed.
     pub fn is_paused(&self) -> bool {
-        self.seen.job.is_paused
+        self.snapshot.job.is_paused
     }
 
-    /// The job was to run once, and has run or was missed.
+    /// Returns whether a non-recurring job has run or missed its tick.
     pub fn is_over(&self) -> bool {
-        self.seen.job.is_over
+        self.snapshot.job.is_exhausted
     }
 
-    /// The time zone of its schedule: a name of the IANA database.
+    /// Returns the IANA name of the schedule's time zone.
     pub fn timezone(&self) -> &str {
-        &self.seen.job.spec.zone
+        &self.snapshot.job.spec.zone
     }
 
-    /// It runs again and again. If not, it runs once.
+    /// Returns whether the job repeats instead of running once.
     pub fn is_recurring(&self) -> bool {
-        self.seen.job.spec.is_recurring
+        self.snapshot.job.spec.is_recurring
     }
 
-    /// When it runs next, so many times at most. Never, if it is paused or over.
-    pub fn next_runs(&self, at_most: usize) -> Vec<NextRun> {
-        let job = &self.seen.job;
-        let at_most = match (job.is_paused || job.is_over, job.spec.is_recurring) {
+    /// Returns up to `limit` upcoming runs, or none if the job is paused or over.
+    pub fn next_runs(&self, limit: usize) -> Vec<NextRun> {
+        let job = &self.snapshot.job;
+        let limit = match (job.is_paused || job.is_exhausted, job.spec.is_recurring) {
             (true, _) => 0,
-            (false, true) => at_most,
-            (false, false) => at_most.min(1),
+            (false, true) => limit,
+            (false, false) => limit.min(1),
         };
         let Some(schedule) = self.schedule() else {
             return Vec::new();
         };
-        let now = schedule.tick_at(self.now).unwrap_or(job.last);
-        let upcoming = schedule.upcoming(job.last.max(now)).take(at_most);
+        let now = schedule.tick_at(self.now).unwrap_or(job.last_tick);
+        let upcoming = schedule.upcoming(job.last_tick.max(now)).take(limit);
         let runs = upcoming.map_while(|(tick, at)| {
             let at = at.try_into().ok()?;
             Some(NextRun { tick, at })
@@ -176,11 +179,11 @@ impl Status {
         runs.collect()
     }
 
-    /// Why nothing happens, though it is scheduled: there is no worker, a clock was wrong, or the
-    /// only time of the job passed while it was paused.
+    /// Explains why a scheduled job is not running: it has no worker, a clock was ahead, or its
+    /// only tick passed while it was paused.
     pub fn note(&self) -> Option<String> {
-        let job = &self.seen.job;
-        if job.is_paused || job.is_over {
+        let job = &self.snapshot.job;
+        if job.is_paused || job.is_exhausted {
             return None;
         }
         let Some(schedule) = self.schedule() else {
@@ -188,92 +191,106 @@ impl Status {
         };
         if self.is_ahead(&schedule) {
             return Some(format!(
-                "a clock was ahead, and all ticks up to {} have run already: `once jobs resume {}` goes on \
-                 from now",
-                job.last, job.id
+                "a clock was ahead, and all ticks up to {} have run already: `once jobs resume \
+                 {}` goes on from now",
+                job.last_tick, job.id
             ));
         }
-        let is_idle = job.requested().is_none() && job.open().next().is_none();
-        if is_idle && schedule.next(job.last).is_none() {
+        let is_idle =
+            job.pending_manual_run().is_none() && job.active_executions().next().is_none();
+        if is_idle && schedule.next(job.last_tick).is_none() {
             let id = job.id;
             return Some(format!(
                 "its only time has passed: run it with `once jobs run-now {id}`, or delete it"
             ));
         }
-        self.no_worker.clone()
+        self.no_worker_note.clone()
     }
 
-    /// Ticks have run that are due much later: a clock was wrong.
+    /// Returns whether ticks far in the future have already run, which means that a clock was
+    /// ahead.
     fn is_ahead(&self, schedule: &Schedule) -> bool {
-        let due = schedule.due(self.seen.job.last);
-        due.is_some_and(|due| due.as_millisecond() - self.now.as_millisecond() > AHEAD_MS)
+        let due = schedule.due(self.snapshot.job.last_tick);
+        due.is_some_and(|due| {
+            due.as_millisecond() - self.now.as_millisecond() > CLOCK_AHEAD_THRESHOLD_MS
+        })
     }
 
-    /// What this job becomes with the spec of another document. Refused if its only tick is over.
-    pub(super) fn changed_to(&self, spec: &JobSpec) -> Result<JobSpec, JobError> {
-        let has_same = !self.is_over() && self.seen.job.spec.has_schedule_of(spec);
-        let mut changed = if has_same {
-            // A tick of this schedule may still wait for a worker or for a retry.
+    /// Returns the spec to store when the job is updated to `spec`. Fails if a new schedule's only
+    /// tick has passed.
+    pub(super) fn updated_spec(&self, spec: &JobSpec) -> Result<JobSpec, JobError> {
+        let has_same_schedule = !self.is_over() && self.snapshot.job.spec.has_same_schedule(spec);
+        let mut changed = if has_same_schedule {
+            // Skip the checks for new schedules: a past tick may still be waiting for a worker or a
+            // retry.
             spec.clone()
         } else {
-            document::made_at(spec, self.now)?
+            document::spec_created_at(spec, self.now)?
         };
-        changed.base.after = self.goes_on_after(spec).unwrap_or(changed.after);
-        // The job would go on after the tick that is open: in the new zone, that can be hours away.
-        // And a retry would have another key.
-        let has_retries = self.seen.job.is_at_least_once();
-        let is_in_the_way = |open: &job::ExecutionRow| match open.slot {
+        changed.base.after = self.continues_after(spec).unwrap_or(changed.after);
+        // An open tick can block a change of zone. The job would continue after that tick, which
+        // may be hours away in the new zone, and a retry would get a different idempotency key.
+        let has_retries = self.snapshot.job.is_at_least_once();
+        let blocks_zone_change = |open: &job::ExecutionRow| match open.slot {
             Slot::Tick(tick) => has_retries || tick > changed.after,
             Slot::Now(_) => false,
         };
-        if spec.zone != self.seen.job.spec.zone && self.seen.job.open().any(is_in_the_way) {
+        if spec.zone != self.snapshot.job.spec.zone
+            && self
+                .snapshot
+                .job
+                .active_executions()
+                .any(blocks_zone_change)
+        {
             return Err(JobError {
                 field: "timezone".into(),
-                message: "the job runs now, or waits for a retry: pause it, and try again when the run has \
-                          ended; resume it if it waits for a retry"
-                    .into(),
+                message:
+                    "the job runs now, or waits for a retry: pause it, and try again when the \
+                     run has ended; resume it if it waits for a retry"
+                        .into(),
             });
         }
         Ok(changed)
     }
 
-    /// The tick after which the job goes on, if it has this spec from now on. No tick runs twice,
-    /// unless a clock was ahead.
-    fn goes_on_after(&self, spec: &JobSpec) -> Option<Tick> {
-        let (schedule, job) = (Schedule::of(spec).ok()?, &self.seen.job);
+    /// Returns the tick after which the job continues under `spec`. No tick runs twice, unless a
+    /// clock was ahead.
+    fn continues_after(&self, spec: &JobSpec) -> Option<Tick> {
+        let (schedule, job) = (Schedule::from_spec(spec).ok()?, &self.snapshot.job);
         let now = schedule.tick_at(self.now)?;
         if spec.zone == job.spec.zone && !self.is_ahead(&schedule) {
-            Some(now.max(job.last))
+            Some(now.max(job.last_tick))
         } else {
             Some(now)
         }
     }
 
-    /// The same for the spec that it has.
+    /// Returns the tick after which the job continues when it is resumed.
     pub(super) fn resumes_after(&self) -> Option<Tick> {
-        self.goes_on_after(&self.seen.job.spec)
+        self.continues_after(&self.snapshot.job.spec)
     }
 
-    /// How its schedule was read, if that may be a surprise.
+    /// Explains how the schedule is interpreted, if that may be surprising.
     pub fn hint(&self) -> Option<String> {
-        Schedule::hint(&self.seen.job.spec.schedule)
+        Schedule::hint(&self.snapshot.job.spec.schedule)
     }
 
-    /// Where it changed last.
+    /// Returns the version of the job's last change.
     pub fn version(&self) -> Version {
-        self.seen.job.changed
+        self.snapshot.job.changed
     }
 
-    /// Its last executions, oldest first: up to 16. [`Jobs::executions`](super::Jobs::executions)
-    /// has more.
+    /// Returns up to 16 of the latest executions, oldest first. Use
+    /// [`Jobs::executions`](super::Jobs::executions) for older ones.
     pub fn history(&self) -> Vec<Execution> {
-        let executions = self.seen.job.executions.iter();
+        let executions = self.snapshot.job.executions.iter();
         executions
             .map(|execution| self.execution(execution))
             .collect()
     }
 
-    /// How many of these have failed since the last success.
+    /// Returns how many executions in [`history`](Self::history) have failed or been abandoned
+    /// since the last success.
     pub fn failures(&self) -> usize {
         let history = self.history().into_iter().rev();
         let since = history.take_while(|execution| execution.state != State::Succeeded);
@@ -282,35 +299,39 @@ impl Status {
             .count()
     }
 
-    /// What is wrong: the last run that has ended or failed counts. While a job runs again, its
-    /// trouble stays.
+    /// Returns the state of the latest execution with a finished attempt, unless it succeeded. A
+    /// failure therefore stays visible while the job runs again.
     pub fn trouble(&self) -> Option<State> {
         let history = self.history();
         let mut latest = history.iter().rev().take(RECENT_MAX);
-        let is_tried = |run: &&Execution| run.state != State::Running || run.retries > 0;
-        match latest.find(is_tried)?.state {
+        let has_finished_attempt =
+            |run: &&Execution| run.state != State::Running || run.retries > 0;
+        match latest.find(has_finished_attempt)?.state {
             State::Succeeded => None,
             State::Running => Some(State::Retrying),
-            wrong => Some(wrong),
+            state => Some(state),
         }
     }
 
-    /// One that the job itself has no room for any more. Nobody tries it again, even if the job has
-    /// more retries now.
-    pub(super) fn past_execution(&self, execution: &job::ExecutionRow) -> Execution {
-        let mut past = self.execution(execution);
-        if past.state == State::Retrying {
-            past.state = State::Failed;
+    /// Converts an archived execution. It is never retried, even if the job now allows more
+    /// retries.
+    pub(super) fn archived_execution(&self, execution: &job::ExecutionRow) -> Execution {
+        let mut archived = self.execution(execution);
+        if archived.state == State::Retrying {
+            archived.state = State::Failed;
         }
-        past
+        archived
     }
 
     fn execution(&self, execution: &job::ExecutionRow) -> Execution {
-        let job = &self.seen.job;
-        let silent = self.seen.silent_ms.iter();
-        let is_silent = |(slot, ms): &(Slot, u64)| *slot == execution.slot && *ms >= SILENT_MS;
+        let job = &self.snapshot.job;
+        let heartbeat_ages = self.snapshot.heartbeat_ages_ms.iter();
+        let is_unresponsive =
+            |(slot, ms): &(Slot, u64)| *slot == execution.slot && *ms >= LIVENESS_TIMEOUT_MS;
         let state = match job.phase(execution) {
-            ExecutionPhase::Running if !job.is_at_least_once() && silent.clone().any(is_silent) => {
+            ExecutionPhase::Running
+                if !job.is_at_least_once() && heartbeat_ages.clone().any(is_unresponsive) =>
+            {
                 State::Abandoned
             }
             ExecutionPhase::Running => State::Running,
@@ -320,29 +341,31 @@ impl Status {
             ExecutionPhase::Missed => State::Missed,
             ExecutionPhase::Abandoned => State::Abandoned,
         };
-        const SILENT: &str = "the worker has stopped reporting";
-        let (error, missed) = match execution.end.as_ref().map(|end| &end.how) {
+        const UNRESPONSIVE: &str = "the worker has stopped reporting";
+        let (error, missed) = match execution.end.as_ref().map(|end| &end.result) {
             Some(
                 ExecutionResult::Ended(Outcome::Failed(failure))
                 | ExecutionResult::Failed { failure, .. },
             ) => (Some(failure.to_string()), 0),
-            Some(ExecutionResult::Expired | ExecutionResult::Abandoned) => (Some(SILENT.into()), 0),
-            Some(ExecutionResult::Skipped { ticks, why }) => {
-                (Some(reason_of_skip(*ticks, *why)), *ticks)
+            Some(ExecutionResult::Expired | ExecutionResult::Abandoned) => {
+                (Some(UNRESPONSIVE.into()), 0)
             }
-            Some(ExecutionResult::Missed) => (Some(reason_of_skip(1, Why::Late)), 1),
-            None if state == State::Abandoned => (Some(SILENT.into()), 0),
+            Some(ExecutionResult::Skipped { ticks, reason }) => {
+                (Some(describe_skip(*ticks, *reason)), *ticks)
+            }
+            Some(ExecutionResult::Missed) => (Some(describe_skip(1, SkipReason::Late)), 1),
+            None if state == State::Abandoned => (Some(UNRESPONSIVE.into()), 0),
             Some(ExecutionResult::Ended(Outcome::Succeeded { .. })) | None => (None, 0),
         };
-        let took = |end: &ExecutionEnd| Duration::from_millis(end.took_ms);
+        let duration_of = |end: &ExecutionEnd| Duration::from_millis(end.duration_ms);
         Execution {
             job: job.id,
             slot: execution.slot,
             state,
             retries: execution.attempt.saturating_sub(1),
             worker: execution.worker.clone(),
-            at: at(execution.at_ms),
-            duration: execution.end.as_ref().map(took),
+            at: system_time(execution.at_ms),
+            duration: execution.end.as_ref().map(duration_of),
             error,
             output: self.output(execution.version),
             missed,
@@ -350,22 +373,22 @@ impl Status {
         }
     }
 
-    /// What the execution has said that was claimed there.
+    /// Returns the output of the execution that was claimed at `version`.
     fn output(&self, version: Version) -> Option<String> {
-        let mut outputs = self.more.outputs.iter();
+        let mut outputs = self.details.outputs.iter();
         let output = outputs.find(|output| output.version == version);
         output.map(|output| output.text.clone())
     }
 
-    /// As JSON: the fields that it was created with, and how it stands.
+    /// Returns the job's definition and current state as JSON, in the format of the HTTP API.
     pub fn to_json(&self) -> Value {
         to_json(&self.view())
     }
 
     #[doc(hidden)]
     pub fn view(&self) -> JobView {
-        let (job, spec) = (&self.seen.job, &self.seen.job.spec);
-        let long = |ms: u64| duration::format(Duration::from_millis(ms));
+        let (job, spec) = (&self.snapshot.job, &self.snapshot.job.spec);
+        let format_ms = |ms: u64| duration::format(Duration::from_millis(ms));
         let (call, command) = match &spec.action {
             Action::Call(call) => (Some(call), None),
             Action::Command(argv) => (None, Some(argv.clone())),
@@ -379,7 +402,7 @@ impl Status {
             } => (
                 AT_LEAST_ONCE,
                 Some(retries_max),
-                Some(long(backoff_first_ms)),
+                Some(format_ms(backoff_first_ms)),
             ),
         };
         let history = self.history();
@@ -393,25 +416,25 @@ impl Status {
             timezone: spec.zone.clone(),
             api: call.map(|call| call.url.clone()),
             method: call.map(|call| call.method.clone()),
-            headers: call.map(|call| call.headers.iter().map(headers::show).collect()),
+            headers: call.map(|call| call.headers.iter().map(headers::masked).collect()),
             body: call.map(|call| call.body.clone()),
             command,
             kind,
             max_retry_count,
             retry_delay,
             is_recurring: spec.is_recurring,
-            timeout: (spec.timeout_ms != NO_TIMEOUT_MS).then(|| long(spec.timeout_ms)),
-            overlap: match spec.more.overlap {
+            timeout: (spec.timeout_ms != NO_TIMEOUT_MS).then(|| format_ms(spec.timeout_ms)),
+            overlap: match spec.extension.overlap {
                 Overlap::Allow if job.is_at_least_once() => "forbid",
                 Overlap::Allow => "allow",
                 Overlap::Forbid => "forbid",
                 Overlap::Skip => "skip",
             },
-            start_within: spec.more.start_within_ms.map(long),
-            on_failure: self.more.on_failure.as_ref().map(webhook::show),
-            created_by: job.made.by.clone(),
-            created_at: time(at(job.made.at_ms)),
-            state: match (job.is_over, job.is_paused) {
+            start_within: spec.extension.start_within_ms.map(format_ms),
+            on_failure: self.details.on_failure.as_ref().map(webhook::masked),
+            created_by: job.origin.by.clone(),
+            created_at: format_time(system_time(job.origin.at_ms)),
+            state: match (job.is_exhausted, job.is_paused) {
                 (true, _) => "OVER",
                 (false, true) => "PAUSED",
                 (false, false) => "SCHEDULED",
@@ -430,7 +453,7 @@ impl Status {
     }
 }
 
-fn at(ms: u64) -> SystemTime {
+fn system_time(ms: u64) -> SystemTime {
     let since_epoch = Duration::from_millis(ms);
     UNIX_EPOCH.checked_add(since_epoch).unwrap_or(UNIX_EPOCH)
 }

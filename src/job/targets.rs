@@ -1,4 +1,5 @@
-//! Where calls may go: a job is not to reach what only this machine can reach.
+//! Protection against server-side request forgery (SSRF): by default, jobs cannot call the worker's
+//! own machine or link-local addresses such as cloud metadata services.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
@@ -6,28 +7,30 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use reqwest::dns::{Addrs, Name, Resolve, Resolving};
 use url::{Host, Url};
 
-/// The metadata service of AWS by IPv6. By IPv4 it is link-local, as that of others.
+/// The IPv6 address of the AWS metadata service. Its IPv4 address is link-local, like those of
+/// other clouds.
 const AWS_METADATA: Ipv6Addr = Ipv6Addr::new(0xfd00, 0xec2, 0, 0, 0, 0, 0, 0x254);
 
-/// No machine has these addresses.
+/// Addresses reserved for documentation, which no machine has.
 const DOCUMENTATION_V4: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 1);
 const DOCUMENTATION_V6: Ipv6Addr = Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1);
 
 const REFUSED: &str = "jobs may not call this machine or link-local addresses; to allow this, \
                        start the voter with --allow-local-calls";
 
-/// Where calls may go from here.
+/// Decides which addresses calls may connect to.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Targets {
+pub(super) struct TargetFilter {
     pub(super) allow_local: bool,
 }
 
-impl Targets {
+impl TargetFilter {
     fn allows(self, addr: IpAddr) -> bool {
-        self.allow_local || !(is_local(addr) || is_own(addr))
+        self.allow_local || !(is_local(addr) || is_host_address(addr))
     }
 
-    /// Names are judged once they are resolved; an address never is.
+    /// Checks a URL with a literal IP address, which bypasses the resolver. Host names are checked
+    /// when they are resolved.
     pub(super) fn check(self, url: &Url) -> Result<(), String> {
         let addr = match url.host() {
             Some(Host::Ipv4(addr)) => IpAddr::V4(addr),
@@ -42,34 +45,37 @@ impl Targets {
     }
 }
 
-/// The client connects to the addresses that this returns, and asks for no others.
-impl Resolve for Targets {
+/// Filtering in the resolver prevents DNS rebinding, because the client connects only to the
+/// addresses returned here.
+impl Resolve for TargetFilter {
     fn resolve(&self, name: Name) -> Resolving {
-        let targets = *self;
+        let filter = *self;
         Box::pin(async move {
-            let found = tokio::net::lookup_host((name.as_str(), 0)).await?;
-            let allowed: Vec<SocketAddr> = found.filter(|addr| targets.allows(addr.ip())).collect();
+            let resolved = tokio::net::lookup_host((name.as_str(), 0)).await?;
+            let allowed: Vec<SocketAddr> =
+                resolved.filter(|addr| filter.allows(addr.ip())).collect();
             if allowed.is_empty() {
-                let refused = format!("cannot call {}: {REFUSED}", name.as_str());
-                return Err(io::Error::other(refused).into());
+                let message = format!("cannot call {}: {REFUSED}", name.as_str());
+                return Err(io::Error::other(message).into());
             }
             Ok(Box::new(allowed.into_iter()) as Addrs)
         })
     }
 }
 
-/// Only an address of this machine can be bound, unless the machine binds every address: some that
-/// share an address do. There, what is sent to an own address comes from it, too. Nothing is sent
-/// here.
-fn is_own(addr: IpAddr) -> bool {
+/// Returns whether `addr` belongs to this machine, without sending a packet.
+///
+/// Normally only a local address can be bound. Some machines that share an address allow binding
+/// any address. There, an address is local if the kernel selects it as the source for reaching it.
+fn is_host_address(addr: IpAddr) -> bool {
     let addr = addr.to_canonical();
-    let (any, of_nobody): (IpAddr, IpAddr) = match addr {
+    let (any, unassigned): (IpAddr, IpAddr) = match addr {
         IpAddr::V4(_) => (Ipv4Addr::UNSPECIFIED.into(), DOCUMENTATION_V4.into()),
         IpAddr::V6(_) => (Ipv6Addr::UNSPECIFIED.into(), DOCUMENTATION_V6.into()),
     };
-    let binds = |ip| UdpSocket::bind((ip, 0)).is_ok();
-    if !binds(of_nobody) {
-        return binds(addr);
+    let can_bind = |ip| UdpSocket::bind((ip, 0)).is_ok();
+    if !can_bind(unassigned) {
+        return can_bind(addr);
     }
     let source = UdpSocket::bind((any, 0)).and_then(|socket| {
         socket.connect((addr, 9))?;
@@ -101,11 +107,11 @@ fn is_local(addr: IpAddr) -> bool {
 mod tests {
     use super::*;
 
-    const CLOSED: Targets = Targets { allow_local: false };
-    const OPEN: Targets = Targets { allow_local: true };
+    const CLOSED: TargetFilter = TargetFilter { allow_local: false };
+    const OPEN: TargetFilter = TargetFilter { allow_local: true };
 
     #[test]
-    fn local_addresses_are_refused_however_they_are_written() {
+    fn local_addresses_are_refused_in_any_notation() {
         for url in [
             "http://127.0.0.1/",
             "http://127.1/",
@@ -121,8 +127,8 @@ mod tests {
             "http://[fd00:ec2::254]/",
         ] {
             let url = url.parse().unwrap();
-            let refused = CLOSED.check(&url).unwrap_err();
-            assert!(refused.contains("--allow-local-calls"), "{refused}");
+            let error = CLOSED.check(&url).unwrap_err();
+            assert!(error.contains("--allow-local-calls"), "{error}");
             assert_eq!(OPEN.check(&url), Ok(()));
         }
         for url in ["http://10.0.0.1/", "http://[2001:db8::1]/", "http://x/"] {
@@ -130,20 +136,20 @@ mod tests {
         }
     }
 
-    /// The attack: a service of the worker's machine that listens on all addresses.
+    /// A job must not reach a service on the worker's machine that listens on all interfaces.
     #[test]
-    fn only_addresses_of_this_machine_are_its_own() {
-        assert!(is_own("127.0.0.1".parse().unwrap()));
-        // Kept for documentation: no machine has them. Nothing is sent there.
-        assert!(!is_own("192.0.2.1".parse().unwrap()));
-        assert!(!is_own("2001:db8::1".parse().unwrap()));
+    fn only_this_machines_addresses_are_host_addresses() {
+        assert!(is_host_address("127.0.0.1".parse().unwrap()));
+        // Reserved for documentation, so no machine has them. No packet is sent.
+        assert!(!is_host_address("192.0.2.1".parse().unwrap()));
+        assert!(!is_host_address("2001:db8::1".parse().unwrap()));
     }
 
     #[tokio::test]
-    async fn name_of_this_machine_is_refused_once_it_is_resolved() {
+    async fn localhost_is_refused_after_resolution() {
         let name = || "localhost".parse::<Name>().unwrap();
-        let refused = CLOSED.resolve(name()).await.err().unwrap();
-        assert!(refused.to_string().contains("--allow-local-calls"));
+        let error = CLOSED.resolve(name()).await.err().unwrap();
+        assert!(error.to_string().contains("--allow-local-calls"));
         assert!(OPEN.resolve(name()).await.unwrap().count() > 0);
     }
 }

@@ -1,92 +1,91 @@
-//! What workers do with a slot of a job: claim it, say that they are at it, and how it ended.
+//! The worker's protocol for one slot of a job: claim, heartbeat, and record the outcome.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::leader::{JobStepped, JobsLeader};
-use super::outcome::EndedExecution;
+use super::leader::{JobsClient, StepResponse};
+use super::outcome::AttemptResult;
 use super::{JobId, JobsError, Slot};
-use crate::engine::client::NoAnswer;
-use crate::engine::protocol::{JobsAnswer, JobsQuery};
+use crate::engine::client::RequestError;
+use crate::engine::protocol::{JobsQuery, JobsResponse};
 use crate::engine::state_machine::job::{
     self as machine, ExecutionRow, JobReply, JobRow, JobStep, SkippedTicks,
 };
 use crate::engine::state_machine::task::{ClaimId, Outcome};
 use crate::id::Version;
 
-/// One job, for a worker.
+/// A worker's handle to one job.
 #[derive(Clone)]
 pub(crate) struct WorkerJob {
-    leader: JobsLeader,
+    client: JobsClient,
     id: JobId,
 }
 
-/// The answer to a claim.
+/// The result of a claim.
 #[derive(Debug)]
-pub(crate) enum ClaimedTick {
-    /// Run it, once, and say how it ended.
-    Here(ExecutionRow, Arc<machine::JobRow>),
-    /// It is not to be run here: somebody else has it, or it was taken, or the job was paused or
-    /// is gone.
-    Elsewhere(Option<Arc<machine::JobRow>>),
-    /// The last attempt has failed, and the next may be claimed after this pause.
+pub(crate) enum ClaimResult {
+    /// The caller owns the attempt, and must run it once and record its outcome.
+    Won(ExecutionRow, Arc<machine::JobRow>),
+    /// The caller must not run it: the slot is owned or finished, or the job was paused or deleted.
+    Lost(Option<Arc<machine::JobRow>>),
+    /// The last attempt failed, and the next one may be claimed after this delay.
     RetryAfter(Duration),
 }
 
 impl WorkerJob {
-    pub(super) fn new(leader: JobsLeader, id: JobId) -> Self {
-        Self { leader, id }
+    pub(super) fn new(client: JobsClient, id: JobId) -> Self {
+        Self { client, id }
     }
 
-    /// Claims an attempt at a slot, the first being 1. A claim whose answer was lost is made again
-    /// with its id, or not at all.
+    /// Claims an attempt at a slot. Attempts count from 1. If the response is lost, retry only with
+    /// the same `claim` ID.
     pub(crate) async fn claim(
         &self,
         claim: ClaimId,
         slot: Slot,
         attempt: u32,
-    ) -> Result<ClaimedTick, JobsError> {
+    ) -> Result<ClaimResult, JobsError> {
         let step = JobStep::Claim { slot, attempt };
-        let command = self.leader.command(self.id, claim, Version::ZERO, step);
-        let answer = match self.leader.step(command).await? {
-            JobStepped::NotYet { wait_ms } => {
-                return Ok(ClaimedTick::RetryAfter(Duration::from_millis(wait_ms)));
+        let command = self.client.command(self.id, claim, Version::ZERO, step);
+        let reply = match self.client.propose(command).await? {
+            StepResponse::NotYet { wait_ms } => {
+                return Ok(ClaimResult::RetryAfter(Duration::from_millis(wait_ms)));
             }
-            JobStepped::Taken(answer) => answer,
+            StepResponse::Committed(reply) => reply,
         };
-        let job = answer.job;
-        let claimed = job.as_ref().filter(|_| answer.refused.is_none());
-        let execution = claimed.and_then(|now| now.execution(slot).cloned());
+        let job = reply.job;
+        let claimed = job.as_ref().filter(|_| reply.refusal.is_none());
+        let execution = claimed.and_then(|row| row.execution(slot).cloned());
         Ok(match (execution, job) {
-            (Some(execution), Some(job)) => ClaimedTick::Here(execution, job),
-            (_, job) => ClaimedTick::Elsewhere(job),
+            (Some(execution), Some(job)) => ClaimResult::Won(execution, job),
+            (_, job) => ClaimResult::Lost(job),
         })
     }
 
-    /// Tells the leader that the worker with this claim is at work; `false` if the slot is not run
-    /// under this claim any more.
+    /// Sends a heartbeat for a claim. Returns `false` if the claim no longer owns the slot.
     pub(crate) async fn renew(&self, claim: ClaimId, slot: Slot) -> Result<bool, JobsError> {
         let query = JobsQuery::Renew {
             job: self.id,
             slot,
             claim,
         };
-        match self.leader.query(query).await? {
-            JobsAnswer::Renewed(is_running) => Ok(is_running),
+        match self.client.query(query).await? {
+            JobsResponse::Renewed(is_running) => Ok(is_running),
             _ => Err(JobsError::Offline),
         }
     }
 
-    /// Records how the attempt with this claim ended: the first outcome stays, and to record one
-    /// again is harmless. `false` if it was not recorded: others went on, or the job is gone.
+    /// Records the outcome of a claimed attempt. The call is idempotent, and the first outcome
+    /// wins. Returns `false` if nothing was recorded, because the attempt was superseded or the job
+    /// was deleted.
     pub(crate) async fn finish(
         &self,
         claim: ClaimId,
         slot: Slot,
-        ended: EndedExecution,
+        result: AttemptResult,
     ) -> Result<bool, JobsError> {
-        let output = ended.output();
-        let step = match (ended.recorded(), ended.retry) {
+        let output = result.recorded_output();
+        let step = match (result.recorded_outcome(), result.retry) {
             (Outcome::Succeeded { code }, _) if !output.is_empty() => {
                 JobStep::Succeed { slot, code, output }
             }
@@ -97,33 +96,33 @@ impl WorkerJob {
             },
             (outcome, _) => JobStep::Finish { slot, outcome },
         };
-        let answer = self.step(claim, step).await?;
-        Ok(answer.refused.is_none())
+        let reply = self.step(claim, step).await?;
+        Ok(reply.refusal.is_none())
     }
 
-    /// Records ticks that are not run. Returns how the job stands then, and whether this was
-    /// recorded: another worker may have been faster.
+    /// Records ticks that will not run. Returns the job's current row and whether this call
+    /// recorded them, since another worker may have been first.
     pub(super) async fn skip(
         &self,
         id: ClaimId,
         skipped: SkippedTicks,
     ) -> Result<(Option<Arc<machine::JobRow>>, bool), JobsError> {
-        let answer = self.step(id, JobStep::Skip(skipped)).await?;
-        Ok((answer.job, answer.refused.is_none()))
+        let reply = self.step(id, JobStep::Skip(skipped)).await?;
+        Ok((reply.job, reply.refusal.is_none()))
     }
 
-    async fn step(&self, id: ClaimId, step: JobStep) -> Result<JobReply, NoAnswer> {
-        let command = self.leader.command(self.id, id, Version::ZERO, step);
-        self.leader.commit(command).await
+    async fn step(&self, id: ClaimId, step: JobStep) -> Result<JobReply, RequestError> {
+        let command = self.client.command(self.id, id, Version::ZERO, step);
+        self.client.commit(command).await
     }
 }
 
-/// The key of a slot. All attempts at the slot have the same key. No other slot has this key, in
-/// any job of any cluster.
-pub(super) fn key(job: &JobRow, slot: Slot) -> String {
-    let key = format!("{}-{}-{slot}", job.id, job.made.id);
+/// Returns the idempotency key of a slot. All attempts at the slot share it, and it is unique
+/// across jobs and clusters.
+pub(super) fn idempotency_key(job: &JobRow, slot: Slot) -> String {
+    let key = format!("{}-{}-{slot}", job.id, job.origin.id);
     match (slot, &*job.spec.zone) {
-        // A job that moves west has the same local times again.
+        // Include the zone, because a job that moves west repeats local times.
         (Slot::Tick(_), zone) if zone != "UTC" => format!("{key}-{zone}"),
         _ => key,
     }

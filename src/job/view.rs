@@ -1,4 +1,5 @@
-//! A job and its executions as JSON: what the API, the page and `--json` show.
+//! The JSON representation of jobs and executions, shared by the HTTP API, the dashboard and
+//! `--json`.
 
 use std::collections::BTreeMap;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -10,33 +11,34 @@ use serde_json::Value;
 use utoipa::ToSchema;
 
 use super::new_job::{HeaderValue, OnFailure};
-use super::plan::COUNTED_MAX;
-use crate::engine::state_machine::job::Why;
+use super::plan::SKIPPED_COUNT_MAX;
+use crate::engine::state_machine::job::SkipReason;
 
-/// A job: what it was created with, and how it stands.
+/// A job's definition and current state.
 #[derive(Debug, Serialize, ToSchema)]
 #[schema(as = Job)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct JobView {
-    /// No other job of the namespace ever has this number.
+    /// Unique within the namespace, and never reused.
     pub id: u64,
-    /// No other job of the namespace has this name.
+    /// Unique within the namespace.
     pub name: Option<String>,
     pub description: String,
     pub schedule: String,
-    /// A name of the IANA database.
+    /// An IANA time zone name.
     pub(super) timezone: String,
-    /// The URL that is called.
+    /// The URL to call.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub api: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub method: Option<String>,
-    /// A value may be a credential. It is shown as `***`, or as the file that it is in.
+    /// The request headers. Values may be credentials, so each appears as `***` or as its file
+    /// name.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) headers: Option<BTreeMap<String, HeaderValue>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) body: Option<String>,
-    /// In place of `api`: a program and its arguments.
+    /// A program and its arguments, as an alternative to `api`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub command: Option<Vec<String>>,
     /// `AT_MOST_ONCE` or `AT_LEAST_ONCE`.
@@ -44,14 +46,14 @@ pub struct JobView {
     pub(super) kind: &'static str,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) max_retry_count: Option<u32>,
-    /// The pause before the first retry.
+    /// The delay before the first retry.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) retry_delay: Option<String>,
-    /// `false`: it runs once.
+    /// `false` if the job runs only once.
     pub(super) is_recurring: bool,
-    /// Of one attempt. A command may have none.
+    /// The timeout of one attempt. A command may have none.
     pub(super) timeout: Option<String>,
-    /// What happens to a tick that comes while the job runs: `allow`, `forbid` or `skip`.
+    /// How a tick is handled while the job is running: `allow`, `forbid` or `skip`.
     pub(super) overlap: &'static str,
     /// How late a tick may start.
     pub(super) start_within: Option<String>,
@@ -59,20 +61,20 @@ pub struct JobView {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) on_failure: Option<OnFailure>,
     pub(super) created_by: String,
-    /// In UTC.
+    /// The creation time, in UTC.
     pub(super) created_at: Option<String>,
-    /// `SCHEDULED`, `PAUSED`, or `OVER`: it was to run once.
+    /// `SCHEDULED`, `PAUSED`, or `OVER` for a non-recurring job whose tick has run or was missed.
     pub state: &'static str,
-    /// Why nothing happens though it is scheduled.
+    /// Why the job is not running although it is scheduled.
     pub(super) note: Option<String>,
     /// Why a failure notification has not been delivered.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) notification_error: Option<String>,
-    /// When it runs, with the days of the week, and what people may not expect of its schedule: as
-    /// `once jobs apply` says it. Lists do not say it.
+    /// The upcoming runs with their weekdays, and notes on the schedule, as `once jobs apply`
+    /// prints them. Lists omit it.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub explained: Vec<String>,
-    /// When it runs next.
+    /// The next run.
     pub(super) next: Option<RunView>,
     /// How many executions have failed since the last success.
     pub(super) failures: usize,
@@ -92,28 +94,28 @@ pub(crate) struct RunView {
     local: String,
 }
 
-/// One execution of a job, in its last attempt.
+/// One execution of a job, as of its latest attempt.
 #[derive(Debug, Serialize, ToSchema)]
 #[schema(as = Execution)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct ExecutionView {
-    /// Of the job.
+    /// The ID of the job.
     pub(super) id: u64,
     /// `RUNNING`, `RETRYING`, `SUCCESS`, `FAILED`, `MISSED` or `ABANDONED`.
     pub(super) status: &'static str,
     pub(super) retry_count: u32,
     /// When the last attempt began, in UTC.
     pub(super) execution_time: Option<String>,
-    /// Why it failed, with the end of the answer or of the output.
+    /// The failure reason, with the end of the response body or command output.
     pub(super) error: Option<String>,
-    /// The end of the answer or of the output, after success.
+    /// The end of the response body or command output, after a success.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) output: Option<String>,
     pub(super) worker: String,
-    /// The date and time of the schedule that it is for, or `now-` and a number.
+    /// The scheduled date and time, or `now-` and a number for a manual run.
     pub(super) tick: String,
     pub(super) duration_ms: Option<u64>,
-    /// Where in the log it was claimed: a fencing token.
+    /// The log version of the claim, usable as a fencing token.
     pub(super) version: u64,
 }
 
@@ -131,21 +133,21 @@ pub(super) fn to_json(view: &impl serde::Serialize) -> Value {
     serde_json::to_value(view).expect("texts and numbers are JSON")
 }
 
-/// To the second, in UTC. `None`: some clock was set beyond the year 9999.
-pub(super) fn time(at: SystemTime) -> Option<String> {
+/// Formats a time in UTC, to the second. Returns `None` beyond the year 9999.
+pub(super) fn format_time(at: SystemTime) -> Option<String> {
     let since = at.duration_since(UNIX_EPOCH).unwrap_or_default();
     let second = i64::try_from(since.as_secs()).ok()?;
     Some(Timestamp::from_second(second).ok()?.to_string())
 }
 
-pub(super) fn reason_of_skip(ticks: u32, why: Why) -> String {
-    let why = match why {
-        Why::Late => "no worker was there in time",
-        Why::Overlap => "the job was still running",
+pub(super) fn describe_skip(ticks: u32, reason: SkipReason) -> String {
+    let reason = match reason {
+        SkipReason::Late => "no worker was there in time",
+        SkipReason::Overlap => "the job was still running",
     };
     match ticks {
-        1 => why.into(),
-        COUNTED_MAX => format!("{why} for this tick and {ticks} or more before it"),
-        _ => format!("{why} for this tick and {} before it", ticks - 1),
+        1 => reason.into(),
+        SKIPPED_COUNT_MAX => format!("{reason} for this tick and {ticks} or more before it"),
+        _ => format!("{reason} for this tick and {} before it", ticks - 1),
     }
 }

@@ -5,17 +5,17 @@ use std::path::Path;
 
 use url::Url;
 
-use super::headers::{self, HIDDEN};
+use super::headers::{self, MASK};
 use super::new_job::{OnFailure, WebhookUrl};
 use crate::engine::state_machine::job::{Action, URL_FROM_FILE};
 
-/// Returns the URL as a job stores it. `check` validates a literal one.
-pub(super) fn read(
-    given: WebhookUrl,
+/// Returns the URL in its stored form. `check` validates a literal URL.
+pub(super) fn to_stored(
+    webhook: WebhookUrl,
     check: impl FnOnce(&str) -> Result<(), String>,
 ) -> Result<String, String> {
-    match given {
-        WebhookUrl::File { file } if headers::is_file_name(&file) => {
+    match webhook {
+        WebhookUrl::File { file } if headers::is_valid_file_name(&file) => {
             Ok(format!("{URL_FROM_FILE}{file}"))
         }
         WebhookUrl::File { .. } => Err(headers::INVALID_FILE_NAME.into()),
@@ -35,7 +35,7 @@ pub(super) fn resolve(stored: &str, secrets: Option<&Path>) -> Result<String, St
 }
 
 /// Returns an `onFailure` without its credentials.
-pub(super) fn show(action: &Action) -> OnFailure {
+pub(super) fn masked(action: &Action) -> OnFailure {
     match action {
         Action::Call(call) => OnFailure {
             api: Some(match call.url.strip_prefix(URL_FROM_FILE) {
@@ -43,7 +43,7 @@ pub(super) fn show(action: &Action) -> OnFailure {
                 None => WebhookUrl::Text(mask(&call.url)),
             }),
             method: Some(call.method.clone()),
-            headers: Some(call.headers.iter().map(headers::show).collect()),
+            headers: Some(call.headers.iter().map(headers::masked).collect()),
             command: None,
         },
         Action::Command(argv) => OnFailure {
@@ -55,7 +55,7 @@ pub(super) fn show(action: &Action) -> OnFailure {
 
 fn mask(url: &str) -> String {
     match Url::parse(url) {
-        Ok(url) => format!("{}/{HIDDEN}", url.origin().ascii_serialization()),
-        Err(_) => HIDDEN.into(),
+        Ok(url) => format!("{}/{MASK}", url.origin().ascii_serialization()),
+        Err(_) => MASK.into(),
     }
 }

@@ -1,8 +1,8 @@
-//! A worker: it watches the jobs of a namespace, claims what is due, runs it and records how it
-//! ended. Any number of them, on any nodes, share the work.
+//! The worker's event loop: watches the jobs of a namespace, claims due ticks, runs them and
+//! records their outcomes. Any number of workers on any nodes can share a namespace.
 //!
-//! All idle jobs share one timer. A job about which nothing is to be done is not kept: a change of
-//! it brings it back.
+//! All waiting jobs share one timer queue. A job with nothing scheduled is untracked until the
+//! change feed delivers it again.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::AssertUnwindSafe;
@@ -15,173 +15,182 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
-use super::call::Caller;
-use super::changes::changes;
-use super::dispatcher::dispatch;
-use super::executor::{ExecutionClaim, Executor, Progress, Todo};
+use super::call::ActionRunner;
+use super::changes::wait_for_changes;
+use super::dispatcher::run_dispatcher;
+use super::executor::{ExecutionClaim, Executor, StepOutcome, WorkerStep};
 use super::heartbeat::LeaderTime;
-use super::leader::JobsLeader;
-use super::notifier::{Notifier, abandoned};
-use super::plan::{LATE_MS_MAX, LeaderClock, Plan, plan, start_by_ms};
+use super::leader::JobsClient;
+use super::notifier::{Notifier, abandoned_incidents};
+use super::plan::{DEFAULT_START_WITHIN_MS, LeaderClock, Plan, plan, start_by_ms};
 use super::schedule::Schedule;
 use super::{JobId, JobsError, Slot};
-use crate::engine::client::NoAnswer;
-use crate::engine::server::SILENT_MS;
-use crate::engine::state_machine::job::{JobRow, TOLD_PAUSE_MS};
+use crate::engine::client::RequestError;
+use crate::engine::server::LIVENESS_TIMEOUT_MS;
+use crate::engine::state_machine::job::{JobRow, REPORT_INTERVAL_MS};
 use crate::id::Version;
 
-/// The clock is looked at this often at least, in milliseconds: the leader's may be set.
-const LOOK_MS_MAX: u64 = 1_000;
+/// The longest time that the loop sleeps, because the leader's clock may be adjusted at any time.
+const POLL_INTERVAL_MS: u64 = 1_000;
 
-/// The longest delay, in milliseconds, before a worker claims a tick that is due. The delay
-/// depends on the worker and the job, so workers do not all claim at once.
-pub(super) const DELAY_MS_MAX: u64 = 200;
+/// The maximum jitter before a worker claims a due tick. It is derived from the worker and the job,
+/// so that workers do not all claim simultaneously.
+pub(super) const JITTER_MS_MAX: u64 = 200;
 
-/// The most executions that one worker runs at a time.
+/// Maximum concurrent steps and executions per worker.
 const RUNNING_MAX: usize = 1_024;
 
-/// The most executions of one job that one worker runs at a time. So a job whose target hangs
-/// leaves room for other jobs, and the job can remember all its running executions.
-const RUNNING_OF_JOB_MAX: u32 = 4;
+/// Maximum concurrent executions of one job per worker. It stops a hanging target from starving
+/// other jobs, and lets the job's row hold all its running executions.
+const RUNNING_PER_JOB_MAX: u32 = 4;
 
-/// How long a worker waits, in milliseconds, before it repeats a step that was refused or that
-/// panicked.
-const REFUSED_MS: u64 = 60_000;
+/// The delay before retrying a step that was refused or panicked.
+const REFUSED_BACKOFF_MS: u64 = 60_000;
 
-/// A namespace has fewer jobs. Nobody tells a worker which jobs are deleted: it learns that at
-/// their next tick. With more jobs than this, it forgets all, and reads those that are left.
-const KNOWN_MAX: usize = 20_000;
+/// More jobs than a namespace can hold. The change feed omits deletions, so a worker notices one
+/// only at the job's next tick. Above this limit, it drops its idle jobs and reloads the namespace.
+const TRACKED_MAX: usize = 20_000;
 
 struct Worker {
-    leader: JobsLeader,
-    caller: Caller,
+    client: JobsClient,
+    runner: ActionRunner,
     notifier: Arc<Notifier>,
-    known: BTreeMap<JobId, KnownJobs>,
+    tracked: BTreeMap<JobId, TrackedJob>,
     time: LeaderTime,
-    /// When each is to be looked at, by the leader's time.
+    /// The timer queue: when to evaluate each job, by the leader's clock. A time of 0 means that
+    /// the job has just changed.
     due: BTreeSet<(u64, JobId)>,
-    /// The leader's time when it was looked at last.
-    looked_ms: u64,
+    /// The leader's time at the previous poll, to detect a clock that was set back.
+    last_poll_ms: u64,
     /// When this worker started, by the leader's time.
-    since_ms: u64,
-    /// It has said that it leaves jobs with commands to others.
-    has_left_commands: bool,
-    /// It begins nothing more.
+    started_ms: u64,
+    /// Whether the warning about disallowed commands has been logged.
+    has_warned_of_commands: bool,
+    /// Set during a graceful shutdown, when no new step starts.
     is_stopping: bool,
-    doing: JoinSet<StepDone>,
+    steps: JoinSet<CompletedStep>,
     running: JoinSet<JobId>,
-    running_of: BTreeMap<JobId, u32>,
-    /// Direct notifications for ticks that this worker did not run. They take no room from executions,
-    /// or a slow webhook would cause more missed ticks. The quiet period bounds their number.
+    running_by_job: BTreeMap<JobId, u32>,
+    /// Direct notifications for ticks that this worker did not run. They do not count toward
+    /// `RUNNING_MAX`, or a slow webhook would cause more missed ticks. The quiet period bounds
+    /// their number.
     alerts: JoinSet<()>,
 }
 
-struct KnownJobs {
+struct TrackedJob {
     job: Arc<JobRow>,
     schedule: Arc<Schedule>,
-    /// When it stands in `due`, if it does.
+    /// The job's entry in the timer queue, if it has one.
     due_ms: Option<u64>,
-    /// Something is being done about it.
+    /// Whether a step for this job is in progress.
     is_busy: bool,
-    /// The last claim, until its execution starts here. A retry of the claim has the same id,
-    /// because a copy of the first try may be committed.
+    /// The pending claim, until its execution starts here. A retry reuses its ID, because a
+    /// duplicate of the first request may still commit.
     claim: Option<ExecutionClaim>,
 }
 
-/// The result of a step on a job. `seen` is the version of the job that the step was based on.
-struct StepDone {
+/// The result of a step, which was planned from the job as of `base_version`.
+struct CompletedStep {
     id: JobId,
-    seen: Version,
-    what: Progress,
+    base_version: Version,
+    outcome: StepOutcome,
 }
 
-/// Runs what is due until `stop` resolves and nothing runs any more. Ticks that came after `since`
-/// are on time.
-pub(super) async fn work(
-    leader: &JobsLeader,
-    caller: Caller,
-    since: Instant,
+/// Runs due jobs until `stop` resolves and all executions have finished. Ticks due after
+/// `started_at` are not treated as missed.
+pub(super) async fn run_worker(
+    client: &JobsClient,
+    runner: ActionRunner,
+    started_at: Instant,
     stop: impl Future<Output = ()>,
 ) -> Result<(), JobsError> {
     tokio::pin!(stop);
-    let asked = async {
+    let first_heartbeat = async {
         tokio::select! {
-            time = LeaderTime::ask(leader) => Some(time),
+            time = LeaderTime::fetch(client) => Some(time),
             () = &mut stop => None,
         }
     };
-    let Some(time) = leader.hold.unless_down(asked).await? else {
+    let Some(time) = client.subscription.unless_down(first_heartbeat).await? else {
         return Ok(());
     };
-    let mut worker = Worker::new(leader.clone(), caller, time, since);
+    let mut worker = Worker::new(client.clone(), runner, time, started_at);
     let stopped = CancellationToken::new();
-    let dispatching = dispatch(worker.notifier.clone(), stopped.clone());
+    let dispatching = run_dispatcher(worker.notifier.clone(), stopped.clone());
     let running = worker.run(stop).inspect(|_| stopped.cancel());
     let working = async { tokio::join!(running, dispatching).0 };
-    let worked = leader.hold.unless_down(working).await;
-    // So that no command is left when this has returned.
+    let result = client.subscription.unless_down(working).await;
+    // Abort the remaining tasks and wait for them, so that no command outlives this call.
     worker.running.shutdown().await;
     worker.alerts.shutdown().await;
-    Ok(worked??)
+    Ok(result??)
 }
 
 impl Worker {
-    fn new(leader: JobsLeader, caller: Caller, time: LeaderTime, since: Instant) -> Self {
+    fn new(
+        client: JobsClient,
+        runner: ActionRunner,
+        time: LeaderTime,
+        started_at: Instant,
+    ) -> Self {
         Self {
-            notifier: Arc::new(Notifier::new(leader.clone(), caller.clone())),
-            leader,
-            caller,
-            known: BTreeMap::new(),
+            notifier: Arc::new(Notifier::new(client.clone(), runner.clone())),
+            client,
+            runner,
+            tracked: BTreeMap::new(),
             time,
             due: BTreeSet::new(),
-            looked_ms: time.now_ms(),
-            since_ms: time.ms_at(since),
-            has_left_commands: false,
+            last_poll_ms: time.now_ms(),
+            started_ms: time.ms_at(started_at),
+            has_warned_of_commands: false,
             is_stopping: false,
-            doing: JoinSet::new(),
+            steps: JoinSet::new(),
             running: JoinSet::new(),
-            running_of: BTreeMap::new(),
+            running_by_job: BTreeMap::new(),
             alerts: JoinSet::new(),
         }
     }
 
-    /// Returns when it was told to stop, and nothing runs any more.
-    async fn run(&mut self, mut stop: Pin<&mut impl Future<Output = ()>>) -> Result<(), NoAnswer> {
-        let mut changes = changes(self.leader.clone(), Version::ZERO);
-        let leader = self.leader.clone();
-        let mut told = Box::pin(LeaderTime::next(&leader));
+    /// Runs the event loop until `stop` has resolved and all work has drained.
+    async fn run(
+        &mut self,
+        mut stop: Pin<&mut impl Future<Output = ()>>,
+    ) -> Result<(), RequestError> {
+        let mut changes = wait_for_changes(self.client.clone(), Version::ZERO);
+        let client = self.client.clone();
+        let mut heartbeat = Box::pin(LeaderTime::next_heartbeat(&client));
         while !self.is_stopping || !self.is_idle() {
-            let pause = Duration::from_millis(self.pause_ms());
+            let sleep_for = Duration::from_millis(self.sleep_ms());
             tokio::select! {
                 () = &mut stop, if !self.is_stopping => self.is_stopping = true,
-                time = &mut told => {
+                time = &mut heartbeat => {
                     self.time = time;
-                    told = Box::pin(LeaderTime::next(&leader));
+                    heartbeat = Box::pin(LeaderTime::next_heartbeat(&client));
                 }
                 changed = &mut changes => {
-                    let (mut read, changed) = changed?;
+                    let (mut cursor, changed) = changed?;
                     self.notifier.changed.notify_one();
                     for job in changed {
-                        self.learn(job);
+                        self.track(job);
                     }
-                    if self.known.len() > KNOWN_MAX {
-                        self.forget_idle();
-                        read = Version::ZERO;
+                    if self.tracked.len() > TRACKED_MAX {
+                        self.untrack_idle();
+                        cursor = Version::ZERO;
                     }
-                    changes = self::changes(self.leader.clone(), read);
+                    changes = self::wait_for_changes(self.client.clone(), cursor);
                 }
-                Some(done) = self.doing.join_next() => {
-                    if let Ok(done) = done {
-                        self.take(done);
+                Some(completed) = self.steps.join_next() => {
+                    if let Ok(completed) = completed {
+                        self.on_step_completed(completed);
                     }
                 }
-                Some(ran) = self.running.join_next() => {
-                    if let Ok(id) = ran {
-                        self.has_run(id);
+                Some(finished) = self.running.join_next() => {
+                    if let Ok(id) = finished {
+                        self.on_execution_finished(id);
                     }
                 }
                 Some(_) = self.alerts.join_next() => {}
-                () = sleep(pause), if !self.is_stopping => {}
+                () = sleep(sleep_for), if !self.is_stopping => {}
             }
             if !self.is_stopping {
                 self.start_due();
@@ -190,67 +199,72 @@ impl Worker {
         Ok(())
     }
 
-    /// A claim that is in doubt may be ours to run, and an alert may already be recorded as sent.
+    /// Returns whether all work has drained. Steps and alerts count, because an unconfirmed claim
+    /// may be ours to run and an alert may already be recorded as sent.
     fn is_idle(&self) -> bool {
-        self.doing.is_empty() && self.running.is_empty() && self.alerts.is_empty()
+        self.steps.is_empty() && self.running.is_empty() && self.alerts.is_empty()
     }
 
-    fn pause_ms(&self) -> u64 {
+    fn sleep_ms(&self) -> u64 {
         let next = self.due.first().map_or(u64::MAX, |(due_ms, _)| *due_ms);
         if self.can_start() {
             next.saturating_sub(self.time.now_ms())
-                .clamp(1, LOOK_MS_MAX)
+                .clamp(1, POLL_INTERVAL_MS)
         } else {
-            LOOK_MS_MAX
+            POLL_INTERVAL_MS
         }
     }
 
     fn can_start(&self) -> bool {
-        let has_room = self.doing.len() + self.running.len() < RUNNING_MAX;
-        has_room && self.time.is_known(self.leader.hold.network().clock())
+        let has_capacity = self.steps.len() + self.running.len() < RUNNING_MAX;
+        has_capacity
+            && self
+                .time
+                .is_valid(self.client.subscription.network().clock())
     }
 
-    fn has_run(&mut self, id: JobId) {
-        if let Some(count) = self.running_of.get_mut(&id) {
+    fn on_execution_finished(&mut self, id: JobId) {
+        if let Some(count) = self.running_by_job.get_mut(&id) {
             *count -= 1;
             if *count == 0 {
-                self.running_of.remove(&id);
+                self.running_by_job.remove(&id);
             }
         }
     }
 
-    fn learn(&mut self, job: Arc<JobRow>) {
+    /// Tracks a job's row unless a newer one is already tracked, and schedules its evaluation.
+    fn track(&mut self, job: Arc<JobRow>) {
         let id = job.id;
-        self.tell_abandoned(&job);
-        let before = self.known.get(&id);
-        if before.is_some_and(|known| known.job.changed >= job.changed) {
+        self.report_abandoned(&job);
+        let previous = self.tracked.get(&id);
+        if previous.is_some_and(|tracked| tracked.job.changed >= job.changed) {
             return;
         }
-        let same = before.filter(|known| {
-            let spec = &known.job.spec;
+        let with_same_schedule = previous.filter(|tracked| {
+            let spec = &tracked.job.spec;
             (&spec.schedule, &spec.zone) == (&job.spec.schedule, &job.spec.zone)
         });
-        let schedule = match same {
-            Some(known) => Ok(known.schedule.clone()),
-            None => Schedule::of(&job.spec).map(Arc::new),
+        let schedule = match with_same_schedule {
+            Some(tracked) => Ok(tracked.schedule.clone()),
+            None => Schedule::from_spec(&job.spec).map(Arc::new),
         };
         if !self.allows(&job) {
-            return self.forget(id);
+            return self.untrack(id);
         }
         let schedule = match schedule {
             Ok(schedule) => schedule,
             Err(error) => {
                 tracing::warn!(%id, error, "a job cannot be scheduled by this build");
-                return self.forget(id);
+                return self.untrack(id);
             }
         };
-        let known = match self.known.remove(&id) {
-            Some(old) => KnownJobs {
+        let tracked = match self.tracked.remove(&id) {
+            Some(old) => TrackedJob {
                 job,
                 schedule,
                 ..old
             },
-            None => KnownJobs {
+            None => TrackedJob {
                 job,
                 schedule,
                 due_ms: None,
@@ -258,72 +272,72 @@ impl Worker {
                 claim: None,
             },
         };
-        self.known.insert(id, known);
+        self.tracked.insert(id, tracked);
         self.set_due(id, Some(0));
     }
 
-    /// Tells of executions whose worker has died. Each worker that learns of one tries to.
-    fn tell_abandoned(&mut self, job: &Arc<JobRow>) {
-        let known = self.known.get(&job.id);
-        let seen = known.map_or(Version::ZERO, |known| known.job.changed);
-        let since_ms = self.time.now_ms().saturating_sub(TOLD_PAUSE_MS);
-        for incident in abandoned(job, seen, since_ms) {
+    /// Reports executions whose worker has died. Every worker that sees one tries to report it.
+    fn report_abandoned(&mut self, job: &Arc<JobRow>) {
+        let tracked = self.tracked.get(&job.id);
+        let base_version = tracked.map_or(Version::ZERO, |tracked| tracked.job.changed);
+        let since_ms = self.time.now_ms().saturating_sub(REPORT_INTERVAL_MS);
+        for incident in abandoned_incidents(job, base_version, since_ms) {
             let executor = self.executor(Arc::clone(job));
             self.alerts.spawn(executor.alert(incident));
         }
     }
 
-    /// Whether this worker may run the job. The first time that it may not, the log says so.
+    /// Returns whether this worker may run the job, and logs a warning the first time it may not.
     fn allows(&mut self, job: &JobRow) -> bool {
-        let rules = self.leader.hold.network().job_rules();
+        let rules = self.client.subscription.network().job_rules();
         let is_allowed = job
             .spec
             .program()
             .is_none_or(|program| rules.allows(program));
-        if !is_allowed && !std::mem::replace(&mut self.has_left_commands, true) {
+        if !is_allowed && !std::mem::replace(&mut self.has_warned_of_commands, true) {
             let id = job.id;
             tracing::warn!(
-                "Job {id} has a command that is not allowed here: this worker leaves such jobs to workers \
-                 that are started with `once serve --allow-commands`"
+                "Job {id} has a command that is not allowed here: this worker leaves such jobs \
+                 to workers that are started with `once serve --allow-commands`"
             );
         }
         is_allowed
     }
 
-    fn forget(&mut self, id: JobId) {
+    fn untrack(&mut self, id: JobId) {
         self.set_due(id, None);
-        self.known.remove(&id);
+        self.tracked.remove(&id);
     }
 
     fn set_due(&mut self, id: JobId, due_ms: Option<u64>) {
-        let Some(known) = self.known.get_mut(&id) else {
+        let Some(tracked) = self.tracked.get_mut(&id) else {
             return;
         };
-        if let Some(before) = std::mem::replace(&mut known.due_ms, due_ms) {
-            self.due.remove(&(before, id));
+        if let Some(previous_ms) = std::mem::replace(&mut tracked.due_ms, due_ms) {
+            self.due.remove(&(previous_ms, id));
         }
         if let Some(due_ms) = due_ms {
             self.due.insert((due_ms, id));
         }
     }
 
-    /// Forgets all jobs about which nothing is being done.
-    fn forget_idle(&mut self) {
-        let idle = self.known.iter().filter(|(_, known)| !known.is_busy);
+    /// Untracks all jobs that have no step in progress.
+    fn untrack_idle(&mut self) {
+        let idle = self.tracked.iter().filter(|(_, tracked)| !tracked.is_busy);
         let idle: Vec<JobId> = idle.map(|(id, _)| *id).collect();
-        idle.into_iter().for_each(|id| self.forget(id));
+        idle.into_iter().for_each(|id| self.untrack(id));
     }
 
-    /// Begins whatever is due by now.
+    /// Evaluates every job that is due, as far as capacity allows.
     fn start_due(&mut self) {
         let now_ms = self.time.now_ms();
-        if now_ms + LOOK_MS_MAX < self.looked_ms {
+        if now_ms + POLL_INTERVAL_MS < self.last_poll_ms {
             // The clock was set back, and the times in `due` come from the old clock.
-            let all: Vec<JobId> = self.known.keys().copied().collect();
-            all.into_iter().for_each(|id| self.set_due(id, Some(0)));
-            self.since_ms = self.since_ms.min(now_ms);
+            let ids: Vec<JobId> = self.tracked.keys().copied().collect();
+            ids.into_iter().for_each(|id| self.set_due(id, Some(0)));
+            self.started_ms = self.started_ms.min(now_ms);
         }
-        self.looked_ms = now_ms;
+        self.last_poll_ms = now_ms;
         while let Some((due_ms, id)) = self.due.first().copied()
             && due_ms <= now_ms
             && self.can_start()
@@ -334,55 +348,58 @@ impl Worker {
     }
 
     fn start(&mut self, id: JobId, due_ms: u64, now_ms: u64) {
-        let Some(known) = self.known.get_mut(&id).filter(|known| !known.is_busy) else {
+        let Some(tracked) = self.tracked.get_mut(&id).filter(|tracked| !tracked.is_busy) else {
             return;
         };
         let clock = LeaderClock {
             now_ms,
-            since_ms: self.since_ms,
-            delay_ms: delay_ms(&self.leader.who, id),
+            started_ms: self.started_ms,
+            jitter_ms: jitter_ms(&self.client.who, id),
         };
-        let what = match plan(&known.job, &known.schedule, clock) {
-            Plan::Nothing => return self.forget(id),
-            // The worker that runs it may die before the next tick.
-            Plan::At(at_ms) if known.job.open().next().is_some() => {
+        let step = match plan(&tracked.job, &tracked.schedule, clock) {
+            Plan::Idle => return self.untrack(id),
+            // An execution is open, and its worker may die before the next tick.
+            Plan::WaitUntil(at_ms) if tracked.job.active_executions().next().is_some() => {
                 if due_ms == 0 {
-                    return self.set_due(id, Some(at_ms.min(now_ms + SILENT_MS)));
+                    return self.set_due(id, Some(at_ms.min(now_ms + LIVENESS_TIMEOUT_MS)));
                 }
-                Todo::Look(Duration::from_millis(at_ms.saturating_sub(now_ms)))
+                WorkerStep::CheckLiveness(Duration::from_millis(at_ms.saturating_sub(now_ms)))
             }
-            Plan::At(at_ms) => return self.set_due(id, Some(at_ms)),
-            // This worker has just learned of the execution. Give the worker that runs it time to
-            // report.
-            Plan::Look if due_ms == 0 => return self.set_due(id, Some(now_ms + SILENT_MS)),
-            Plan::Look => Todo::Look(Duration::MAX),
-            Plan::Skip(skipped) => Todo::Skip(skipped),
-            Plan::Claim(..) if self.running_of.get(&id) >= Some(&RUNNING_OF_JOB_MAX) => {
-                return self.set_due(id, Some(now_ms + LOOK_MS_MAX));
+            Plan::WaitUntil(at_ms) => return self.set_due(id, Some(at_ms)),
+            // This worker has only just seen the execution, so give its owner time to send a
+            // heartbeat.
+            Plan::CheckLiveness if due_ms == 0 => {
+                return self.set_due(id, Some(now_ms + LIVENESS_TIMEOUT_MS));
+            }
+            Plan::CheckLiveness => WorkerStep::CheckLiveness(Duration::MAX),
+            Plan::Skip(skipped) => WorkerStep::Skip(skipped),
+            Plan::Claim(..) if self.running_by_job.get(&id) >= Some(&RUNNING_PER_JOB_MAX) => {
+                return self.set_due(id, Some(now_ms + POLL_INTERVAL_MS));
             }
             Plan::Claim(slot, attempt) => {
-                let before = known.claim;
-                let same = before.filter(|claim| (claim.slot, claim.attempt) == (slot, attempt));
+                let previous = tracked.claim;
+                let retried =
+                    previous.filter(|claim| (claim.slot, claim.attempt) == (slot, attempt));
                 let claim = ExecutionClaim {
-                    id: same.map_or_else(|| self.leader.new_claim_id(), |claim| claim.id),
+                    id: retried.map_or_else(|| self.client.new_claim_id(), |claim| claim.id),
                     slot,
                     attempt,
-                    start_by_ms: known.start_by_ms(slot, attempt, now_ms),
+                    start_by_ms: tracked.start_by_ms(slot, attempt, now_ms),
                 };
-                known.claim = Some(claim);
-                Todo::Claim(claim)
+                tracked.claim = Some(claim);
+                WorkerStep::Claim(claim)
             }
         };
-        known.is_busy = true;
-        let (seen, job) = (known.job.changed, known.job.clone());
+        tracked.is_busy = true;
+        let (base_version, job) = (tracked.job.changed, tracked.job.clone());
         let executor = self.executor(job);
-        self.spawn(id, seen, async move { executor.run(what).await });
+        self.spawn(id, base_version, async move { executor.run(step).await });
     }
 
     fn executor(&self, job: Arc<JobRow>) -> Executor {
         Executor {
-            leader: self.leader.clone(),
-            caller: self.caller.clone(),
+            client: self.client.clone(),
+            runner: self.runner.clone(),
             notifier: self.notifier.clone(),
             has_queue: self.notifier.has_queue(),
             job,
@@ -393,67 +410,82 @@ impl Worker {
     fn spawn(
         &mut self,
         id: JobId,
-        seen: Version,
-        work: impl Future<Output = Progress> + Send + 'static,
+        base_version: Version,
+        work: impl Future<Output = StepOutcome> + Send + 'static,
     ) {
-        self.doing.spawn(async move {
-            let what = unless_it_panics(id, work).await;
-            StepDone { id, seen, what }
+        self.steps.spawn(async move {
+            let outcome = catch_step_panic(id, work).await;
+            CompletedStep {
+                id,
+                base_version,
+                outcome,
+            }
         });
     }
 
-    fn take(&mut self, done: StepDone) {
+    fn on_step_completed(&mut self, completed: CompletedStep) {
         let now_ms = self.time.now_ms();
-        let mut is_news = false;
-        // A job that is not kept any more may have been claimed a moment before.
-        if let Some(known) = self.known.get_mut(&done.id) {
-            known.is_busy = false;
-            is_news = known.job.changed > done.seen;
+        let mut changed_during_step = false;
+        // Handle the outcome even if the job is no longer tracked, because its claim may have just
+        // succeeded.
+        if let Some(tracked) = self.tracked.get_mut(&completed.id) {
+            tracked.is_busy = false;
+            changed_during_step = tracked.job.changed > completed.base_version;
         }
-        match done.what {
-            Progress::Job(Some(job)) => {
-                self.learn(job);
-                let known = self.known.get(&done.id);
-                let has_changed = known.is_some_and(|known| known.job.changed > done.seen);
-                // If it has not, the leader would refuse the same step again.
-                let due_ms = if has_changed { 0 } else { now_ms + REFUSED_MS };
-                self.set_due(done.id, Some(due_ms));
+        match completed.outcome {
+            StepOutcome::Job(Some(job)) => {
+                self.track(job);
+                let tracked = self.tracked.get(&completed.id);
+                let has_changed =
+                    tracked.is_some_and(|tracked| tracked.job.changed > completed.base_version);
+                // If the job is unchanged, the leader would refuse the same step again.
+                let due_ms = if has_changed {
+                    0
+                } else {
+                    now_ms + REFUSED_BACKOFF_MS
+                };
+                self.set_due(completed.id, Some(due_ms));
             }
-            Progress::Job(None) => self.forget(done.id),
-            Progress::NotRun(job, alert) => {
+            StepOutcome::Job(None) => self.untrack(completed.id),
+            StepOutcome::NotRun(job, alert) => {
                 self.alerts.spawn(alert);
-                let what = Progress::Job(job);
-                self.take(StepDone { what, ..done });
+                let outcome = StepOutcome::Job(job);
+                self.on_step_completed(CompletedStep {
+                    outcome,
+                    ..completed
+                });
             }
-            Progress::Claimed { id, execution, job } => {
-                if let Some(known) = self.known.get_mut(&done.id) {
-                    known.claim = None;
+            StepOutcome::Claimed { id, execution, job } => {
+                if let Some(tracked) = self.tracked.get_mut(&completed.id) {
+                    tracked.claim = None;
                 }
                 let executor = self.executor(job.clone());
-                *self.running_of.entry(job.id).or_default() += 1;
+                *self.running_by_job.entry(job.id).or_default() += 1;
                 self.running.spawn(async move {
                     executor.execute(id, &execution).await;
                     executor.job.id
                 });
-                self.learn(job);
-                self.set_due(done.id, Some(0));
+                self.track(job);
+                self.set_due(completed.id, Some(0));
             }
-            // The pause was about the job as it was.
-            Progress::Later(_) if is_news => self.set_due(done.id, Some(0)),
-            Progress::Later(pause) => {
-                let pause_ms: u64 = pause.as_millis().try_into().unwrap_or(u64::MAX);
-                self.set_due(done.id, Some(now_ms.saturating_add(pause_ms)));
+            // The delay was computed for an outdated version of the job.
+            StepOutcome::RetryAfter(_) if changed_during_step => {
+                self.set_due(completed.id, Some(0))
             }
-            Progress::Down => {}
+            StepOutcome::RetryAfter(delay) => {
+                let delay_ms: u64 = delay.as_millis().try_into().unwrap_or(u64::MAX);
+                self.set_due(completed.id, Some(now_ms.saturating_add(delay_ms)));
+            }
+            StepOutcome::Down => {}
         }
     }
 }
 
-impl KnownJobs {
-    /// The latest start, in milliseconds since 1970, of an attempt that is claimed now.
+impl TrackedJob {
+    /// Returns the start deadline, in Unix milliseconds, of an attempt that is claimed now.
     fn start_by_ms(&self, slot: Slot, attempt: u32, now_ms: u64) -> u64 {
         if attempt > 1 {
-            // The first attempt has started in time, and this one takes its place.
+            // Retries have no deadline, because the first attempt started in time.
             return u64::MAX;
         }
         let due = match slot {
@@ -462,25 +494,25 @@ impl KnownJobs {
         };
         match due.and_then(|due| due.as_millisecond().try_into().ok()) {
             Some(due_ms) => start_by_ms(&self.job, due_ms),
-            None => now_ms.saturating_add(LATE_MS_MAX),
+            None => now_ms.saturating_add(DEFAULT_START_WITHIN_MS),
         }
     }
 }
 
-/// If the step panics, the worker tries the job again after [`REFUSED_MS`].
-async fn unless_it_panics(id: JobId, work: impl Future<Output = Progress>) -> Progress {
-    let worked = AssertUnwindSafe(work).catch_unwind().await;
-    worked.unwrap_or_else(|_| {
+/// Runs a step, and turns a panic into a retry after `REFUSED_BACKOFF_MS`.
+async fn catch_step_panic(id: JobId, work: impl Future<Output = StepOutcome>) -> StepOutcome {
+    let result = AssertUnwindSafe(work).catch_unwind().await;
+    result.unwrap_or_else(|_| {
         tracing::error!("a worker panicked over job {id}; it looks at it again in a minute");
-        Progress::Later(Duration::from_millis(REFUSED_MS))
+        StepOutcome::RetryAfter(Duration::from_millis(REFUSED_BACKOFF_MS))
     })
 }
 
-/// How much later than others this one claims.
-fn delay_ms(who: &str, id: JobId) -> u64 {
+/// Returns this worker's deterministic claim jitter for a job.
+fn jitter_ms(who: &str, id: JobId) -> u64 {
     let hash = blake3::hash(format!("{who}/{id}").as_bytes());
     let [first, second, ..] = *hash.as_bytes();
-    u64::from(u16::from_be_bytes([first, second])) * DELAY_MS_MAX / (1 << 16)
+    u64::from(u16::from_be_bytes([first, second])) * JITTER_MS_MAX / (1 << 16)
 }
 
 #[cfg(test)]

@@ -1,49 +1,59 @@
-//! Who is to hold which slots of a share. All members see the same leases, and come to the same
-//! division without a word to each other.
+//! Deterministic rebalancing of a share's slots among its members.
 //!
-//! A member holds a lease that says so. With `n` slots and `k` members, the first `n % k` members
-//! hold one slot more than the others. A member with too many gives some up, and a member with too
-//! few takes free ones.
+//! Every member computes the same assignment from the same leases, so members never coordinate
+//! directly. Membership is itself a lease. With `n` slots and `k` members, the `n % k` oldest
+//! members get one slot more than the others. A member above its quota releases slots, and a member
+//! below it acquires free ones.
+//!
+//! Invariant: all releases compute the same assignment (see `released.txt`).
 
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use crate::engine::state_machine::lease::{INTERNAL, LeaseRow, SessionId};
+use crate::engine::state_machine::lease::{INTERNAL_PREFIX, LeaseRow, SessionId};
 
-/// What one member is to do.
+/// The slots that one member must release and acquire.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Moves {
-    pub(super) give: Vec<u32>,
-    pub(super) take: Vec<u32>,
+    pub(super) release: Vec<u32>,
+    pub(super) acquire: Vec<u32>,
 }
 
-/// Each member of a share holds a lease. The name of that lease begins with this prefix.
+/// Returns the common prefix of the names of a share's membership leases.
 fn member_prefix(slots: &Range<u32>) -> String {
-    format!("{INTERNAL}{}..{}/", slots.start, slots.end)
+    format!("{INTERNAL_PREFIX}{}..{}/", slots.start, slots.end)
 }
 
-/// The lease by which somebody takes part in a share. `unique`: no other member has it.
-pub(super) fn member_name(slots: &Range<u32>, unique: &str) -> String {
-    format!("{}{unique}", member_prefix(slots))
+/// Returns the name of a membership lease. `member_id` must be unique within the share.
+pub(super) fn member_name(slots: &Range<u32>, member_id: &str) -> String {
+    format!("{}{member_id}", member_prefix(slots))
 }
 
-/// What `me` is to do, with these leases held.
-pub(super) fn divide(slots: &Range<u32>, leases: &[(String, LeaseRow)], me: SessionId) -> Moves {
+/// Computes the moves of member `local`, given all held leases of the namespace.
+pub(super) fn rebalance(
+    slots: &Range<u32>,
+    leases: &[(String, LeaseRow)],
+    local: SessionId,
+) -> Moves {
     let members = members(slots, leases);
-    let Some(mine) = members.iter().position(|member| *member == me) else {
+    let Some(local_index) = members.iter().position(|member| *member == local) else {
         return Moves::default();
     };
-    // After a restart, the new process takes over the slots of the old process.
+    // A restarted node inherits the slots of its previous process.
     let owner = |session: &SessionId| {
-        let same = members.iter().position(|member| member == session);
-        same.or_else(|| members.iter().position(|m| m.is_of_other_boot(session)))
+        let exact = members.iter().position(|member| member == session);
+        exact.or_else(|| {
+            members
+                .iter()
+                .position(|member| member.is_other_boot_of(session))
+        })
     };
     let holders = leases.iter().filter_map(|(name, lease)| {
         let session = lease.held.as_ref()?.session;
         Some((name.as_str(), session))
     });
     let holders: BTreeMap<&str, SessionId> = holders.collect();
-    let (mut free, mut held, mut left_behind) = (Vec::new(), Vec::new(), Vec::new());
+    let (mut free, mut held, mut inherited) = (Vec::new(), Vec::new(), Vec::new());
     let mut counts = vec![0; members.len()];
     for slot in slots.clone() {
         let Some(session) = holders.get(slot.to_string().as_str()) else {
@@ -54,44 +64,48 @@ pub(super) fn divide(slots: &Range<u32>, leases: &[(String, LeaseRow)], me: Sess
         if let Some(owner) = owner {
             counts[owner] += 1;
         }
-        if *session == me {
+        if *session == local {
             held.push(slot);
-        } else if owner == Some(mine) {
-            left_behind.push(slot);
+        } else if owner == Some(local_index) {
+            inherited.push(slot);
         }
     }
-    let part = |member: usize| {
+    let quota = |member: usize| {
         let (slots, members) = (slots.len(), members.len());
         slots / members + usize::from(member < slots % members)
     };
-    let lacks = |member: usize| part(member).saturating_sub(counts[member]);
-    // Those before this member take the first free ones.
-    let before = (0..mine).map(lacks).sum();
-    let mut take: Vec<u32> = free.into_iter().skip(before).take(lacks(mine)).collect();
-    let keep = part(mine).min(held.len());
-    let give = held.split_off(keep);
-    left_behind.truncate(part(mine) - keep);
-    take.append(&mut left_behind);
-    Moves { give, take }
+    let deficit = |member: usize| quota(member).saturating_sub(counts[member]);
+    // Older members take the first free slots, so skip those to avoid contention.
+    let reserved = (0..local_index).map(deficit).sum();
+    let mut acquire: Vec<u32> = free
+        .into_iter()
+        .skip(reserved)
+        .take(deficit(local_index))
+        .collect();
+    let keep_count = quota(local_index).min(held.len());
+    let release = held.split_off(keep_count);
+    inherited.truncate(quota(local_index) - keep_count);
+    acquire.append(&mut inherited);
+    Moves { release, acquire }
 }
 
-/// In the order in which they came.
+/// Returns the live members, oldest first.
 fn members(slots: &Range<u32>, leases: &[(String, LeaseRow)]) -> Vec<SessionId> {
     let prefix = member_prefix(slots);
-    let there = leases.iter().filter_map(|(name, lease)| {
+    let members = leases.iter().filter_map(|(name, lease)| {
         let held = lease.held.as_ref().filter(|_| name.starts_with(&prefix))?;
         Some((lease.changed, held.session))
     });
-    let mut there: Vec<_> = there.collect();
-    there.sort_unstable();
-    let all = there.clone();
-    // The process before the last start of a node is dead.
-    let is_dead = |(at, session): &(_, SessionId)| {
-        let mut later = all.iter().filter(|(later, _)| later > at);
-        later.any(|(_, other)| other.is_of_other_boot(session))
+    let mut members: Vec<_> = members.collect();
+    members.sort_unstable();
+    let snapshot = members.clone();
+    // A member is dead if a later process of the same node has joined.
+    let is_dead = |(joined_at, session): &(_, SessionId)| {
+        let mut later = snapshot.iter().filter(|(later, _)| later > joined_at);
+        later.any(|(_, other)| other.is_other_boot_of(session))
     };
-    there.retain(|member| !is_dead(member));
-    there.into_iter().map(|(_, session)| session).collect()
+    members.retain(|member| !is_dead(member));
+    members.into_iter().map(|(_, session)| session).collect()
 }
 
 #[cfg(test)]
@@ -111,14 +125,14 @@ mod tests {
         }
     }
 
-    /// The leases of a namespace, as plainly as they can be told.
+    /// A minimal model of a namespace's leases.
     #[derive(Default)]
-    struct World {
+    struct Namespace {
         leases: BTreeMap<String, LeaseRow>,
         version: u64,
     }
 
-    impl World {
+    impl Namespace {
         fn put(&mut self, name: String, session: SessionId) {
             self.version += 1;
             let lease = LeaseRow {
@@ -133,8 +147,8 @@ mod tests {
         }
 
         fn join(&mut self, session: SessionId) {
-            let unique = format!("{:?}", session);
-            self.put(member_name(&SLOTS, &unique), session);
+            let member_id = format!("{:?}", session);
+            self.put(member_name(&SLOTS, &member_id), session);
         }
 
         fn end(&mut self, session: SessionId) {
@@ -142,33 +156,36 @@ mod tests {
             self.leases.retain(|_, lease| is_other(lease));
         }
 
-        fn moves(&self, me: SessionId) -> Moves {
+        fn moves(&self, member: SessionId) -> Moves {
             let leases: Vec<_> = self.leases.clone().into_iter().collect();
-            divide(&SLOTS, &leases, me)
+            rebalance(&SLOTS, &leases, member)
         }
 
-        /// Everybody does what it is to do, until there is nothing to do. Returns how many slots
-        /// were taken.
+        /// Applies every member's moves until none are left. Returns how many slots were acquired.
         fn settle(&mut self, members: &[SessionId]) -> usize {
-            let mut taken = 0;
+            let mut acquired = 0;
             for _ in 0..4 {
-                let moves: Vec<Moves> = members.iter().map(|me| self.moves(*me)).collect();
-                for (me, moves) in members.iter().zip(moves) {
-                    for slot in moves.give {
+                let moves: Vec<Moves> = members.iter().map(|member| self.moves(*member)).collect();
+                for (member, moves) in members.iter().zip(moves) {
+                    for slot in moves.release {
                         let lease = self.leases.remove(&slot.to_string()).unwrap();
-                        assert_eq!(lease.held.unwrap().session, *me, "it gives its own");
+                        assert_eq!(lease.held.unwrap().session, *member, "it gives its own");
                     }
-                    taken += moves.take.len();
-                    for slot in moves.take {
-                        let before = self.leases.get(&slot.to_string());
-                        let before = before.map(|lease| lease.held.as_ref().unwrap().session);
-                        assert!(before.is_none_or(|before| before.is_of_other_boot(me)));
-                        self.put(slot.to_string(), *me);
+                    acquired += moves.acquire.len();
+                    for slot in moves.acquire {
+                        let previous = self.leases.get(&slot.to_string());
+                        let previous = previous.map(|lease| lease.held.as_ref().unwrap().session);
+                        assert!(previous.is_none_or(|previous| previous.is_other_boot_of(member)));
+                        self.put(slot.to_string(), *member);
                     }
                 }
             }
-            assert!(members.iter().all(|me| self.moves(*me) == Moves::default()));
-            taken
+            assert!(
+                members
+                    .iter()
+                    .all(|member| self.moves(*member) == Moves::default())
+            );
+            acquired
         }
 
         fn held(&self, session: SessionId) -> usize {
@@ -179,20 +196,21 @@ mod tests {
     }
 
     #[test]
-    fn slots_stay_evenly_divided_while_members_come_and_go() {
-        let (mut world, [a, b, c]) = (World::default(), [1, 2, 3].map(|node| session(node, 1)));
-        world.join(a);
-        assert_eq!(world.settle(&[a]), 64);
-        world.join(b);
-        assert_eq!(world.settle(&[a, b]), 32, "no more than need to move");
-        world.join(c);
-        assert_eq!(world.settle(&[a, b, c]), 21);
-        assert_eq!([a, b, c].map(|one| world.held(one)), [22, 21, 21]);
-        world.end(a);
-        assert_eq!(world.settle(&[b, c]), 22);
-        assert_eq!([b, c].map(|one| world.held(one)), [32, 32]);
+    fn slots_stay_balanced_as_members_join_and_leave() {
+        let (mut namespace, [a, b, c]) =
+            (Namespace::default(), [1, 2, 3].map(|node| session(node, 1)));
+        namespace.join(a);
+        assert_eq!(namespace.settle(&[a]), 64);
+        namespace.join(b);
+        assert_eq!(namespace.settle(&[a, b]), 32, "no more than need to move");
+        namespace.join(c);
+        assert_eq!(namespace.settle(&[a, b, c]), 21);
+        assert_eq!([a, b, c].map(|member| namespace.held(member)), [22, 21, 21]);
+        namespace.end(a);
+        assert_eq!(namespace.settle(&[b, c]), 22);
+        assert_eq!([b, c].map(|member| namespace.held(member)), [32, 32]);
         assert_eq!(
-            world.moves(a),
+            namespace.moves(a),
             Moves::default(),
             "it takes no part any more"
         );
@@ -200,32 +218,38 @@ mod tests {
 
     #[test]
     fn restarted_member_takes_its_own_slots_and_nothing_else_moves() {
-        let (mut world, [a, b]) = (World::default(), [1, 2].map(|node| session(node, 1)));
-        world.join(a);
-        world.join(b);
-        world.settle(&[a, b]);
-        let a_again = session(1, 2);
-        world.join(a_again);
-        assert_eq!(world.settle(&[b, a_again]), 32);
-        assert_eq!([b, a_again].map(|one| world.held(one)), [32, 32]);
+        let (mut namespace, [a, b]) = (Namespace::default(), [1, 2].map(|node| session(node, 1)));
+        namespace.join(a);
+        namespace.join(b);
+        namespace.settle(&[a, b]);
+        let a_restarted = session(1, 2);
+        namespace.join(a_restarted);
+        assert_eq!(namespace.settle(&[b, a_restarted]), 32);
+        assert_eq!(
+            [b, a_restarted].map(|member| namespace.held(member)),
+            [32, 32]
+        );
     }
 
     #[test]
-    fn slot_that_somebody_else_holds_is_left_alone() {
-        let (mut world, a, other) = (World::default(), session(1, 1), session(9, 1));
-        world.put("7".into(), other);
-        world.join(a);
-        assert_eq!(world.settle(&[a]), 63);
-        assert_eq!(world.held(other), 1);
+    fn slot_held_by_non_member_is_left_alone() {
+        let (mut namespace, a, other) = (Namespace::default(), session(1, 1), session(9, 1));
+        namespace.put("7".into(), other);
+        namespace.join(a);
+        assert_eq!(namespace.settle(&[a]), 63);
+        assert_eq!(namespace.held(other), 1);
     }
 
     #[test]
     fn more_members_than_slots_leave_some_with_none() {
-        let mut world = World::default();
+        let mut namespace = Namespace::default();
         let members: Vec<_> = (1..=70).map(|node| session(node, 1)).collect();
-        members.iter().for_each(|member| world.join(*member));
-        world.settle(&members);
-        let held: Vec<usize> = members.iter().map(|member| world.held(*member)).collect();
+        members.iter().for_each(|member| namespace.join(*member));
+        namespace.settle(&members);
+        let held: Vec<usize> = members
+            .iter()
+            .map(|member| namespace.held(*member))
+            .collect();
         assert_eq!(held, [[1; 64].as_slice(), &[0; 6]].concat());
     }
 }

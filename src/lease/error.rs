@@ -1,39 +1,39 @@
-//! Why something about leases could not be done.
+//! The error type of lease operations.
 
-use crate::engine::client::from_no_answer;
+use crate::engine::client::impl_from_request_error;
 use crate::engine::peer::Denied;
 
-/// Why a lease was not acquired or released, or is not known to be.
+/// Error returned when a lease operation failed or its outcome is unknown.
 ///
 /// Exhaustive, so that a `match` handles every case.
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
 pub enum LeaseError {
-    /// A name, a ttl or a range is out of bounds. Nothing was sent.
+    /// A name, TTL or range is out of bounds. Nothing was sent.
     #[error("{0}")]
     Invalid(String),
-    /// No leader answered within the network's write timeout. A lease that was acquired all the
-    /// same is released in the background.
+    /// No leader responded within the write timeout. If the lease was acquired nonetheless, it is
+    /// released in the background.
     #[error(
         "no majority of the voters answers, so you hold no lease: find the cause with \
          `once status` or Network::status, then try again"
     )]
     Offline,
-    /// As many leases of the namespace are held as may be.
+    /// The namespace has reached its limit of held leases.
     #[error("the namespace is full: it has 20,000 held leases; use another namespace")]
     Full,
-    /// The ticket of this node does not allow it. Nothing was done.
+    /// This node's ticket does not permit the operation. Nothing was changed.
     #[error(transparent)]
     Denied(#[from] Denied),
-    /// The network was shut down, for good: open a new one.
+    /// The node was shut down.
     #[error("the network was shut down; start a new one and open the leases there")]
     NetworkDown,
 }
 
 debug_is_display!(LeaseError);
 
-from_no_answer!(LeaseError);
+impl_from_request_error!(LeaseError);
 
-/// Of a bound that is not kept.
+/// Converts a validation failure into `LeaseError::Invalid`.
 pub(super) fn invalid(reason: &'static str) -> LeaseError {
     LeaseError::Invalid(reason.into())
 }

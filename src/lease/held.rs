@@ -1,4 +1,4 @@
-//! One lease that is held here.
+//! `Lease`, the RAII guard of a held lease, and a single attempt to acquire one.
 
 use std::fmt;
 use std::ops::ControlFlow;
@@ -12,155 +12,158 @@ use super::{LeaseError, LeaseOptions, Leases};
 use crate::engine::client::AcquireResponse;
 use crate::engine::state_machine::Op;
 use crate::engine::state_machine::lease::{
-    Acquire, LeaseCommand, LeaseStanding, LeaseStep, check_holder, check_ttl,
+    Acquire, LeaseCommand, LeaseState, LeaseStep, check_holder, check_ttl,
 };
 use crate::engine::state_machine::task::ClaimId;
 use crate::id::Version;
 
-/// A lease that this process holds: see [`Leases::acquire`](super::Leases::acquire).
+/// A lease that this process holds. Returned by [`Leases::acquire`](super::Leases::acquire).
 ///
-/// Dropping it releases it in the background. So does
+/// The lease is released in the background when it is dropped, and by
 /// [`Network::shutdown`](crate::Network::shutdown).
 #[must_use = "a lease is released when it is dropped"]
 pub struct Lease {
     pub(super) session: Arc<Session>,
     pub(super) name: String,
     pub(super) claim: ClaimId,
-    /// Zero until it is acquired.
+    /// The fencing token, or zero until the lease is acquired.
     pub(super) token: Version,
-    /// The leader knows that the claim does not hold it.
+    /// Whether the leader has confirmed that this claim does not hold the lease.
     pub(super) is_released: bool,
 }
 
 impl Lease {
-    /// Acquires a lease if it is free. Continues with the version of the namespace at which somebody
-    /// else held it.
-    pub(super) async fn attempt(
+    /// Acquires the lease if it is free. Otherwise returns `Continue` with a namespace version at
+    /// which it was held.
+    pub(super) async fn try_acquire(
         leases: &Leases,
         name: &str,
     ) -> Result<ControlFlow<Self, Version>, LeaseError> {
-        let LeaseOptions { who, ttl, .. } = &leases.shared.options;
+        let LeaseOptions {
+            identity: who, ttl, ..
+        } = &leases.shared.options;
         let ttl_ms = ttl.as_millis().try_into().unwrap_or(u64::MAX);
         check_ttl(ttl_ms).map_err(invalid)?;
         check_holder(who).map_err(invalid)?;
-        let hold = leases.hold();
+        let subscription = leases.subscription();
         loop {
             // A node that stopped before the response arrived could not release the lease.
-            let Some(_shutdown_delay) = hold.network().delay_shutdown() else {
+            let Some(_shutdown_delay) = subscription.network().delay_shutdown() else {
                 return Err(LeaseError::NetworkDown);
             };
-            // If this future is dropped, the lease is released, because the leader may still
-            // commit it.
+            // Create the guard before sending, so that dropping this future releases a lease that
+            // the leader may still commit.
             let mut lease = Self {
                 session: leases.session(),
                 name: name.into(),
-                claim: ClaimId(hold.network().random_id()),
+                claim: ClaimId(subscription.network().random_id()),
                 token: Version::ZERO,
                 is_released: false,
             };
-            let ask = Acquire {
+            let request = Acquire {
                 name: name.into(),
                 claim: lease.claim,
                 holder: who.clone(),
                 ttl_ms,
-                seen: hold.view().known_version(),
+                read_version: subscription.view().cached_version(),
             };
             let command = LeaseCommand {
-                session: lease.session.life.id,
-                step: LeaseStep::Acquire(ask),
+                session: lease.session.state.id,
+                step: LeaseStep::Acquire(request),
             };
-            let sent = Instant::now();
-            let (version, standing) = match hold.commit(Op::Lease(command)).await? {
-                AcquireResponse::Processed(version, standing) => (version, standing),
-                // The leader has given this session up.
+            let sent_at = Instant::now();
+            let (version, outcome) = match subscription.commit(Op::Lease(command)).await? {
+                AcquireResponse::Processed(version, outcome) => (version, outcome),
+                // The leader has expired this session, so retry with a new one.
                 AcquireResponse::SessionExpired => {
-                    lease.session.life.give_up();
+                    lease.session.state.end();
                     continue;
                 }
             };
-            hold.observe_version(version, None);
-            if let LeaseStanding::Acquired(token) = standing {
-                if lease.session.has_acquired(sent) {
+            subscription.observe_version(version, None);
+            if let LeaseState::Acquired(token) = outcome {
+                if lease.session.record_acquisition(sent_at) {
                     lease.token = token;
                     return Ok(ControlFlow::Break(lease));
                 }
-                // The answer came too late, and the session is over. Until it is released, this
-                // program would find its own lease held.
+                // The session expired before the response arrived. Release the lease first, or the
+                // retry would find it held by this very process.
                 let _ = lease.release().await;
                 continue;
             }
-            if standing == LeaseStanding::Free {
+            if outcome == LeaseState::Free {
                 return Err(LeaseError::Full);
             }
-            // A copy of the command that comes late finds that the lease has changed since.
+            // No release is needed, because a delayed copy of the command fails its version check.
             lease.is_released = true;
-            if standing == LeaseStanding::Held {
+            if outcome == LeaseState::Held {
                 return Ok(ControlFlow::Continue(version));
             }
-            // It has changed since this node looked: now it knows the version.
+            // The lease changed after `seen`. Retry with the version that was just observed.
         }
     }
 
-    /// Its name within the namespace.
+    /// Returns the lease's name within its namespace.
     pub fn name(&self) -> &str {
         &self.name
     }
 
-    /// A fencing token: greater than that of every holder before. Send it along with each write to
-    /// a resource, and let the resource refuse a smaller token than it has seen.
+    /// Returns the fencing token, which is greater than that of every earlier holder. Send it with
+    /// each write to the protected resource, which should reject tokens smaller than the greatest
+    /// it has seen.
     pub fn token(&self) -> Version {
         self.token
     }
 
-    /// Whether it may be relied on at this moment. It sends no message. Once `false`, always
-    /// `false`.
+    /// Returns `true` if the lease is still valid. This is a local check. Once it has returned
+    /// `false`, it always does.
     pub fn is_held(&self) -> bool {
-        self.session.life.is_alive()
+        self.session.state.is_alive()
     }
 
-    /// Resolves when the lease may not be relied on any more: the leader was not reached for four
-    /// fifths of the ttl. Stop what the lease protects, then drop the lease. Somebody else may get
-    /// it when you drop it, or when the rest of the ttl is over.
+    /// Waits until the lease is no longer valid because it could not be renewed for 80% of the TTL.
+    /// Stop the work that the lease protects, then drop the lease. Another process can acquire it
+    /// once it is dropped or the rest of the TTL has elapsed.
     ///
-    /// It also resolves when the network is shut down. Then the lease is free at once: stop what it
-    /// protects before you call [`shutdown`](crate::Network::shutdown).
+    /// This also resolves when the node shuts down. That frees the lease immediately, so stop the
+    /// protected work before calling [`shutdown`](crate::Network::shutdown).
     ///
     /// # Cancel safety
     ///
-    /// Cancel safe: dropping the future changes nothing.
+    /// This method is cancel safe.
     ///
     /// # Panics
     ///
-    /// In a tokio runtime that was built without `enable_time`.
+    /// Panics in a tokio runtime that was built without `enable_time`.
     pub async fn lost(&self) {
-        let life = &self.session.life;
+        let state = &self.session.state;
         // The node's runtime may be stalled, so this future has its own timer.
         if self.is_held() {
             tokio::select! {
-                () = life.ended() => {}
-                () = life.expired() => {}
+                () = state.wait_for_end() => {}
+                () = state.wait_for_expiry() => {}
             }
         }
     }
 
-    /// Releases the lease. When this returns, others can acquire it.
+    /// Releases the lease. Other processes can acquire it as soon as this returns.
     ///
     /// # Errors
     ///
-    /// [`LeaseError::Offline`] if no leader answered in time: it is tried again in the background.
-    /// [`LeaseError::NetworkDown`].
+    /// Returns [`LeaseError::Offline`] if no leader responds in time, in which case the release is
+    /// retried in the background. Returns [`LeaseError::NetworkDown`] after shutdown.
     ///
     /// # Cancel safety
     ///
-    /// The lease is released in the background if the future is dropped.
+    /// If the future is dropped, the lease is released in the background.
     pub async fn release(mut self) -> Result<(), LeaseError> {
         let command = LeaseCommand {
-            session: self.session.life.id,
+            session: self.session.state.id,
             step: self.release_step(),
         };
-        let hold = self.session.life.hold.clone();
-        let reply = hold.propose(Op::Lease(command)).await?;
-        hold.observe_version(reply.version, None);
+        let subscription = self.session.state.subscription.clone();
+        let reply = subscription.propose(Op::Lease(command)).await?;
+        subscription.observe_version(reply.version, None);
         self.is_released = true;
         Ok(())
     }
@@ -175,15 +178,16 @@ impl Lease {
 
 impl Drop for Lease {
     fn drop(&mut self) {
-        let life = &self.session.life;
-        // A session that ends frees all leases that it is known to hold.
-        let is_free = self.is_released || (self.token > Version::ZERO && life.has_ended());
-        if is_free || life.hold.is_down() {
+        let state = &self.session.state;
+        // Ending a session frees its acquired leases, but not an acquisition that is still in
+        // flight.
+        let is_free = self.is_released || (self.token > Version::ZERO && state.has_ended());
+        if is_free || state.subscription.is_down() {
             return;
         }
-        let (life, step) = (life.clone(), self.release_step());
-        let network = life.hold.network().clone();
-        network.spawn_awaited(async move { life.insist(step).await });
+        let (state, step) = (state.clone(), self.release_step());
+        let network = state.subscription.network().clone();
+        network.spawn_graceful(async move { state.propose_with_retry(step).await });
     }
 }
 

@@ -1,14 +1,13 @@
-//! Leases: names that one process holds for as long as it lives.
+//! Leases for leader election, distributed locks and work sharing.
 //!
-//! A cell is decided for good. A lease is held by one process, until that process releases the
-//! lease or dies. Then another one gets it. Use leases to elect a leader, to lock something, and
-//! to share work.
+//! Whereas a cell is decided permanently, a lease is held by one process until that process
+//! releases it or dies. Another process can then acquire it.
 //!
-//! # A leader
+//! # Leader election
 //!
-//! All replicas call [`Leases::lead`]. One of them works, and the others wait for the lease. Let the
-//! [`identity`](Leases::identity) of each replica be its address: then all nodes know where the
-//! leader is.
+//! Every replica calls [`Leases::lead`]. One runs the work while the others wait for the lease. If
+//! each replica uses its address as its [`identity`](Leases::identity), all nodes can find the
+//! lease holder.
 //!
 //! ```
 //! use std::sync::Arc;
@@ -31,7 +30,7 @@
 //! while let Some(leader) = leaders.next().await {
 //!     match leader? {
 //!         Some(leader) => println!("{} leads", leader.who),
-//!         None => println!("nobody leads"),
+//!         None => println!("no leader"),
 //!     }
 //!     # break;
 //! }
@@ -40,10 +39,9 @@
 //! # }
 //! ```
 //!
-//! [`Leases::in_order`] lets replicas lead one after the other, in the order of asking.
-//! [`Leases::queues`] then tells who waits.
+//! [`Leases::in_order`] grants a lease in FIFO order, and [`Leases::queues`] lists the waiters.
 //!
-//! # A lock
+//! # Distributed locks
 //!
 //! ```
 //! # use raft_once::Network;
@@ -52,9 +50,9 @@
 //! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
 //! # let network = Network::new("demo").await?;
 //! let leases = Leases::new(&network, "shop");
-//! let stock = leases.acquire("stock").await?; // waits while somebody else holds it
+//! let stock = leases.acquire("stock").await?; // waits while the lease is held
 //! assert!(leases.try_acquire("stock").await?.is_none());
-//! // Work. Before each step that others must not do at the same time:
+//! // Before each step that needs mutual exclusion:
 //! assert!(stock.is_held());
 //! stock.release().await?;
 //! # network.shutdown().await;
@@ -62,25 +60,25 @@
 //! # }
 //! ```
 //!
-//! # What is promised
+//! # Guarantees
 //!
-//! *Of all processes, one at a time may rely on a lease.* The leader hears from each holder every
-//! third of the ttl. It gives a lease away after it has heard nothing for the whole ttl, 15
-//! seconds if you do not say otherwise. The holder knows when that is: it stops relying on the
-//! lease ([`lost`](Lease::lost), [`is_held`](Lease::is_held)) when a fifth of the ttl is left.
+//! *At most one process at a time may rely on a lease.* The holder sends a heartbeat to the Raft
+//! leader every third of the TTL, which is 15 seconds by default. The Raft leader frees the lease
+//! after a whole TTL without a heartbeat. The holder stops relying on it earlier, when a fifth of
+//! the TTL is left: see [`lost`](Lease::lost) and [`is_held`](Lease::is_held).
 //!
-//! This needs **clocks that run at nearly the same rate**: none may run a fifth slower than
-//! another. What they show does not matter, and may jump. A machine that sleeps has a clock that
-//! stands still, and a process that is paused cannot look at its clock before its next write. For
-//! these cases each holder has a [`token`](Lease::token) that is greater than those before: give
-//! it to the resource with each write, and let the resource refuse smaller ones.
+//! This assumes **bounded clock drift**: no clock may run a fifth slower than another. Clock skew
+//! and wall-clock jumps do not matter. However, the clock of a suspended machine stands still, and
+//! a paused process cannot check its clock before its next write. For these cases each holder has a
+//! fencing [`token`](Lease::token) that is greater than all earlier ones. Send it with each write,
+//! and have the resource reject smaller tokens.
 //!
-//! A voter that crashes and is back on the same disk takes its own leases at once. All other
-//! processes wait for the ttl.
+//! A voter that crashes and restarts on the same disk can reacquire its own leases immediately. All
+//! other processes wait for the TTL.
 //!
-//! # Shares
+//! # Work sharing
 //!
-//! [`Leases::share`] divides numbered slots among the processes that take part:
+//! [`Leases::share`] balances numbered slots across the participating processes:
 //!
 //! ```
 //! # use raft_once::Network;
@@ -122,14 +120,14 @@ use std::ops::{ControlFlow, Range};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
-use crate::engine::client::{LeasePageResponse, NoAnswer};
+use crate::engine::client::{LeasePageResponse, RequestError};
 use crate::engine::protocol::{AsOf, StateQuery};
-use crate::engine::state_machine::Place;
+use crate::engine::state_machine::WatchKey;
 use crate::engine::state_machine::lease::{self, check_lease_name};
 use crate::executor::sleep;
 use crate::id::{GroupId, Version};
 use crate::node::Network;
-use crate::subscription::PlaceHandle;
+use crate::subscription::Subscription;
 use crate::sync::lock;
 
 pub use error::LeaseError;
@@ -144,103 +142,104 @@ use error::invalid;
 use session::Session;
 use subscription::LeaseSubscription;
 
-/// For how long the leader may hear nothing from a holder, unless it is said otherwise.
-const TTL: Duration = Duration::from_secs(15);
+/// How long a lease survives without a heartbeat, by default.
+const DEFAULT_TTL: Duration = Duration::from_secs(15);
 
-/// How long a process that waits for a lease trusts that it is told of each change: the voter that
-/// tells it may have stopped to apply them.
+/// How often a waiter reads again without a notification, because the voter that serves its
+/// subscription may have stopped applying entries.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(15);
-const TRUSTED_FOR: Option<Duration> = Some(RECHECK_INTERVAL);
+const WATCH_TIMEOUT: Option<Duration> = Some(RECHECK_INTERVAL);
 
-/// The pause before a waiter retries a request that no quorum has confirmed.
+/// The backoff before a waiter retries a request that no quorum has confirmed.
 const RETRY_BACKOFF: Duration = Duration::from_millis(50);
 
-/// The leases of one namespace.
+/// A handle to a namespace of leases.
 ///
-/// A handle: clones share it, and it keeps the node alive. Handles with one namespace see the same
-/// leases, on whatever node they are opened. At most 20,000 are held at once.
+/// Clones share their state and keep the node running. Handles to the same namespace see the same
+/// leases on every node. At most 20,000 leases of a namespace can be held at a time.
 #[derive(Clone)]
 pub struct Leases {
     shared: Arc<SharedLeases>,
 }
 
 struct SharedLeases {
-    hold: Arc<PlaceHandle>,
+    subscription: Arc<Subscription>,
     options: LeaseOptions,
-    /// It is there while any lease is.
+    /// The current session, which its leases keep alive.
     session: Mutex<Weak<Session>>,
 }
 
 #[derive(Clone)]
 struct LeaseOptions {
-    who: String,
+    identity: String,
     ttl: Duration,
-    is_in_order: bool,
+    is_fifo: bool,
 }
 
 impl Leases {
-    /// Opens a namespace. It returns at once: the node connects in the background.
+    /// Opens a namespace. Returns immediately while the node connects in the background.
     ///
-    /// Leases are held in the name of this node; see [`identity`](Self::identity).
+    /// Leases are held in this node's name unless you set an [`identity`](Self::identity).
     pub fn new(network: &Network, namespace: impl AsRef<str>) -> Self {
         let node = network.node_id();
-        let who = network.name_of(node).unwrap_or_else(|| node.to_string());
+        let identity = network.name_of(node).unwrap_or_else(|| node.to_string());
         let group = GroupId::of_leases(namespace.as_ref());
-        let hold = Arc::new(PlaceHandle::new(network, Place::of_group(group)));
+        let subscription = Arc::new(Subscription::new(network, WatchKey::for_group(group)));
         let options = LeaseOptions {
-            who,
-            ttl: TTL,
-            is_in_order: false,
+            identity,
+            ttl: DEFAULT_TTL,
+            is_fifo: false,
         };
-        Self::with(hold, options)
+        Self::with_options(subscription, options)
     }
 
-    fn with(hold: Arc<PlaceHandle>, options: LeaseOptions) -> Self {
+    fn with_options(subscription: Arc<Subscription>, options: LeaseOptions) -> Self {
         let session = Mutex::default();
         Self {
             shared: Arc::new(SharedLeases {
-                hold,
+                subscription,
                 options,
                 session,
             }),
         }
     }
 
-    /// The same namespace, with another name for this holder: one for people, or an address for
-    /// programs. Others see it in [`Holder::who`]. It has at most 128 bytes, and decides nothing.
+    /// Returns a handle to the same namespace that holds leases under this name or address, which
+    /// others see in [`Holder::identity`]. It is limited to 128 bytes and does not affect who gets
+    /// a lease.
     #[must_use]
-    pub fn identity(&self, who: impl Into<String>) -> Self {
-        self.changed(|options| options.who = who.into())
+    pub fn identity(&self, identity: impl Into<String>) -> Self {
+        self.derive(|options| options.identity = identity.into())
     }
 
-    /// The same namespace with another ttl, from 1 second to 1 hour. A lease is free this long
-    /// after its holder has died. With a short ttl, a short network failure can cost you the lease.
+    /// Returns a handle to the same namespace with this TTL, which must be between 1 second and 1
+    /// hour. A lease is freed this long after its holder dies. With a short TTL, a brief network
+    /// failure can cost you the lease.
     #[must_use]
     pub fn ttl(&self, ttl: Duration) -> Self {
-        self.changed(|options| options.ttl = ttl)
+        self.derive(|options| options.ttl = ttl)
     }
 
-    /// The same namespace. This handle gets leases in the order of asking: it waits until all who
-    /// have asked before by such a handle have had the lease, or have given up.
+    /// Returns a handle to the same namespace that acquires leases in FIFO order. It waits until
+    /// every earlier FIFO waiter has had the lease or has given up.
     ///
-    /// Those who ask by another handle do not wait in this order, and may be faster.
+    /// Other handles bypass the queue and may acquire the lease first.
     #[must_use]
     pub fn in_order(&self) -> Self {
-        self.changed(|options| options.is_in_order = true)
+        self.derive(|options| options.is_fifo = true)
     }
 
-    /// A handle of its own, with a session of its own.
-    fn changed(&self, change: impl FnOnce(&mut LeaseOptions)) -> Self {
+    /// Returns a handle with modified options and its own session.
+    fn derive(&self, configure: impl FnOnce(&mut LeaseOptions)) -> Self {
         let mut options = self.shared.options.clone();
-        change(&mut options);
-        Self::with(self.shared.hold.clone(), options)
+        configure(&mut options);
+        Self::with_options(self.shared.subscription.clone(), options)
     }
 
-    /// Acquires a lease. Waits while somebody else holds it, and while no majority of the voters
-    /// answers.
+    /// Acquires a lease, waiting while it is held or no quorum is reachable.
     ///
-    /// A lease is held once: this handle, too, waits for a lease that it holds already. Those who
-    /// wait have no order, unless they [ask for it](Self::in_order).
+    /// Leases are not reentrant: this also waits for a lease that the same handle already holds.
+    /// Waiters are unordered unless they use [`in_order`](Self::in_order).
     ///
     /// # Errors
     ///
@@ -249,55 +248,57 @@ impl Leases {
     ///
     /// # Cancel safety
     ///
-    /// Cancel safe. A lease that was acquired just then is released in the background.
+    /// This method is cancel safe. An acquisition that was in flight is released in the background.
     pub async fn acquire(&self, name: impl Into<String>) -> Result<Lease, LeaseError> {
         let name = name.into();
         check_lease_name(&name).map_err(invalid)?;
-        if self.shared.options.is_in_order {
-            let who = || self.shared.options.who.clone();
-            return LeaseQueue::new(self, &name).acquire(who).await;
+        if self.shared.options.is_fifo {
+            let identity = || self.shared.options.identity.clone();
+            return LeaseQueue::new(self, &name).acquire(identity).await;
         }
-        self.wait_for(&name).await
+        self.acquire_unchecked(&name).await
     }
 
-    /// Acquires a lease if it is free. `None`: somebody else holds it.
+    /// Acquires a lease if it is free, and returns `None` if it is held.
     ///
     /// # Errors
     ///
-    /// As [`acquire`](Self::acquire), and [`LeaseError::Offline`].
+    /// Fails like [`acquire`](Self::acquire), and also with [`LeaseError::Offline`].
     ///
     /// # Cancel safety
     ///
-    /// Cancel safe. A lease that was acquired just then is released in the background.
+    /// This method is cancel safe. An acquisition that was in flight is released in the background.
     pub async fn try_acquire(&self, name: impl Into<String>) -> Result<Option<Lease>, LeaseError> {
         let name = name.into();
         check_lease_name(&name).map_err(invalid)?;
-        if self.shared.options.is_in_order {
+        if self.shared.options.is_fifo {
             return LeaseQueue::new(self, &name).try_acquire().await;
         }
-        Ok(Lease::attempt(self, &name).await?.break_value())
+        Ok(Lease::try_acquire(self, &name).await?.break_value())
     }
 
-    /// Leads when it can: acquires the lease, then does `work`. When the lease is lost, the work
-    /// stops. It begins anew when the lease is acquired again.
+    /// Acquires the lease and runs `work`. If the lease is lost, stops the work, and restarts it
+    /// after reacquiring the lease.
     ///
-    /// Returns what `work` returns, and releases the lease. So if the work fails, another replica
-    /// can lead. Call `lead` again to take part again, after a pause if the work may fail at once.
+    /// When `work` finishes, this releases the lease and returns its output, so another replica can
+    /// lead if the work fails. Call `lead` again to rejoin the election, after a backoff if the
+    /// work can fail immediately.
     ///
-    /// To stop the work, this drops its future. A fifth of the ttl is left then. Work that blocks
-    /// its thread is not stopped, nor are threads and tasks that it has started. Give them a clone
-    /// of the lease, and let them look at [`is_held`](Lease::is_held). The lease is released when
-    /// the last clone is dropped.
+    /// The work is stopped by dropping its future, with a fifth of the TTL to spare. That does not
+    /// stop work that blocks its thread, nor threads and tasks that it has spawned. Give those a
+    /// clone of the lease and have them check [`is_held`](Lease::is_held). The lease is released
+    /// when the last clone is dropped.
     ///
     /// If the work borrows mutably or consumes a value, use [`lead_once`](Self::lead_once).
     ///
     /// # Errors
     ///
-    /// As [`acquire`](Self::acquire). After a shutdown this is [`LeaseError::NetworkDown`].
+    /// Fails like [`acquire`](Self::acquire), including with [`LeaseError::NetworkDown`] after
+    /// shutdown.
     ///
     /// # Panics
     ///
-    /// If `work` panics. The lease is released.
+    /// Panics if `work` panics, after which the lease is released.
     ///
     /// # Cancel safety
     ///
@@ -366,25 +367,25 @@ impl Leases {
         }
     }
 
-    /// Takes part in a division of slots: each is held by one of those who take part, and each of
-    /// them holds as many as the others, or one more. See [`Share`].
+    /// Joins a group of processes that divide `slots` evenly: each slot has one holder, and
+    /// members' counts differ by at most one. See [`Share`].
     ///
-    /// A slot is the lease with its number as the name. All who take part must name the same
-    /// range, of at most 10,000 slots.
+    /// Each slot is the lease named by its number. All members must pass the same range, of at most
+    /// 10,000 slots.
     ///
     /// # Errors
     ///
-    /// As [`acquire`](Self::acquire).
+    /// See [`acquire`](Self::acquire).
     ///
     /// # Cancel safety
     ///
-    /// Cancel safe.
+    /// This method is cancel safe.
     pub async fn share(&self, slots: Range<u32>) -> Result<Share, LeaseError> {
-        // The members of a division are sessions: two shares of this handle are two members.
-        Share::join(self.changed(|_| {}), slots).await
+        // Members are identified by session, so each share needs its own.
+        Share::join(self.derive(|_| {}), slots).await
     }
 
-    /// Who holds which lease now, by name.
+    /// Returns the current holder of every held lease, ordered by lease name.
     ///
     /// # Errors
     ///
@@ -392,24 +393,25 @@ impl Leases {
     ///
     /// # Cancel safety
     ///
-    /// Cancel safe: this only reads.
+    /// This method is cancel safe because it only reads.
     pub async fn holders(&self) -> Result<Vec<Holder>, LeaseError> {
         let (_, leases) = self.read(AsOf::Now, None).await?;
         Ok(watch::holders(leases))
     }
 
-    /// Who holds this lease now. `None`: it is free. Cancel safe.
+    /// Returns the current holder of a lease, or `None` if it is free. This method is cancel safe.
     ///
     /// # Errors
     ///
-    /// As [`holders`](Self::holders).
+    /// See [`holders`](Self::holders).
     pub async fn holder(&self, name: &str) -> Result<Option<Holder>, LeaseError> {
-        let (_, found) = self.read(AsOf::Now, Some(name)).await?;
-        Ok(watch::holders(found).pop())
+        let (_, rows) = self.read(AsOf::Now, Some(name)).await?;
+        Ok(watch::holders(rows).pop())
     }
 
-    /// Waits while the lease has the token `known`, or with `None` while it is free. Returns who
-    /// holds it then. The token may come from another node. Cancel safe.
+    /// Waits until the lease's fencing token differs from `last_token`, where `None` means free,
+    /// and returns the new holder. The token may come from another node. This method is cancel
+    /// safe.
     ///
     /// # Errors
     ///
@@ -417,31 +419,32 @@ impl Leases {
     pub async fn next_holder(
         &self,
         name: &str,
-        known: Option<Version>,
+        last_token: Option<Version>,
     ) -> Result<Option<Holder>, LeaseError> {
-        watch::next_holder(self, name, known).await
+        watch::next_holder(self, name, last_token).await
     }
 
-    /// Who holds which lease now, by name, and who waits for it [in order](Self::in_order).
+    /// Returns every held lease with its holder and its [FIFO](Self::in_order) waiters, ordered by
+    /// lease name.
     ///
     /// # Errors
     ///
-    /// As [`holders`](Self::holders).
+    /// See [`holders`](Self::holders).
     ///
     /// # Cancel safety
     ///
-    /// Cancel safe: this only reads.
+    /// This method is cancel safe because it only reads.
     pub async fn queues(&self) -> Result<Vec<Queue>, LeaseError> {
         queue::queues(self).await
     }
 
-    /// A stream of who holds which lease: as it is now, and again after each change. See
+    /// Returns a stream that yields the holders of all leases now and after each change. See
     /// [`Watch`].
     pub fn watch(&self) -> Watch {
         Watch::new(self.clone())
     }
 
-    /// A stream of who holds this lease: as it is now, and again after each change. See
+    /// Returns a stream that yields the holder of one lease now and after each change. See
     /// [`HolderWatch`].
     pub fn watch_holder(&self, name: impl Into<String>) -> HolderWatch {
         HolderWatch::new(self.clone(), name.into())
@@ -449,83 +452,90 @@ impl Leases {
 
     /// Returns the group ID of this namespace.
     pub fn group_id(&self) -> GroupId {
-        self.hold().group()
+        self.subscription().group()
     }
 
-    fn hold(&self) -> &Arc<PlaceHandle> {
-        &self.shared.hold
+    fn subscription(&self) -> &Arc<Subscription> {
+        &self.shared.subscription
     }
 
-    /// Acquires a lease of any name.
-    async fn wait_for(&self, name: &str) -> Result<Lease, LeaseError> {
-        let mut subscription = LeaseSubscription::new(self.hold());
+    /// Acquires a lease without validating its name, so that internal names are allowed.
+    async fn acquire_unchecked(&self, name: &str) -> Result<Lease, LeaseError> {
+        let mut lease_subscription = LeaseSubscription::new(self.subscription());
         loop {
-            match Lease::attempt(self, name).await {
+            match Lease::try_acquire(self, name).await {
                 Ok(ControlFlow::Break(lease)) => return Ok(lease),
-                Ok(ControlFlow::Continue(held)) => subscription.changed_after(name, held).await?,
+                Ok(ControlFlow::Continue(held_at)) => {
+                    lease_subscription.wait_for_change(name, held_at).await?
+                }
                 Err(LeaseError::Offline) => sleep(RETRY_BACKOFF).await,
                 Err(error) => return Err(error),
             }
         }
     }
 
-    /// The session of all leases of this handle.
+    /// Returns this handle's session, starting a new one if there is none or it has ended.
     fn session(&self) -> Arc<Session> {
-        let mut known = lock(&self.shared.session);
-        if let Some(session) = known.upgrade().filter(|session| !session.life.has_ended()) {
+        let mut current = lock(&self.shared.session);
+        if let Some(session) = current
+            .upgrade()
+            .filter(|session| !session.state.has_ended())
+        {
             return session;
         }
-        let session = Session::new(self.hold().clone(), self.shared.options.ttl);
-        *known = Arc::downgrade(&session);
+        let session = Session::new(self.subscription().clone(), self.shared.options.ttl);
+        *current = Arc::downgrade(&session);
         session
     }
 
-    /// All leases that are held, with names of users and of this library, or `only` this one. And a
-    /// version of the namespace that they are not older than.
+    /// Reads all held leases, including internal ones, or only the one named `only`. Also returns a
+    /// namespace version that the result is at least as recent as.
     async fn read(
         &self,
         as_of: AsOf,
         only: Option<&str>,
-    ) -> Result<(Version, Vec<(String, lease::LeaseRow)>), NoAnswer> {
+    ) -> Result<(Version, Vec<(String, lease::LeaseRow)>), RequestError> {
         let from = only.unwrap_or_default();
-        let (version, mut all) = self.pages(as_of, from, |_| only.is_none()).await?;
-        all.retain(|(name, _)| only.is_none_or(|only| only == name));
-        Ok((version, all))
+        let (version, mut rows) = self.read_pages(as_of, from, |_| only.is_none()).await?;
+        rows.retain(|(name, _)| only.is_none_or(|only| only == name));
+        Ok((version, rows))
     }
 
-    /// Pages of leases, from a name on. `goes_on`: whether the page that begins with this name is
-    /// wanted, too.
-    async fn pages(
+    /// Reads pages of leases starting at `from`, for as long as `should_continue` accepts the first
+    /// name of the next page.
+    async fn read_pages(
         &self,
         as_of: AsOf,
         from: &str,
-        goes_on: impl Fn(&str) -> bool,
-    ) -> Result<(Version, Vec<(String, lease::LeaseRow)>), NoAnswer> {
-        let (mut all, mut first) = (Vec::new(), None);
+        should_continue: impl Fn(&str) -> bool,
+    ) -> Result<(Version, Vec<(String, lease::LeaseRow)>), RequestError> {
+        let (mut rows, mut first_version) = (Vec::new(), None);
         let mut from = Some(from.to_owned());
         while let Some(name) = from {
             let group = self.group_id();
             let query = StateQuery::Leases { group, from: name };
-            let as_of = first.map_or(as_of, AsOf::AtLeast);
-            let page = self.hold().read(as_of, query).await?;
+            // Later pages need only be as recent as the first, which saves a quorum round trip
+            // each.
+            let as_of = first_version.map_or(as_of, AsOf::AtLeast);
+            let page = self.subscription().read(as_of, query).await?;
             let LeasePageResponse {
                 version,
                 leases,
                 next,
             } = page;
-            first.get_or_insert(version);
-            all.extend(leases);
-            from = next.filter(|next| goes_on(next));
+            first_version.get_or_insert(version);
+            rows.extend(leases);
+            from = next.filter(|next| should_continue(next));
         }
-        Ok((first.unwrap_or_default(), all))
+        Ok((first_version.unwrap_or_default(), rows))
     }
 
-    /// The same, no older than what this node has seen.
-    async fn read_seen(
+    /// Reads leases at a version no older than what this node has seen.
+    async fn read_monotonic(
         &self,
         only: Option<&str>,
-    ) -> Result<(Version, Vec<(String, lease::LeaseRow)>), NoAnswer> {
-        let as_of = AsOf::AtLeast(self.hold().view().known_version());
+    ) -> Result<(Version, Vec<(String, lease::LeaseRow)>), RequestError> {
+        let as_of = AsOf::AtLeast(self.subscription().view().cached_version());
         self.read(as_of, only).await
     }
 }
@@ -534,7 +544,7 @@ impl fmt::Debug for Leases {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Leases")
             .field("group", &self.group_id())
-            .field("who", &self.shared.options.who)
+            .field("who", &self.shared.options.identity)
             .field("ttl", &self.shared.options.ttl)
             .finish()
     }

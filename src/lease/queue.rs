@@ -1,39 +1,40 @@
 //! A FIFO queue of waiters for one lease.
 //!
-//! Each waiter holds a queue entry, which is itself a lease: it expires with its process, and voters
-//! of all releases support it. Entries are ordered by their fencing tokens, not by their names, and
-//! only the waiter with the oldest entry tries to acquire the lease. That waiter watches the lease, and
-//! every other one watches the entry before its own, so a release wakes one waiter.
+//! Each waiter holds a queue entry, which is itself a lease: it expires with its process, and
+//! voters of all releases support it. Entries are ordered by their fencing tokens, not by their
+//! names, and only the waiter with the oldest entry tries to acquire the lease. That waiter watches
+//! the lease, and every other one watches the entry before its own, so a release wakes one waiter.
 //!
-//! Waiters of different releases share one queue, so the entry prefix and this order must not change.
+//! Waiters of different releases share one queue, so the entry prefix and this order must not
+//! change.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 
 use super::subscription::LeaseSubscription;
 use super::{Holder, Lease, LeaseError, Leases, RETRY_BACKOFF, watch};
-use crate::engine::client::NoAnswer;
+use crate::engine::client::RequestError;
 use crate::engine::protocol::AsOf;
-use crate::engine::state_machine::lease::{HELD_MAX, INTERNAL, LeaseRow};
+use crate::engine::state_machine::lease::{HELD_MAX, INTERNAL_PREFIX, LeaseRow};
 use crate::executor::sleep;
 use crate::id::Version;
 
-/// A lease that is held, and who waits for it: see [`Leases::queues`].
+/// A held lease and its waiters. Returned by [`Leases::queues`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Queue {
-    /// Who holds it.
+    /// The current holder.
     pub holder: Holder,
-    /// Who waits for it [in order](Leases::in_order), the next one first.
+    /// The identities of the [FIFO](Leases::in_order) waiters, next in line first.
     pub waiting: Vec<String>,
 }
 
-/// See [`Leases::queues`].
+/// Lists the held leases with their waiters, for `Leases::queues`.
 pub(super) async fn queues(leases: &Leases) -> Result<Vec<Queue>, LeaseError> {
-    let (_, all) = leases.read(AsOf::Now, None).await?;
-    let (mut entries, named): (Vec<_>, Vec<_>) = all
+    let (_, rows) = leases.read(AsOf::Now, None).await?;
+    let (mut entries, named): (Vec<_>, Vec<_>) = rows
         .into_iter()
-        .partition(|(name, _)| name.starts_with(INTERNAL));
+        .partition(|(name, _)| name.starts_with(INTERNAL_PREFIX));
     entries.sort_by_key(|(_, row)| row.changed);
     let mut waiters = BTreeMap::<String, Vec<String>>::new();
     for (name, row) in entries {
@@ -53,8 +54,8 @@ pub(super) async fn queues(leases: &Leases) -> Result<Vec<Queue>, LeaseError> {
 
 /// Returns the common prefix of the names of a lease's queue entries. It ends at the first slash.
 fn entry_prefix(lease: &str) -> String {
-    let digits = blake3::hash(lease.as_bytes()).to_hex();
-    format!("{INTERNAL}queue {}/", &digits[..32])
+    let hash = blake3::hash(lease.as_bytes()).to_hex();
+    format!("{INTERNAL_PREFIX}queue {}/", &hash[..32])
 }
 
 /// Bounds of the range from which a waiter draws the number in its entry's name. Voters keep a row
@@ -81,25 +82,27 @@ impl<'a> LeaseQueue<'a> {
         }
     }
 
-    /// Acquires the lease if it is free and nobody waits for it.
+    /// Acquires the lease if it is free and its queue is empty.
     pub async fn try_acquire(&self) -> Result<Option<Lease>, LeaseError> {
         let (_, queue) = self.read(AsOf::Now).await?;
         if queue.is_empty() {
-            Ok(Lease::attempt(self.leases, self.name).await?.break_value())
+            Ok(Lease::try_acquire(self.leases, self.name)
+                .await?
+                .break_value())
         } else {
             Ok(None)
         }
     }
 
     /// Joins the queue and acquires the lease after all earlier waiters have acquired it or left.
-    /// `who` returns the holder's identity at the time of the acquisition.
-    pub(crate) async fn acquire(&self, who: impl Fn() -> String) -> Result<Lease, LeaseError> {
+    /// `identity` is called at the time of the acquisition.
+    pub(crate) async fn acquire(&self, identity: impl Fn() -> String) -> Result<Lease, LeaseError> {
         let entry = self.enqueue().await?;
-        self.acquire_queued(entry, who).await
+        self.acquire_queued(entry, identity).await
     }
 
-    /// Joins the queue, retrying while there is no quorum. Whoever joins after this returns is served
-    /// later. Dropping the entry leaves the queue.
+    /// Joins the queue, retrying while there is no quorum. Whoever joins after this returns is
+    /// served later. Dropping the entry leaves the queue.
     pub async fn enqueue(&self) -> Result<Lease, LeaseError> {
         loop {
             match self.try_enqueue().await {
@@ -109,18 +112,18 @@ impl<'a> LeaseQueue<'a> {
         }
     }
 
-    /// Acquires the lease when `entry` reaches the head of the queue. If the entry expires first, the
-    /// waiter rejoins at the back.
+    /// Acquires the lease when `entry` reaches the head of the queue. If the entry expires first,
+    /// the waiter rejoins at the back.
     pub async fn acquire_queued(
         &self,
         mut entry: Lease,
-        who: impl Fn() -> String,
+        identity: impl Fn() -> String,
     ) -> Result<Lease, LeaseError> {
         loop {
             tokio::select! {
                 biased;
                 () = entry.lost() => {}
-                lease = self.acquire_at_head(entry.token(), &who) => return lease,
+                lease = self.acquire_at_head(entry.token(), &identity) => return lease,
             }
             drop(entry);
             entry = self.enqueue().await?;
@@ -128,20 +131,21 @@ impl<'a> LeaseQueue<'a> {
     }
 
     async fn try_enqueue(&self) -> Result<Lease, LeaseError> {
-        let (_, entries) = self.read_seen().await?;
+        let (_, entries) = self.read_monotonic().await?;
         let taken: BTreeSet<String> = entries.into_iter().map(|(name, _)| name).collect();
         let mut range = ENTRY_NAMES_MIN + 2 * taken.len() as u128;
         loop {
-            let random = u128::from_le_bytes(self.leases.hold().network().random_id());
+            let random = u128::from_le_bytes(self.leases.subscription().network().random_id());
             let name = format!("{}{}", self.prefix, random % range);
             if taken.contains(&name) {
                 continue;
             }
-            if let ControlFlow::Break(entry) = Lease::attempt(self.leases, &name).await? {
+            if let ControlFlow::Break(entry) = Lease::try_acquire(self.leases, &name).await? {
                 return Ok(entry);
             }
             // A concurrent waiter took the name. Retry immediately, because later waiters overtake
-            // this one until it has an entry. The range grows so that a burst settles in a few rounds.
+            // this one until it has an entry. The range grows so that a burst settles in a few
+            // rounds.
             range = (2 * range).min(ENTRY_NAMES_MAX);
         }
     }
@@ -150,14 +154,14 @@ impl<'a> LeaseQueue<'a> {
     async fn acquire_at_head(
         &self,
         token: Version,
-        who: impl Fn() -> String,
+        identity: impl Fn() -> String,
     ) -> Result<Lease, LeaseError> {
-        let mut subscription = LeaseSubscription::new(self.leases.hold());
+        let mut subscription = LeaseSubscription::new(self.leases.subscription());
         loop {
-            match self.try_acquire_at_head(token, &who).await {
+            match self.try_acquire_at_head(token, &identity).await {
                 Ok(ControlFlow::Break(lease)) => return Ok(lease),
                 Ok(ControlFlow::Continue((blocker, version))) => {
-                    subscription.changed_after(&blocker, version).await?;
+                    subscription.wait_for_change(&blocker, version).await?;
                 }
                 Err(LeaseError::Offline) => sleep(RETRY_BACKOFF).await,
                 Err(error) => return Err(error),
@@ -165,19 +169,21 @@ impl<'a> LeaseQueue<'a> {
         }
     }
 
-    /// Continues with the name of the lease or entry to wait for, and a version at which it was held.
+    /// Continues with the name of the lease or entry to wait for, and a version at which it was
+    /// held.
     ///
-    /// The queue is read again after each wait, because a predecessor that is gone may have given up
-    /// while earlier waiters remain.
+    /// The queue is read again after each wait, because a predecessor that is gone may have given
+    /// up while earlier waiters remain.
     async fn try_acquire_at_head(
         &self,
         token: Version,
-        who: impl Fn() -> String,
+        identity: impl Fn() -> String,
     ) -> Result<ControlFlow<Lease, (String, Version)>, LeaseError> {
-        let (version, mut entries) = self.read_seen().await?;
+        let (version, mut entries) = self.read_monotonic().await?;
         match entries.iter().position(|(_, row)| row.changed == token) {
             Some(0) => {
-                let attempt = Lease::attempt(&self.leases.identity(who()), self.name).await?;
+                let attempt =
+                    Lease::try_acquire(&self.leases.identity(identity()), self.name).await?;
                 Ok(attempt.map_continue(|held_at| (self.name.into(), held_at)))
             }
             Some(position) => {
@@ -190,17 +196,20 @@ impl<'a> LeaseQueue<'a> {
     }
 
     /// Reads the queue at a version that includes this node's own entries.
-    async fn read_seen(&self) -> Result<(Version, Vec<(String, LeaseRow)>), NoAnswer> {
-        let seen = self.leases.hold().view().known_version();
-        self.read(AsOf::AtLeast(seen)).await
+    async fn read_monotonic(&self) -> Result<(Version, Vec<(String, LeaseRow)>), RequestError> {
+        let version = self.leases.subscription().view().cached_version();
+        self.read(AsOf::AtLeast(version)).await
     }
 
     /// Reads the entries, oldest first.
-    async fn read(&self, as_of: AsOf) -> Result<(Version, Vec<(String, LeaseRow)>), NoAnswer> {
+    async fn read(&self, as_of: AsOf) -> Result<(Version, Vec<(String, LeaseRow)>), RequestError> {
         let is_entry = |name: &str| name.starts_with(&self.prefix);
-        let (version, mut entries) = self.leases.pages(as_of, &self.prefix, is_entry).await?;
+        let (version, mut entries) = self
+            .leases
+            .read_pages(as_of, &self.prefix, is_entry)
+            .await?;
         // The leader rejects an acquisition that names a version before the lease's last change.
-        self.leases.hold().observe_version(version, None);
+        self.leases.subscription().observe_version(version, None);
         entries.retain(|(name, _)| is_entry(name));
         entries.sort_by_key(|(_, row)| row.changed);
         Ok((version, entries))

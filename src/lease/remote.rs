@@ -1,12 +1,13 @@
-//! Leases of programs without a node: they ask any node, for example by HTTP.
+//! Leases for clients that run no node and send their requests to any node, for example over HTTP.
 //!
-//! Such a program chooses an id. All that is known of it stands in the row of its lease. So it may
-//! ask another node each time, and repeat each question. The session of a lease is made of the id:
+//! Nodes keep no state for such a client: everything is in the lease's row, so requests are
+//! idempotent and can go to a different node each time. The lease's session ID is derived from an
+//! ID that the client chooses:
 //!
 //! ```text
-//! node     hash of the id: whose lease it is
-//! boot     hash of the id, the ttl and what others read: with others, the lease is taken over at once
-//! random   new each time that the lease is acquired, since a silent session never comes back
+//! node:   hash of the ID; identifies the client
+//! boot:   hash of the ID, TTL and identity; a change replaces the lease immediately
+//! random: fresh for each acquisition, because an expired session is never revived
 //! ```
 
 use std::time::Duration;
@@ -16,10 +17,10 @@ use tokio::time::Instant;
 use super::error::invalid;
 use super::{Holder, LeaseError, Leases};
 use crate::engine::client::RenewResponse;
-use crate::engine::protocol::{AsOf, Ask, LeasesAnswer, LeasesQuery};
+use crate::engine::protocol::{AsOf, LeasesQuery, LeasesResponse, RequestBody};
 use crate::engine::state_machine::Op;
 use crate::engine::state_machine::lease::{
-    Acquire, HeldLease, LeaseCommand, LeaseStanding, LeaseStep, SessionId, check_holder,
+    Acquire, HeldLease, LeaseCommand, LeaseState, LeaseStep, SessionId, check_holder,
     check_lease_name, check_ttl,
 };
 use crate::engine::state_machine::task::ClaimId;
@@ -29,13 +30,13 @@ use crate::id::{NodeId, Version};
 /// How often `hold` checks whether the leader has freed the client's expired lease.
 const EXPIRY_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Holds leases for a client of your service, such as a browser that edits a document.
+/// Holds leases on behalf of a client of your service, such as a browser that edits a document.
 ///
-/// The client chooses an id that only it knows, and asks again each third of the ttl. Nothing is
-/// renewed in the background, and nothing is kept in this process. So the client may ask another
-/// replica each time. Dropping a future changes nothing that the next call cannot find out.
+/// The client chooses a secret ID and calls [`hold`](Self::hold) every third of the TTL. Nothing is
+/// renewed in the background and this process keeps no state, so each call may go to a different
+/// replica. If a future is dropped, the next call reveals whether it took effect.
 ///
-/// Your service needs the secret of the network: a ticket allows only leases of its own node.
+/// The node needs the cluster secret, because a ticket permits leases only for its own node.
 ///
 /// ```
 /// # use raft_once::Network;
@@ -66,24 +67,24 @@ pub struct RemoteHolder {
     boot: [u8; 16],
 }
 
-/// How a lease stands for a [`RemoteHolder`].
+/// The state of a lease from the perspective of a [`RemoteHolder`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct RemoteLease {
-    /// Who holds the lease. `None`: it is free.
+    /// The holder, or `None` if the lease is free.
     pub holder: Option<Holder>,
-    /// Whether the client that has asked is this holder.
+    /// Whether the requesting client is the holder.
     pub is_mine: bool,
 }
 
 impl RemoteHolder {
-    /// The client with this id. Others read the [identity](Leases::identity) of `leases`, and the
-    /// client has its [ttl](Leases::ttl).
+    /// Creates a holder for the client with this ID, using the [identity](Leases::identity) and
+    /// [TTL](Leases::ttl) of `leases`.
     pub fn new(leases: &Leases, id: &str) -> Self {
         let key = blake3::derive_key("raft-once holder of a lease v1", id.as_bytes());
-        let about = (ttl_ms(leases), &*leases.shared.options.who);
-        let ttl = about.0.to_le_bytes();
-        let hash = blake3::keyed_hash(&key, &[&ttl, about.1.as_bytes()].concat());
+        let settings = (ttl_ms(leases), &*leases.shared.options.identity);
+        let ttl = settings.0.to_le_bytes();
+        let hash = blake3::keyed_hash(&key, &[&ttl, settings.1.as_bytes()].concat());
         let boot = hash.as_bytes().first_chunk().expect("it has 32 bytes");
         Self {
             leases: leases.clone(),
@@ -92,40 +93,44 @@ impl RemoteHolder {
         }
     }
 
-    /// Acquires a lease if it is free, and renews it if this client holds it.
+    /// Acquires a lease if it is free, or renews it if this client holds it.
     ///
-    /// The client may rely on the lease for four fifths of the ttl, counted from before it asked.
+    /// The client may rely on the lease for 80% of the TTL, measured from before it sent its
+    /// request.
     ///
-    /// A call with another ttl or identity replaces the client's lease and returns a new token. To
-    /// raise the ttl, use a new id: otherwise a delayed earlier call can shorten it again.
+    /// A call with a different TTL or identity replaces the client's lease and returns a new token.
+    /// To raise the TTL, use a new ID, because a delayed earlier call could otherwise shorten it
+    /// again.
     ///
     /// # Errors
     ///
-    /// As [`Leases::try_acquire`]. [`LeaseError::Invalid`] if this node has joined by a ticket.
+    /// Fails like [`Leases::try_acquire`], and with [`LeaseError::Invalid`] if this node joined
+    /// with a ticket.
     pub async fn hold(&self, name: &str) -> Result<RemoteLease, LeaseError> {
         self.check_secret()?;
         check_lease_name(name).map_err(invalid)?;
         check_ttl(ttl_ms(&self.leases)).map_err(invalid)?;
-        check_holder(&self.leases.shared.options.who).map_err(invalid)?;
-        let until = Instant::now() + self.leases.hold().network().write_timeout();
-        // This voter knows most leases that are held. It may be behind, so only a yes counts.
+        check_holder(&self.leases.shared.options.identity).map_err(invalid)?;
+        let deadline = Instant::now() + self.leases.subscription().network().write_timeout();
+        // Start with a cheap stale read. Trust it only to find this client's own lease, which the
+        // leader confirms on renewal.
         let mut as_of = AsOf::AtLeast(Version::ZERO);
-        while Instant::now() < until {
-            let (seen, found) = self.look(as_of, name).await?;
-            let was_sure = std::mem::replace(&mut as_of, AsOf::Now) == AsOf::Now;
-            match found {
-                Some((holder, held)) if self.is_same(&held) => {
+        while Instant::now() < deadline {
+            let (seen, current) = self.read_holder(as_of, name).await?;
+            let was_linearizable = std::mem::replace(&mut as_of, AsOf::Now) == AsOf::Now;
+            match current {
+                Some((holder, held)) if self.is_current_holder(&held) => {
                     if self.renew(held.session).await? {
-                        return Ok(RemoteLease::mine(holder));
+                        return Ok(RemoteLease::held_by_caller(holder));
                     }
-                    if was_sure {
+                    if was_linearizable {
                         // The session has expired, and only the leader may end it, within its term.
                         // An `End` sent from here could commit under the next leader, after that
                         // leader has renewed the session for a retry of this request.
                         sleep(EXPIRY_POLL_INTERVAL).await;
                     }
                 }
-                _ if !was_sure => {}
+                _ if !was_linearizable => {}
                 Some((holder, held)) if held.session.node != self.node => {
                     return Ok(RemoteLease {
                         holder: Some(holder),
@@ -134,9 +139,9 @@ impl RemoteHolder {
                 }
                 _ => {
                     if let Some(token) = self.acquire(name, seen).await? {
-                        return Ok(RemoteLease::mine(Holder {
+                        return Ok(RemoteLease::held_by_caller(Holder {
                             lease: name.into(),
-                            who: self.leases.shared.options.who.clone(),
+                            who: self.leases.shared.options.identity.clone(),
                             token,
                         }));
                     }
@@ -153,7 +158,7 @@ impl RemoteHolder {
     ///
     /// # Errors
     ///
-    /// As [`hold`](Self::hold).
+    /// See [`hold`](Self::hold).
     pub async fn release(&self, name: &str) -> Result<RemoteLease, LeaseError> {
         self.release_if(name, |_| true).await
     }
@@ -161,22 +166,22 @@ impl RemoteHolder {
     /// Releases a lease only if this client holds it with the fencing token `token`, and returns
     /// the lease's state. A delayed or repeated call never frees a lease that was acquired later.
     ///
-    /// If the client holds the lease with another token, [`is_mine`](RemoteLease::is_mine) is `true`,
-    /// but the lease is not renewed.
+    /// If the client holds the lease with another token, [`is_mine`](RemoteLease::is_mine) is
+    /// `true`, but the lease is not renewed.
     ///
-    /// A call that failed or was cancelled may still take effect, and [`hold`](Self::hold) renews the
-    /// old token until it does. Retry the release until it succeeds, or use a new id, before you
-    /// acquire the lease again.
+    /// A call that failed or was cancelled may still take effect, and [`hold`](Self::hold) renews
+    /// the old token until it does. Retry the release until it succeeds, or use a new id, before
+    /// you acquire the lease again.
     ///
     /// # Errors
     ///
-    /// As [`hold`](Self::hold).
+    /// See [`hold`](Self::hold).
     pub async fn release_token(
         &self,
         name: &str,
         token: Version,
     ) -> Result<RemoteLease, LeaseError> {
-        self.release_if(name, |current| current == token).await
+        self.release_if(name, |actual| actual == token).await
     }
 
     async fn release_if(
@@ -185,8 +190,8 @@ impl RemoteHolder {
         is_expected: impl FnOnce(Version) -> bool,
     ) -> Result<RemoteLease, LeaseError> {
         self.check_secret()?;
-        let (_, found) = self.look(AsOf::Now, name).await?;
-        if let Some((holder, held)) = found {
+        let (_, current) = self.read_holder(AsOf::Now, name).await?;
+        if let Some((holder, held)) = current {
             let is_mine = held.session.node == self.node;
             if !is_mine || !is_expected(holder.token) {
                 let holder = Some(holder);
@@ -194,7 +199,7 @@ impl RemoteHolder {
             }
             // Each acquisition has its own session with no other lease. Ending that session frees
             // this token or nothing, however late the command commits.
-            self.end(held.session).await?;
+            self.end_session(held.session).await?;
         }
         Ok(RemoteLease {
             holder: None,
@@ -202,9 +207,9 @@ impl RemoteHolder {
         })
     }
 
-    /// The voters would refuse without a reason that the caller can read.
+    /// Fails early on a ticket, because the voters' rejection would carry no readable reason.
     fn check_secret(&self) -> Result<(), LeaseError> {
-        if self.leases.hold().network().client().has_secret() {
+        if self.leases.subscription().network().client().has_secret() {
             return Ok(());
         }
         Err(invalid(
@@ -212,18 +217,18 @@ impl RemoteHolder {
         ))
     }
 
-    /// It holds the lease with the same ttl, and others read the same.
-    fn is_same(&self, held: &HeldLease) -> bool {
+    /// Returns whether this client holds the lease with the current TTL and identity.
+    fn is_current_holder(&self, held: &HeldLease) -> bool {
         held.session.node == self.node && held.session.boot == self.boot
     }
 
-    async fn look(
+    async fn read_holder(
         &self,
         as_of: AsOf,
         name: &str,
     ) -> Result<(Version, Option<(Holder, HeldLease)>), LeaseError> {
-        let (version, mut found) = self.leases.read(as_of, Some(name)).await?;
-        let held = found.pop().and_then(|(lease, row)| {
+        let (version, mut rows) = self.leases.read(as_of, Some(name)).await?;
+        let held = rows.pop().and_then(|(lease, row)| {
             let held = row.held?;
             let holder = Holder {
                 lease,
@@ -235,53 +240,59 @@ impl RemoteHolder {
         Ok((version, held))
     }
 
-    /// Whether a session still has its lease. Each has only one.
+    /// Renews a session, and returns whether it is still alive. A remote session has exactly one
+    /// lease.
     async fn renew(&self, session: SessionId) -> Result<bool, LeaseError> {
-        let hold = self.leases.hold();
-        let (group, query) = (hold.group(), LeasesQuery::Renew(session));
-        let RenewResponse(is_alive) = hold.ask(Ask::Leases { group, query }).await?;
+        let subscription = self.leases.subscription();
+        let (group, query) = (subscription.group(), LeasesQuery::Renew(session));
+        let RenewResponse(is_alive) = subscription
+            .request(RequestBody::Leases { group, query })
+            .await?;
         Ok(is_alive)
     }
 
-    /// Acquires a lease that was free at this version, or that this program held otherwise. `None`:
-    /// it has changed since.
+    /// Acquires a lease that, at version `seen`, was free or held by this client with other
+    /// settings. Returns the fencing token, or `None` if the lease has changed since.
     async fn acquire(&self, name: &str, seen: Version) -> Result<Option<Version>, LeaseError> {
-        let hold = self.leases.hold();
+        let subscription = self.leases.subscription();
         let session = SessionId {
             node: self.node,
             boot: self.boot,
-            random: hold.network().random_id(),
+            random: subscription.network().random_id(),
         };
         let step = LeaseStep::Acquire(Acquire {
             name: name.into(),
-            claim: ClaimId(hold.network().random_id()),
-            holder: self.leases.shared.options.who.clone(),
+            claim: ClaimId(subscription.network().random_id()),
+            holder: self.leases.shared.options.identity.clone(),
             ttl_ms: ttl_ms(&self.leases),
-            seen,
+            read_version: seen,
         });
-        match hold
+        match subscription
             .commit(Op::Lease(LeaseCommand { session, step }))
             .await?
         {
-            LeasesAnswer::Asked { standing, .. } => match standing {
-                LeaseStanding::Acquired(token) => Ok(Some(token)),
-                LeaseStanding::Free => Err(LeaseError::Full),
-                LeaseStanding::Held | LeaseStanding::Changed => Ok(None),
+            LeasesResponse::Acquire { state, .. } => match state {
+                LeaseState::Acquired(token) => Ok(Some(token)),
+                LeaseState::Free => Err(LeaseError::Full),
+                LeaseState::Held | LeaseState::Changed => Ok(None),
             },
             _ => Ok(None),
         }
     }
 
-    async fn end(&self, session: SessionId) -> Result<(), LeaseError> {
+    async fn end_session(&self, session: SessionId) -> Result<(), LeaseError> {
         let step = LeaseStep::End;
         let command = LeaseCommand { session, step };
-        self.leases.hold().propose(Op::Lease(command)).await?;
+        self.leases
+            .subscription()
+            .propose(Op::Lease(command))
+            .await?;
         Ok(())
     }
 }
 
 impl RemoteLease {
-    fn mine(holder: Holder) -> Self {
+    fn held_by_caller(holder: Holder) -> Self {
         Self {
             holder: Some(holder),
             is_mine: true,

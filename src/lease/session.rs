@@ -1,14 +1,14 @@
-//! A session: all leases of one handle. One message renews them, and they are lost together.
+//! Lease sessions: one heartbeat renews all leases of a handle, and they expire together.
 //!
 //! ```text
 //! holder   sent ------------- relies on its leases ---------| margin
-//! leader        heard ------- gives none of them away -----------------| then it may
-//!               <-------------------------- ttl ----------------------->
+//! leader        received ---- keeps them reserved ---------------------| may expire them
+//!               <-------------------------- TTL ----------------------->
 //! ```
 //!
-//! The holder counts from before it sent the message, by its own monotonic clock. The margin is
-//! there because two clocks never run at exactly the same rate, and because a program needs time
-//! to stop.
+//! Invariant: the holder's deadline precedes the leader's. The holder measures it on its monotonic
+//! clock from before it sent the heartbeat, and subtracts a safety margin that covers clock drift
+//! and the time that the program needs to stop.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -19,219 +19,228 @@ use futures::stream::FuturesUnordered;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use crate::engine::client::{NoAnswer, RenewResponse};
-use crate::engine::protocol::{Ask, LeasesQuery};
+use crate::engine::client::{RenewResponse, RequestError};
+use crate::engine::protocol::{LeasesQuery, RequestBody};
 use crate::engine::state_machine::Op;
 use crate::engine::state_machine::lease::{LeaseCommand, LeaseStep, SessionId};
 use crate::executor::{sleep, sleep_until};
-use crate::subscription::PlaceHandle;
+use crate::subscription::Subscription;
 use crate::sync::lock;
 
-/// A session stops relying on its leases before the leader gives them away. The time between is
-/// the ttl divided by this number.
-const MARGIN_PART: u32 = 5;
+/// The safety margin is the TTL divided by this.
+const MARGIN_DIVISOR: u32 = 5;
 
-/// A session is renewed so often in its ttl.
-const RENEWALS: u32 = 3;
+const RENEWALS_PER_TTL: u32 = 3;
 
-/// Each lease holds its session. The session ends when the last lease is dropped.
+/// The owning side of a session. Each lease has a reference, and the session ends when the last is
+/// dropped.
 pub(super) struct Session {
-    pub(super) life: Arc<Life>,
+    pub(super) state: Arc<SessionState>,
+    /// Cancelled when the last lease is dropped.
     unused: CancellationToken,
-    is_kept: AtomicBool,
+    is_keepalive_spawned: AtomicBool,
 }
 
-pub(super) struct Life {
+/// The state that a session shares with its keepalive task.
+pub(super) struct SessionState {
     pub(super) id: SessionId,
-    pub(super) hold: Arc<PlaceHandle>,
+    pub(super) subscription: Arc<Subscription>,
     pub(super) ttl: Duration,
-    /// Until then its leases may be relied on. `None` until it has had one.
-    until: Mutex<Option<Instant>>,
+    /// When the session's leases stop being valid. `None` until it has acquired one.
+    deadline: Mutex<Option<Instant>>,
     ended: CancellationToken,
 }
 
 impl Session {
-    pub(super) fn new(hold: Arc<PlaceHandle>, ttl: Duration) -> Arc<Self> {
-        let network = hold.network();
+    pub(super) fn new(subscription: Arc<Subscription>, ttl: Duration) -> Arc<Self> {
+        let network = subscription.network();
         let id = SessionId {
             node: network.node_id(),
-            boot: network.boot(),
+            boot: network.boot_id(),
             random: network.random_id(),
         };
         Arc::new(Self {
-            life: Arc::new(Life {
+            state: Arc::new(SessionState {
                 id,
-                hold,
+                subscription,
                 ttl,
-                until: Mutex::default(),
+                deadline: Mutex::default(),
                 ended: CancellationToken::new(),
             }),
             unused: CancellationToken::new(),
-            is_kept: AtomicBool::new(false),
+            is_keepalive_spawned: AtomicBool::new(false),
         })
     }
 
-    /// The leader has given a lease to this session, when it was asked at this moment. Returns
-    /// whether the session goes on: see [`Life::extend`].
-    pub(super) fn has_acquired(&self, asked: Instant) -> bool {
-        let goes_on = self.life.extend(asked);
-        if goes_on && !self.is_kept.swap(true, Ordering::Relaxed) {
-            let keep = keep(self.life.clone(), self.unused.clone(), asked);
-            self.life.hold.network().spawn_awaited(keep);
+    /// Records an acquisition whose request was sent at `sent_at`, and starts the keepalive task on
+    /// the first. Returns `false` if the session has already expired.
+    pub(super) fn record_acquisition(&self, sent_at: Instant) -> bool {
+        let is_alive = self.state.extend(sent_at);
+        if is_alive && !self.is_keepalive_spawned.swap(true, Ordering::Relaxed) {
+            let keepalive = run_keepalive(self.state.clone(), self.unused.clone(), sent_at);
+            self.state.subscription.network().spawn_graceful(keepalive);
         }
-        goes_on
+        is_alive
     }
 }
 
 impl Drop for Session {
     fn drop(&mut self) {
-        // Cancel `unused` first. Otherwise `keep` would take this for a session that ended too
-        // early, and would free its leases once more.
+        // Cancel `unused` first. Otherwise `run_keepalive` would treat this as an early expiry and
+        // free the leases a second time.
         self.unused.cancel();
-        self.life.give_up();
+        self.state.end();
     }
 }
 
-impl Life {
-    fn until(&self) -> MutexGuard<'_, Option<Instant>> {
-        lock(&self.until)
+impl SessionState {
+    fn deadline(&self) -> MutexGuard<'_, Option<Instant>> {
+        lock(&self.deadline)
     }
 
-    /// Its leases may be relied on at this moment.
+    /// Returns whether the session's leases are valid right now.
     pub(super) fn is_alive(&self) -> bool {
-        let is_in_time = self.until().is_some_and(|until| Instant::now() < until);
-        is_in_time && !self.has_ended()
+        let is_before_deadline = self
+            .deadline()
+            .is_some_and(|deadline| Instant::now() < deadline);
+        is_before_deadline && !self.has_ended()
     }
 
     pub(super) fn has_ended(&self) -> bool {
-        self.ended.is_cancelled() || self.hold.is_down()
+        self.ended.is_cancelled() || self.subscription.is_down()
     }
 
-    /// The leader does not take it for alive any more.
-    pub(super) fn give_up(&self) {
+    /// Ends the session locally, which invalidates its leases.
+    pub(super) fn end(&self) {
         self.ended.cancel();
     }
 
-    /// Resolves when it has ended.
-    pub(super) async fn ended(&self) {
-        // An error says that the node is down.
-        let _ = self.hold.unless_down(self.ended.cancelled()).await;
+    /// Waits until the session is ended or the node shuts down.
+    pub(super) async fn wait_for_end(&self) {
+        // An error means shutdown, which also ends the session.
+        let _ = self.subscription.unless_down(self.ended.cancelled()).await;
     }
 
-    /// The leader has heard what was sent at this moment. Returns whether the session goes on: it
-    /// does not if its time was over before.
-    pub(super) fn extend(&self, sent: Instant) -> bool {
-        let until = sent + self.ttl - self.ttl / MARGIN_PART;
-        let mut known = self.until();
+    /// Extends the deadline after the leader accepted a request sent at `sent_at`. Returns `false`,
+    /// and ends the session, if it had already expired: an expired session is never revived.
+    pub(super) fn extend(&self, sent_at: Instant) -> bool {
+        let deadline = sent_at + self.ttl - self.ttl / MARGIN_DIVISOR;
+        let mut current = self.deadline();
         let now = Instant::now();
-        let was_alive = known.is_none_or(|known| now < known) && !self.has_ended();
-        let until = known.map_or(until, |known| known.max(until));
-        if !was_alive || until <= now {
-            drop(known);
-            self.give_up();
+        let was_alive = current.is_none_or(|current| now < current) && !self.has_ended();
+        let deadline = current.map_or(deadline, |current| current.max(deadline));
+        if !was_alive || deadline <= now {
+            drop(current);
+            self.end();
             return false;
         }
-        *known = Some(until);
+        *current = Some(deadline);
         true
     }
 
-    /// The pause before something that failed is tried again.
-    fn pause(&self) -> Duration {
-        self.ttl / (10 * RENEWALS)
+    /// Returns the backoff before a failed request is retried.
+    fn retry_backoff(&self) -> Duration {
+        self.ttl / (10 * RENEWALS_PER_TTL)
     }
 
-    /// Renews the session until it is over.
-    async fn renew(&self, asked: Instant) {
-        let mut sent = asked;
+    /// Sends heartbeats until one is rejected or comes too late.
+    async fn run_renewals(&self, sent_at: Instant) {
+        let mut last_sent_at = sent_at;
         loop {
-            sleep_until(sent + self.ttl / RENEWALS).await;
+            sleep_until(last_sent_at + self.ttl / RENEWALS_PER_TTL).await;
             match self.renew_once().await {
-                Some(at) if self.extend(at) => sent = at,
+                Some(renewed_at) if self.extend(renewed_at) => last_sent_at = renewed_at,
                 _ => return,
             }
         }
     }
 
-    /// Returns when the renewal that the leader accepted was sent, or `None` if it refused.
+    /// Renews the session once. Returns when the accepted request was sent, or `None` if the leader
+    /// rejected it.
     ///
-    /// An unanswered renewal is repeated but stays open, since its response may only be slow. The
-    /// caller stops when the session expires, which bounds their number.
+    /// Requests are hedged: an unanswered one is repeated but stays open, because its response may
+    /// only be slow. The caller stops when the session expires, which bounds their number.
     async fn renew_once(&self) -> Option<Instant> {
         let mut attempts = FuturesUnordered::new();
-        let mut next = Instant::now();
+        let mut next_attempt_at = Instant::now();
         loop {
             tokio::select! {
                 biased;
-                Some((sent, response)) = attempts.next() => match response {
-                    Ok(true) => return Some(sent),
-                    Ok(false) | Err(NoAnswer::Denied(_) | NoAnswer::NetworkDown) => return None,
-                    Err(NoAnswer::Offline) => next = next.min(Instant::now() + self.pause()),
+                Some((sent_at, response)) = attempts.next() => match response {
+                    Ok(true) => return Some(sent_at),
+                    Ok(false) | Err(RequestError::Denied(_) | RequestError::NetworkDown) => return None,
+                    Err(RequestError::Offline) => next_attempt_at = next_attempt_at.min(Instant::now() + self.retry_backoff()),
                 },
-                () = sleep_until(next) => {
-                    let sent = Instant::now();
-                    attempts.push(async move { (sent, self.ask().await) });
-                    next = sent + self.ttl / (2 * RENEWALS);
+                () = sleep_until(next_attempt_at) => {
+                    let sent_at = Instant::now();
+                    attempts.push(async move { (sent_at, self.send_renewal().await) });
+                    next_attempt_at = sent_at + self.ttl / (2 * RENEWALS_PER_TTL);
                 }
             }
         }
     }
 
-    async fn ask(&self) -> Result<bool, NoAnswer> {
-        let group = self.hold.group();
+    async fn send_renewal(&self) -> Result<bool, RequestError> {
+        let group = self.subscription.group();
         let query = LeasesQuery::Renew(self.id);
-        let RenewResponse(is_alive) = self.hold.ask(Ask::Leases { group, query }).await?;
+        let RenewResponse(is_alive) = self
+            .subscription
+            .request(RequestBody::Leases { group, query })
+            .await?;
         Ok(is_alive)
     }
 
-    /// Resolves when its leases may not be relied on any more.
-    pub(super) async fn expired(&self) {
+    /// Waits until the deadline passes without being extended.
+    pub(super) async fn wait_for_expiry(&self) {
         loop {
-            let until = *self.until();
-            match until.filter(|until| Instant::now() < *until) {
-                Some(until) => sleep_until(until).await,
+            let deadline = *self.deadline();
+            match deadline.filter(|deadline| Instant::now() < *deadline) {
+                Some(deadline) => sleep_until(deadline).await,
                 None => return,
             }
         }
     }
 
-    /// Does a step of this session. While no majority answers it is tried again, until the leader
-    /// has ended the session anyway.
-    pub(super) async fn insist(&self, step: LeaseStep) {
-        let began = Instant::now();
+    /// Commits a step of this session. Without a quorum it retries until the session has ended and
+    /// a TTL has passed, by when the leader expires the session anyway.
+    pub(super) async fn propose_with_retry(&self, step: LeaseStep) {
+        let started_at = Instant::now();
         let command = LeaseCommand {
             session: self.id,
             step,
         };
-        while let Err(NoAnswer::Offline) = self.hold.propose(Op::Lease(command.clone())).await {
-            if self.has_ended() && began.elapsed() >= self.ttl {
+        while let Err(RequestError::Offline) =
+            self.subscription.propose(Op::Lease(command.clone())).await
+        {
+            if self.has_ended() && started_at.elapsed() >= self.ttl {
                 return;
             }
-            sleep(self.pause()).await;
+            sleep(self.retry_backoff()).await;
         }
     }
 }
 
-/// Keeps a session for as long as it is used. A session that ends before frees its leases as soon
-/// as its program has stopped to use them.
-async fn keep(life: Arc<Life>, unused: CancellationToken, asked: Instant) {
-    // Also if the node is down, and this is dropped.
-    let _ended = life.ended.clone().drop_guard();
-    let network = life.hold.network().clone();
-    let shuts_down = network.shuts_down();
+/// Keeps a session alive while it has leases. If it expires first, ends it in the cluster as soon
+/// as the program has dropped its leases, so that waiters need not wait for the TTL.
+async fn run_keepalive(state: Arc<SessionState>, unused: CancellationToken, sent_at: Instant) {
+    // End the session even if this task is dropped at shutdown.
+    let _ended = state.ended.clone().drop_guard();
+    let network = state.subscription.network().clone();
+    let shutting_down = network.draining();
     tokio::select! {
         biased;
         () = unused.cancelled() => return,
-        () = life.ended() => {}
-        () = life.expired() => {}
-        () = life.renew(asked) => {}
-        () = shuts_down.cancelled() => {}
+        () = state.wait_for_end() => {}
+        () = state.wait_for_expiry() => {}
+        () = state.run_renewals(sent_at) => {}
+        () = shutting_down.cancelled() => {}
     }
-    life.give_up();
+    state.end();
     tokio::select! {
         () = unused.cancelled() => {}
-        () = shuts_down.cancelled() => {}
-        // The leader has freed them by now.
-        () = sleep(life.ttl) => return,
+        () = shutting_down.cancelled() => {}
+        // The leader has expired the session by now.
+        () = sleep(state.ttl) => return,
     }
-    life.insist(LeaseStep::End).await;
+    state.propose_with_retry(LeaseStep::End).await;
 }

@@ -1,7 +1,10 @@
-//! A part of numbered slots, as large as that of the others who take part.
+//! `Share`: this process's part of a range of slots, rebalanced by a background task.
+//!
+//! Invariant: a slot that the program has gained is released only after the program has
+//! acknowledged its loss by polling again, or has dropped the share.
 //!
 //! ```text
-//! work: read the leases -> division.rs -> acquire, give up -> Slots -> Share::next -> the program
+//! Rebalancer: read leases -> rebalance -> acquire, release -> SharedSlots -> Share::next
 //! ```
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,64 +21,62 @@ use futures::task::AtomicWaker;
 use futures::{Stream, StreamExt};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use super::assignment::{Moves, divide, member_name};
+use super::assignment::{Moves, member_name, rebalance};
 use super::error::invalid;
-use super::{Lease, LeaseError, Leases, TRUSTED_FOR};
-use crate::engine::client::NoAnswer;
+use super::{Lease, LeaseError, Leases, WATCH_TIMEOUT};
+use crate::engine::client::RequestError;
 use crate::engine::state_machine::task::ClaimId;
 use crate::executor::sleep;
 use crate::id::Version;
-use crate::subscription::PlaceWatcher;
+use crate::subscription::KeyWatcher;
 use crate::sync::lock;
 
-/// The most slots of a share.
 const SLOTS_MAX: usize = 10_000;
 
-/// The pause before a slot is acquired again in a namespace that was full.
-const FULL_AGAIN: Duration = Duration::from_secs(5);
+/// The backoff before acquiring again when the namespace is full.
+const FULL_BACKOFF: Duration = Duration::from_secs(5);
 
-/// The most slots that are acquired at a time.
-const ACQUIRED_AT_ONCE: usize = 32;
+const CONCURRENT_ACQUIRES_MAX: usize = 32;
 
-/// What has changed in a [`Share`].
+/// A change to the slots of a [`Share`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Change {
-    /// This process holds the slot from now on, with this fencing token: see [`Lease::token`].
+    /// This process now holds the slot, with this fencing token: see [`Lease::token`].
     Gained(u32, Version),
-    /// This process must give up the slot. Stop your work on the slot, then call
-    /// [`next`](Share::next). Only then can another process get the slot. If this node did not
-    /// reach the voters for long, another process may have the slot already.
+    /// This process must give up the slot. Stop working on it, then call [`next`](Share::next),
+    /// which releases it to other processes. If this node has been partitioned for long, another
+    /// process may already hold it.
     Lost(u32),
 }
 
-/// The slots of this process: see [`Leases::share`].
+/// The slots that are assigned to this process. Returned by [`Leases::share`].
 ///
-/// Slots move when somebody joins, leaves or dies, and no more of them than need to. Dropping the
-/// share gives up all its slots in the background.
+/// When a member joins, leaves or dies, the minimum number of slots moves. Dropping the share
+/// releases all its slots in the background.
 pub struct Share {
-    slots: Arc<Slots>,
-    /// What the program was told.
-    told: BTreeMap<u32, Version>,
-    /// Of a slot that the program was told to give up. It is released with the next call.
+    slots: Arc<SharedSlots>,
+    /// The slots that were reported to the program as gained, with their fencing tokens.
+    reported: BTreeMap<u32, Version>,
+    /// The lease of the slot that was last reported as lost. The next poll releases it.
     leaving: Option<Lease>,
-    _work: DropGuard,
+    _rebalancer: DropGuard,
 }
 
-/// The slots as they are, whatever the program was told.
+/// The actual state of the slots, shared with the rebalancer. The program's view may lag behind it.
 #[derive(Default)]
-struct Slots {
+struct SharedSlots {
     state: Mutex<ShareState>,
-    changed: AtomicWaker,
+    waker: AtomicWaker,
 }
 
 #[derive(Default)]
 struct ShareState {
     held: BTreeMap<u32, Lease>,
-    /// These are to be given up, as soon as the program knows it.
+    /// Leases to release once the program has been notified.
     leaving: BTreeMap<u32, Lease>,
-    /// Slots with a change that the program may not know yet.
-    news: BTreeSet<u32>,
-    is_over: bool,
+    /// Slots with a change that may not have been reported yet.
+    dirty: BTreeSet<u32>,
+    is_closed: bool,
 }
 
 impl Share {
@@ -83,128 +84,129 @@ impl Share {
         if slots.is_empty() || slots.len() > SLOTS_MAX {
             return Err(invalid("a share has 1 to 10,000 slots"));
         }
-        let name = ClaimId(leases.hold().network().random_id()).to_string();
-        let name = member_name(&slots, &name);
-        let member = leases.wait_for(&name).await?;
-        let (all, ended) = (Arc::<Slots>::default(), CancellationToken::new());
+        let member_id = ClaimId(leases.subscription().network().random_id()).to_string();
+        let name = member_name(&slots, &member_id);
+        let member = leases.acquire_unchecked(&name).await?;
+        let (shared, stop) = (Arc::<SharedSlots>::default(), CancellationToken::new());
         let share = Self {
-            slots: all.clone(),
-            told: BTreeMap::new(),
+            slots: shared.clone(),
+            reported: BTreeMap::new(),
             leaving: None,
-            _work: ended.clone().drop_guard(),
+            _rebalancer: stop.clone().drop_guard(),
         };
-        let network = leases.hold().network().clone();
+        let network = leases.subscription().network().clone();
         network.spawn(async move {
-            let work = Work { all };
-            let run = work.run(&leases, &slots, &name, member);
-            if let Some(Err(error)) = ended.run_until_cancelled(run).await {
+            let rebalancer = Rebalancer { shared };
+            let run = rebalancer.run(&leases, &slots, &name, member);
+            if let Some(Err(error)) = stop.run_until_cancelled(run).await {
                 tracing::debug!(%error, "a share has ended");
             }
         });
         Ok(share)
     }
 
-    /// The next change. `None`: the network was shut down, or the ticket of this node does not
-    /// allow it any more. All slots were reported as lost before.
+    /// Waits for the next change. Returns `None` once the node has shut down or its ticket no
+    /// longer permits the share, after reporting all slots as lost.
     ///
-    /// Call it again soon: a slot that was reported as [`Lost`](Change::Lost) is held until then.
+    /// Call it again promptly, because a slot that was reported as [`Lost`](Change::Lost) stays
+    /// held until then.
     ///
     /// # Cancel safety
     ///
-    /// Cancel safe: no change is lost.
+    /// This method is cancel safe: no change is lost.
     pub async fn next(&mut self) -> Option<Change> {
         poll_fn(|cx| Pin::new(&mut *self).poll_next(cx)).await
     }
 
-    /// Whether a slot may be relied on at this moment. It sends no message.
+    /// Returns `true` if this process holds a valid lease on the slot. This is a local check.
     pub fn holds(&self, slot: u32) -> bool {
         let state = self.slots.lock();
         state.held.get(&slot).is_some_and(Lease::is_held)
     }
 
-    fn find(&mut self) -> Option<Change> {
+    fn next_change(&mut self) -> Option<Change> {
         let mut state = self.slots.lock();
-        while let Some(slot) = state.news.pop_first() {
-            let now = state.held.get(&slot).map(Lease::token);
-            let told = self.told.get(&slot).copied();
-            if now == told {
+        while let Some(slot) = state.dirty.pop_first() {
+            let current = state.held.get(&slot).map(Lease::token);
+            let reported = self.reported.get(&slot).copied();
+            if current == reported {
                 continue;
             }
-            if told.is_some() {
-                // If it was gained again, that is told next.
-                state.news.insert(slot);
-                self.told.remove(&slot);
+            if reported.is_some() {
+                // Keep the slot dirty, so that a new token is reported as a gain next.
+                state.dirty.insert(slot);
+                self.reported.remove(&slot);
                 self.leaving = state.leaving.remove(&slot);
                 return Some(Change::Lost(slot));
             }
-            if let Some(token) = now {
-                self.told.insert(slot, token);
+            if let Some(token) = current {
+                self.reported.insert(slot, token);
                 return Some(Change::Gained(slot, token));
             }
         }
-        // Release the slots that the program was never told about.
-        let told = &self.told;
-        state.leaving.retain(|slot, _| told.contains_key(slot));
+        // Release the slots that were never reported as gained.
+        let reported = &self.reported;
+        state.leaving.retain(|slot, _| reported.contains_key(slot));
         None
     }
 }
 
-/// Yields what [`Share::next`] returns. Polling it confirms that you have stopped working on the last
-/// lost slot, so do not put it behind a buffer.
+/// Yields what [`Share::next`] returns. Polling it confirms that you have stopped working on the
+/// last lost slot, so do not put it behind a buffer.
 impl Stream for Share {
     type Item = Change;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Change>> {
         self.leaving = None;
-        self.slots.changed.register(cx.waker());
-        // The end is set together with the last losses, so it must be read before them.
-        let is_over = self.slots.lock().is_over;
-        match self.find() {
-            None if !is_over => Poll::Pending,
+        self.slots.waker.register(cx.waker());
+        // The flag is set together with the final losses, so read it before them.
+        let is_closed = self.slots.lock().is_closed;
+        match self.next_change() {
+            None if !is_closed => Poll::Pending,
             change => Poll::Ready(change),
         }
     }
 }
 
-impl Slots {
-    /// Every change under this lock is whole.
+impl SharedSlots {
     fn lock(&self) -> MutexGuard<'_, ShareState> {
         lock(&self.state)
     }
 
-    /// Changes what is known of one slot.
-    fn change(&self, slot: u32, change: impl FnOnce(&mut ShareState)) {
+    /// Applies a change to one slot, marks it dirty and wakes the program.
+    fn update(&self, slot: u32, update: impl FnOnce(&mut ShareState)) {
         let mut state = self.lock();
-        change(&mut state);
-        state.news.insert(slot);
+        update(&mut state);
+        state.dirty.insert(slot);
         drop(state);
-        self.changed.wake();
+        self.waker.wake();
     }
 
-    /// All slots may soon be somebody else's. They are held until the program knows it.
-    fn lose_all(&self, is_over: bool) {
+    /// Marks all slots as lost. Their leases are kept until the program has been notified.
+    fn lose_all(&self, is_closed: bool) {
         let mut state = self.lock();
         let held = std::mem::take(&mut state.held);
-        state.news.extend(held.keys());
+        state.dirty.extend(held.keys());
         state.leaving.extend(held);
-        state.is_over |= is_over;
+        state.is_closed |= is_closed;
         drop(state);
-        self.changed.wake();
+        self.waker.wake();
     }
 }
 
-/// What goes on in the background. All is lost when it ends, however it ends.
-struct Work {
-    all: Arc<Slots>,
+/// The background task that acquires and releases slots. Dropping it loses all slots and closes the
+/// stream.
+struct Rebalancer {
+    shared: Arc<SharedSlots>,
 }
 
-impl Drop for Work {
+impl Drop for Rebalancer {
     fn drop(&mut self) {
-        self.all.lose_all(true);
+        self.shared.lose_all(true);
     }
 }
 
-impl Work {
+impl Rebalancer {
     async fn run(
         &self,
         leases: &Leases,
@@ -216,59 +218,60 @@ impl Work {
             tokio::select! {
                 biased;
                 () = member.lost() => {}
-                error = self.take_part(leases, slots, &member) => return error,
+                result = self.run_rebalancing(leases, slots, &member) => return result,
             }
-            self.all.lose_all(false);
+            self.shared.lose_all(false);
             drop(member);
             member = loop {
-                match leases.wait_for(name).await {
-                    Err(LeaseError::Full) => wait_for_room(leases).await?,
+                match leases.acquire_unchecked(name).await {
+                    Err(LeaseError::Full) => wait_for_capacity(leases).await?,
                     acquired => break acquired?,
                 }
             };
         }
     }
 
-    /// Divides the slots anew after each change, as long as `member` is held.
-    async fn take_part(
+    /// Rebalances after every change in the namespace. The caller cancels this when `member` is
+    /// lost.
+    async fn run_rebalancing(
         &self,
         leases: &Leases,
         slots: &Range<u32>,
         member: &Lease,
     ) -> Result<(), LeaseError> {
-        let mut watcher = PlaceWatcher::new(&**leases.hold(), TRUSTED_FOR);
+        let mut watcher = KeyWatcher::new(&**leases.subscription(), WATCH_TIMEOUT);
         loop {
-            let divided = async {
-                let (version, all) = leases.read_seen(None).await?;
-                let moves = divide(slots, &all, member.session.life.id);
-                self.act(leases, moves).await.map(|()| version)
+            let rebalancing = async {
+                let (version, rows) = leases.read_monotonic(None).await?;
+                let moves = rebalance(slots, &rows, member.session.state.id);
+                self.apply_moves(leases, moves).await.map(|()| version)
             };
-            match divided.await {
-                Err(LeaseError::Full) => wait_for_room(leases).await?,
-                divided => watcher.again(divided).await?,
+            match rebalancing.await {
+                Err(LeaseError::Full) => wait_for_capacity(leases).await?,
+                result => watcher.wait_for_change(result).await?,
             }
         }
     }
 
-    async fn act(&self, leases: &Leases, moves: Moves) -> Result<(), LeaseError> {
-        for slot in moves.give {
-            self.all.change(slot, |state| {
+    async fn apply_moves(&self, leases: &Leases, moves: Moves) -> Result<(), LeaseError> {
+        for slot in moves.release {
+            self.shared.update(slot, |state| {
                 if let Some(lease) = state.held.remove(&slot) {
                     state.leaving.insert(slot, lease);
                 }
             });
         }
         let acquire = |slot: u32| async move {
-            let tried = Lease::attempt(leases, &slot.to_string()).await;
-            (slot, tried)
+            let result = Lease::try_acquire(leases, &slot.to_string()).await;
+            (slot, result)
         };
-        let mut acquired = iter(moves.take)
+        let mut acquired = iter(moves.acquire)
             .map(acquire)
-            .buffer_unordered(ACQUIRED_AT_ONCE);
-        while let Some((slot, tried)) = acquired.next().await {
-            // If somebody else was faster, the leases have changed, and are divided anew.
-            if let ControlFlow::Break(lease) = tried? {
-                self.all.change(slot, |state| {
+            .buffer_unordered(CONCURRENT_ACQUIRES_MAX);
+        while let Some((slot, result)) = acquired.next().await {
+            // If another member was faster, its change triggers the next rebalance.
+            if let ControlFlow::Break(lease) = result? {
+                self.shared.update(slot, |state| {
                     state.held.insert(slot, lease);
                 });
             }
@@ -277,11 +280,11 @@ impl Work {
     }
 }
 
-/// Somebody releases leases sooner or later. Until then, this process keeps the slots that it has.
-async fn wait_for_room(leases: &Leases) -> Result<(), NoAnswer> {
+/// Backs off while the namespace is full. The process keeps its current slots meanwhile.
+async fn wait_for_capacity(leases: &Leases) -> Result<(), RequestError> {
     let error = LeaseError::Full;
     tracing::warn!(group = %leases.group_id(), "a share cannot acquire all its slots: {error}");
-    leases.hold().unless_down(sleep(FULL_AGAIN)).await
+    leases.subscription().unless_down(sleep(FULL_BACKOFF)).await
 }
 
 impl fmt::Debug for Share {

@@ -1,62 +1,63 @@
-//! Who holds which lease, as a stream.
+//! Streams of lease holders. They are level-triggered: each notification causes a fresh read, which
+//! is yielded if it differs from the last.
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use futures::stream::{BoxStream, StreamExt, try_unfold};
 
-use super::{LeaseError, Leases, TRUSTED_FOR};
-use crate::engine::client::NoAnswer;
+use super::{LeaseError, Leases, WATCH_TIMEOUT};
+use crate::engine::client::RequestError;
 use crate::engine::protocol::AsOf;
-use crate::engine::state_machine::lease::{INTERNAL, LeaseRow};
+use crate::engine::state_machine::lease::{INTERNAL_PREFIX, LeaseRow};
 use crate::id::Version;
-use crate::subscription::{PlaceHandle, PlaceWatcher, stream_of};
+use crate::subscription::{KeyWatcher, Subscription, impl_stream};
 
-/// Who holds a lease.
+/// The holder of a lease.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Holder {
     /// The name of the lease.
     pub lease: String,
-    /// The name of its holder, or its address: see [`Leases::identity`].
+    /// The holder's name or address: see [`Leases::identity`].
     pub who: String,
     /// The fencing token.
     pub token: Version,
 }
 
-/// A stream of who holds which lease: see [`Leases::watch`].
+/// A stream of the holders of all leases. Returned by [`Leases::watch`].
 ///
-/// Each item is the whole list, by name. Several changes may become one, the last; none is lost.
-/// While this node is offline the stream waits, and then goes on.
+/// Each item is the complete list, ordered by lease name. Several changes may be coalesced, but the
+/// latest state is always delivered. While this node is offline, the stream waits.
 ///
 /// # Errors
 ///
-/// It ends after [`LeaseError::NetworkDown`], when the network is shut down, and after
-/// [`LeaseError::Denied`].
+/// The stream ends after [`LeaseError::NetworkDown`] or [`LeaseError::Denied`].
 pub struct Watch(BoxStream<'static, Result<Vec<Holder>, LeaseError>>);
 
-stream_of!(Watch: Result<Vec<Holder>, LeaseError>);
+impl_stream!(Watch: Result<Vec<Holder>, LeaseError>);
 
-/// A stream of who holds one lease: see [`Leases::watch_holder`]. `None`: nobody holds it.
+/// A stream of the holder of one lease, or `None` while it is free. Returned by
+/// [`Leases::watch_holder`].
 ///
-/// Several changes may become one, the last. An item can be out of date when you get it. So a holder
-/// whom you ask for something must look first whether it still [holds](super::Lease::is_held) the
-/// lease. While this node is offline the stream waits, and then goes on.
+/// Several changes may be coalesced, and an item may be stale by the time you receive it. A holder
+/// that serves requests must therefore check that it still [holds](super::Lease::is_held) the
+/// lease. While this node is offline, the stream waits.
 ///
 /// # Errors
 ///
-/// As those of [`Watch`].
+/// See [`Watch`].
 pub struct HolderWatch(BoxStream<'static, Result<Option<Holder>, LeaseError>>);
 
-stream_of!(HolderWatch: Result<Option<Holder>, LeaseError>);
+impl_stream!(HolderWatch: Result<Option<Holder>, LeaseError>);
 
 struct LeaseChanges {
     leases: Leases,
-    /// Tell of no other lease.
+    /// Restricts the stream to the lease with this name.
     only: Option<String>,
-    watcher: PlaceWatcher<Arc<PlaceHandle>>,
-    /// What was told last, and as of which version.
-    told: Option<(Version, Vec<Holder>)>,
+    watcher: KeyWatcher<Arc<Subscription>>,
+    /// The last item that was yielded, and its version.
+    last_item: Option<(Version, Vec<Holder>)>,
 }
 
 impl Watch {
@@ -79,10 +80,10 @@ impl LeaseChanges {
         only: Option<String>,
     ) -> BoxStream<'static, Result<Vec<Holder>, LeaseError>> {
         let changes = Self {
-            watcher: PlaceWatcher::new(leases.hold().clone(), TRUSTED_FOR),
+            watcher: KeyWatcher::new(leases.subscription().clone(), WATCH_TIMEOUT),
             leases,
             only,
-            told: None,
+            last_item: None,
         };
         let stream = try_unfold(changes, |mut changes| async move {
             let next = changes.next().await?;
@@ -91,20 +92,22 @@ impl LeaseChanges {
         stream.boxed()
     }
 
-    async fn next(&mut self) -> Result<Vec<Holder>, NoAnswer> {
-        if let Some((version, _)) = self.told {
-            self.watcher.again(Ok::<_, NoAnswer>(version)).await?;
+    async fn next(&mut self) -> Result<Vec<Holder>, RequestError> {
+        if let Some((version, _)) = self.last_item {
+            self.watcher
+                .wait_for_change(Ok::<_, RequestError>(version))
+                .await?;
         }
         loop {
-            let read = self.leases.read_seen(self.only.as_deref()).await;
-            let last = self.told.as_ref().map(|(_, last)| last);
-            let read = read.map(|(version, all)| match holders(all) {
-                now if last == Some(&now) => ControlFlow::Continue(version),
-                now => ControlFlow::Break((version, now)),
+            let result = self.leases.read_monotonic(self.only.as_deref()).await;
+            let last = self.last_item.as_ref().map(|(_, last)| last);
+            let result = result.map(|(version, rows)| match holders(rows) {
+                current if last == Some(&current) => ControlFlow::Continue(version),
+                current => ControlFlow::Break((version, current)),
             });
-            if let Some((version, now)) = self.watcher.found(read).await? {
-                self.told = Some((version, now.clone()));
-                return Ok(now);
+            if let Some((version, current)) = self.watcher.break_or_wait(result).await? {
+                self.last_item = Some((version, current.clone()));
+                return Ok(current);
             }
         }
     }
@@ -113,34 +116,34 @@ impl LeaseChanges {
 pub(super) async fn next_holder(
     leases: &Leases,
     name: &str,
-    known: Option<Version>,
+    last_token: Option<Version>,
 ) -> Result<Option<Holder>, LeaseError> {
-    let mut watcher = PlaceWatcher::new(&**leases.hold(), TRUSTED_FOR);
+    let mut watcher = KeyWatcher::new(&**leases.subscription(), WATCH_TIMEOUT);
     loop {
-        // The caller may have seen more at another node.
-        let read = leases.read(AsOf::Now, Some(name)).await;
-        let read = read.map(|(version, found)| match holders(found).pop() {
-            now if now.as_ref().map(|holder| holder.token) == known => {
+        // Read linearizably, because `last_token` may come from a node that is ahead of this one.
+        let result = leases.read(AsOf::Now, Some(name)).await;
+        let result = result.map(|(version, rows)| match holders(rows).pop() {
+            current if current.as_ref().map(|holder| holder.token) == last_token => {
                 ControlFlow::Continue(version)
             }
-            now => ControlFlow::Break(now),
+            current => ControlFlow::Break(current),
         });
-        if let Some(holder) = watcher.found(read).await? {
+        if let Some(holder) = watcher.break_or_wait(result).await? {
             return Ok(holder);
         }
     }
 }
 
-/// Leaves out the leases that this library uses itself.
+/// Converts rows into holders, omitting the library's internal leases.
 pub(super) fn holders(leases: Vec<(String, LeaseRow)>) -> Vec<Holder> {
     let named = leases
         .into_iter()
-        .filter(|(name, _)| !name.starts_with(INTERNAL));
-    let holders = named.filter_map(|(lease, about)| {
+        .filter(|(name, _)| !name.starts_with(INTERNAL_PREFIX));
+    let holders = named.filter_map(|(lease, row)| {
         Some(Holder {
             lease,
-            who: about.held?.holder,
-            token: about.changed,
+            who: row.held?.holder,
+            token: row.changed,
         })
     });
     holders.collect()

@@ -1,11 +1,11 @@
-//! What jobs may do on a node.
+//! The policy that restricts what jobs may do on a node.
 
 use std::path::PathBuf;
 
-/// What jobs may do on a node. By default they may call other machines by HTTP, and nothing else.
+/// What jobs may do on a node. By default they may only send HTTP requests to other machines.
 ///
-/// Everybody who has the secret or an admin ticket can create jobs. Give all voters the same rules:
-/// the leader refuses jobs with commands that it does not allow, and a worker skips jobs that it
+/// Anyone with the cluster secret or an admin ticket can create jobs. Give all voters the same
+/// rules: the leader rejects jobs whose commands it does not allow, and a worker skips jobs that it
 /// does not allow.
 ///
 /// ```
@@ -16,7 +16,7 @@ use std::path::PathBuf;
 /// ```
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct JobRules {
-    commands: Commands,
+    commands: AllowedCommands,
     #[doc(hidden)]
     pub user: Option<String>,
     pub(crate) local_calls: bool,
@@ -25,63 +25,64 @@ pub struct JobRules {
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-enum Commands {
+enum AllowedCommands {
     #[default]
     None,
-    These(Vec<String>),
+    Listed(Vec<String>),
     All,
 }
 
 impl JobRules {
-    /// No commands, no calls to this machine.
+    /// Creates rules that allow neither commands nor requests to this machine.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Allows these programs, with any arguments. A job names a program exactly as this list does:
-    /// use absolute paths. A program that runs others, such as a shell, allows everything.
+    /// Allows these programs, with any arguments. A job must name a program exactly as listed, so
+    /// use absolute paths. Allowing a program that runs others, such as a shell, allows everything.
     #[must_use]
     pub fn programs(mut self, programs: impl IntoIterator<Item = impl Into<String>>) -> Self {
         let programs = programs.into_iter().map(Into::into);
-        self.commands = Commands::These(programs.collect());
+        self.commands = AllowedCommands::Listed(programs.collect());
         self
     }
 
-    /// Allows all commands. Together with [`run_as`](Self::run_as), or a job can read the secret of
-    /// the cluster and all data of this node.
+    /// Allows all commands. Combine this with [`run_as`](Self::run_as), or else a job can read the
+    /// cluster secret and all of this node's data.
     #[must_use]
     pub fn all_commands(mut self) -> Self {
-        self.commands = Commands::All;
+        self.commands = AllowedCommands::All;
         self
     }
 
-    /// Commands run as this user. Only root can do that.
+    /// Runs commands as this user, which requires root.
     ///
-    /// Before a job starts a command, all open files of this process become close-on-exec, so that
-    /// the command gets none of them.
+    /// Before a job starts a command, all open files of this process are marked close-on-exec, so
+    /// that the command inherits none of them.
     #[must_use]
     pub fn run_as(mut self, user: impl Into<String>) -> Self {
         self.user = Some(user.into());
         self
     }
 
-    /// Allows calls to this machine and to link-local addresses, such as the metadata service of a
-    /// cloud, which gives credentials to every process that asks.
+    /// Allows requests to this machine and to link-local addresses. These include cloud metadata
+    /// services, which hand credentials to any local process.
     #[must_use]
     pub fn local_calls(mut self) -> Self {
         self.local_calls = true;
         self
     }
 
-    /// Jobs may send the content of files in this folder as headers: `{"file": "name"}`.
+    /// Allows jobs to send the contents of files in this directory as headers: `{"file": "name"}`.
     #[must_use]
-    pub fn secrets(mut self, folder: impl Into<PathBuf>) -> Self {
-        self.secrets = Some(folder.into());
+    pub fn secrets(mut self, dir: impl Into<PathBuf>) -> Self {
+        self.secrets = Some(dir.into());
         self
     }
 
-    /// When a job has failed for good, or was missed, the worker sends a JSON to this URL. Slack and
-    /// Mattermost show its `text`. It is the fallback for jobs and namespaces without `onFailure`.
+    /// Sets the URL to which the worker sends a JSON notification when a job has failed permanently
+    /// or was missed. Slack and Mattermost display its `text` field. It is the fallback for jobs
+    /// and namespaces without `onFailure`.
     #[must_use]
     pub fn on_failure(mut self, url: impl Into<String>) -> Self {
         self.failure_url = Some(url.into());
@@ -90,19 +91,19 @@ impl JobRules {
 
     pub(crate) fn allows(&self, program: &str) -> bool {
         match &self.commands {
-            Commands::None => false,
-            Commands::These(programs) => programs.iter().any(|known| known == program),
-            Commands::All => true,
+            AllowedCommands::None => false,
+            AllowedCommands::Listed(programs) => programs.iter().any(|allowed| allowed == program),
+            AllowedCommands::All => true,
         }
     }
 
-    /// The programs that commands may run, or `*` for all.
+    /// Returns the allowed programs, or `*` if all are allowed.
     #[cfg(feature = "jobs")]
     pub(crate) fn programs_allowed(&self) -> Vec<String> {
         match &self.commands {
-            Commands::None => Vec::new(),
-            Commands::These(programs) => programs.clone(),
-            Commands::All => vec!["*".into()],
+            AllowedCommands::None => Vec::new(),
+            AllowedCommands::Listed(programs) => programs.clone(),
+            AllowedCommands::All => vec!["*".into()],
         }
     }
 }

@@ -1,10 +1,11 @@
-//! The limits that an operator may change. All others are constants, beside what they limit.
+//! The limits that an operator can configure. All others are constants next to the code that they
+//! limit.
 
 mod job_rules;
 
 pub use job_rules::JobRules;
 
-/// A limit is out of its range.
+/// A limit is outside its valid range.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct LimitError {
     pub(crate) name: &'static str,
@@ -13,10 +14,10 @@ pub(crate) struct LimitError {
     pub(crate) max: u64,
 }
 
-/// How much load other nodes can put on a voter. Observers ignore these limits.
+/// Limits on the load that other nodes can put on a voter. Observers ignore them.
 ///
-/// Give all voters the same limits: if one voter refuses a request, the node asks the others.
-/// [`Metrics`](crate::Metrics) count the refusals.
+/// Give all voters the same limits, because a node whose request is refused retries with the
+/// others. [`Metrics`](crate::Metrics) counts the refusals.
 ///
 /// ```
 /// use raft_once::{Limits, Network};
@@ -27,15 +28,16 @@ pub(crate) struct LimitError {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize)]
 #[non_exhaustive]
 pub struct Limits {
-    /// Observers that are linked at once: 1,024, from 0 to 65,536.
+    /// Maximum concurrent observer connections. Default: 1,024. Range: 0 to 65,536.
     pub observer_links_max: usize,
-    /// Cells, maps and keys of maps that one observer may follow at this voter: 16,384, from 1 to
-    /// 16,777,216. A key counts as one more for each 128 bytes beyond the first.
+    /// Maximum cells, maps and map keys that one observer may watch at this voter. A key counts
+    /// once more for each 128 bytes beyond the first. Default: 16,384. Range: 1 to 16,777,216.
     pub subscriptions_per_observer_max: usize,
-    /// The same for all observers of this voter together: 262,144, from 1 to 16,777,216.
+    /// Maximum subscriptions of all observers of this voter combined. Default: 262,144. Range: 1 to
+    /// 16,777,216.
     pub subscriptions_max: usize,
-    /// Bytes that may wait for this voter's disk. While more wait, it takes no writes as the
-    /// leader: 64 MiB, from 1 MiB to 1 GiB.
+    /// Maximum bytes queued for this voter's disk. Above it, the voter refuses writes while it is
+    /// the Raft leader. Default: 64 MiB. Range: 1 MiB to 1 GiB.
     pub disk_queue_bytes_max: usize,
 }
 
@@ -117,15 +119,18 @@ mod tests {
 
     #[test]
     fn limit_out_of_range_is_named() {
-        let least = Limits::default().subscriptions_per_observer_max(1);
-        assert_eq!(least.check(), Ok(()));
+        let minimal = Limits::default().subscriptions_per_observer_max(1);
+        assert_eq!(minimal.check(), Ok(()));
         let error = LimitError {
             name: "subscriptions_per_observer_max",
             value: 0,
             min: 1,
             max: 16_777_216,
         };
-        assert_eq!(least.subscriptions_per_observer_max(0).check(), Err(error));
-        assert!(least.observer_links_max(65_537).check().is_err());
+        assert_eq!(
+            minimal.subscriptions_per_observer_max(0).check(),
+            Err(error)
+        );
+        assert!(minimal.observer_links_max(65_537).check().is_err());
     }
 }

@@ -1,4 +1,7 @@
-//! Decided slots in the order in which they were decided.
+//! The change feed of a map: decided slots in commit order.
+//!
+//! The stream pulls pages with a version cursor, so it needs no buffer on the voters and neither
+//! skips nor repeats a decision.
 
 use std::collections::VecDeque;
 use std::ops::ControlFlow;
@@ -7,16 +10,16 @@ use std::sync::Arc;
 use futures::stream::{BoxStream, StreamExt, try_unfold};
 use serde::de::DeserializeOwned;
 
-use super::key::{MapKey, key_of};
-use super::value_of;
-use crate::engine::client::NoAnswer;
+use super::key::{MapKey, decode_key};
+use super::read_value;
+use crate::engine::client::RequestError;
 use crate::engine::protocol::{Response, StateQuery};
 use crate::engine::state_machine::{Decided, Range};
 use crate::id::Version;
 use crate::once::{Decision, ReadError};
-use crate::subscription::{PlaceHandle, PlaceWatcher, stream_of};
+use crate::subscription::{KeyWatcher, Subscription, impl_stream};
 
-/// A slot that was decided.
+/// A decided slot, as yielded by [`Changes`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Change<K, V> {
@@ -24,31 +27,31 @@ pub struct Change<K, V> {
     pub key: K,
     /// The value of the slot. It never changes.
     pub value: V,
-    /// The version of this decision. It grows with each change. Give it to
-    /// [`changes_since`](crate::OnceMap::changes_since) to go on from here.
+    /// The version of this decision, which increases with each change. Pass it to
+    /// [`changes_since`](crate::OnceMap::changes_since) to resume after this change.
     pub version: Version,
-    /// Who decided it, and when.
+    /// Which node decided the slot, and when.
     pub decision: Decision,
 }
 
-/// A stream of decided slots, in the order of the decisions. It misses none and repeats none: see
+/// A stream of decided slots in commit order, without gaps or duplicates. Returned by
 /// [`OnceMap::changes`](crate::OnceMap::changes).
 ///
-/// The stream reads one page at a time, while you poll it. A slow program gets the decisions later,
-/// and delays nobody else. While this node is offline, the stream waits.
+/// Pages are fetched only while the stream is polled, so a slow consumer falls behind without
+/// delaying others. The stream waits while this node is offline.
 ///
 /// # Errors
 ///
-/// For a slot with other types, the stream yields [`ReadError::Decode`] and goes on. It ends after
-/// [`ReadError::NetworkDown`], when the network is shut down, and after [`ReadError::Denied`].
+/// Yields [`ReadError::Decode`] for a slot of other types, and continues. Ends after
+/// [`ReadError::NetworkDown`] or [`ReadError::Denied`].
 pub struct Changes<K, V>(BoxStream<'static, Result<Change<K, V>, ReadError>>);
 
-stream_of!(Changes<K, V>: Result<Change<K, V>, ReadError>);
+impl_stream!(Changes<K, V>: Result<Change<K, V>, ReadError>);
 
 struct ChangePages {
-    hold: Arc<PlaceHandle>,
-    /// Everything in the range up to here is in pages that were read.
-    read: Version,
+    subscription: Arc<Subscription>,
+    /// All decisions in `range` up to this version have been fetched.
+    cursor: Version,
     range: Range,
     page: VecDeque<Decided>,
 }
@@ -58,10 +61,10 @@ where
     K: MapKey + 'static,
     V: DeserializeOwned + 'static,
 {
-    pub(super) fn new(hold: Arc<PlaceHandle>, since: Version, range: Range) -> Self {
+    pub(super) fn new(subscription: Arc<Subscription>, since: Version, range: Range) -> Self {
         let pages = ChangePages {
-            hold,
-            read: since,
+            subscription,
+            cursor: since,
             range,
             page: VecDeque::new(),
         };
@@ -69,56 +72,60 @@ where
             let next = pages.next().await?;
             Ok::<_, ReadError>(Some((next, pages)))
         });
-        // Decoded outside: what is awaited holds neither keys nor values, and a slot of other types
-        // does not end the stream.
-        let decoded = changes.map(|next| next.and_then(|(slot, name)| change(&slot, name)));
+        // Decode outside the `try_unfold`, so that its future holds no `K` or `V` and a decode
+        // error does not end the stream.
+        let decoded = changes.map(|next| next.and_then(|(slot, name)| decode_change(&slot, name)));
         Self(decoded.boxed())
     }
 }
 
-fn change<K: MapKey, V: DeserializeOwned>(
+fn decode_change<K: MapKey, V: DeserializeOwned>(
     (slot, record): &Decided,
     winner_name: Option<String>,
 ) -> Result<Change<K, V>, ReadError> {
     Ok(Change {
-        key: key_of(slot).map_err(ReadError::Decode)?,
-        value: value_of(record)?,
+        key: decode_key(slot).map_err(ReadError::Decode)?,
+        value: read_value(record)?,
         version: record.version,
         decision: Decision::new(record, winner_name),
     })
 }
 
 impl ChangePages {
-    /// The next slot, and who has won it by name.
-    async fn next(&mut self) -> Result<(Decided, Option<String>), NoAnswer> {
-        let hold = self.hold.clone();
-        let mut watcher = PlaceWatcher::new(&*hold, None);
+    /// Waits for the next decided slot, and returns it with the winner's name.
+    async fn next(&mut self) -> Result<(Decided, Option<String>), RequestError> {
+        let subscription = self.subscription.clone();
+        let mut watcher = KeyWatcher::new(&*subscription, None);
         loop {
             if let Some(slot) = self.page.pop_front() {
-                let winner = hold.network().name_of(slot.1.proposer());
+                let winner = subscription.network().name_of(slot.1.proposer());
                 return Ok((slot, winner));
             }
-            if let Some((upto, slots)) = watcher.found(self.read().await).await? {
+            if let Some((upto, slots)) = watcher.break_or_wait(self.fetch_page().await).await? {
                 if let Some((_, last)) = slots.last() {
-                    hold.observe_version(last.version, None);
+                    subscription.observe_version(last.version, None);
                 }
-                self.read = upto;
+                self.cursor = upto;
                 self.page = slots.into();
             }
         }
     }
 
-    async fn read(&self) -> Result<ControlFlow<(Version, Vec<Decided>), Version>, NoAnswer> {
+    /// Fetches the page after the cursor. Returns `Continue` with the cursor if there is nothing
+    /// newer.
+    async fn fetch_page(
+        &self,
+    ) -> Result<ControlFlow<(Version, Vec<Decided>), Version>, RequestError> {
         let query = StateQuery::Changes {
-            group: self.hold.group(),
-            after: self.read,
+            group: self.subscription.group(),
+            after: self.cursor,
             range: self.range.clone(),
         };
-        Ok(match self.hold.read_seen(query).await? {
-            Response::Changes { slots, upto } if upto > self.read => {
+        Ok(match self.subscription.read_monotonic(query).await? {
+            Response::Changes { slots, upto } if upto > self.cursor => {
                 ControlFlow::Break((upto, slots))
             }
-            _ => ControlFlow::Continue(self.read),
+            _ => ControlFlow::Continue(self.cursor),
         })
     }
 }

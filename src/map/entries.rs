@@ -1,4 +1,4 @@
-//! Decided slots in the order of their keys.
+//! Paginated range scans over the decided slots of a map.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -6,23 +6,23 @@ use std::sync::Arc;
 use futures::stream::{BoxStream, StreamExt, unfold};
 use serde::de::DeserializeOwned;
 
-use super::key::{MapKey, key_of};
-use super::value_of;
+use super::key::{MapKey, decode_key};
+use super::read_value;
 use crate::engine::client::SlotsResponse;
 use crate::engine::protocol::{AsOf, StateQuery};
 use crate::engine::state_machine::{Decided, Range};
 use crate::once::ReadError;
-use crate::subscription::{PlaceHandle, stream_of};
+use crate::subscription::{Subscription, impl_stream};
 
-/// Decided slots in the order of their keys: see [`OnceMap::iter`](crate::OnceMap::iter).
+/// A stream of decided slots in key order. Returned by [`OnceMap::iter`](crate::OnceMap::iter).
 pub struct Entries<K, V>(BoxStream<'static, Result<(K, V), ReadError>>);
 
-stream_of!(Entries<K, V>: Result<(K, V), ReadError>);
+impl_stream!(Entries<K, V>: Result<(K, V), ReadError>);
 
 struct EntryPages {
-    hold: Arc<PlaceHandle>,
+    subscription: Arc<Subscription>,
     page: VecDeque<Decided>,
-    next: Option<Range>,
+    remaining: Option<Range>,
 }
 
 impl<K, V> Entries<K, V>
@@ -30,23 +30,25 @@ where
     K: MapKey + Send + 'static,
     V: DeserializeOwned + Send + 'static,
 {
-    pub(super) fn new(hold: Arc<PlaceHandle>, range: Range) -> Self {
+    pub(super) fn new(subscription: Arc<Subscription>, range: Range) -> Self {
         let pages = EntryPages {
-            hold,
+            subscription,
             page: VecDeque::new(),
-            next: Some(range),
+            remaining: Some(range),
         };
         let entries = unfold(pages, |mut pages| async move {
             let next = pages.next().await?;
-            Some((next.and_then(|slot| entry(&slot)), pages))
+            Some((next.and_then(|slot| decode_entry(&slot)), pages))
         });
         Self(entries.boxed())
     }
 }
 
-fn entry<K: MapKey, V: DeserializeOwned>((slot, record): &Decided) -> Result<(K, V), ReadError> {
-    let key = key_of(slot).map_err(ReadError::Decode)?;
-    Ok((key, value_of(record)?))
+fn decode_entry<K: MapKey, V: DeserializeOwned>(
+    (slot, record): &Decided,
+) -> Result<(K, V), ReadError> {
+    let key = decode_key(slot).map_err(ReadError::Decode)?;
+    Ok((key, read_value(record)?))
 }
 
 impl EntryPages {
@@ -55,14 +57,15 @@ impl EntryPages {
             if let Some(slot) = self.page.pop_front() {
                 return Some(Ok(slot));
             }
-            let range = self.next.take()?;
-            let group = self.hold.group();
-            // The voter that answers may have been away, and another one may answer next.
-            let page = StateQuery::Page { group, range };
-            match self.hold.read(AsOf::Now, page).await {
+            let range = self.remaining.take()?;
+            let group = self.subscription.group();
+            // Read every page linearizably, because each may be served by a different, lagging
+            // voter.
+            let query = StateQuery::Page { group, range };
+            match self.subscription.read(AsOf::Now, query).await {
                 Ok(SlotsResponse { slots, next }) => {
                     self.page = slots.into();
-                    self.next = next;
+                    self.remaining = next;
                 }
                 Err(error) => return Some(Err(error.into())),
             }

@@ -1,4 +1,4 @@
-//! The handle on a map.
+//! `OnceMap`, the public handle to a map of write-once slots.
 
 use std::convert::Infallible;
 use std::fmt;
@@ -12,30 +12,31 @@ use serde::de::DeserializeOwned;
 
 use crate::codec::DecodeError;
 use crate::engine::client::CountResponse;
-use crate::engine::protocol::{AsOf, PlaceState, StateQuery};
-use crate::engine::state_machine::{Place, Record, SlotKey};
+use crate::engine::protocol::{AsOf, KeyState, StateQuery};
+use crate::engine::state_machine::{Record, SlotKey, WatchKey};
 use crate::id::{GroupId, StoreId, Version};
 use crate::node::Network;
 use crate::once::{
     BoxError, Claim, ClaimError, Error, ExclusiveError, InitError, OnceConfig, Pending, READER,
     ReadError, SlotOwner, SlotWriter, WRITER, When, exclusive, init,
 };
-use crate::subscription::PlaceHandle;
+use crate::subscription::Subscription;
 
 use super::changes::Changes;
 use super::entries::Entries;
-use super::key::{MapKey, slot_of, slots_of};
-use super::{OnceMapReader, decode, value_of};
+use super::key::{MapKey, encode_key, encode_range};
+use super::{OnceMapReader, decode, read_value};
 
-/// A map of slots, shared by all nodes of a network. Each slot can be written only once.
+/// A map of write-once slots that is shared by all nodes of a cluster.
 ///
-/// A slot is what a [`Once`](crate::Once) is: the first value that is committed stays, for good.
-/// Use a map for many small decisions of one kind: who owns a shard, which entry of a ledger comes
-/// next. It holds millions of slots: voters keep them on disk, and other nodes keep none.
+/// Each slot behaves like a [`Once`](crate::Once): the first committed value is permanent. Use a
+/// map for many small decisions of one kind, such as the owner of each shard or the entries of a
+/// ledger. A map can hold millions of slots, because voters keep them on disk and observers do not
+/// cache them.
 ///
-/// So reading is `async` here: a voter reads its disk, and any other node asks a voter. A value
-/// that you read is final. If you find none, the slot may have been decided elsewhere;
-/// [`get_linearizable`](Self::get_linearizable) is sure. A node always finds what it has written.
+/// Reads are therefore `async`: a voter reads its disk, and an observer queries a voter. `Some` is
+/// final, whereas `None` may be stale unless it comes from
+/// [`get_linearizable`](Self::get_linearizable). A node always reads its own writes.
 ///
 /// ```
 /// use raft_once::{Claim, Network, OnceMap};
@@ -45,7 +46,7 @@ use super::{OnceMapReader, decode, value_of};
 /// let network = Network::new("demo").await?;
 /// let owners = OnceMap::<u64, String>::writer(&network, "owners");
 ///
-/// // Alice may have restarted: then she loses to her own claim, and her name tells her so.
+/// // After a restart, Alice loses to her own earlier claim, so she compares names.
 /// let is_mine = match owners.claim(7, "alice".to_string()).await? {
 ///     Claim::Won(_) => true,
 ///     Claim::Lost { winner, .. } => winner == "alice",
@@ -57,11 +58,11 @@ use super::{OnceMapReader, decode, value_of};
 /// # }
 /// ```
 ///
-/// # Follow the decisions
+/// # Watching for decisions
 ///
-/// [`changes`](Self::changes) is a stream of all decisions in the order in which they were made.
-/// It misses none and repeats none. A program that stores the version of the last decision goes on
-/// behind that decision when it starts again.
+/// [`changes`](Self::changes) streams all decisions in commit order, without gaps or duplicates. A
+/// program that persists the version of the last decision it handled can resume from there after a
+/// restart.
 ///
 /// ```
 /// use raft_once::{Network, OnceMap, Version};
@@ -86,39 +87,39 @@ use super::{OnceMapReader, decode, value_of};
 ///
 /// # Slots that this node cannot decode
 ///
-/// A slot that was written with other types is decided all the same. [`get`](Self::get),
-/// [`wait`](Self::wait) and [`claim`](OnceMap::claim) return a
-/// [`DecodeError`](crate::DecodeError) then. Streams yield the error in the slot's place and go on.
+/// A slot that was written with other types is still decided. [`get`](Self::get),
+/// [`wait`](Self::wait) and [`claim`](OnceMap::claim) return a [`DecodeError`](crate::DecodeError)
+/// for it. Streams yield the error instead of the slot, and continue.
 pub struct OnceMap<K, V, const IS_WRITER: bool = WRITER> {
     shared: Arc<SharedMap>,
     types: PhantomData<fn(K) -> (K, V)>,
 }
 
-/// What all clones of a handle share.
+/// The state that all clones of a handle share.
 struct SharedMap {
-    hold: Arc<PlaceHandle>,
+    subscription: Arc<Subscription>,
     when: When,
     config: OnceConfig,
     store_id: StoreId,
 }
 
-/// Opening a map to write. All of these return at once: the node connects in the background, see
-/// [`When::online`].
+/// Opening a map for writing. These constructors return immediately while the node connects in the
+/// background: see [`When::online`].
 impl<K, V> OnceMap<K, V, WRITER>
 where
     K: MapKey,
     V: Serialize + DeserializeOwned + Send + Sync + 'static,
 {
-    /// Opens a map to read and write.
+    /// Opens a map for reading and writing.
     ///
-    /// The map's identity is `store_id` and the name that the compiler gives to `(K, V)`. Two
-    /// builds may name a type differently, and then **open two maps**. So set a
-    /// [`type_name`](OnceConfig::type_name) for a map that outlives one build of your program.
+    /// The map is identified by `store_id` and the compiler's name for `(K, V)`. Two builds that
+    /// name a type differently **open two maps**, so set a [`type_name`](OnceConfig::type_name) for
+    /// any map that outlives one build of your program.
     pub fn writer(network: &Network, store_id: impl Into<StoreId>) -> Self {
         Self::writer_with_config(network, store_id, OnceConfig::new())
     }
 
-    /// Opens a map to read and write, with settings.
+    /// Opens a map for reading and writing with the given configuration.
     pub fn writer_with_config(
         network: &Network,
         store_id: impl Into<StoreId>,
@@ -127,12 +128,13 @@ where
         Self::open(network, store_id.into(), config)
     }
 
-    /// The same as [`writer`](Self::writer).
+    /// Opens a map for reading and writing. Alias for [`writer`](Self::writer).
     pub fn new(network: &Network, store_id: impl Into<StoreId>) -> Self {
         Self::writer(network, store_id)
     }
 
-    /// The same as [`writer_with_config`](Self::writer_with_config).
+    /// Opens a map with the given configuration. Alias for
+    /// [`writer_with_config`](Self::writer_with_config).
     pub fn new_with_config(
         network: &Network,
         store_id: impl Into<StoreId>,
@@ -142,18 +144,18 @@ where
     }
 }
 
-/// Opening a map to read.
+/// Opening a map for reading.
 impl<K, V, const IS_WRITER: bool> OnceMap<K, V, IS_WRITER>
 where
     K: MapKey,
     V: Serialize + DeserializeOwned + Send + Sync + 'static,
 {
-    /// Opens a map to read.
+    /// Opens a map for reading.
     pub fn reader(network: &Network, store_id: impl Into<StoreId>) -> OnceMapReader<K, V> {
         OnceMapReader::<K, V>::reader_with_config(network, store_id, OnceConfig::new())
     }
 
-    /// Opens a map to read, with settings.
+    /// Opens a map for reading with the given configuration.
     pub fn reader_with_config(
         network: &Network,
         store_id: impl Into<StoreId>,
@@ -164,11 +166,11 @@ where
 
     fn open(network: &Network, store_id: StoreId, config: OnceConfig) -> Self {
         let group = GroupId::of_map(&store_id, config.type_name_of::<(K, V)>());
-        let hold = Arc::new(PlaceHandle::new(network, Place::of_group(group)));
+        let subscription = Arc::new(Subscription::new(network, WatchKey::for_group(group)));
         Self {
             shared: Arc::new(SharedMap {
-                when: When::new(hold.view().clone(), hold.clone()),
-                hold,
+                when: When::new(subscription.view().clone(), subscription.clone()),
+                subscription,
                 config,
                 store_id,
             }),
@@ -178,46 +180,46 @@ where
 }
 
 impl<K, V, const IS_WRITER: bool> OnceMap<K, V, IS_WRITER> {
-    /// The highest version of the map that this node has seen. It never goes back.
+    /// Returns the highest version of the map that this node has seen. It never decreases.
     ///
-    /// A node that is no voter hears of the map while the program waits for it: by
-    /// [`wait`](Self::wait), by a stream of [`changes`](Self::changes), or by [`when`](Self::when).
+    /// An observer receives updates only while the program is waiting on the map, through
+    /// [`wait`](Self::wait), [`changes`](Self::changes) or [`when`](Self::when).
     pub fn version(&self) -> Version {
-        self.hold().view().version()
+        self.subscription().view().version()
     }
 
-    /// Futures for what happens to the map.
+    /// Returns a [`When`] for waiting on this map's events.
     pub fn when(&self) -> &When {
         &self.shared.when
     }
 
-    /// The identity of this map: all handles on one map have the same, on all nodes.
+    /// Returns the map's group ID, which is identical for all its handles on all nodes.
     pub fn group_id(&self) -> GroupId {
-        self.hold().group()
+        self.subscription().group()
     }
 
-    fn hold(&self) -> &PlaceHandle {
-        &self.shared.hold
+    fn subscription(&self) -> &Subscription {
+        &self.shared.subscription
     }
 }
 
-/// Reading, on both kinds of handle. All of these are cancel safe.
+/// Reading. All of these methods are cancel safe.
 impl<K, V, const IS_WRITER: bool> OnceMap<K, V, IS_WRITER>
 where
     K: MapKey + Send + 'static,
     V: DeserializeOwned + Send + 'static,
 {
-    /// The value of a slot. `Some` is final. `None` may be stale:
-    /// [`get_linearizable`](Self::get_linearizable) is sure.
+    /// Returns the value of a slot. `Some` is final, whereas `None` may be stale; use
+    /// [`get_linearizable`](Self::get_linearizable) to rule that out.
     ///
     /// # Errors
     ///
-    /// [`ReadError::Offline`] if no voter answered within the network's write timeout,
+    /// Returns [`ReadError::Offline`] if no voter responds within the write timeout,
     /// [`ReadError::Decode`] if the value is not a `V`, [`ReadError::Key`] if the key is too long,
-    /// [`ReadError::NetworkDown`] after shutdown.
+    /// and [`ReadError::NetworkDown`] after shutdown.
     pub async fn get(&self, key: &K) -> Result<Option<V>, ReadError> {
-        let record = self.record(key, self.seen()).await?;
-        record.as_deref().map(value_of).transpose()
+        let record = self.read_record(key, self.monotonic()).await?;
+        record.as_deref().map(read_value).transpose()
     }
 
     /// Works like [`get`](Self::get) with a borrowed key, such as a `&str` for `String` keys.
@@ -228,95 +230,101 @@ where
         self.get(&key.to_owned()).await
     }
 
-    /// The value of a slot as of now: `None` means that no claim had been acknowledged anywhere
-    /// before this call. The leader confirms that with a majority of the voters.
+    /// Performs a linearizable read of a slot. `None` means that no claim was acknowledged on any
+    /// node before this call, which the leader confirms with a quorum.
     ///
     /// # Errors
     ///
-    /// As [`get`](Self::get).
+    /// See [`get`](Self::get).
     pub async fn get_linearizable(&self, key: &K) -> Result<Option<V>, ReadError> {
-        let record = self.record(key, AsOf::Now).await?;
-        record.as_deref().map(value_of).transpose()
+        let record = self.read_record(key, AsOf::Now).await?;
+        record.as_deref().map(read_value).transpose()
     }
 
-    /// Whether a slot is decided, even with a value that this node cannot decode.
+    /// Returns `true` if the slot is decided, even with a value that this node cannot decode.
     ///
     /// # Errors
     ///
-    /// As [`get`](Self::get), without [`ReadError::Decode`].
+    /// Fails like [`get`](Self::get), but never with [`ReadError::Decode`].
     pub async fn contains_key(&self, key: &K) -> Result<bool, ReadError> {
-        Ok(self.record(key, self.seen()).await?.is_some())
+        Ok(self.read_record(key, self.monotonic()).await?.is_some())
     }
 
-    /// No answer is older than what this node has seen.
-    fn seen(&self) -> AsOf {
-        AsOf::AtLeast(self.hold().view().known_version())
+    /// Returns the consistency level for monotonic reads: no older than what this node has seen.
+    fn monotonic(&self) -> AsOf {
+        AsOf::AtLeast(self.subscription().view().cached_version())
     }
 
-    async fn record(&self, key: &K, as_of: AsOf) -> Result<Option<Arc<Record>>, ReadError> {
-        let place = Place::new(self.group_id(), slot_of(key).map_err(ReadError::Key)?);
-        let standing: PlaceState = self.hold().read(as_of, StateQuery::Place(place)).await?;
-        self.hold().observe_version(standing.version, None);
-        Ok(standing.record)
+    async fn read_record(&self, key: &K, as_of: AsOf) -> Result<Option<Arc<Record>>, ReadError> {
+        let watch_key = WatchKey::new(self.group_id(), encode_key(key).map_err(ReadError::Key)?);
+        let state: KeyState = self
+            .subscription()
+            .read(as_of, StateQuery::Key(watch_key))
+            .await?;
+        self.subscription().observe_version(state.version, None);
+        Ok(state.record)
     }
 
-    /// How many slots are decided. It may be stale.
+    /// Returns the number of decided slots, which may be stale.
     ///
     /// # Errors
     ///
     /// [`ReadError::Offline`], [`ReadError::NetworkDown`].
     pub async fn len(&self) -> Result<u64, ReadError> {
-        let count = StateQuery::Count(self.group_id());
-        let CountResponse(count) = self.hold().read_seen(count).await?;
+        let query = StateQuery::Count(self.group_id());
+        let CountResponse(count) = self.subscription().read_monotonic(query).await?;
         Ok(count)
     }
 
-    /// Whether no slot is decided. It may be stale.
+    /// Returns `true` if no slot is decided. The result may be stale.
     ///
     /// # Errors
     ///
-    /// As [`len`](Self::len).
+    /// See [`len`](Self::len).
     pub async fn is_empty(&self) -> Result<bool, ReadError> {
         Ok(self.len().await? == 0)
     }
 
-    /// Waits until a slot is decided, however long that takes, and returns its value. While this
-    /// node is offline it waits on.
+    /// Waits until a slot is decided, and returns its value. There is no timeout, so the call keeps
+    /// waiting while this node is offline.
     ///
     /// # Errors
     ///
     /// [`ReadError::Decode`], [`ReadError::Key`], [`ReadError::NetworkDown`]. Never
     /// [`ReadError::Offline`].
     pub async fn wait(&self, key: &K) -> Result<V, ReadError> {
-        let hold = self.subscribe(slot_of(key).map_err(ReadError::Key)?);
-        let record = hold.unless_down(hold.view().decided()).await?;
-        self.take_in(record).map_err(ReadError::Decode)
+        let subscription = self.subscribe(encode_key(key).map_err(ReadError::Key)?);
+        let record = subscription
+            .unless_down(subscription.view().wait_for_record())
+            .await?;
+        self.observe_and_decode(record).map_err(ReadError::Decode)
     }
 
-    fn subscribe(&self, slot: SlotKey) -> Arc<PlaceHandle> {
-        let place = Place::new(self.group_id(), slot);
-        Arc::new(PlaceHandle::new(self.hold().network(), place))
+    fn subscribe(&self, slot: SlotKey) -> Arc<Subscription> {
+        let watch_key = WatchKey::new(self.group_id(), slot);
+        Arc::new(Subscription::new(self.subscription().network(), watch_key))
     }
 
-    /// Decodes a record that came through a slot's own subscription. Later reads include it.
-    fn take_in(&self, record: &Record) -> Result<V, DecodeError> {
-        self.hold().observe_version(record.version, None);
+    /// Decodes a record from a slot's own subscription, and advances the map's version so that
+    /// later reads include it.
+    fn observe_and_decode(&self, record: &Record) -> Result<V, DecodeError> {
+        self.subscription().observe_version(record.version, None);
         decode(record)
     }
 
-    /// All decided slots, ordered by key. The stream reads them page by page. It has every slot
-    /// that was decided before the call.
+    /// Returns a stream of all decided slots in key order, fetched page by page. It includes every
+    /// slot that was decided before the call.
     ///
     /// # Errors
     ///
-    /// It yields [`ReadError::Decode`] in the place of a slot with other types, and goes on. It
-    /// ends with [`ReadError::Offline`] if no majority answered within the network's write timeout,
-    /// and with [`ReadError::NetworkDown`] after shutdown.
+    /// The stream yields [`ReadError::Decode`] for a slot of other types, and continues. It ends
+    /// with [`ReadError::Offline`] if no quorum responds within the write timeout, and with
+    /// [`ReadError::NetworkDown`] after shutdown.
     pub fn iter(&self) -> Entries<K, V> {
         self.range(..)
     }
 
-    /// The decided slots with keys in `range`, as [`iter`](Self::iter).
+    /// Returns a stream of the decided slots whose keys are in `range`. See [`iter`](Self::iter).
     ///
     /// ```
     /// use futures::TryStreamExt;
@@ -335,44 +343,48 @@ where
     /// # }
     /// ```
     pub fn range(&self, range: impl RangeBounds<K>) -> Entries<K, V> {
-        Entries::new(self.shared.hold.clone(), slots_of(range))
+        Entries::new(self.shared.subscription.clone(), encode_range(range))
     }
 
-    /// A stream of the slots with keys in `range`, in the order of their decisions: first those
-    /// that are decided, then each new one as soon as this node hears of it. See [`Changes`].
+    /// Returns a stream of the slots whose keys are in `range`, in commit order: first the existing
+    /// decisions, then each new one as it reaches this node. See [`Changes`].
     pub fn changes(&self, range: impl RangeBounds<K>) -> Changes<K, V> {
         self.changes_since(Version::ZERO, range)
     }
 
-    /// As [`changes`](Self::changes), without decisions at `version` or before. Use the
+    /// Resumes [`changes`](Self::changes) after `version`. Pass the
     /// [`version`](crate::Change::version) of the last [`Change`](crate::Change) that you handled.
     pub fn changes_since(&self, version: Version, range: impl RangeBounds<K>) -> Changes<K, V> {
-        Changes::new(self.shared.hold.clone(), version, slots_of(range))
+        Changes::new(
+            self.shared.subscription.clone(),
+            version,
+            encode_range(range),
+        )
     }
 }
 
-/// Writing. Errors and cancel safety are those of [`Once`](crate::Once); a key that is too long is
-/// an encoding error.
+/// Writing. Errors and cancel safety are as for [`Once`](crate::Once). A key that is too long is an
+/// encoding error.
 impl<K, V> OnceMap<K, V, WRITER>
 where
     K: MapKey + Send + 'static,
     V: Serialize + DeserializeOwned + Send + 'static,
 {
-    /// Offers a value for a slot and says whether it won, as [`Once::claim`](crate::Once::claim).
-    /// A [`Pending`] belongs to its key. A claim needs a quorum even if the slot is decided, so call
-    /// [`get`](Self::get) first if a replica must find its slots again during an outage.
+    /// Proposes a value for a slot and reports whether it won, like
+    /// [`Once::claim`](crate::Once::claim). A [`Pending`] is bound to its key. A claim needs a
+    /// quorum even if the slot is decided, so call [`get`](Self::get) first if a replica must find
+    /// its slots again during an outage.
     ///
-    /// The version is a fencing token: of two decisions of one map the later one has the greater
-    /// version.
+    /// The version is a fencing token: within one map, later decisions have greater versions.
     pub async fn claim(
         &self,
         key: K,
         value: impl Into<Pending<V>>,
     ) -> Result<Claim<V>, ClaimError<V>> {
         let pending = value.into();
-        match slot_of(&key) {
+        match encode_key(&key) {
             Ok(slot) => {
-                self.slot_writer(&self.shared.hold, slot)
+                self.slot_writer(&self.shared.subscription, slot)
                     .claim(pending, decode)
                     .await
             }
@@ -380,16 +392,20 @@ where
         }
     }
 
-    /// Offers a value for a slot, as [`Once::write`](crate::Once::write).
+    /// Proposes a value for a slot, like [`Once::write`](crate::Once::write).
     pub async fn write(&self, key: K, value: V) -> Result<Version, Error<V>> {
-        match slot_of(&key) {
-            Ok(slot) => self.slot_writer(&self.shared.hold, slot).write(value).await,
+        match encode_key(&key) {
+            Ok(slot) => {
+                self.slot_writer(&self.shared.subscription, slot)
+                    .write(value)
+                    .await
+            }
             Err(error) => Err(Error::Encoding(value, error)),
         }
     }
 
-    /// The value of a slot; if the slot has none, `init` makes a value and the node offers it, as
-    /// [`Once::get_or_init`](crate::Once::get_or_init).
+    /// Returns the value of a slot, running `init` and proposing the result if the slot is empty:
+    /// see [`Once::get_or_init`](crate::Once::get_or_init).
     pub async fn get_or_init<F, Fut>(&self, key: K, init: F) -> Result<V, ClaimError<V>>
     where
         F: FnOnce() -> Fut,
@@ -404,14 +420,14 @@ where
             })
     }
 
-    /// The same as [`get_or_init`](Self::get_or_init) with an initialiser that can fail. If it
-    /// fails, the slot stays empty, and another call may try.
+    /// Works like [`get_or_init`](Self::get_or_init) with an initializer that can fail. After a
+    /// failure the slot stays empty, and another call may try.
     pub async fn get_or_try_init<E, F, Fut>(&self, key: K, init: F) -> Result<V, InitError<V, E>>
     where
         F: FnOnce() -> Fut,
         Fut: Future<Output = Result<V, E>>,
     {
-        let slot = match slot_of(&key) {
+        let slot = match encode_key(&key) {
             Ok(slot) => slot,
             // This error has to return a value, so `init` runs.
             Err(error) => {
@@ -420,18 +436,19 @@ where
             }
         };
         // A decided slot needs neither the lock nor a quorum.
-        if let Some(value) = self.get(&key).await.map_err(InitError::unread)? {
+        if let Some(value) = self.get(&key).await.map_err(InitError::from_read_error)? {
             return Ok(value);
         }
-        let hold = self.subscribe(slot.clone());
-        let record = init::get_or_init(self.slot_writer(&hold, slot), init).await?;
-        // Even the winner gets what others read, because serde may leave something out.
-        let value = self.take_in(&record);
+        let subscription = self.subscribe(slot.clone());
+        let record = init::get_or_init(self.slot_writer(&subscription, slot), init).await?;
+        // The winner also returns the decoded value, because serde may skip fields.
+        let value = self.observe_and_decode(&record);
         value.map_err(|error| InitError::Claim(ClaimError::Decode(error)))
     }
 
     /// Returns the value of a slot, running `init` if the slot is empty and no other caller in the
-    /// cluster is initializing it: see [`Once::get_or_init_exclusive`](crate::Once::get_or_init_exclusive).
+    /// cluster is initializing it: see
+    /// [`Once::get_or_init_exclusive`](crate::Once::get_or_init_exclusive).
     ///
     /// A voter finds a decided slot on its own disk. An observer needs a voter, but no quorum.
     pub async fn get_or_init_exclusive<F, Fut>(
@@ -447,8 +464,8 @@ where
         self.get_or_try_init_exclusive(key, init).await
     }
 
-    /// Works like [`get_or_init_exclusive`](Self::get_or_init_exclusive) with an initializer that can
-    /// fail: see [`Once::get_or_try_init_exclusive`](crate::Once::get_or_try_init_exclusive).
+    /// Works like [`get_or_init_exclusive`](Self::get_or_init_exclusive) with an initializer that
+    /// can fail: see [`Once::get_or_try_init_exclusive`](crate::Once::get_or_try_init_exclusive).
     pub async fn get_or_try_init_exclusive<E, F, Fut>(
         &self,
         key: K,
@@ -459,20 +476,26 @@ where
         F: FnOnce() -> Fut,
         Fut: Future<Output = Result<V, E>>,
     {
-        let slot = slot_of(&key).map_err(ExclusiveError::Key)?;
-        // One read is cheaper than a subscription. What follows handles its errors.
-        if let Ok(Some(record)) = self.record(&key, self.seen()).await {
+        let slot = encode_key(&key).map_err(ExclusiveError::Key)?;
+        // One read is cheaper than a subscription. If it fails, the slow path below reports the
+        // error.
+        if let Ok(Some(record)) = self.read_record(&key, self.monotonic()).await {
             return decode(&record).map_err(ExclusiveError::Decode);
         }
-        let hold = self.subscribe(slot.clone());
-        let record = exclusive::get_or_init(self.slot_writer(&hold, slot), init).await?;
-        self.take_in(&record).map_err(ExclusiveError::Decode)
+        let subscription = self.subscribe(slot.clone());
+        let record = exclusive::get_or_init(self.slot_writer(&subscription, slot), init).await?;
+        self.observe_and_decode(&record)
+            .map_err(ExclusiveError::Decode)
     }
 
-    fn slot_writer<'a>(&'a self, hold: &'a Arc<PlaceHandle>, slot: SlotKey) -> SlotWriter<'a> {
+    fn slot_writer<'a>(
+        &'a self,
+        subscription: &'a Arc<Subscription>,
+        slot: SlotKey,
+    ) -> SlotWriter<'a> {
         let config = &self.shared.config;
         SlotWriter {
-            hold,
+            subscription,
             slot,
             config,
             owner: SlotOwner::Map {
@@ -483,7 +506,7 @@ where
     }
 }
 
-/// Another handle on the same map.
+/// Returns another handle to the same map.
 impl<K, V, const IS_WRITER: bool> Clone for OnceMap<K, V, IS_WRITER> {
     fn clone(&self) -> Self {
         Self {

@@ -1,4 +1,7 @@
-//! Keys as names of slots: bytes that are ordered as the keys are.
+//! Order-preserving (memcomparable) encoding of map keys into slot keys.
+//!
+//! Invariant: encodings are prefix-free and sort bytewise like their keys, so tuples can
+//! concatenate them and a key range is a byte range.
 
 use std::any::type_name;
 use std::ops::RangeBounds;
@@ -7,11 +10,11 @@ use crate::codec::{DecodeError, EncodeError};
 use crate::engine::state_machine::{Range, SLOT_BYTES_MAX, SlotKey};
 use crate::id::{UniqueId, Version};
 
-/// What can be a key of an [`OnceMap`](crate::OnceMap).
+/// A type that can be the key of a [`OnceMap`](crate::OnceMap).
 ///
-/// It is there for integers, `bool`, `char`, `String`, `Vec<u8>`, arrays of bytes, [`UniqueId`],
-/// [`Version`], `uuid::Uuid` (with the feature `uuid`) and tuples of up to four of them. Build your
-/// own key types from these types. Encoded keys take 1,024 bytes at most.
+/// Implemented for integers, `bool`, `char`, `String`, `Vec<u8>`, byte arrays, [`UniqueId`],
+/// [`Version`], `uuid::Uuid` (with the `uuid` feature) and tuples of up to four keys. Compose your
+/// own key types from these. An encoded key is limited to 1,024 bytes.
 ///
 /// ```
 /// use raft_once::MapKey;
@@ -36,32 +39,37 @@ use crate::id::{UniqueId, Version};
 /// }
 /// ```
 ///
-/// # Rules for your own key types
+/// # Implementing `MapKey`
 ///
-/// * `decode` returns the key that you encoded, and leaves the bytes after it.
-/// * Encodings have the same order as the keys, byte by byte. Otherwise a map is iterated in the
-///   wrong order. No encoding is the beginning of another one.
-/// * Never change the encoding while maps use it: a key with another encoding is another slot.
+/// * `decode` must return the key that was encoded, and consume only its bytes.
+/// * Encodings must sort bytewise like their keys, or the map is iterated in the wrong order. No
+///   encoding may be a prefix of another.
+/// * The encoding must never change while a map uses it, because a different encoding addresses a
+///   different slot.
 pub trait MapKey: Sized {
-    /// Appends the key to `bytes`.
+    /// Appends the encoded key to `bytes`.
     fn encode(&self, bytes: &mut Vec<u8>);
 
-    /// Takes a key from the front of `bytes`; `None` if there is none.
+    /// Consumes one key from the front of `bytes`, or returns `None` if they do not start with a
+    /// valid key.
     fn decode(bytes: &mut &[u8]) -> Option<Self>;
 }
 
-/// The slots of a range of keys. A bound may be longer than a key.
-pub(super) fn slots_of<K: MapKey>(range: impl RangeBounds<K>) -> Range {
-    let slot = |key: &K| {
+/// Encodes a key range. Unlike a key, a bound may exceed the length limit.
+pub(super) fn encode_range<K: MapKey>(range: impl RangeBounds<K>) -> Range {
+    let encode = |key: &K| {
         let mut slot = Vec::new();
         key.encode(&mut slot);
         slot
     };
-    Range::of_bounds(range.start_bound().map(slot), range.end_bound().map(slot))
+    Range::from_bounds(
+        range.start_bound().map(encode),
+        range.end_bound().map(encode),
+    )
 }
 
-/// The name of a key's slot.
-pub(super) fn slot_of<K: MapKey>(key: &K) -> Result<SlotKey, EncodeError> {
+/// Encodes a key, and rejects an encoding that is empty or too long.
+pub(super) fn encode_key<K: MapKey>(key: &K) -> Result<SlotKey, EncodeError> {
     let mut slot = SlotKey::new();
     key.encode(&mut slot);
     match slot.len() {
@@ -73,11 +81,11 @@ pub(super) fn slot_of<K: MapKey>(key: &K) -> Result<SlotKey, EncodeError> {
     }
 }
 
-/// The key that a slot is named by.
-pub(super) fn key_of<K: MapKey>(slot: &[u8]) -> Result<K, DecodeError> {
-    let mut rest = slot;
-    match K::decode(&mut rest) {
-        Some(key) if rest.is_empty() => Ok(key),
+/// Decodes a slot key, and rejects trailing bytes.
+pub(super) fn decode_key<K: MapKey>(slot: &[u8]) -> Result<K, DecodeError> {
+    let mut remaining = slot;
+    match K::decode(&mut remaining) {
+        Some(key) if remaining.is_empty() => Ok(key),
         _ => Err(DecodeError {
             type_name: type_name::<K>(),
             bytes: slot.len(),
@@ -87,9 +95,9 @@ pub(super) fn key_of<K: MapKey>(slot: &[u8]) -> Result<K, DecodeError> {
 }
 
 fn take<const N: usize>(bytes: &mut &[u8]) -> Option<[u8; N]> {
-    let (taken, rest) = bytes.split_first_chunk()?;
-    *bytes = rest;
-    Some(*taken)
+    let (chunk, remaining) = bytes.split_first_chunk()?;
+    *bytes = remaining;
+    Some(*chunk)
 }
 
 macro_rules! unsigned {
@@ -111,7 +119,7 @@ unsigned!(u8, u16, u32, u64, u128);
 macro_rules! signed {
     ($($number:ty as $unsigned:ty),*) => {$(
         impl MapKey for $number {
-            /// Negative numbers come first.
+            /// Flips the sign bit so that negative numbers sort first.
             fn encode(&self, bytes: &mut Vec<u8>) {
                 (self.cast_unsigned() ^ (1 << (<$unsigned>::BITS - 1))).encode(bytes);
             }
@@ -160,8 +168,8 @@ impl<const N: usize> MapKey for [u8; N] {
     }
 }
 
-/// A zero byte within is `0 255`, and the end is `0 0`: so a string that another one begins with
-/// comes first, whatever follows it in a tuple.
+/// Escapes a zero byte as `0 255` and terminates with `0 0`, so that a string sorts before its
+/// extensions regardless of what follows it in a tuple.
 impl MapKey for Vec<u8> {
     fn encode(&self, bytes: &mut Vec<u8>) {
         encode_bytes(self, bytes);
@@ -212,7 +220,7 @@ impl MapKey for UniqueId {
     }
 }
 
-/// Needs the feature `uuid`.
+/// Requires the `uuid` feature.
 #[cfg(feature = "uuid")]
 impl MapKey for uuid::Uuid {
     fn encode(&self, bytes: &mut Vec<u8>) {
@@ -271,43 +279,55 @@ mod tests {
     fn check<K: MapKey + Ord + Debug>(mut keys: Vec<K>) {
         for key in &keys {
             let bytes = encoded(key);
-            assert_eq!(&key_of::<K>(&bytes).unwrap(), key);
-            assert!(key_of::<K>(&[&bytes[..], &[7]].concat()).is_err());
-            assert!(key_of::<K>(&bytes[..bytes.len() - 1]).is_err());
+            assert_eq!(&decode_key::<K>(&bytes).unwrap(), key);
+            assert!(decode_key::<K>(&[&bytes[..], &[7]].concat()).is_err());
+            assert!(decode_key::<K>(&bytes[..bytes.len() - 1]).is_err());
         }
         keys.sort();
         for pair in keys.windows(2) {
-            let (one, other) = (encoded(&pair[0]), encoded(&pair[1]));
-            assert_eq!(pair[0].cmp(&pair[1]), one.cmp(&other), "{pair:?}");
-            assert!(one == other || !other.starts_with(&one), "{pair:?}");
+            let (lower, upper) = (encoded(&pair[0]), encoded(&pair[1]));
+            assert_eq!(pair[0].cmp(&pair[1]), lower.cmp(&upper), "{pair:?}");
+            assert!(lower == upper || !upper.starts_with(&lower), "{pair:?}");
         }
     }
 
-    fn words(rng: &mut StdRng) -> Vec<u8> {
-        let mut word = vec![0; rng.random_range(0..5)];
-        rng.fill_bytes(&mut word);
-        // Bytes at the edges, mostly.
-        for byte in &mut word {
+    fn random_bytes(rng: &mut StdRng) -> Vec<u8> {
+        let mut bytes = vec![0; rng.random_range(0..5)];
+        rng.fill_bytes(&mut bytes);
+        // Favor the values around the escape and terminator bytes.
+        for byte in &mut bytes {
             *byte = [0, 1, 254, 255, *byte][rng.random_range(0..5)];
         }
-        word
+        bytes
     }
 
     #[test]
-    fn encodings_are_ordered_as_keys_are_and_decode_to_them() {
+    fn encoding_preserves_order_and_round_trips() {
         let mut rng = StdRng::seed_from_u64(7);
-        let mut many = |count: usize| -> Vec<u64> { (0..count).map(|_| rng.random()).collect() };
-        check(many(100));
-        check(many(100).into_iter().map(|n| n.cast_signed()).collect());
+        let mut random_numbers =
+            |count: usize| -> Vec<u64> { (0..count).map(|_| rng.random()).collect() };
+        check(random_numbers(100));
+        check(
+            random_numbers(100)
+                .into_iter()
+                .map(|n| n.cast_signed())
+                .collect(),
+        );
         check(vec![i8::MIN, -1, 0, 1, i8::MAX]);
         check(vec![false, true]);
         check(vec!['\0', 'a', '\u{10ffff}']);
-        check(many(50).into_iter().map(Version::new).collect());
+        check(random_numbers(50).into_iter().map(Version::new).collect());
         let mut rng = StdRng::seed_from_u64(8);
-        check((0..500).map(|_| words(&mut rng)).collect());
+        check((0..500).map(|_| random_bytes(&mut rng)).collect());
         check(
             (0..500)
-                .map(|_| (words(&mut rng), rng.random::<u8>(), words(&mut rng)))
+                .map(|_| {
+                    (
+                        random_bytes(&mut rng),
+                        rng.random::<u8>(),
+                        random_bytes(&mut rng),
+                    )
+                })
                 .collect(),
         );
         check(vec![
@@ -320,11 +340,11 @@ mod tests {
     }
 
     #[test]
-    fn a_key_that_takes_too_much_or_nothing_is_refused() {
+    fn empty_or_oversized_key_is_rejected() {
         let longest = vec![1; SLOT_BYTES_MAX - 2];
-        assert!(slot_of(&longest).is_ok());
-        let error = slot_of(&vec![1; SLOT_BYTES_MAX - 1]).unwrap_err();
+        assert!(encode_key(&longest).is_ok());
+        let error = encode_key(&vec![1; SLOT_BYTES_MAX - 1]).unwrap_err();
         assert!(error.to_string().contains("1025"), "{error}");
-        assert!(slot_of(&[0_u8; 0]).is_err());
+        assert!(encode_key(&[0_u8; 0]).is_err());
     }
 }

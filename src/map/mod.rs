@@ -21,16 +21,16 @@ pub use entries::Entries;
 pub use handle::OnceMap;
 pub use key::MapKey;
 
-/// A handle that reads and writes.
+/// A read-write handle to a map.
 pub type OnceMapWriter<K, V> = OnceMap<K, V, WRITER>;
 
-/// A handle that only reads. It has no method that writes.
+/// A read-only handle to a map.
 pub type OnceMapReader<K, V> = OnceMap<K, V, READER>;
 
 fn decode<V: DeserializeOwned>(record: &Record) -> Result<V, DecodeError> {
     decode_value(&record.proposal.value)
 }
 
-fn value_of<V: DeserializeOwned>(record: &Record) -> Result<V, ReadError> {
+fn read_value<V: DeserializeOwned>(record: &Record) -> Result<V, ReadError> {
     decode(record).map_err(ReadError::Decode)
 }

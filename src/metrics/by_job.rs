@@ -1,5 +1,5 @@
-//! What became of the executions of each job. They are as many as users make, so that only some
-//! have a series of their own.
+//! Execution outcomes by job. Users can create any number of jobs, so the label cardinality is
+//! capped.
 
 use std::collections::BTreeSet;
 use std::sync::Mutex;
@@ -10,44 +10,43 @@ use super::METADATA;
 use crate::id::GroupId;
 use crate::sync::lock;
 
-/// Another name than that of all jobs together, or sums would count all of it twice.
+/// Differs from the name of the aggregate metric, or else sums would count every execution twice.
 pub(super) const NAME: &str = "raft_once_executions_by_job_total";
 
-/// The most jobs of a node that have series of their own; those that come after them have one
-/// together.
+/// The maximum number of jobs per node with their own series. All later jobs share one.
 const JOBS_MAX: usize = 1_000;
 
-/// And its label.
-const OTHERS: &str = "others";
+/// The label value of that shared series.
+const OVERFLOW_LABEL: &str = "others";
 
-pub(crate) struct ByJob {
-    node: [Label; 2],
-    seen: Mutex<BTreeSet<(GroupId, u64)>>,
+pub(crate) struct JobMetrics {
+    node_labels: [Label; 2],
+    tracked_jobs: Mutex<BTreeSet<(GroupId, u64)>>,
 }
 
-impl ByJob {
-    pub(super) fn on(recorder: &dyn Recorder, network: &str, node: &str) -> Self {
+impl JobMetrics {
+    pub(super) fn register(recorder: &dyn Recorder, network: &str, node: &str) -> Self {
         recorder.describe_counter(
             KeyName::from_const_str(NAME),
             Some(Unit::Count),
             "Executions that this node ran or found missed, by job and outcome.".into(),
         );
         Self {
-            node: [
+            node_labels: [
                 Label::new("network", network.to_owned()),
                 Label::new("node", node.to_owned()),
             ],
-            seen: Mutex::default(),
+            tracked_jobs: Mutex::default(),
         }
     }
 
-    /// Counts one, with the recorder that is in force now.
-    pub(crate) fn one(&self, group: GroupId, job: u64, outcome: &'static str) {
-        let mut labels = self.node.to_vec();
-        let (group, job): (SharedString, SharedString) = if self.has_its_own(group, job) {
+    /// Counts one execution with the current recorder.
+    pub(crate) fn increment(&self, group: GroupId, job: u64, outcome: &'static str) {
+        let mut labels = self.node_labels.to_vec();
+        let (group, job): (SharedString, SharedString) = if self.has_own_series(group, job) {
             (group.to_string().into(), job.to_string().into())
         } else {
-            (OTHERS.into(), OTHERS.into())
+            (OVERFLOW_LABEL.into(), OVERFLOW_LABEL.into())
         };
         labels.extend([
             Label::new("group", group),
@@ -60,9 +59,10 @@ impl ByJob {
         });
     }
 
-    fn has_its_own(&self, group: GroupId, job: u64) -> bool {
-        let mut seen = lock(&self.seen);
-        seen.contains(&(group, job)) || (seen.len() < JOBS_MAX && seen.insert((group, job)))
+    fn has_own_series(&self, group: GroupId, job: u64) -> bool {
+        let mut tracked_jobs = lock(&self.tracked_jobs);
+        tracked_jobs.contains(&(group, job))
+            || (tracked_jobs.len() < JOBS_MAX && tracked_jobs.insert((group, job)))
     }
 }
 
@@ -71,18 +71,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_so_many_jobs_have_series_of_their_own() {
-        let counts = ByJob::on(&::metrics::NoopRecorder, "", "");
+    fn per_job_series_are_capped() {
+        let metrics = JobMetrics::register(&::metrics::NoopRecorder, "", "");
         let group = GroupId::of_jobs("shop");
         for job in 0..JOBS_MAX as u64 {
-            assert!(counts.has_its_own(group, job));
+            assert!(metrics.has_own_series(group, job));
         }
-        assert!(!counts.has_its_own(group, JOBS_MAX as u64));
-        assert!(counts.has_its_own(group, 7));
+        assert!(!metrics.has_own_series(group, JOBS_MAX as u64));
+        assert!(metrics.has_own_series(group, 7));
     }
 
     #[test]
-    fn the_operations_manual_lists_it() {
+    fn metric_is_documented() {
         let manual = include_str!("../../docs/monitoring.md");
         assert!(manual.contains(&format!("| `{NAME}` |")));
     }

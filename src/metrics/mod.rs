@@ -1,6 +1,6 @@
-//! What a node counts. Each figure has one row in the table below. The row makes the number itself,
-//! the series of the `metrics` facade, and the field of [`Metrics`] that `Network::status` shows.
-//! Only this folder names that crate.
+//! A node's metrics. Each row of the table below generates the live value, its series in the
+//! `metrics` facade, and its field in [`Metrics`], which `Network::status` returns. Only this
+//! module depends on the `metrics` crate.
 
 #[cfg(feature = "jobs")]
 mod by_job;
@@ -13,7 +13,8 @@ pub(crate) use series::{Counter, Gauge, Latencies, Sizes};
 
 static METADATA: Metadata<'static> = Metadata::new("raft_once", Level::INFO, None);
 
-/// The descriptions of series that several rows share. All others have that of their row.
+/// Descriptions of the metrics that several rows share. Any other metric uses its row's doc
+/// comment.
 const FAMILIES: [(&str, &str); 7] = [
     (
         "raft_once_claims_total",
@@ -42,27 +43,27 @@ const FAMILIES: [(&str, &str); 7] = [
     ),
 ];
 
-macro_rules! figures {
+macro_rules! define_metrics {
     ($($(#[doc = $doc:literal])+ $field:ident: $series:ident, $name:literal
         $([$label:literal = $value:literal])?;)+) => {
-        /// The figures of one node, shared by all its parts.
-        pub(crate) struct Counts {
+        /// The live metrics of a node, shared by all of its components.
+        pub(crate) struct NodeMetrics {
             #[cfg(feature = "jobs")]
-            pub(crate) by_job: by_job::ByJob,
+            pub(crate) by_job: by_job::JobMetrics,
             $(pub(crate) $field: $series,)+
         }
 
-        /// What a node has counted since it started, and what it has now. The same figures go to
-        /// the [`metrics`](https://docs.rs/metrics) facade, under the names that the operations
-        /// manual lists. Each is exact; all together are not of one moment.
+        /// A snapshot of a node's counters, gauges and histograms. The same values go to the
+        /// [`metrics`](https://docs.rs/metrics) facade, under the names listed in
+        /// `docs/monitoring.md`. Each value is exact, but they are not read atomically as a set.
         #[derive(Debug, Clone, Default, PartialEq, Eq, serde::Serialize)]
         #[non_exhaustive]
         pub struct Metrics {
-            $($(#[doc = $doc])+ pub $field: shown!($series),)+
+            $($(#[doc = $doc])+ pub $field: snapshot_type!($series),)+
         }
 
-        impl Counts {
-            fn on(recorder: &dyn Recorder, network: &str, node: &str) -> Self {
+        impl NodeMetrics {
+            fn register(recorder: &dyn Recorder, network: &str, node: &str) -> Self {
                 let key = |name: &'static str, label: Option<(&'static str, &'static str)>| {
                     let mut labels = vec![
                         Label::new("network", network.to_owned()),
@@ -71,10 +72,10 @@ macro_rules! figures {
                     labels.extend(label.map(|(key, value)| Label::from_static_parts(key, value)));
                     Key::from_parts(name, labels)
                 };
-                $($series::describe(recorder, $name, said_of($name, concat!($($doc),+)));)+
+                $($series::describe(recorder, $name, description_of($name, concat!($($doc),+)));)+
                 Self {
                     #[cfg(feature = "jobs")]
-                    by_job: by_job::ByJob::on(recorder, network, node),
+                    by_job: by_job::JobMetrics::register(recorder, network, node),
                     $($field: $series::new(recorder, &key($name, label!($($label, $value)?))),)+
                 }
             }
@@ -94,8 +95,8 @@ macro_rules! figures {
     };
 }
 
-/// The type of a field of [`Metrics`].
-macro_rules! shown {
+/// Maps a metric type to the type of its field in [`Metrics`].
+macro_rules! snapshot_type {
     (Sizes) => {
         Histogram
     };
@@ -116,9 +117,9 @@ macro_rules! label {
     };
 }
 
-figures! {
-    /// Writes, claims and touches that this node's program sent. A retry by the library is not
-    /// counted again.
+define_metrics! {
+    /// Writes, claims and touches that this node's application proposed, excluding the library's
+    /// retries.
     proposals: Counter, "raft_once_proposals_total";
     /// Proposals that were committed, even if another value had won.
     proposals_committed: Counter, "raft_once_proposals_committed_total";
@@ -126,75 +127,78 @@ figures! {
     proposals_unconfirmed: Counter, "raft_once_proposals_unconfirmed_total";
     /// Proposals that other nodes sent to this voter, retries included.
     proposals_of_others: Counter, "raft_once_proposals_of_others_total";
-    /// Claims of this node's program that won.
+    /// Claims by this node's application that won.
     claims_won: Counter, "raft_once_claims_total" ["outcome" = "won"];
-    /// Claims of this node's program that lost.
+    /// Claims by this node's application that lost.
     claims_lost: Counter, "raft_once_claims_total" ["outcome" = "lost"];
-    /// Claims of this node's program that nobody confirmed in time. They may still win.
+    /// Claims by this node's application that timed out before a quorum confirmed them. They may
+    /// still win.
     claims_offline: Counter, "raft_once_claims_total" ["outcome" = "offline"];
-    /// Executions of jobs that this node ran and that succeeded.
+    /// Job executions on this node that succeeded.
     job_executions_succeeded: Counter, "raft_once_job_executions_total" ["outcome" = "succeeded"];
-    /// Executions of jobs that this node ran and that failed. Each attempt counts.
+    /// Job executions on this node that failed. Each attempt counts.
     job_executions_failed: Counter, "raft_once_job_executions_total" ["outcome" = "failed"];
-    /// Ticks of jobs that this node found missed.
+    /// Scheduled job executions that this node found missed.
     job_executions_missed: Counter, "raft_once_job_executions_total" ["outcome" = "missed"];
     /// Failure notifications that this node delivered.
     job_notifications_delivered: Counter, "raft_once_job_notifications_total" ["outcome" = "delivered"];
     /// Attempts to send a failure notification that failed and will be retried.
     job_notifications_retried: Counter, "raft_once_job_notifications_total" ["outcome" = "retried"];
-    /// Failure notifications that this node gave up.
+    /// Failure notifications that this node abandoned.
     job_notifications_failed: Counter, "raft_once_job_notifications_total" ["outcome" = "failed"];
-    /// Committed commands that this voter has applied. A restart applies the last ones again.
+    /// Committed commands that this voter has applied, including those reapplied after a restart.
     commands_applied: Counter, "raft_once_commands_applied_total";
     /// Cells and map entries that were decided by commands applied on this voter.
     decisions: Counter, "raft_once_decisions_total";
-    /// Times that this voter learnt of a new leader.
+    /// Raft leader changes that this voter has observed.
     leader_changes: Counter, "raft_once_leader_changes_total";
-    /// Changes of followed cells that this voter sent to other nodes.
+    /// Updates of watched cells that this voter sent to other nodes.
     updates_pushed: Counter, "raft_once_updates_pushed_total";
-    /// Links to voters that were made.
+    /// Connections to voters that were established.
     voter_links_made: Counter, "raft_once_links_made_total" ["kind" = "voter"];
-    /// Links to observers that were made.
+    /// Connections to observers that were established.
     observer_links_made: Counter, "raft_once_links_made_total" ["kind" = "observer"];
-    /// Links to voters that have ended, by a shutdown too.
+    /// Connections to voters that were closed, including by a shutdown.
     voter_links_lost: Counter, "raft_once_links_lost_total" ["kind" = "voter"];
-    /// Links to observers that have ended, by a shutdown too.
+    /// Connections to observers that were closed, including by a shutdown.
     observer_links_lost: Counter, "raft_once_links_lost_total" ["kind" = "observer"];
-    /// Nodes refused because they have neither the secret nor a ticket of this network.
+    /// Nodes refused because they have neither this cluster's secret nor a ticket for it.
     refused_secret: Counter, "raft_once_refusals_total" ["reason" = "secret"];
-    /// Nodes refused because they run another version, are in another network, or ask to vote
-    /// without a voter's key. Also requests that a ticket does not allow.
+    /// Nodes refused because they run an incompatible version, belong to another cluster, or try to
+    /// vote without a voter's key. Also counts requests that a ticket does not permit.
     refused_incompatible: Counter, "raft_once_refusals_total" ["reason" = "incompatible"];
-    /// Voters refused because their disk is an old copy, or because the voter runs twice.
+    /// Voters refused because their disk was rolled back, or because the same voter is running
+    /// twice.
     refused_old_disk: Counter, "raft_once_refusals_total" ["reason" = "old_disk"];
-    /// Observers refused because `observer_links_max` are linked.
+    /// Observers refused because `observer_links_max` was reached.
     refused_observer_links: Counter, "raft_once_refusals_total" ["reason" = "observer_links"];
-    /// Nodes that were told to try again in a moment.
+    /// Nodes that were told to retry shortly.
     refused_not_ready: Counter, "raft_once_refusals_total" ["reason" = "not_ready"];
     /// Malformed requests.
     refused_malformed: Counter, "raft_once_refusals_total" ["reason" = "malformed"];
-    /// Requests and answers that are too large for what a node may make this one hold.
+    /// Requests and responses that exceeded a peer's memory limits on this node.
     refused_bytes: Counter, "raft_once_refusals_total" ["reason" = "bytes"];
-    /// Subscriptions of observers above `subscriptions_per_observer_max` or `subscriptions_max`.
+    /// Observer subscriptions refused because of `subscriptions_per_observer_max` or
+    /// `subscriptions_max`.
     refused_subscriptions: Counter, "raft_once_refusals_total" ["reason" = "subscriptions"];
-    /// Writes that this leader did not take because its disk is behind.
+    /// Writes that this Raft leader refused because its disk queue was full.
     refused_disk_queue: Counter, "raft_once_refusals_total" ["reason" = "disk_queue"];
-    /// Syncs of this voter's log.
+    /// Fsyncs of this voter's log.
     store_syncs: Counter, "raft_once_store_syncs_total";
     /// Seconds during which an fsync of this voter's log was overdue.
     store_stalled_seconds: Counter, "raft_once_store_stalled_seconds_total";
-    /// Cells, maps and keys of maps that nodes follow at this voter. Its own program is one of
-    /// these nodes, and a cell counts once for each node.
+    /// Cells, maps and map keys watched at this voter, counted once per watching node, including
+    /// itself.
     subscriptions: Gauge, "raft_once_subscriptions";
-    /// Linked voters.
+    /// Connected voters.
     voter_links: Gauge, "raft_once_links" ["kind" = "voter"];
-    /// Linked observers. `observer_links_max` limits them.
+    /// Connected observers, limited by `observer_links_max`.
     observer_links: Gauge, "raft_once_links" ["kind" = "observer"];
-    /// Bytes that wait for this voter's disk. `disk_queue_bytes_max` limits them.
+    /// Bytes queued for this voter's disk, limited by `disk_queue_bytes_max`.
     store_queue_bytes: Gauge, "raft_once_store_queue_bytes";
-    /// Records of the log in one sync.
+    /// Log records per fsync.
     sync_records: Sizes, "raft_once_store_sync_records";
-    /// Bytes of the log in one fsync.
+    /// Log bytes per fsync.
     sync_bytes: Sizes, "raft_once_store_sync_bytes";
     /// Duration of a write to this voter's log, including its fsync.
     sync_us: Latencies, "raft_once_store_sync_seconds";
@@ -204,47 +208,47 @@ figures! {
     commit_us: Latencies, "raft_once_commit_seconds";
 }
 
-fn said_of(name: &str, field: &'static str) -> &'static str {
+fn description_of(name: &str, field_doc: &'static str) -> &'static str {
     let family = FAMILIES.iter().find(|(family, _)| *family == name);
-    family.map_or(field.trim(), |(_, said)| said)
+    family.map_or(field_doc.trim(), |(_, description)| description)
 }
 
-impl Counts {
-    /// Reports to the recorder that is in force now. The handles are made once: with no recorder
-    /// they are empty, and counting is a few additions.
+impl NodeMetrics {
+    /// Registers the metrics with the current recorder. Handles are created once; without a
+    /// recorder they are no-ops, and recording costs only a few atomic additions.
     pub(crate) fn new(network: &str, node: &str) -> Self {
-        ::metrics::with_recorder(|recorder| Self::on(recorder, network, node))
+        ::metrics::with_recorder(|recorder| Self::register(recorder, network, node))
     }
 
-    pub(crate) fn link_made(&self, is_voter: bool) {
-        let (made, up) = if is_voter {
+    pub(crate) fn record_link_opened(&self, is_voter: bool) {
+        let (total, current) = if is_voter {
             (&self.voter_links_made, &self.voter_links)
         } else {
             (&self.observer_links_made, &self.observer_links)
         };
-        made.one();
-        up.add(1);
+        total.increment();
+        current.add(1);
     }
 
-    pub(crate) fn link_lost(&self, is_voter: bool) {
-        let (lost, up) = if is_voter {
+    pub(crate) fn record_link_closed(&self, is_voter: bool) {
+        let (total, current) = if is_voter {
             (&self.voter_links_lost, &self.voter_links)
         } else {
             (&self.observer_links_lost, &self.observer_links)
         };
-        lost.one();
-        up.sub(1);
+        total.increment();
+        current.sub(1);
     }
 }
 
-/// Reported to nobody.
-impl Default for Counts {
+/// Creates metrics that are not exported.
+impl Default for NodeMetrics {
     fn default() -> Self {
-        Self::on(&NoopRecorder, "", "")
+        Self::register(&NoopRecorder, "", "")
     }
 }
 
-impl std::fmt::Debug for Counts {
+impl std::fmt::Debug for NodeMetrics {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         self.metrics().fmt(f)
     }
@@ -258,8 +262,8 @@ mod tests {
 
     #[test]
     fn every_series_has_its_own_name_and_label() {
-        let all: BTreeSet<_> = SERIES.iter().collect();
-        assert_eq!(all.len(), SERIES.len());
+        let unique: BTreeSet<_> = SERIES.iter().collect();
+        assert_eq!(unique.len(), SERIES.len());
         for (name, label) in SERIES {
             assert!(name.starts_with("raft_once_"), "{name}");
             let is_family = FAMILIES.iter().any(|(family, _)| family == name);
@@ -267,9 +271,9 @@ mod tests {
         }
     }
 
-    /// The table there is written by hand.
+    /// The table in `docs/monitoring.md` is maintained by hand.
     #[test]
-    fn the_operations_manual_lists_every_series() {
+    fn every_series_is_documented() {
         let manual = include_str!("../../docs/monitoring.md");
         for (name, label) in SERIES {
             let row = manual.lines().find(|line| {
@@ -284,13 +288,13 @@ mod tests {
     }
 
     #[test]
-    fn what_is_counted_is_what_is_shown() {
-        let counts = Counts::default();
-        counts.proposals.add(2);
-        counts.subscriptions.add(3);
-        counts.sync_records.record(7);
-        let figures = counts.metrics();
-        assert_eq!((figures.proposals, figures.decisions), (2, 0));
-        assert_eq!((figures.subscriptions, figures.sync_records.sum), (3, 7));
+    fn snapshot_reflects_recorded_values() {
+        let metrics = NodeMetrics::default();
+        metrics.proposals.add(2);
+        metrics.subscriptions.add(3);
+        metrics.sync_records.record(7);
+        let snapshot = metrics.metrics();
+        assert_eq!((snapshot.proposals, snapshot.decisions), (2, 0));
+        assert_eq!((snapshot.subscriptions, snapshot.sync_records.sum), (3, 7));
     }
 }

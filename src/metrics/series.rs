@@ -1,5 +1,5 @@
-//! One figure each: the number that `Network::status` reads, and a handle that tells the recorder
-//! of the program the same.
+//! The metric types. Each keeps a local value for `Network::status`, and mirrors it to the
+//! application's `metrics` recorder.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -18,31 +18,35 @@ fn unit_of(name: &str) -> Option<Unit> {
     })
 }
 
-/// Only ever grows.
+/// A monotonic counter.
 pub(crate) struct Counter {
     value: AtomicU64,
-    reported: ::metrics::Counter,
+    exported: ::metrics::Counter,
 }
 
 impl Counter {
-    pub(super) fn describe(recorder: &dyn Recorder, name: &'static str, text: &'static str) {
-        recorder.describe_counter(KeyName::from_const_str(name), unit_of(name), text.into());
+    pub(super) fn describe(recorder: &dyn Recorder, name: &'static str, description: &'static str) {
+        recorder.describe_counter(
+            KeyName::from_const_str(name),
+            unit_of(name),
+            description.into(),
+        );
     }
 
     pub(super) fn new(recorder: &dyn Recorder, key: &Key) -> Self {
         Self {
             value: AtomicU64::new(0),
-            reported: recorder.register_counter(key, &METADATA),
+            exported: recorder.register_counter(key, &METADATA),
         }
     }
 
-    pub(crate) fn one(&self) {
+    pub(crate) fn increment(&self) {
         self.add(1);
     }
 
-    pub(crate) fn add(&self, more: u64) {
-        self.value.fetch_add(more, Ordering::Relaxed);
-        self.reported.increment(more);
+    pub(crate) fn add(&self, amount: u64) {
+        self.value.fetch_add(amount, Ordering::Relaxed);
+        self.exported.increment(amount);
     }
 
     pub(crate) fn get(&self) -> u64 {
@@ -50,35 +54,38 @@ impl Counter {
     }
 }
 
-/// How many of something there are. It changes under the lock under which these things come and go,
-/// so it never drifts.
+/// A count of live items. It is updated under the same lock as the items, so it never drifts.
 pub(crate) struct Gauge {
     value: AtomicU64,
-    reported: ::metrics::Gauge,
+    exported: ::metrics::Gauge,
 }
 
 impl Gauge {
-    pub(super) fn describe(recorder: &dyn Recorder, name: &'static str, text: &'static str) {
-        recorder.describe_gauge(KeyName::from_const_str(name), unit_of(name), text.into());
+    pub(super) fn describe(recorder: &dyn Recorder, name: &'static str, description: &'static str) {
+        recorder.describe_gauge(
+            KeyName::from_const_str(name),
+            unit_of(name),
+            description.into(),
+        );
     }
 
     pub(super) fn new(recorder: &dyn Recorder, key: &Key) -> Self {
         Self {
             value: AtomicU64::new(0),
-            reported: recorder.register_gauge(key, &METADATA),
+            exported: recorder.register_gauge(key, &METADATA),
         }
     }
 
-    // Reported by its changes, not by its value: those commute, so that nodes that follow each
-    // other under one name, or two changes at a time, leave the right sum.
-    pub(crate) fn add(&self, more: usize) {
-        self.value.fetch_add(more as u64, Ordering::Relaxed);
-        self.reported.increment(more as f64);
+    // Export deltas instead of absolute values. Deltas commute, so the sum stays correct under
+    // concurrent updates and when a node restarts under the same name.
+    pub(crate) fn add(&self, amount: usize) {
+        self.value.fetch_add(amount as u64, Ordering::Relaxed);
+        self.exported.increment(amount as f64);
     }
 
-    pub(crate) fn sub(&self, fewer: usize) {
-        self.value.fetch_sub(fewer as u64, Ordering::Relaxed);
-        self.reported.decrement(fewer as f64);
+    pub(crate) fn sub(&self, amount: usize) {
+        self.value.fetch_sub(amount as u64, Ordering::Relaxed);
+        self.exported.decrement(amount as f64);
     }
 
     pub(crate) fn get(&self) -> u64 {
@@ -86,28 +93,32 @@ impl Gauge {
     }
 }
 
-/// A node that is gone has nothing any more.
+/// Withdraws this node's contribution from the exported gauge.
 impl Drop for Gauge {
     fn drop(&mut self) {
-        self.reported.decrement(*self.value.get_mut() as f64);
+        self.exported.decrement(*self.value.get_mut() as f64);
     }
 }
 
-/// The powers of two up to this one bound the buckets.
+/// The number of buckets: one for each power of two up to 2^31, and one for larger values.
 const BUCKETS: usize = 33;
 
-/// How large things are that come often.
+/// A histogram of sizes, with power-of-two buckets.
 pub(crate) struct Sizes {
-    /// By the number of bits that it takes to count to one less: up to 1, 2, 4, 8 and so on.
+    /// Bucket `i` counts the sizes up to `2^i` that fit no earlier bucket.
     buckets: [AtomicU64; BUCKETS],
     sum: AtomicU64,
     max: AtomicU64,
-    reported: ::metrics::Histogram,
+    exported: ::metrics::Histogram,
 }
 
 impl Sizes {
-    pub(super) fn describe(recorder: &dyn Recorder, name: &'static str, text: &'static str) {
-        recorder.describe_histogram(KeyName::from_const_str(name), unit_of(name), text.into());
+    pub(super) fn describe(recorder: &dyn Recorder, name: &'static str, description: &'static str) {
+        recorder.describe_histogram(
+            KeyName::from_const_str(name),
+            unit_of(name),
+            description.into(),
+        );
     }
 
     pub(super) fn new(recorder: &dyn Recorder, key: &Key) -> Self {
@@ -115,16 +126,16 @@ impl Sizes {
             buckets: [const { AtomicU64::new(0) }; BUCKETS],
             sum: AtomicU64::new(0),
             max: AtomicU64::new(0),
-            reported: recorder.register_histogram(key, &METADATA),
+            exported: recorder.register_histogram(key, &METADATA),
         }
     }
 
     pub(crate) fn record(&self, size: usize) {
-        self.count(size as u64);
-        self.reported.record(size as f64);
+        self.observe(size as u64);
+        self.exported.record(size as f64);
     }
 
-    fn count(&self, size: u64) {
+    fn observe(&self, size: u64) {
         let bits = (u64::BITS - size.saturating_sub(1).leading_zeros()) as usize;
         self.buckets[bits.min(BUCKETS - 1)].fetch_add(1, Ordering::Relaxed);
         self.sum.fetch_add(size, Ordering::Relaxed);
@@ -156,17 +167,17 @@ impl Sizes {
 pub(crate) struct Latencies(Sizes);
 
 impl Latencies {
-    pub(super) fn describe(recorder: &dyn Recorder, name: &'static str, text: &'static str) {
-        Sizes::describe(recorder, name, text);
+    pub(super) fn describe(recorder: &dyn Recorder, name: &'static str, description: &'static str) {
+        Sizes::describe(recorder, name, description);
     }
 
     pub(super) fn new(recorder: &dyn Recorder, key: &Key) -> Self {
         Self(Sizes::new(recorder, key))
     }
 
-    pub(crate) fn record(&self, took: Duration) {
-        self.0.count(took.as_micros() as u64);
-        self.0.reported.record(took.as_secs_f64());
+    pub(crate) fn record(&self, elapsed: Duration) {
+        self.0.observe(elapsed.as_micros() as u64);
+        self.0.exported.record(elapsed.as_secs_f64());
     }
 
     pub(super) fn get(&self) -> Histogram {
@@ -174,20 +185,20 @@ impl Latencies {
     }
 }
 
-/// The sizes or durations that this node has seen since it started. In a field whose name ends in
-/// `_us`, they are microseconds.
+/// A histogram of the sizes or durations that this node has observed since it started. In a field
+/// whose name ends in `_us`, the unit is microseconds.
 #[derive(Debug, Clone, Default, PartialEq, Eq, serde::Serialize)]
 #[non_exhaustive]
 pub struct Histogram {
-    /// How many there were.
+    /// The number of observations.
     pub count: u64,
-    /// All of them together.
+    /// The sum of all observations.
     pub sum: u64,
-    /// The largest.
+    /// The largest observation.
     pub max: u64,
-    /// A size, and how many there were up to it that are larger than half of it; sizes of which
-    /// there were none are left out. The sizes are powers of two; what is larger than 2^31 is
-    /// counted at `u64::MAX`.
+    /// The non-empty buckets as `(upper bound, count)`. Each bound is a power of two, and its
+    /// bucket counts the observations above half of it. Observations above 2^31 are counted at
+    /// `u64::MAX`.
     pub buckets: Vec<(u64, u64)>,
 }
 
@@ -196,14 +207,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sizes_fall_into_the_powers_of_two_that_hold_them() {
+    fn sizes_fall_into_power_of_two_buckets() {
         let sizes = Sizes::new(&::metrics::NoopRecorder, &Key::from_name("sizes"));
         for size in [0, 1, 2, 3, 4, 5, 8, 9, 1 << 31, (1 << 31) + 1, usize::MAX] {
             sizes.record(size);
         }
-        let known = sizes.get();
-        assert_eq!(known.count, 11);
-        assert_eq!(known.max, u64::MAX);
+        let histogram = sizes.get();
+        assert_eq!(histogram.count, 11);
+        assert_eq!(histogram.max, u64::MAX);
         let expected = [
             (1, 2),
             (2, 1),
@@ -213,11 +224,11 @@ mod tests {
             (1 << 31, 1),
             (u64::MAX, 2),
         ];
-        assert_eq!(known.buckets, expected);
+        assert_eq!(histogram.buckets, expected);
     }
 
     #[test]
-    fn what_a_gauge_holds_comes_and_goes() {
+    fn gauge_tracks_additions_and_subtractions() {
         let gauge = Gauge::new(&::metrics::NoopRecorder, &Key::from_name("gauge"));
         gauge.add(3);
         gauge.sub(1);

@@ -1,4 +1,6 @@
-//! Which addresses a node binds.
+//! Selects the local addresses that a node binds, with dual-stack support.
+//!
+//! Invariant: every selection contains at least one address.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
@@ -11,42 +13,46 @@ use super::NetworkError;
 use crate::engine::peer::lookup;
 use crate::engine::peer::voter_list::VoterList;
 
-/// How long an observer waits for DNS before it binds. The lookups only let it bind fewer addresses.
+/// How long an observer waits for DNS before it binds. The lookups only let it bind fewer
+/// addresses.
 const OBSERVER_LOOKUP_TIMEOUT: Duration = Duration::from_millis(200);
 
-/// The addresses of a voter: all that its own host name resolves to. Others may know or reach only
-/// one of them. There is at least one.
-pub(super) async fn of_voter(
-    own: &str,
+/// Returns the addresses that a voter binds: all that its host name resolves to, because peers may
+/// know or reach only one of them.
+pub(super) async fn for_voter(
+    own_addr: &str,
     voter_list: &VoterList,
 ) -> Result<Vec<SocketAddr>, NetworkError> {
-    let found = lookup(own).await;
-    let chosen = choose(own, found, is_of_this_machine)?;
+    let resolved = lookup(own_addr).await;
+    let selected = select_local(own_addr, resolved, is_local_ip)?;
     // Names that do not resolve yet cost seconds, so look them up only if it matters.
-    if !is_hidden(own, &chosen, &ANY) {
-        return Ok(chosen);
+    if !is_loopback_only_name(own_addr, &selected, &WILDCARDS) {
+        return Ok(selected);
     }
-    let others = voter_list.voters().iter().filter(|voter| voter.addr != own);
-    let others = ips_of(others.map(|voter| &*voter.addr)).await;
-    Ok(if is_hidden(own, &chosen, &others) {
-        all_interfaces(chosen[0].port())
+    let others = voter_list
+        .voters()
+        .iter()
+        .filter(|voter| voter.addr != own_addr);
+    let others = resolve_all(others.map(|voter| &*voter.addr)).await;
+    Ok(if is_loopback_only_name(own_addr, &selected, &others) {
+        all_interfaces(selected[0].port())
     } else {
-        chosen
+        selected
     })
 }
 
-/// Debian's `/etc/hosts` has the name of the machine itself at 127.0.1.1, where no other machine
-/// reaches it.
-fn is_hidden(own: &str, chosen: &[SocketAddr], others: &[IpAddr]) -> bool {
-    let is_name = own.parse::<SocketAddr>().is_err();
+/// Returns whether this voter's host name resolves only to loopback although a peer is remote.
+/// Debian's `/etc/hosts` maps the machine's own name to 127.0.1.1, where no peer can reach it.
+fn is_loopback_only_name(own_addr: &str, selected: &[SocketAddr], others: &[IpAddr]) -> bool {
+    let is_name = own_addr.parse::<SocketAddr>().is_err();
     is_name
-        && chosen.iter().all(|addr| addr.ip().is_loopback())
+        && selected.iter().all(|addr| addr.ip().is_loopback())
         && others.iter().any(|ip| !ip.is_loopback())
 }
 
-/// What an operator asked for. The wildcard of one family stands for both: names of voters resolve
-/// to either.
-pub(super) fn of_bind(addr: SocketAddr) -> Vec<SocketAddr> {
+/// Returns the addresses for an explicit bind address. A wildcard of either family binds both,
+/// because voters' names may resolve to either.
+pub(super) fn for_explicit_bind(addr: SocketAddr) -> Vec<SocketAddr> {
     if addr.ip().is_unspecified() && addr.port() != 0 {
         all_interfaces(addr.port())
     } else {
@@ -54,103 +60,104 @@ pub(super) fn of_bind(addr: SocketAddr) -> Vec<SocketAddr> {
     }
 }
 
-/// There is at least one.
+/// Returns the IPv4 wildcard, and the IPv6 wildcard if IPv6 is available.
 fn all_interfaces(port: u16) -> Vec<SocketAddr> {
-    let mut all = ANY.to_vec();
-    all.retain(|ip| ip.is_ipv4() || is_of_this_machine(*ip));
-    let all = all.into_iter().map(|ip| SocketAddr::new(ip, port));
-    all.collect()
+    let mut ips = WILDCARDS.to_vec();
+    ips.retain(|ip| ip.is_ipv4() || is_local_ip(*ip));
+    let addrs = ips.into_iter().map(|ip| SocketAddr::new(ip, port));
+    addrs.collect()
 }
 
-fn choose(
-    own: &str,
-    found: io::Result<Vec<SocketAddr>>,
-    is_here: impl Fn(IpAddr) -> bool,
+/// Selects the resolved addresses that belong to this machine.
+fn select_local(
+    own_addr: &str,
+    resolved: io::Result<Vec<SocketAddr>>,
+    is_local: impl Fn(IpAddr) -> bool,
 ) -> Result<Vec<SocketAddr>, NetworkError> {
-    let failed = |reason: String| NetworkError::Resolve {
-        addr: own.into(),
+    let resolve_error = |reason: String| NetworkError::Resolve {
+        addr: own_addr.into(),
         reason,
     };
-    let found = distinct(found.map_err(|error| failed(error.to_string()))?);
-    let Some(first) = found.first().copied() else {
-        return Err(failed("no address".into()));
+    let resolved = deduplicate(resolved.map_err(|error| resolve_error(error.to_string()))?);
+    let Some(first) = resolved.first().copied() else {
+        return Err(resolve_error("no address".into()));
     };
     // With port 0, each address would get a different port, but the other nodes learn only one.
-    if first.port() == 0 || found.len() == 1 {
+    if first.port() == 0 || resolved.len() == 1 {
         return Ok(vec![first]);
     }
-    // `/etc/hosts` often has `::1` where IPv6 is turned off.
-    let (here, elsewhere): (Vec<_>, Vec<_>) =
-        found.into_iter().partition(|addr| is_here(addr.ip()));
-    if here.is_empty() {
-        // To bind it tells what is wrong.
+    // `/etc/hosts` often lists `::1` even where IPv6 is disabled.
+    let (local, foreign): (Vec<_>, Vec<_>) =
+        resolved.into_iter().partition(|addr| is_local(addr.ip()));
+    if local.is_empty() {
+        // Let the bind fail, so that its error explains the problem.
         return Ok(vec![first]);
     }
-    if !elsewhere.is_empty() {
+    if !foreign.is_empty() {
         tracing::warn!(
-            name = own,
-            ?elsewhere,
+            name = own_addr,
+            ?foreign,
             "the name of this voter has addresses that this machine does not have: nobody reaches \
              this voter there"
         );
     }
-    Ok(here)
+    Ok(local)
 }
 
-/// The addresses of an observer, with any port: of each family that a voter may have, and on
-/// loopback if all voters are there. There is at least one.
-pub(super) async fn of_observer(voter_list: &VoterList) -> Vec<SocketAddr> {
+/// Returns the addresses that an observer binds: an ephemeral port for each family that a voter may
+/// use, on loopback if all voters are on loopback.
+pub(super) async fn for_observer(voter_list: &VoterList) -> Vec<SocketAddr> {
     let voters = voter_list.voters().iter();
-    let voters = ips_of(voters.map(|voter| &*voter.addr));
+    let voters = resolve_all(voters.map(|voter| &*voter.addr));
     let voters = timeout(OBSERVER_LOOKUP_TIMEOUT, voters).await;
-    let voters = voters.unwrap_or_else(|_| ANY.to_vec());
-    let mut ips = toward(&voters);
-    if ips.len() > 1 && ips.iter().any(|ip| is_of_this_machine(*ip)) {
-        ips.retain(|ip| is_of_this_machine(*ip));
+    let voters = voters.unwrap_or_else(|_| WILDCARDS.to_vec());
+    let mut ips = source_ips(&voters);
+    if ips.len() > 1 && ips.iter().any(|ip| is_local_ip(*ip)) {
+        ips.retain(|ip| is_local_ip(*ip));
     }
     ips.into_iter().map(|ip| SocketAddr::new(ip, 0)).collect()
 }
 
-async fn ips_of(addrs: impl Iterator<Item = &str>) -> Vec<IpAddr> {
+async fn resolve_all(addrs: impl Iterator<Item = &str>) -> Vec<IpAddr> {
     let mut ips = Vec::new();
-    for found in join_all(addrs.map(lookup)).await {
-        match found {
-            Ok(found) => ips.extend(found.iter().map(SocketAddr::ip)),
+    for resolved in join_all(addrs.map(lookup)).await {
+        match resolved {
+            Ok(resolved) => ips.extend(resolved.iter().map(SocketAddr::ip)),
             // The name may resolve later, to any address.
-            Err(_) => ips.extend(ANY),
+            Err(_) => ips.extend(WILDCARDS),
         }
     }
     ips
 }
 
-const ANY: [IpAddr; 2] = [
+const WILDCARDS: [IpAddr; 2] = [
     IpAddr::V4(Ipv4Addr::UNSPECIFIED),
     IpAddr::V6(Ipv6Addr::UNSPECIFIED),
 ];
 
-/// From where all of these can be reached.
-fn toward(voters: &[IpAddr]) -> Vec<IpAddr> {
+/// Returns the local IPs from which all of `voters` can be reached.
+fn source_ips(voters: &[IpAddr]) -> Vec<IpAddr> {
     let local = if voters.iter().all(IpAddr::is_loopback) {
         [Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()]
     } else {
-        ANY
+        WILDCARDS
     };
     let is_needed = |ip: &IpAddr| voters.iter().any(|voter| voter.is_ipv4() == ip.is_ipv4());
     local.into_iter().filter(is_needed).collect()
 }
 
-/// In the same order: the resolver may name an address twice.
-fn distinct(found: Vec<SocketAddr>) -> Vec<SocketAddr> {
-    let mut distinct = Vec::new();
-    for addr in found {
-        if !distinct.contains(&addr) {
-            distinct.push(addr);
+/// Removes duplicates, which resolvers may return, and preserves the order.
+fn deduplicate(resolved: Vec<SocketAddr>) -> Vec<SocketAddr> {
+    let mut unique = Vec::new();
+    for addr in resolved {
+        if !unique.contains(&addr) {
+            unique.push(addr);
         }
     }
-    distinct
+    unique
 }
 
-fn is_of_this_machine(ip: IpAddr) -> bool {
+fn is_local_ip(ip: IpAddr) -> bool {
     UdpSocket::bind((ip, 0)).is_ok()
 }
 
@@ -164,71 +171,83 @@ mod tests {
             .collect()
     }
 
-    fn chosen(found: &str) -> Vec<SocketAddr> {
-        let is_here = |ip: IpAddr| ip.is_loopback() || ip.to_string().starts_with("10.");
-        choose("voter-a:7400", Ok(addrs(found)), is_here).unwrap()
+    fn selected(resolved: &str) -> Vec<SocketAddr> {
+        let is_local = |ip: IpAddr| ip.is_loopback() || ip.to_string().starts_with("10.");
+        select_local("voter-a:7400", Ok(addrs(resolved)), is_local).unwrap()
     }
 
     #[test]
-    fn a_voter_binds_all_addresses_of_its_name_that_the_machine_has() {
-        for (found, bound) in [
+    fn voter_binds_all_local_addresses_of_its_name() {
+        for (resolved, bound) in [
             ("[::1]:7400 127.0.0.1:7400", "[::1]:7400 127.0.0.1:7400"),
             (
                 "[::1]:7400 127.0.0.1:7400 127.0.0.1:7400",
                 "[::1]:7400 127.0.0.1:7400",
             ),
             ("[2001:db8::1]:7400 10.0.0.1:7400", "10.0.0.1:7400"),
-            // None is here: the error of the first one says so.
+            // None is local, so the first is chosen for its bind error.
             ("[2001:db8::1]:7400 192.0.2.1:7400", "[2001:db8::1]:7400"),
             ("192.0.2.1:7400", "192.0.2.1:7400"),
             ("[::1]:0 127.0.0.1:0", "[::1]:0"),
         ] {
-            assert_eq!(chosen(found), addrs(bound), "{found}");
+            assert_eq!(selected(resolved), addrs(bound), "{resolved}");
         }
     }
 
     #[test]
-    fn a_name_that_only_this_machine_knows_is_bound_everywhere() {
-        let hidden = |own: &str, chosen: &str, others: &[&str]| {
+    fn loopback_only_name_is_detected_when_peers_are_remote() {
+        let is_detected = |own_addr: &str, selected: &str, others: &[&str]| {
             let others: Vec<IpAddr> = others.iter().map(|ip| ip.parse().unwrap()).collect();
-            is_hidden(own, &addrs(chosen), &others)
+            is_loopback_only_name(own_addr, &addrs(selected), &others)
         };
-        assert!(hidden(
+        assert!(is_detected(
             "node-a:7400",
             "127.0.1.1:7400",
             &["10.0.0.2", "10.0.0.3"]
         ));
-        assert!(!hidden("node-a:7400", "10.0.0.1:7400", &["10.0.0.2"]));
-        // All are on this machine, or an operator wants it so.
-        assert!(!hidden("localhost:7400", "127.0.0.1:7400", &["127.0.0.1"]));
-        assert!(!hidden("127.0.0.1:7400", "127.0.0.1:7400", &["10.0.0.2"]));
-        assert!(!hidden("node-a:7400", "127.0.1.1:7400", &[]));
+        assert!(!is_detected("node-a:7400", "10.0.0.1:7400", &["10.0.0.2"]));
+        // All voters are local, or the operator chose loopback explicitly.
+        assert!(!is_detected(
+            "localhost:7400",
+            "127.0.0.1:7400",
+            &["127.0.0.1"]
+        ));
+        assert!(!is_detected(
+            "127.0.0.1:7400",
+            "127.0.0.1:7400",
+            &["10.0.0.2"]
+        ));
+        assert!(!is_detected("node-a:7400", "127.0.1.1:7400", &[]));
     }
 
-    /// Such a host may boot before its DNS answers.
+    /// A host may boot before its DNS is available.
     #[tokio::test]
-    async fn voter_that_cannot_be_found_yet_may_be_anywhere() {
-        let ips = ips_of(["127.0.0.1:7400", "no address"].into_iter()).await;
-        assert!(is_hidden("node-a:7400", &addrs("127.0.1.1:7400"), &ips));
+    async fn unresolvable_voter_counts_as_remote() {
+        let ips = resolve_all(["127.0.0.1:7400", "no address"].into_iter()).await;
+        assert!(is_loopback_only_name(
+            "node-a:7400",
+            &addrs("127.0.1.1:7400"),
+            &ips
+        ));
     }
 
     #[test]
-    fn a_wildcard_stands_for_both_families() {
-        let bound = of_bind("0.0.0.0:7400".parse().unwrap());
+    fn wildcard_binds_both_families() {
+        let bound = for_explicit_bind("0.0.0.0:7400".parse().unwrap());
         assert_eq!(bound[0], "0.0.0.0:7400".parse().unwrap());
         let has_v6 = UdpSocket::bind("[::]:0").is_ok();
         assert_eq!(bound.len(), 1 + usize::from(has_v6));
-        assert_eq!(of_bind("[::]:7400".parse().unwrap()), bound);
-        for one in ["10.0.0.1:7400", "0.0.0.0:0"] {
-            assert_eq!(of_bind(one.parse().unwrap()), addrs(one));
+        assert_eq!(for_explicit_bind("[::]:7400".parse().unwrap()), bound);
+        for addr in ["10.0.0.1:7400", "0.0.0.0:0"] {
+            assert_eq!(for_explicit_bind(addr.parse().unwrap()), addrs(addr));
         }
     }
 
     #[test]
-    fn a_name_without_an_address_is_an_error_that_names_it() {
-        let refused = io::Error::other("no such host");
-        for found in [Ok(Vec::new()), Err(refused)] {
-            let error = choose("voter-a:7400", found, |_| true).unwrap_err();
+    fn resolve_error_names_the_address() {
+        let lookup_error = io::Error::other("no such host");
+        for resolved in [Ok(Vec::new()), Err(lookup_error)] {
+            let error = select_local("voter-a:7400", resolved, |_| true).unwrap_err();
             assert!(
                 matches!(&error, NetworkError::Resolve { addr, .. } if addr == "voter-a:7400"),
                 "{error}"
@@ -237,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn an_observer_has_a_socket_of_each_family_that_voters_have() {
+    fn observer_binds_each_family_that_voters_use() {
         for (voters, local) in [
             ("127.0.0.1", "127.0.0.1"),
             ("::1", "::1"),
@@ -250,7 +269,7 @@ mod tests {
             let ips = |list: &str| -> Vec<IpAddr> {
                 list.split(' ').map(|ip| ip.parse().unwrap()).collect()
             };
-            assert_eq!(toward(&ips(voters)), ips(local), "{voters}");
+            assert_eq!(source_ips(&ips(voters)), ips(local), "{voters}");
         }
     }
 }

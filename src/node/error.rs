@@ -1,4 +1,4 @@
-//! Why a node did not start.
+//! The error type for starting a node.
 
 use std::io;
 use std::net::SocketAddr;
@@ -9,17 +9,18 @@ use crate::engine::storage::OpenError;
 use crate::engine::transport::TransportError;
 use crate::limits::LimitError;
 
-/// Why a node could not be started. Nothing of it is left running, and no data was changed.
+/// Error returned when a node cannot start. Nothing is left running, and no data was changed.
 #[derive(thiserror::Error)]
 #[non_exhaustive]
 pub enum NetworkError {
-    /// The list of voters makes no sense.
+    /// The voter list is invalid.
     #[error(transparent)]
     VoterList(#[from] VoterListError),
-    /// A variable of [`Network::from_env`](crate::Network::from_env) is missing or wrong.
+    /// An environment variable of [`Network::from_env`](crate::Network::from_env) is missing or
+    /// invalid.
     #[error("{variable}: {reason}")]
     Environment {
-        /// Its name.
+        /// The name of the variable.
         variable: &'static str,
         /// What is wrong, and what to do.
         reason: String,
@@ -27,17 +28,17 @@ pub enum NetworkError {
     /// The secret is too weak.
     #[error(transparent)]
     Secret(#[from] SecretError),
-    /// The ticket is not usable.
+    /// The ticket is invalid.
     #[error(transparent)]
     Ticket(#[from] TicketError),
-    /// There is no such ticket.
+    /// The ticket's scope is invalid.
     #[error(transparent)]
     Scope(#[from] ScopeError),
-    /// [`name`](crate::NetworkBuilder::name) is not in the list of voters, and the node was given a
-    /// place for a log.
+    /// The node has storage, but its [`name`](crate::NetworkBuilder::name) is not in the voter
+    /// list.
     #[error(
-        "there is no voter called {name:?} in the list ({}); start this node under one of these names, \
-         or without data_dir and in_memory() as an observer",
+        "there is no voter called {name:?} in the list ({}); start this node under one of these \
+         names, or without data_dir and in_memory() as an observer",
         names.join(", ")
     )]
     UnknownVoter {
@@ -46,7 +47,7 @@ pub enum NetworkError {
         /// The names in the list.
         names: Vec<String>,
     },
-    /// A voter was told neither where to keep its data nor that it may forget it.
+    /// A voter has neither a data directory nor `in_memory()`.
     #[error(
         "voter {name:?} needs a place for its log: give it a data_dir, or use in_memory() if \
          it may forget everything when it stops"
@@ -58,12 +59,12 @@ pub enum NetworkError {
     /// An observer was given a data directory.
     #[error("an observer needs no disk: remove data_dir, or name the voter that runs here")]
     StorageOfObserver,
-    /// Only a node that has the secret can make tickets.
+    /// Only a node that has the secret can create tickets.
     #[error(
         "this node joined with a ticket, so it cannot make tickets: use a node that has the secret"
     )]
     NoSecret,
-    /// Others than this machine could connect, and nothing would keep them out.
+    /// The node has no secret, but other machines could connect to it.
     #[error(
         "other machines can reach {addr}, so this node needs a secret: give all nodes the same \
          secret (Secret::generate() makes one), or bind a loopback address"
@@ -75,38 +76,38 @@ pub enum NetworkError {
     /// A limit is out of its range.
     #[error("{name} is {value}, but must be from {min} to {max}")]
     Limit {
-        /// Which of [`Limits`](crate::Limits).
+        /// The field of [`Limits`](crate::Limits).
         name: &'static str,
-        /// What it was set to.
+        /// The configured value.
         value: u64,
-        /// The least that it may be.
+        /// The minimum allowed value.
         min: u64,
-        /// The most that it may be.
+        /// The maximum allowed value.
         max: u64,
     },
-    /// An address names no host that is known now.
+    /// This node's host name does not resolve.
     #[error(
         "{addr} does not resolve: {reason}; check the address of this node in the list of voters"
     )]
     Resolve {
         /// The address as given.
         addr: String,
-        /// What the resolver said.
+        /// The resolver's error.
         reason: String,
     },
     /// The address cannot be bound.
     #[error(
-        "{addr} cannot be bound: {reason}; is another process there, or is it not an address \
-             of this machine?"
+        "{addr} cannot be bound: {reason}; is another process there, or is it not an address of \
+         this machine?"
     )]
     Bind {
         /// The address to be bound.
         addr: SocketAddr,
-        /// What the system said.
+        /// The operating system's error.
         reason: String,
     },
-    /// Another process, or another node of this one, uses the data directory. A node that has
-    /// stopped by itself uses it until [`shutdown`](super::Network::shutdown).
+    /// The data directory is locked by another process, or by another node in this process. A node
+    /// that has stopped by itself keeps the lock until [`shutdown`](super::Network::shutdown).
     #[error("{} is in use by another node; stop that process, or call `shutdown` on that node",
             dir.display())]
     DataDirInUse {
@@ -119,10 +120,10 @@ pub enum NetworkError {
     DataDirUnwritable {
         /// The data directory.
         dir: PathBuf,
-        /// What the system said.
+        /// The operating system's error.
         source: io::Error,
     },
-    /// The disk failed, or it is full. The data may be whole.
+    /// The disk has failed or is full. The data may be intact.
     #[error("the disk with {} does not work: {reason}", dir.display())]
     Disk {
         /// The data directory.
@@ -130,10 +131,10 @@ pub enum NetworkError {
         /// What failed, and what to do.
         reason: String,
     },
-    /// The data directory was written by another voter or network.
+    /// The data directory belongs to another voter or cluster.
     #[error(
-        "{} holds the data of voter {found_voter:?} of network {found_network:?}, not of {voter:?} of \
-         {network:?}; give each voter its own data directory",
+        "{} holds the data of voter {found_voter:?} of network {found_network:?}, not of \
+         {voter:?} of {network:?}; give each voter its own data directory",
         dir.display()
     )]
     DataDirOfAnother {
@@ -141,24 +142,24 @@ pub enum NetworkError {
         dir: PathBuf,
         /// The voter whose data is in it.
         found_voter: String,
-        /// The network of that voter.
+        /// The name of that voter's cluster.
         found_network: String,
-        /// The voter that this node is.
+        /// The name of this node.
         voter: String,
-        /// The network of this node.
+        /// The name of this node's cluster.
         network: String,
     },
-    /// The network has removed this voter, or replaced its disk.
+    /// The cluster has removed this voter, or replaced its disk.
     #[error(
-        "the network has removed the voter whose data is in {}; empty this directory to start a new \
-         voter",
+        "the network has removed the voter whose data is in {}; empty this directory to start a \
+         new voter",
         dir.display()
     )]
     Removed {
         /// The data directory.
         dir: PathBuf,
     },
-    /// The stored data cannot be read, or was written by another version.
+    /// The stored data is unreadable, or was written by an incompatible version.
     #[error("the data in {} cannot be used: {reason}", dir.display())]
     Data {
         /// The data directory.
@@ -173,7 +174,7 @@ pub enum NetworkError {
         /// What is wrong and what to do.
         reason: String,
     },
-    /// A builder that was made from a ticket was given a setting that the ticket replaces.
+    /// A builder that was created from a ticket has a setting that the ticket replaces.
     #[error("this node joins with a ticket, so `{setting}` does not apply: remove one of the two")]
     ConflictsWithTicket {
         /// The builder's method.
@@ -201,15 +202,15 @@ impl From<LimitError> for NetworkError {
 }
 
 impl NetworkError {
-    /// What is in the data directory is not usable.
-    pub(crate) fn of_data(dir: &std::path::Path, reason: &dyn std::fmt::Display) -> Self {
+    /// Creates the error for a data directory whose contents are unusable.
+    pub(crate) fn invalid_data(dir: &std::path::Path, reason: &dyn std::fmt::Display) -> Self {
         Self::Data {
             dir: dir.to_path_buf(),
             reason: reason.to_string(),
         }
     }
 
-    pub(super) fn of_storage(dir: &std::path::Path, error: OpenError) -> Self {
+    pub(super) fn from_open_error(dir: &std::path::Path, error: OpenError) -> Self {
         let dir = dir.to_path_buf();
         match error {
             OpenError::InUse { .. } => Self::DataDirInUse { dir },
@@ -218,7 +219,7 @@ impl NetworkError {
                 dir,
                 reason: error.to_string(),
             },
-            other => Self::of_data(&dir, &other),
+            other => Self::invalid_data(&dir, &other),
         }
     }
 
@@ -230,14 +231,14 @@ impl NetworkError {
         }
     }
 
-    pub(super) fn of_bind(addr: SocketAddr, error: TransportError) -> Self {
+    pub(super) fn from_bind_error(addr: SocketAddr, error: TransportError) -> Self {
         match error {
-            // It says the address that the system has looked at.
+            // Prefer the transport's address, because it may have failed on another than the first.
             TransportError::Bind {
-                addr: refused,
+                addr: failed_addr,
                 reason,
             } => Self::Bind {
-                addr: refused,
+                addr: failed_addr,
                 reason,
             },
             TransportError::Relay(reason) => Self::Relay { reason },

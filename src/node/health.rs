@@ -14,20 +14,21 @@ use crate::engine::peer::Links;
 use crate::engine::server::{HealthReport, HealthRequest, PROBE_TIMEOUT, Server, health_report};
 use crate::engine::storage::SLOW_SYNC;
 use crate::id::NodeId;
-use crate::metrics::Counts;
+use crate::metrics::NodeMetrics;
 use crate::sync::lock;
 
-/// The pause between a voter's polls. It exceeds `PROBE_TIMEOUT`, so a poll never calls a voter
-/// behind that a probe would accept.
+/// The interval between a voter's polls. It exceeds `PROBE_TIMEOUT`, so a poll never reports a
+/// voter as behind that a probe would accept.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
-/// How long a request and its response may travel.
+/// The time allowed for a request and its response in transit.
 const TRANSIT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A round trip that takes this long is named as a possible cause of a timeout.
 const SLOW_ROUND_TRIP: Duration = Duration::from_millis(100);
 
-/// How well a voter keeps up. See [`VoterStatus::health`](crate::VoterStatus::health).
+/// A voter's replication lag and latencies. See
+/// [`VoterStatus::health`](crate::VoterStatus::health).
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, serde::Serialize)]
 #[non_exhaustive]
 pub struct VoterHealth {
@@ -36,8 +37,8 @@ pub struct VoterHealth {
     /// It lacks entries that were committed at least three seconds ago, so writes would wait for it
     /// if another voter failed.
     pub is_behind: bool,
-    /// Its round-trip time to the nearest quorum: with three voters, to the nearer of the other two.
-    /// `None` if it reaches no quorum or is the only voter.
+    /// Its round-trip time to the nearest quorum: with three voters, to the nearer of the other
+    /// two. `None` if it reaches no quorum or is the only voter.
     pub round_trip: Option<Duration>,
     /// The duration of its last log fsync, or of the running one if that is longer.
     pub fsync: Option<Duration>,
@@ -61,9 +62,9 @@ impl VoterHealth {
     }
 
     pub(super) fn delays(&self) -> impl Iterator<Item = String> {
-        let slow = |what: &str, time: Option<Duration>, limit| {
+        let slow = |operation: &str, time: Option<Duration>, limit| {
             let time = time.filter(|time| *time >= limit)?;
-            Some(format!("{what} takes {} ms", time.as_millis()))
+            Some(format!("{operation} takes {} ms", time.as_millis()))
         };
         let round_trip = slow("a round trip", self.round_trip, SLOW_ROUND_TRIP);
         let fsync = slow("an fsync", self.fsync, SLOW_SYNC);
@@ -99,10 +100,10 @@ impl HealthMonitor {
     }
 
     /// Polls the voters for as long as this voter runs. Returns immediately on an observer.
-    pub(super) async fn run_polls(self: Arc<Self>, counts: Arc<Counts>) {
+    pub(super) async fn run_polls(self: Arc<Self>, metrics: Arc<NodeMetrics>) {
         let Some(server) = &self.server else { return };
         // An earlier poll would find no connections, and leave the first interval without data.
-        let mut contact = server.touch();
+        let mut contact = server.leader_contact();
         let connected = contact.wait_for(|contact| contact.is_connected);
         let _ = timeout(POLL_INTERVAL, connected).await;
         let mut committed = 0;
@@ -110,11 +111,11 @@ impl HealthMonitor {
             let round = self.collect(committed, false).await;
             committed = round.committed;
             for time in &round.response_times {
-                counts.round_trip_us.record(*time);
+                metrics.round_trip_us.record(*time);
             }
             // With this voter, half of all voters (rounded down) make a quorum.
             let farthest = (self.voter_names().len() / 2).checked_sub(1);
-            let round_trip = farthest.and_then(|at| round.response_times.get(at));
+            let round_trip = farthest.and_then(|index| round.response_times.get(index));
             *lock(&server.round_trip) = round_trip.copied();
             sleep(POLL_INTERVAL).await;
         }
@@ -132,13 +133,14 @@ impl HealthMonitor {
         let peers = self.voter_names().into_iter();
         let peers = peers.filter_map(|name| self.links.peer_named(&name));
         let responses = join_all(peers.map(|peer| self.request(peer.id, request)));
-        let own = async { Some(health_report(self.server.as_ref()?, request).await) };
-        let (responses, own) = tokio::join!(responses, own);
+        let local_report = async { Some(health_report(self.server.as_ref()?, request).await) };
+        let (responses, local_report) = tokio::join!(responses, local_report);
 
-        let mut reports = BTreeMap::from_iter(own.map(|report| (self.links.me(), report)));
+        let mut reports =
+            BTreeMap::from_iter(local_report.map(|report| (self.links.local_id(), report)));
         let mut response_times = Vec::new();
-        for (voter, took, report) in responses.into_iter().flatten() {
-            response_times.push(took);
+        for (voter, elapsed, report) in responses.into_iter().flatten() {
+            response_times.push(elapsed);
             reports.extend(report.map(|report| (voter, report)));
         }
         response_times.sort();
@@ -168,9 +170,9 @@ impl HealthMonitor {
         voter: NodeId,
         request: HealthRequest,
     ) -> Option<(NodeId, Duration, Option<HealthReport>)> {
-        let limit = TRANSIT_TIMEOUT + PROBE_TIMEOUT * u32::from(request.probe);
+        let request_timeout = TRANSIT_TIMEOUT + PROBE_TIMEOUT * u32::from(request.probe);
         let sent_at = Instant::now();
-        let response = timeout(limit, self.links.call(voter, request.encode())).await;
+        let response = timeout(request_timeout, self.links.call(voter, request.encode())).await;
         let report = HealthReport::decode(&response.ok()?.ok()?).ok();
         Some((voter, sent_at.elapsed(), report))
     }

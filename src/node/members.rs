@@ -1,117 +1,122 @@
-//! How a node asks the leader about the members, and to change the voters.
+//! The client side of membership queries and changes. A change is idempotent, so it is polled until
+//! the leader reports a final result.
 
 use std::time::Duration;
 
 use tokio::time::Instant;
 
 use super::Network;
-use crate::engine::client::{FromResponse, MembersResponse, NoAnswer, from_no_answer};
-use crate::engine::peer::bootstrap::{MOST_LOST, have_most_lost};
+use crate::engine::client::{FromResponse, MembersResponse, RequestError, impl_from_request_error};
+use crate::engine::peer::bootstrap::{QUORUM_LOSS_ADVICE, has_quorum_lost_data};
 use crate::engine::peer::{Denied, VoterListError};
-use crate::engine::protocol::{Ask, MemberStatus, MembersAsk};
+use crate::engine::protocol::{MemberStatus, MembersRequest, RequestBody};
 use crate::engine::raft::MembersRefused;
 use crate::executor::sleep;
 
-/// How long a new voter may take to answer after a start, the first or one while it catches up.
-const START: Duration = Duration::from_secs(5);
+/// How long a new voter may take to respond after it starts, or restarts while catching up.
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(5);
 
-const ASK_AGAIN: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// How often in a row most voters must seem to have lost their data.
-const LOST_LOOKS: u32 = 10;
+/// How many consecutive polls must indicate quorum loss before it is reported.
+const QUORUM_LOSS_POLLS: u32 = 10;
 
-/// Why the members are not known, or not what was asked for.
+/// Error returned when listing or changing the members.
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum MembersError {
-    /// The list of voters makes no sense.
+    /// The voter list is invalid.
     #[error(transparent)]
     VoterList(#[from] VoterListError),
-    /// The leader refuses the change. The voters are the same as before.
+    /// The leader rejected the change. The voters are unchanged.
     #[error(transparent)]
     Refused(#[from] MembersRefused),
-    /// No leader answered within the network's write timeout. A change may still happen: ask for it
-    /// again.
+    /// No leader responded within the write timeout. A change may still take effect, so retry it.
     #[error(
         "no majority of the voters answers; find the cause with `once status` or \
          Network::status, then try again"
     )]
     Offline,
-    /// The ticket of this node does not allow it. Nothing was done.
+    /// This node's ticket does not permit the operation. Nothing was changed.
     #[error(transparent)]
     Denied(#[from] Denied),
     /// The node was shut down.
     #[error("this node was shut down; start a new one")]
     NetworkDown,
-    /// Most voters run with an empty disk. Nobody can be elected, so nobody can change the voters.
-    #[error("{}", MOST_LOST)]
+    /// Quorum loss: most voters are running with an empty disk, so no leader can be elected to
+    /// change the membership.
+    #[error("{}", QUORUM_LOSS_ADVICE)]
     MostLost,
 }
 
 debug_is_display!(MembersError);
 
-from_no_answer!(MembersError);
+impl_from_request_error!(MembersError);
 
-/// Asks until the change has happened or is refused for good, or until nobody can make it.
+/// Requests a change until it completes or is rejected permanently, or quorum loss makes it
+/// impossible.
 pub(super) async fn change(
     network: &Network,
-    ask: MembersAsk,
+    request: MembersRequest,
 ) -> Result<Vec<MemberStatus>, MembersError> {
     tokio::select! {
         biased;
-        changed = ask_for_change(network, ask) => changed,
-        () = until_most_lost(network) => Err(MembersError::MostLost),
+        result = request_with_retry(network, request) => result,
+        () = wait_for_quorum_loss(network) => Err(MembersError::MostLost),
     }
 }
 
-/// New members seem to be lost for a moment, until this node is linked to them anew.
-async fn until_most_lost(network: &Network) {
-    let mut seen = 0;
-    while seen < LOST_LOOKS {
-        sleep(ASK_AGAIN).await;
-        seen = if have_most_lost(&network.node.links) {
-            seen + 1
+/// Waits until quorum loss has persisted for several polls. New members briefly look empty until
+/// this node reconnects to them.
+async fn wait_for_quorum_loss(network: &Network) {
+    let mut consecutive = 0;
+    while consecutive < QUORUM_LOSS_POLLS {
+        sleep(POLL_INTERVAL).await;
+        consecutive = if has_quorum_lost_data(&network.node.links) {
+            consecutive + 1
         } else {
             0
         };
     }
 }
 
-async fn ask_for_change(
+async fn request_with_retry(
     network: &Network,
-    ask: MembersAsk,
+    request: MembersRequest,
 ) -> Result<Vec<MemberStatus>, MembersError> {
-    let mut began_at = Instant::now();
+    let mut last_progress_at = Instant::now();
     loop {
-        let answer = self::ask(network, ask.clone()).await;
-        let Err(MembersError::Refused(refused)) = &answer else {
-            return answer;
+        let result = self::send_request(network, request.clone()).await;
+        let Err(MembersError::Refused(refusal)) = &result else {
+            return result;
         };
-        let may_change = match refused {
+        let is_transient = match refusal {
             MembersRefused::NotCaughtUp => {
-                began_at = Instant::now();
+                last_progress_at = Instant::now();
                 true
             }
             MembersRefused::Busy
             | MembersRefused::NoAnswer { .. }
-            | MembersRefused::NoNewDisk { .. } => began_at.elapsed() < START,
+            | MembersRefused::NoNewDisk { .. } => last_progress_at.elapsed() < STARTUP_TIMEOUT,
             _ => false,
         };
-        if !may_change {
-            return answer;
+        if !is_transient {
+            return result;
         }
-        sleep(ASK_AGAIN).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
-pub(super) async fn ask(
+pub(super) async fn send_request(
     network: &Network,
-    ask: MembersAsk,
+    request: MembersRequest,
 ) -> Result<Vec<MemberStatus>, MembersError> {
     let deadline = Instant::now() + network.write_timeout();
-    let asked = network.client().ask(Ask::Members(ask), deadline);
-    let answer = network.down().run_until_cancelled(asked).await;
-    let response = answer.unwrap_or(Err(NoAnswer::NetworkDown))?;
+    let response = network
+        .client()
+        .request(RequestBody::Members(request), deadline);
+    let result = network.stop_token().run_until_cancelled(response).await;
+    let response = result.unwrap_or(Err(RequestError::NetworkDown))?;
     let MembersResponse(members) = MembersResponse::from_response(response)?;
     Ok(members?)
 }

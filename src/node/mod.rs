@@ -1,4 +1,4 @@
-//! Node: a member of a network, from its start to its end.
+//! A node: assembles the engine's layers, and manages them from startup to shutdown.
 //!
 //! ```text
 //! NetworkBuilder (builder/) -> Node::start (start.rs): storage, links, raft, server, client
@@ -38,7 +38,7 @@ use crate::codec::AtMost;
 use crate::engine::client::Client;
 use crate::engine::peer::voter_list::VoterList;
 use crate::engine::peer::{self, BrokenLink, Secret, Ticket, TicketScope};
-use crate::engine::protocol::MembersAsk;
+use crate::engine::protocol::MembersRequest;
 use crate::executor::boxed_in_runtime;
 #[cfg(feature = "jobs")]
 use crate::id::NetworkId;
@@ -59,12 +59,12 @@ pub use crate::engine::raft::MembersRefused;
 
 use start::Node;
 
-/// A node on a network: what cells are opened on.
+/// A handle to a running node, on which cells, tasks and leases are opened.
 ///
-/// A network is the nodes that share a name and a secret. Its *voters* keep the log on disk and
-/// decide. Any other node is an *observer*: it sends its writes to the voters and follows cells. A
-/// `Network` is a handle: clones are the same node, and cells keep it alive. End it with
-/// [`shutdown`](Self::shutdown).
+/// A cluster consists of the nodes that share a name and a secret. Its *voters* store the Raft log
+/// and commit writes. Every other node is an *observer*, which forwards its writes to the voters
+/// and subscribes to cells. Clones of a `Network` refer to the same node, and open cells keep it
+/// running. Stop it with [`shutdown`](Self::shutdown).
 ///
 /// ```
 /// use raft_once::{Network, Once};
@@ -83,16 +83,17 @@ pub struct Network {
 }
 
 impl Network {
-    /// A network of one voter in memory, on a free loopback port, with a secret of its own: for
-    /// tests and first steps. Other nodes join it by its [`ticket`](Self::ticket).
+    /// Starts a cluster of one in-memory voter, for tests and experiments. It binds an ephemeral
+    /// loopback port and generates its own secret. Other nodes can join with its
+    /// [`ticket`](Self::ticket).
     ///
     /// # Errors
     ///
-    /// When the name is empty or too long, or no loopback port can be bound.
+    /// Fails if the name is empty or too long, or no loopback port can be bound.
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future stops what was started.
+    /// Dropping the future stops the node.
     pub async fn new(name: impl Into<String>) -> Result<Self, NetworkError> {
         Self::builder(name)
             .voters([("solo", "127.0.0.1:0")])
@@ -103,8 +104,9 @@ impl Network {
             .await
     }
 
-    /// Starts the node that the environment describes. Give all replicas the same environment: a
-    /// replica whose name is in the list of voters votes, and any other one observes.
+    /// Starts a node that is configured by environment variables. Give all replicas the same
+    /// environment: a replica whose name is in the voter list is a voter, and any other is an
+    /// observer.
     ///
     /// | Variable | Value |
     /// |---|---|
@@ -114,41 +116,41 @@ impl Network {
     /// | `RAFT_ONCE_OTHER_SECRET_FILE` | the file with a [second secret](NetworkBuilder::other_secret), during a rotation |
     /// | `RAFT_ONCE_TICKET_FILE`, `RAFT_ONCE_TICKET` | the [`Ticket`] with which an observer joins instead of the secret |
     /// | `RAFT_ONCE_ROUND_TRIP_MS` | a [hint](NetworkBuilder::round_trip_ms) for a voter's timers; rarely needed |
-    /// | `RAFT_ONCE_DATA_DIR` | where a voter keeps its data: a folder on a local disk, for this replica alone |
-    /// | `RAFT_ONCE_BIND` | the address to bind, if the machine does not have that of the list: `0.0.0.0:7400` |
-    /// | `RAFT_ONCE_NETWORK` | the name of the network; by default `once` |
+    /// | `RAFT_ONCE_DATA_DIR` | a voter's own data directory, on a local disk |
+    /// | `RAFT_ONCE_BIND` | the address to bind if it is not the listed one: `0.0.0.0:7400` |
+    /// | `RAFT_ONCE_NETWORK` | the name of the cluster; by default `once` |
     /// | `RAFT_ONCE_RELAY` | the URL of a [relay](NetworkBuilder::relay); by default none |
     ///
-    /// A replica that has a ticket and is no voter needs no other variable, no disk and no stable
-    /// name. To add settings, use [`NetworkBuilder::from_env`].
+    /// An observer with a ticket needs no other variable, no disk and no stable name. To add
+    /// settings, use [`NetworkBuilder::from_env`].
     ///
     /// # Errors
     ///
-    /// [`NetworkError::Environment`] names the variable that is missing or wrong. Else as
-    /// [`NetworkBuilder::start`].
+    /// [`NetworkError::Environment`] names the variable that is missing or invalid. Otherwise fails
+    /// like [`NetworkBuilder::start`].
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future stops what was started.
+    /// Dropping the future stops the node.
     pub async fn from_env() -> Result<Self, NetworkError> {
         NetworkBuilder::from_env()?.start().await
     }
 
-    /// Describes a node of the network called `name`.
+    /// Returns a builder for a node of the cluster called `name`.
     pub fn builder(name: impl Into<String>) -> NetworkBuilder {
         NetworkBuilder::new(name.into())
     }
 
-    /// Joins the network that a ticket is for, as an observer. Honors `RAFT_ONCE_RELAY`.
+    /// Joins the ticket's cluster as an observer. Honors `RAFT_ONCE_RELAY`.
     ///
     /// # Errors
     ///
-    /// When no port can be bound, or the relay's settings are invalid. If the voters refuse the
-    /// ticket or are down, [`status`](Self::status) says so, and the node keeps trying.
+    /// Fails if no port can be bound, or the relay's settings are invalid. If the voters are down
+    /// or reject the ticket, the node keeps retrying and [`status`](Self::status) shows the cause.
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future stops what was started.
+    /// Dropping the future stops the node.
     pub async fn join(ticket: impl Borrow<Ticket>) -> Result<Self, NetworkError> {
         let ticket = ticket.borrow().clone();
         join::from_env(&ticket).await
@@ -159,35 +161,36 @@ impl Network {
         NetworkBuilder::from_ticket(ticket).relay(url).start().await
     }
 
-    /// Joins for a command that ends soon, of which hundreds may start at once. It waits longer
-    /// for a busy voter before it dials anew. `patience` is how long the command will try in all:
-    /// the write timeout is a quarter of that, from half a second to 5 seconds.
+    /// Joins as an observer that is tuned for short-lived processes, hundreds of which may start
+    /// concurrently: it waits longer for a busy voter before redialing. `timeout` is how long the
+    /// process will try in total. The write timeout is a quarter of it, clamped to between 0.5 and
+    /// 5 seconds.
     ///
     /// # Errors
     ///
-    /// As [`join`](Self::join). It is cancel safe in the same way.
-    pub async fn join_briefly(ticket: &Ticket, patience: Duration) -> Result<Self, NetworkError> {
-        join::briefly(ticket, patience, NetworkBuilder::relay_from_env()?).await
+    /// Errors and cancel safety are as for [`join`](Self::join).
+    pub async fn join_briefly(ticket: &Ticket, timeout: Duration) -> Result<Self, NetworkError> {
+        join::briefly(ticket, timeout, NetworkBuilder::relay_from_env()?).await
     }
 
-    /// Waits until a voter is linked, or until most voters refuse this node for good. Returns why
-    /// they refuse.
+    /// Waits until a voter is connected or most voters reject this node permanently. Returns the
+    /// reason in the latter case.
     #[doc(hidden)]
-    pub async fn refusal(&self) -> Option<String> {
-        self.node.refusal().await
+    pub async fn wait_for_admission(&self) -> Option<String> {
+        self.node.wait_for_admission().await
     }
 
-    /// Most voters refuse this node for good. Waiting does not change that.
+    /// Returns whether most voters reject this node permanently, so that retrying is pointless.
     #[doc(hidden)]
     pub fn is_refused(&self) -> bool {
-        self.refusal().now_or_never().flatten().is_some()
+        self.wait_for_admission().now_or_never().flatten().is_some()
     }
 
-    /// Joins by ticket on a simulated network.
+    /// Joins with a ticket on a simulated network.
     ///
     /// # Errors
     ///
-    /// As [`join`](Self::join).
+    /// See [`join`](Self::join).
     #[cfg(any(test, feature = "testing"))]
     pub async fn join_simulated(
         ticket: impl Borrow<Ticket>,
@@ -197,26 +200,27 @@ impl Network {
         builder.simulated(net).start().await
     }
 
-    /// The network's name.
+    /// Returns the name of the cluster.
     pub fn name(&self) -> &str {
         &self.node.network
     }
 
-    /// What another process needs to join as an observer, for applications: with
-    /// [`TicketScope::run`]. A node that joined by a ticket returns that ticket, with the voters of
-    /// now.
+    /// Returns a ticket with which an application can join as an observer, with
+    /// [`TicketScope::run`]. A node that joined with a ticket returns that ticket, updated with the
+    /// current voters.
     ///
-    /// Treat a ticket like a password: keep it in a file or the environment, never in an argument.
+    /// Treat a ticket like a password: keep it in a file or an environment variable, never in a
+    /// command-line argument.
     pub fn ticket(&self) -> Ticket {
         self.node.ticket()
     }
 
-    /// A ticket that allows more, or less. Needs the secret.
+    /// Creates a ticket with the given scope.
     ///
     /// # Errors
     ///
-    /// [`NetworkError::NoSecret`] if this node joined by a ticket. [`NetworkError::Scope`] if the
-    /// name or the namespace is impossible.
+    /// Returns [`NetworkError::NoSecret`] if this node joined with a ticket, and
+    /// [`NetworkError::Scope`] if the scope's name or namespace is invalid.
     pub fn ticket_for(&self, scope: TicketScope) -> Result<Ticket, NetworkError> {
         scope.check()?;
         let secret = self.node.links.access().secret();
@@ -224,17 +228,18 @@ impl Network {
         Ok(self.node.ticket().with_scope(secret, scope))
     }
 
-    /// Whether this voter accepts a ticket, so that your own API can take tickets as tokens. Then
-    /// [`Ticket::scope`] says what its holder may do. The ticket counts as used.
+    /// Authenticates a ticket on this voter, so that your own API can accept tickets as API tokens.
+    /// On success, [`Ticket::scope`] gives the holder's permissions, and the ticket is recorded as
+    /// used.
     ///
     /// # Errors
     ///
-    /// Why it is not accepted.
+    /// Returns the reason why the ticket is rejected.
     pub fn check_ticket(&self, ticket: &Ticket) -> Result<(), TicketRefused> {
         tickets::check(&self.node.links, ticket)
     }
 
-    /// The tickets that were used or revoked, by name.
+    /// Lists the tickets that have been used or revoked, ordered by name.
     ///
     /// # Errors
     ///
@@ -243,17 +248,17 @@ impl Network {
     ///
     /// # Cancel safety
     ///
-    /// Cancel safe: this only reads.
+    /// This method is cancel safe because it only reads.
     pub async fn tickets(&self) -> Result<Vec<TicketStatus>, TicketsError> {
         tickets::list(self).await
     }
 
-    /// Revokes all tickets of this name, for good. The voters close the links of their holders at
-    /// once.
+    /// Permanently revokes all tickets with this name. The voters disconnect their holders
+    /// immediately.
     ///
     /// # Errors
     ///
-    /// As [`tickets`](Self::tickets).
+    /// See [`tickets`](Self::tickets).
     ///
     /// # Cancel safety
     ///
@@ -262,45 +267,46 @@ impl Network {
         tickets::revoke(self, name).await
     }
 
-    /// This node's id. A voter's belongs to its data directory; an observer's is new at each start.
+    /// Returns this node's ID. A voter's ID is tied to its data directory, whereas an observer gets
+    /// a new one at each start.
     pub fn node_id(&self) -> NodeId {
-        self.node.links.me()
+        self.node.links.local_id()
     }
 
-    /// The address that this node is bound to.
+    /// Returns the address that this node is bound to.
     pub fn local_addr(&self) -> SocketAddr {
         self.node.local_addr()
     }
 
-    /// Resolves when this node can write, at once if it can. If that takes longer than a second,
-    /// the log says what the node waits for. Returns `false` if the node was shut down instead.
+    /// Waits until this node can write, and returns `true`, or returns `false` if it shuts down
+    /// first. After a second, it logs what the node is waiting for.
     ///
     /// # Cancel safety
     ///
-    /// Cancel safe: dropping the future changes nothing.
+    /// This method is cancel safe.
     #[must_use = "`false` means that the node was shut down"]
     pub async fn ready(&self) -> bool {
-        status::until_ready(self).await
+        status::wait_until_ready(self).await
     }
 
-    /// Whether this node can write now: it reaches a majority of the voters, and they have a
+    /// Returns `true` if this node can currently write, which needs a reachable quorum with a
     /// leader. [`ready`](Self::ready) waits for that. A node that cannot write can still read.
     pub fn can_write(&self) -> bool {
-        self.node.until_writable().now_or_never() == Some(true)
+        self.node.wait_until_writable().now_or_never() == Some(true)
     }
 
     /// Returns this node's view of the voters and its cells. See also [`NetworkStatus::probe`].
     pub fn status(&self) -> NetworkStatus {
-        status::of(&self.node)
+        status::snapshot(&self.node)
     }
 
-    /// The voters that do not reach each other, as they say themselves: each that is linked to this
-    /// node, and runs a later release than 0.1.0. Cancel safe.
+    /// Returns the pairs of voters that cannot reach each other, as reported by every connected
+    /// voter that runs a later release than 0.1.0. This method is cancel safe.
     pub async fn broken_links(&self) -> Vec<BrokenLink> {
         boxed_in_runtime(peer::broken_links(&self.node.links)).await
     }
 
-    /// The members of the network, as its leader sees them now.
+    /// Returns the cluster's members as its leader currently sees them.
     ///
     /// # Errors
     ///
@@ -308,20 +314,21 @@ impl Network {
     ///
     /// # Cancel safety
     ///
-    /// Cancel safe: this only reads.
+    /// This method is cancel safe because it only reads.
     pub async fn members(&self) -> Result<Vec<MemberStatus>, MembersError> {
-        members::ask(self, MembersAsk::List).await
+        members::send_request(self, MembersRequest::List).await
     }
 
-    /// Makes these the voters of the network: 1, 3 or 5 names, each with its `host:port`. Returns
-    /// the new members once all voters take part.
+    /// Changes the cluster's voters to these 1, 3 or 5 names, each with its `host:port`. Returns
+    /// the new members once all voters have joined.
     ///
-    /// Start new voters first, with an empty data directory and a list that also names a voter that
-    /// runs now. They wait until this call adds them. Voters that stay keep their data. Those that
-    /// are not in the list are removed for good: they stop, and their data directories can be
+    /// Start new voters first, with an empty data directory and a voter list that also names a
+    /// running voter. They wait until this call adds them. Voters that stay keep their data. Voters
+    /// that are not listed are removed permanently: they stop, and their data directories can be
     /// deleted.
     ///
-    /// Writes go on meanwhile. New voters get a copy of all data first, so this can take long.
+    /// Writes continue during the change. New voters first receive a snapshot of all data, which
+    /// can take a long time.
     ///
     /// ```
     /// use raft_once::Network;
@@ -337,8 +344,8 @@ impl Network {
     ///
     /// # Errors
     ///
-    /// [`Refused`](MembersError::Refused) says what to do first. After any other error, ask for the
-    /// same change again: it goes on where it was.
+    /// [`Refused`](MembersError::Refused) says what to do first. After any other error, repeat the
+    /// call, which resumes the change.
     ///
     /// # Cancel safety
     ///
@@ -351,26 +358,28 @@ impl Network {
         N: Into<String>,
         A: Into<String>,
     {
-        let voters = voters.into_iter().map(|(n, a)| (n.into(), a.into()));
+        let voters = voters
+            .into_iter()
+            .map(|(name, addr)| (name.into(), addr.into()));
         let voters: Vec<(String, String)> = voters.collect();
         VoterList::new(voters.clone())?;
-        members::change(self, MembersAsk::Set(AtMost::new(voters))).await
+        members::change(self, MembersRequest::Set(AtMost::new(voters))).await
     }
 
-    /// Replaces a voter whose disk is lost. Start it again first, under the same name, with an
-    /// empty data directory. Returns the new members once it takes part.
+    /// Replaces a voter whose disk is lost. First restart it under the same name with an empty data
+    /// directory. Returns the new members once it has joined.
     ///
-    /// **The old disk can never come back** after that. If it may only be away for a while, wait
-    /// for it.
+    /// **The old disk can never rejoin** afterwards. If it may be only temporarily unavailable,
+    /// wait for it instead.
     ///
     /// # Errors and cancel safety
     ///
-    /// As [`set_voters`](Self::set_voters).
+    /// See [`set_voters`](Self::set_voters).
     pub async fn replace_voter(&self, name: &str) -> Result<Vec<MemberStatus>, MembersError> {
-        members::change(self, MembersAsk::Replace(name.into())).await
+        members::change(self, MembersRequest::Replace(name.into())).await
     }
 
-    /// How far the voters are upgraded to a new release. Cancel safe.
+    /// Returns the progress of a rolling upgrade. This method is cancel safe.
     ///
     /// # Errors
     ///
@@ -379,15 +388,17 @@ impl Network {
         upgrade::status(self).await
     }
 
-    /// Ends an upgrade: from now on the voters use what only the new release understands.
+    /// Completes a rolling upgrade by raising the cluster's feature level, which enables the
+    /// features of the new release.
     ///
-    /// **After that, no voter can go back to the old release.** All voters must be up, and run the
-    /// new one. A network that began with the new release needs no such call.
+    /// **No voter can be rolled back to the old release afterwards.** All voters must be up and
+    /// running the new one. A cluster that was bootstrapped with the new release does not need this
+    /// call.
     ///
     /// # Errors
     ///
-    /// [`Missing`](UpgradeError::Missing) and [`Outdated`](UpgradeError::Outdated) say which voters
-    /// to start or to upgrade first. After [`Offline`](UpgradeError::Offline), ask again.
+    /// [`Missing`](UpgradeError::Missing) and [`Outdated`](UpgradeError::Outdated) name the voters
+    /// to start or upgrade first. After [`Offline`](UpgradeError::Offline), retry.
     ///
     /// # Cancel safety
     ///
@@ -396,34 +407,35 @@ impl Network {
         upgrade::finalize(self).await
     }
 
-    /// Stops this node: it hands the leadership over and closes links and files. When this returns,
-    /// no task, socket or file of the node is left. Handles can still read what they know; all else
-    /// on them ends with `NetworkDown`. A running task gets one second to record its outcome: see
-    /// [Cancellation and shutdown](crate::task#cancellation-and-shutdown).
+    /// Shuts this node down gracefully: transfers leadership, then closes its connections and
+    /// files. When this returns, none of the node's tasks, sockets or files remain. Handles can
+    /// still read the values they have, and all their other operations fail with `NetworkDown`. A
+    /// running task gets one second to record its outcome: see [Cancellation and
+    /// shutdown](crate::task#cancellation-and-shutdown).
     ///
     /// # Cancel safety
     ///
-    /// Call it again to finish what a dropped call began.
+    /// If the future is dropped, call this again to complete the shutdown.
     pub async fn shutdown(&self) {
         boxed_in_runtime(self.node.shut_down()).await;
     }
 
-    /// Cuts this node off from a voter, or ends that: on a real network, at this end. Links to and
-    /// from it are closed, and refused until then. Returns whether there is a voter of this name.
+    /// Partitions this node from a voter on a real network, or heals that partition. While
+    /// `refused` is set, this node closes and rejects all connections with the voter. Returns
+    /// whether a voter with this name exists.
     #[cfg(feature = "testing")]
     pub fn refuse_voter(&self, voter: &str, refused: bool) -> bool {
         self.node.refuse_voter(voter, refused)
     }
 
-    /// Resolves when this node has stopped: it was shut down, its disk failed, or the network has
-    /// removed it. An observer also stops when its network was replaced: start a new node then.
-    /// [`status`](Self::status) says why.
-    /// Cancel safe: this only waits.
+    /// Waits until this node has stopped because it was shut down, its disk failed, or the cluster
+    /// removed it. An observer also stops if its cluster was replaced, in which case start a new
+    /// node. [`status`](Self::status) gives the reason. This method is cancel safe.
     pub async fn stopped(&self) {
-        self.down().cancelled().await;
+        self.stop_token().cancelled().await;
     }
 
-    /// Which network it is, also after its secret has changed. An observer learns it from the
+    /// Returns the cluster's ID, which survives secret rotations. An observer learns it from the
     /// voters.
     #[cfg(feature = "jobs")]
     #[doc(hidden)]
@@ -436,44 +448,45 @@ impl Network {
         &self.node.client
     }
 
-    /// Cancelled when the node is shut down.
-    pub(crate) fn down(&self) -> &CancellationToken {
-        self.node.links.down()
+    /// Returns the token that is cancelled when the node has stopped.
+    pub(crate) fn stop_token(&self) -> &CancellationToken {
+        self.node.links.shutdown_token()
     }
 
-    /// Runs a task until it ends or the node is shut down.
+    /// Spawns a task that is cancelled when the node stops.
     pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
         self.node.links.spawn(task);
     }
 
-    /// The same, and a shutdown waits for it for a moment. A task that would not end by itself
-    /// listens to [`shuts_down`](Self::shuts_down).
-    pub(crate) fn spawn_awaited(&self, task: impl Future<Output = ()> + Send + 'static) {
-        self.spawn(self.node.goodbyes.track_future(task));
+    /// Spawns a task that a graceful shutdown briefly waits for. A task that does not end by itself
+    /// must watch `draining`.
+    pub(crate) fn spawn_graceful(&self, task: impl Future<Output = ()> + Send + 'static) {
+        self.spawn(self.node.cleanup_tasks.track_future(task));
     }
 
     /// Makes a shutdown wait briefly for the returned token. `None` if a shutdown has begun.
     pub(crate) fn delay_shutdown(&self) -> Option<TaskTrackerToken> {
         // Take the token before the check: a shutdown cancels first, then counts the tokens.
-        let token = self.node.goodbyes.token();
-        (!self.shuts_down().is_cancelled()).then_some(token)
+        let token = self.node.cleanup_tasks.token();
+        (!self.draining().is_cancelled()).then_some(token)
     }
 
-    /// Cancelled when a shutdown begins, while this node is still linked.
-    pub(crate) fn shuts_down(&self) -> &CancellationToken {
-        &self.node.shuts_down
+    /// Returns the token that is cancelled when a graceful shutdown begins, while the node is still
+    /// connected.
+    pub(crate) fn draining(&self) -> &CancellationToken {
+        &self.node.draining
     }
 
-    /// The id of this start of the node.
-    pub(crate) fn boot(&self) -> [u8; 16] {
-        self.node.boot
+    /// Returns the random ID of this incarnation of the node.
+    pub(crate) fn boot_id(&self) -> [u8; 16] {
+        self.node.boot_id
     }
 
-    /// The id of a new proposal of this value.
+    /// Generates the ID of a new proposal of `value`.
     #[doc(hidden)]
     pub fn proposal_id(&self, value: &[u8]) -> ProposalId {
         let links = &self.node.links;
-        ProposalId::new(links.random(), links.me(), self.node.boot, value)
+        ProposalId::new(links.random(), links.local_id(), self.node.boot_id, value)
     }
 
     pub(crate) fn random_id(&self) -> [u8; 16] {
@@ -495,7 +508,7 @@ impl Network {
         &self.node.job_rules
     }
 
-    /// The name of a voter.
+    /// Returns the name of a voter, or `None` for an observer or an unknown node.
     #[doc(hidden)]
     pub fn name_of(&self, node: NodeId) -> Option<String> {
         self.node.name_of(node)

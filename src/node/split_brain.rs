@@ -1,9 +1,11 @@
-//! A voter that is the whole network, as far as its disk knows. It needs nobody's vote, so it must not
-//! lead while another network decides the same things:
+//! The split-brain guard for a voter whose stored membership contains only itself.
 //!
-//! - Its disk was put back from a copy, and the network has grown since. Then it stops.
-//! - Other voters of its list belong to another network: each of them was started alone, or a backup
-//!   was restored on each machine. Then it waits until a person has chosen one network.
+//! Such a voter is its own quorum, so Raft cannot stop it from leading while another cluster
+//! decides the same cells. The guard asks the other listed voters, and handles two cases:
+//!
+//! - Its disk was rolled back, and the cluster has grown since. The voter stops.
+//! - Other listed voters belong to another cluster, because each bootstrapped separately or a
+//!   backup was restored on each machine. The voter waits until an operator has chosen one cluster.
 
 use std::time::Duration;
 
@@ -11,91 +13,96 @@ use futures::FutureExt;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use crate::engine::peer::bootstrap::Waiting;
+use crate::engine::peer::bootstrap::WaitReason;
 use crate::engine::peer::{
-    Links, close_to_observers, until_called_old, until_no_others, until_others,
+    Links, set_closed_to_observers, wait_for_rollback_detection, wait_for_split_brain,
+    wait_for_split_brain_resolution,
 };
 use crate::engine::raft::{Members, Raft};
 use crate::id::NodeId;
 
-const OLD_COPY: &str = "another voter says that the disk of this voter was put back from a copy; if the \
-     network has grown since, empty the data directory, start the voter, and run `once members replace`";
+const ROLLED_BACK: &str = "another voter says that the disk of this voter was put back from a copy; if the network has \
+     grown since, empty the data directory, start the voter, and run `once members replace`";
 
-/// How long the other voters of its list may take to answer before a voter leads alone.
-const ANSWER_WITHIN: Duration = Duration::from_secs(2);
+/// How long a sole voter waits for the other listed voters before it leads.
+const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(2);
 
-fn is_alone(members: &Members, me: NodeId) -> bool {
-    let mut sets = members.voters.iter();
-    !members.voters.is_empty() && sets.all(|voters| voters.len() == 1 && voters.contains(&me))
+fn is_sole_voter(members: &Members, local_id: NodeId) -> bool {
+    let mut configs = members.voters.iter();
+    !members.voters.is_empty()
+        && configs.all(|voters| voters.len() == 1 && voters.contains(&local_id))
 }
 
-/// Lets the other voters of its list answer before this voter begins, if it would lead alone.
-/// Returns why it must not. It has written nothing by then: with a few records more, an old disk
-/// would seem to be a new one.
-pub(super) async fn ask_others(
+/// Gives the other listed voters time to respond before a sole voter starts Raft. Returns a reason
+/// if it must stop instead.
+///
+/// This must run before the voter writes anything, because new log records would make a rolled-back
+/// disk look current.
+pub(super) async fn check_before_start(
     links: &Links,
     members: &Members,
-    waiting: &watch::Sender<Waiting>,
+    waiting: &watch::Sender<WaitReason>,
 ) -> Option<String> {
-    let me = links.own_member().map(|member| member.name);
-    let mut others = links.listed();
-    others.retain(|name| Some(name) != me.as_ref());
-    if others.is_empty() || !is_alone(members, links.me()) {
+    let local_name = links.local_member().map(|member| member.name);
+    let mut others = links.configured_names();
+    others.retain(|name| Some(name) != local_name.as_ref());
+    if others.is_empty() || !is_sole_voter(members, links.local_id()) {
         return None;
     }
-    close_to_observers(links, true);
+    set_closed_to_observers(links, true);
     loop {
-        let all_answer = async {
+        let all_connected = async {
             let mut changes = links.changes();
-            let is_linked = |name: &String| links.peer_named(name).is_some();
-            while !others.iter().all(is_linked) && changes.changed().await.is_ok() {}
+            let is_connected = |name: &String| links.peer_named(name).is_some();
+            while !others.iter().all(is_connected) && changes.changed().await.is_ok() {}
         };
-        let found = tokio::select! {
+        let conflict = tokio::select! {
             biased;
-            () = until_called_old(links) => return Some(OLD_COPY.into()),
-            strangers = until_others(links) => Waiting::OtherNetwork(strangers),
-            _ = timeout(ANSWER_WITHIN, all_answer) => break,
+            () = wait_for_rollback_detection(links) => return Some(ROLLED_BACK.into()),
+            foreign_voters = wait_for_split_brain(links) => WaitReason::SplitBrain(foreign_voters),
+            _ = timeout(DISCOVERY_TIMEOUT, all_connected) => break,
         };
-        tracing::error!("{found}");
+        tracing::error!("{conflict}");
         tokio::select! {
             biased;
-            () = until_called_old(links) => return Some(OLD_COPY.into()),
-            () = until_no_others(links, waiting) => {}
+            () = wait_for_rollback_detection(links) => return Some(ROLLED_BACK.into()),
+            () = wait_for_split_brain_resolution(links, waiting) => {}
         }
-        waiting.send_replace(Waiting::Nothing);
+        waiting.send_replace(WaitReason::Nothing);
     }
-    close_to_observers(links, false);
+    set_closed_to_observers(links, false);
     None
 }
 
-/// Resolves when this voter has to stop: the others have answered later.
-pub(super) async fn found(links: &Links, raft: &Raft) -> String {
-    // With others in its membership it has no say alone.
-    let until_alone = async || {
+/// Waits until a peer that connects after the start reveals a rollback or a split brain, and
+/// returns why this voter must stop.
+pub(super) async fn wait_for_fatal_conflict(links: &Links, raft: &Raft) -> String {
+    // A voter with other members needs their votes, so Raft already protects it.
+    let wait_until_sole_voter = async || {
         let mut status = raft.status();
-        let alone = status.wait_for(|status| is_alone(&status.members, links.me()));
-        if alone.await.is_err() {
-            // The core has ended, and tells why.
+        let sole_voter = status.wait_for(|status| is_sole_voter(&status.members, links.local_id()));
+        if sole_voter.await.is_err() {
+            // The Raft core has stopped, and the caller reports its error instead.
             std::future::pending::<()>().await;
         }
     };
-    let old_copy = async {
-        until_called_old(links).await;
-        until_alone().await;
+    let rollback = async {
+        wait_for_rollback_detection(links).await;
+        wait_until_sole_voter().await;
     };
-    let other_network = async {
+    let split_brain = async {
         loop {
-            until_others(links).await;
-            until_alone().await;
-            // They may have come over meanwhile.
-            if let Some(others) = until_others(links).now_or_never() {
-                return Waiting::OtherNetwork(others).to_string();
+            wait_for_split_brain(links).await;
+            wait_until_sole_voter().await;
+            // They may have joined this cluster in the meantime.
+            if let Some(others) = wait_for_split_brain(links).now_or_never() {
+                return WaitReason::SplitBrain(others).to_string();
             }
         }
     };
     tokio::select! {
         biased;
-        () = old_copy => OLD_COPY.into(),
-        reason = other_network => reason,
+        () = rollback => ROLLED_BACK.into(),
+        reason = split_brain => reason,
     }
 }

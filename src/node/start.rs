@@ -1,5 +1,7 @@
-//! How a node starts: storage, links, server, client, and Raft as soon as the voter knows its
-//! network.
+//! The lifecycle of a node. Startup opens storage, then starts the links, server and client; Raft
+//! starts once the voter has bootstrapped or joined its cluster. Shutdown runs in reverse.
+//!
+//! Invariant: background tasks hold the node only weakly, so dropping the last handle stops it.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, Weak};
@@ -16,31 +18,31 @@ use super::voter_store::{DataLocation, Store, VoterName};
 use super::{NetworkError, split_brain, voter_store};
 use crate::clock::Clock;
 use crate::engine::client::{Client, View};
-use crate::engine::peer::bootstrap::{self, Begin, Waiting};
-use crate::engine::peer::{self, Access, Contact, Links, Ticket, VoterSetup, VoterStore};
-use crate::engine::raft::{self, Blocking, Raft, Timing};
+use crate::engine::peer::bootstrap::{self, BootstrapOutcome, WaitReason};
+use crate::engine::peer::{self, Access, Contact, Links, Ticket, VoterConfig, VoterStore};
+use crate::engine::raft::{self, BlockingPool, Raft, Timing};
 use crate::engine::server::Server;
 use crate::engine::state_machine::level::LEVEL;
 use crate::engine::storage::LogConfig;
 use crate::engine::transport::Transport;
 use crate::id::NodeId;
 use crate::limits::{JobRules, Limits};
-use crate::metrics::Counts;
+use crate::metrics::NodeMetrics;
 use crate::sync::lock;
 
-/// How long a shutdown waits for those who say goodbye.
-const GOODBYES_WITHIN: Duration = Duration::from_secs(1);
+/// How long a shutdown waits for cleanup, such as releasing leases and recording task outcomes.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How long a shutdown waits for a disk. Nobody can end a write that hangs in the kernel.
-const DISK_WITHIN: Duration = Duration::from_secs(10);
+/// How long a shutdown waits for the disk. A write that hangs in the kernel cannot be cancelled.
+const DISK_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Why a voter stops that is no member any more.
+/// The stop reason of a voter that is no longer a member.
 const REMOVED: &str = "the network has removed this voter; its data directory can be deleted";
 
-/// A node that is about to start.
-pub(super) struct StartPlan {
+/// The validated configuration of a node that is about to start.
+pub(super) struct NodeConfig {
     pub(super) network: String,
-    /// The name of the voter that this node is, and where it keeps its data.
+    /// The voter's name and data location, or `None` for an observer.
     pub(super) voter: Option<(String, DataLocation)>,
     pub(super) voters: Vec<Contact>,
     pub(super) access: Access,
@@ -52,7 +54,7 @@ pub(super) struct StartPlan {
     pub(super) limits: Limits,
     pub(super) job_rules: JobRules,
     pub(super) clock: Clock,
-    pub(super) counts: Arc<Counts>,
+    pub(super) metrics: Arc<NodeMetrics>,
     pub(super) thread: NodeThread,
     pub(super) random: [u8; 32],
 }
@@ -63,18 +65,19 @@ pub(crate) struct Node {
     pub(super) client: Arc<Client>,
     pub(super) server: Option<Arc<Server>>,
     pub(super) health: Arc<HealthMonitor>,
-    pub(super) counts: Arc<Counts>,
+    pub(super) metrics: Arc<NodeMetrics>,
     pub(super) limits: Limits,
     pub(super) write_timeout: Duration,
     pub(super) clock: Clock,
     #[cfg(feature = "jobs")]
     pub(super) job_rules: JobRules,
-    /// The id of this start, in every proposal.
-    pub(super) boot: [u8; 16],
-    pub(super) waiting: watch::Sender<Waiting>,
-    /// Cancelled when a shutdown begins, and what is done before it goes on.
-    pub(super) shuts_down: CancellationToken,
-    pub(super) goodbyes: TaskTracker,
+    /// The random ID of this incarnation, which is part of every proposal ID.
+    pub(super) boot_id: [u8; 16],
+    pub(super) waiting: watch::Sender<WaitReason>,
+    /// Cancelled when a graceful shutdown begins.
+    pub(super) draining: CancellationToken,
+    /// The cleanup that a graceful shutdown waits for.
+    pub(super) cleanup_tasks: TaskTracker,
     ticket: Ticket,
     store: Option<Arc<Store>>,
     transport: Arc<dyn Transport>,
@@ -84,92 +87,92 @@ pub(crate) struct Node {
 }
 
 impl Node {
-    /// Starts a node on the thread of the plan, which must be that of the caller.
-    pub(super) fn start(mut plan: StartPlan) -> Result<Arc<Self>, NetworkError> {
-        let counts = plan.counts.clone();
-        plan.log_config.counts = counts.clone();
-        let (store, voter) = open(&plan)?;
-        let data_dir = match &plan.voter {
-            Some((_, DataLocation::Folder(dir))) => Some(dir.clone()),
+    /// Starts a node. Must be called on `config.thread`.
+    pub(super) fn start(mut config: NodeConfig) -> Result<Arc<Self>, NetworkError> {
+        let metrics = config.metrics.clone();
+        config.log_config.metrics = metrics.clone();
+        let (store, voter) = open_store(&config)?;
+        let data_dir = match &config.voter {
+            Some((_, DataLocation::Dir(dir))) => Some(dir.clone()),
             _ => None,
         };
         let links = peer::start(peer::Config {
-            network: plan.network.clone(),
-            network_id: plan.ticket.id,
-            access: plan.access,
+            network: config.network.clone(),
+            network_id: config.ticket.id,
+            access: config.access,
             voter,
-            voters: plan.voters,
-            transport: plan.transport.clone(),
+            voters: config.voters,
+            transport: config.transport.clone(),
             level: LEVEL,
-            limits: plan.limits,
-            counts: counts.clone(),
-            clock: plan.clock.clone(),
-            random: plan.random,
+            limits: config.limits,
+            metrics: metrics.clone(),
+            clock: config.clock.clone(),
+            rng_seed: config.random,
         });
         let server = store.as_ref().map(|store| {
-            let (state, clock) = (store.state.clone(), plan.clock.clone());
+            let (state, clock) = (store.state.clone(), config.clock.clone());
             Server::new(
                 links.clone(),
                 state,
-                plan.thread.blocking(),
-                plan.limits,
-                counts.clone(),
+                config.thread.blocking(),
+                config.limits,
+                metrics.clone(),
                 clock,
-                plan.job_rules.clone(),
+                config.job_rules.clone(),
             )
         });
         if let Some(server) = &server {
             links.serve(server);
         }
-        let (client, follow) = Client::new(links.clone(), server.clone(), counts.clone());
-        links.spawn(follow);
+        let (client, subscriber_task) = Client::new(links.clone(), server.clone(), metrics.clone());
+        links.spawn(subscriber_task);
         let node = Arc::new(Self {
-            boot: links.random(),
-            network: plan.network,
+            boot_id: links.random(),
+            network: config.network,
             links: links.clone(),
             client,
             health: HealthMonitor::new(links.clone(), server.clone()),
             server,
-            counts,
-            limits: plan.limits,
-            write_timeout: plan.write_timeout,
-            clock: plan.clock,
+            metrics,
+            limits: config.limits,
+            write_timeout: config.write_timeout,
+            clock: config.clock,
             #[cfg(feature = "jobs")]
-            job_rules: plan.job_rules,
-            waiting: watch::Sender::new(Waiting::Nothing),
-            shuts_down: CancellationToken::new(),
-            goodbyes: TaskTracker::new(),
-            ticket: plan.ticket,
+            job_rules: config.job_rules,
+            waiting: watch::Sender::new(WaitReason::Nothing),
+            draining: CancellationToken::new(),
+            cleanup_tasks: TaskTracker::new(),
+            ticket: config.ticket,
             store,
-            transport: plan.transport,
-            thread: plan.thread,
+            transport: config.transport,
+            thread: config.thread,
             failure: Mutex::default(),
             has_stopped: tokio::sync::Mutex::new(false),
         });
         if let Some(dir) = data_dir {
-            links.spawn(voter_store::watch(dir));
+            links.spawn(voter_store::run_data_dir_check(dir));
         }
-        if let Some(own) = &node.store {
-            links.spawn(own.log.run_warnings());
-            links.spawn(node.health.clone().run_polls(node.counts.clone()));
-            links.spawn(vote(Arc::downgrade(&node), plan.timing));
+        if let Some(voter_store) = &node.store {
+            links.spawn(voter_store.log.run_warnings());
+            links.spawn(node.health.clone().run_polls(node.metrics.clone()));
+            links.spawn(run_voter(Arc::downgrade(&node), config.timing));
         } else {
-            links.spawn(observe(Arc::downgrade(&node), links.clone()));
+            links.spawn(run_observer(Arc::downgrade(&node), links.clone()));
         }
         Ok(node)
     }
 
-    /// A ticket that names the voters as they are now.
+    /// Returns this node's ticket, updated with the current voters.
     pub(super) fn ticket(&self) -> Ticket {
         let network = self.links.identity().borrow().network;
-        let now = Ticket {
+        let current = Ticket {
             id: network.or(self.ticket.id),
             voters: self.links.voters(),
             ..self.ticket.clone()
         };
-        // Two voters may tell one address, as long as somebody has mistyped it.
-        match now.voter_list() {
-            Ok(_) => now,
+        // A mistyped address can make two voters advertise the same one, which is not a valid list.
+        match current.voter_list() {
+            Ok(_) => current,
             Err(_) => self.ticket.clone(),
         }
     }
@@ -179,7 +182,7 @@ impl Node {
         let voters = self.links.voters();
         let voter = voters.iter().find(|voter| voter.name == name);
         voter
-            .inspect(|voter| self.transport.refuse(voter.key, refused))
+            .inspect(|voter| self.transport.set_blocked(voter.key, refused))
             .is_some()
     }
 
@@ -187,42 +190,42 @@ impl Node {
         self.transport.local_addr()
     }
 
-    /// The name of a voter that is a member, or linked, or this one.
+    /// Looks up a voter's name in the membership, the connected peers and this node's own identity.
     pub(super) fn name_of(&self, id: NodeId) -> Option<String> {
         let raft = self.server.as_ref().and_then(|server| server.raft());
         let members = raft.map(|raft| raft.status().borrow().members.clone());
         let member = members.and_then(|members| members.nodes.get(&id).cloned());
         let peer = || self.links.peer(id);
-        // Programs open their tasks and leases right after the start, before there are members.
-        let own = || self.links.own_member().filter(|own| own.id == id);
-        let member = member.or_else(|| peer()?.voter.clone()).or_else(own);
+        // Programs open tasks and leases right after the start, before the membership is loaded.
+        let local = || self.links.local_member().filter(|local| local.id == id);
+        let member = member.or_else(|| peer()?.voter.clone()).or_else(local);
         member.map(|member| member.name)
     }
 
-    /// Why the node stopped by itself, if it did.
+    /// Returns why the node stopped by itself, if it did.
     pub(super) fn failure(&self) -> Option<String> {
         lock(&self.failure).clone()
     }
 
-    /// Resolves when writes can finish: `false` if the node is shut down before.
-    pub(super) async fn until_writable(&self) -> bool {
+    /// Waits until the node can write. Returns `false` if it stops first.
+    pub(super) async fn wait_until_writable(&self) -> bool {
         let mut can_write = self.client.can_write();
         let can_write = can_write.wait_for(|can_write| *can_write);
-        let down = self.links.down();
-        let can_write = down.run_until_cancelled(can_write).await;
+        let stop_token = self.links.shutdown_token();
+        let can_write = stop_token.run_until_cancelled(can_write).await;
         can_write.is_some_and(|can_write| can_write.is_ok())
     }
 
-    /// Resolves when a voter is linked, or with the reason why no voter ever will be.
-    pub(super) async fn refusal(&self) -> Option<String> {
+    /// Waits until a voter is connected, or returns the reason why none ever will be.
+    pub(super) async fn wait_for_admission(&self) -> Option<String> {
         tokio::select! {
             biased;
-            () = self.links.down().cancelled() => self.failure(),
-            refusal = peer::until_linked_or_refused(&self.links) => refusal,
+            () = self.links.shutdown_token().cancelled() => self.failure(),
+            refusal = peer::wait_for_link_or_refusal(&self.links) => refusal,
         }
     }
 
-    /// Stops by itself. While a shutdown runs, there is nothing to tell.
+    /// Stops the node after a fatal condition. Does nothing during or after a shutdown.
     fn fail(&self, reason: String) {
         if self.has_stopped.try_lock().map_or(true, |stopped| *stopped) {
             return;
@@ -233,120 +236,126 @@ impl Node {
             tracing::error!(reason, "this node stops");
         }
         *lock(&self.failure) = Some(reason);
-        self.links.down().cancel();
-        // Others would wait for answers of this voter as long as they are linked. Not awaited: the
-        // task that calls this is one that the links wait for.
+        self.links.shutdown_token().cancel();
+        // Close the connections, or peers would keep waiting for responses. Spawn rather than
+        // await, because closing waits for the calling task.
         let links = self.links.clone();
         tokio::spawn(async move { links.close("this voter has stopped").await });
     }
 
     pub(super) async fn shut_down(self: &Arc<Self>) {
-        let this = self.clone();
-        // `None`: an earlier call has ended the thread.
-        let _ = self.thread.run(async move { this.stop().await }).await;
-        // A disk that hangs holds it up.
-        let _ = timeout(DISK_WITHIN, self.thread.close()).await;
+        let node = self.clone();
+        // `None` means that an earlier call has already ended the thread.
+        let _ = self.thread.run(async move { node.stop().await }).await;
+        // A hung disk can keep the thread from exiting.
+        let _ = timeout(DISK_TIMEOUT, self.thread.close()).await;
     }
 
-    /// Stops in order: the leases, the leadership, Raft, links, socket, disk.
+    /// Stops the components in order: leases and tasks, leadership, Raft, connections, socket,
+    /// disk.
     async fn stop(&self) {
         let mut has_stopped = self.has_stopped.lock().await;
         if *has_stopped {
             return;
         }
-        self.shuts_down.cancel();
-        self.goodbyes.close();
-        if !self.goodbyes.is_empty() && !self.links.down().is_cancelled() {
-            // Without a majority nobody hears them.
-            let _ = timeout(GOODBYES_WITHIN, self.goodbyes.wait()).await;
+        self.draining.cancel();
+        self.cleanup_tasks.close();
+        if !self.cleanup_tasks.is_empty() && !self.links.shutdown_token().is_cancelled() {
+            // Bounded, because the cleanup cannot commit without a quorum.
+            let _ = timeout(DRAIN_TIMEOUT, self.cleanup_tasks.wait()).await;
         }
         if let Some(raft) = self.server.as_ref().and_then(|server| server.raft()) {
-            let _ = timeout(DISK_WITHIN, raft.stop()).await;
+            let _ = timeout(DISK_TIMEOUT, raft.stop()).await;
         }
-        // Handles tell what this node knows also after its end.
-        self.client.for_each_view(View::look);
+        // Load every view before the disk closes, so that handles stay readable after shutdown.
+        self.client.for_each_view(View::load_blocking);
         self.links.close("the node shuts down").await;
         if let Some(store) = &self.store
-            && timeout(DISK_WITHIN, store.close()).await.is_err()
+            && timeout(DISK_TIMEOUT, store.close()).await.is_err()
         {
             tracing::error!(
-                "the disk of this voter hangs: its data directory stays in use until the process ends"
+                "the disk of this voter hangs: its data directory stays in use until the process \
+                 ends"
             );
         }
         *has_stopped = true;
     }
 }
 
-fn open(plan: &StartPlan) -> Result<(Option<Arc<Store>>, Option<VoterSetup>), NetworkError> {
-    let Some((name, place)) = &plan.voter else {
+fn open_store(
+    config: &NodeConfig,
+) -> Result<(Option<Arc<Store>>, Option<VoterConfig>), NetworkError> {
+    let Some((name, location)) = &config.voter else {
         return Ok((None, None));
     };
     let mut random = [0; 8];
-    random.copy_from_slice(&blake3::derive_key("raft-once disk id v1", &plan.random)[..8]);
+    random.copy_from_slice(&blake3::derive_key("raft-once disk id v1", &config.random)[..8]);
     let names = VoterName {
-        network: &plan.network,
+        network: &config.network,
         name,
     };
-    let (store, identity) = Store::open(place, names, random, plan.log_config.clone())?;
+    let (store, identity) = Store::open(location, names, random, config.log_config.clone())?;
     let store = Arc::new(store);
-    let own = plan.voters.iter().find(|voter| voter.name == *name);
-    let voter = VoterSetup {
+    let contact = config.voters.iter().find(|voter| voter.name == *name);
+    let voter = VoterConfig {
         identity,
-        addr: own.map(|own| own.addr.clone()).unwrap_or_default(),
+        addr: contact
+            .map(|contact| contact.addr.clone())
+            .unwrap_or_default(),
         store: store.clone() as Arc<dyn VoterStore>,
     };
     Ok((Some(store), Some(voter)))
 }
 
-/// Stops an observer that can do nothing more.
-async fn observe(node: Weak<Node>, links: Arc<Links>) {
-    let why = peer::until_astray(&links).await;
+/// Stops an observer when its cluster turns out to be replaced or split.
+async fn run_observer(node: Weak<Node>, links: Arc<Links>) {
+    let reason = peer::wait_for_network_mismatch(&links).await;
     if let Some(node) = node.upgrade() {
-        node.fail(why);
+        node.fail(reason);
     }
 }
 
-/// Takes part in the network as soon as this voter knows which one that is, until something fails.
-async fn vote(node: Weak<Node>, timing: Timing) {
-    let Some(this) = node.upgrade() else { return };
-    let (Some(store), Some(server)) = (this.store.clone(), this.server.clone()) else {
+/// Bootstraps or joins the cluster, then runs Raft until a fatal condition stops the node.
+async fn run_voter(node: Weak<Node>, timing: Timing) {
+    let Some(strong) = node.upgrade() else { return };
+    let (Some(store), Some(server)) = (strong.store.clone(), strong.server.clone()) else {
         return;
     };
-    let (links, waiting) = (this.links.clone(), this.waiting.clone());
-    let blocking = this.thread.blocking();
-    // Do not hold the node here. Otherwise a node without handles would run for ever.
-    drop(this);
-    let begun = bootstrap::run(&links, &waiting).await;
-    let stopped = match begun {
+    let (links, waiting) = (strong.links.clone(), strong.waiting.clone());
+    let blocking = strong.thread.blocking();
+    // Release the strong reference, or a node without handles would never be dropped.
+    drop(strong);
+    let bootstrap = bootstrap::run(&links, &waiting).await;
+    let reason = match bootstrap {
         Ok(begin) => run_raft(begin, &links, &store, &server, &waiting, timing, blocking).await,
         Err(error) => error.to_string(),
     };
     if let Some(node) = node.upgrade() {
-        node.fail(stopped);
+        node.fail(reason);
     }
 }
 
-/// Returns why this voter cannot go on.
+/// Runs Raft, and returns the reason why this voter must stop.
 async fn run_raft(
-    begin: Begin,
+    begin: BootstrapOutcome,
     links: &Arc<Links>,
     store: &Store,
     server: &Arc<Server>,
-    waiting: &watch::Sender<Waiting>,
+    waiting: &watch::Sender<WaitReason>,
     timing: Timing,
-    blocking: Blocking,
+    blocking: BlockingPool,
 ) -> String {
     let members = raft::stored_members(&store.log, &store.state);
-    if let Some(reason) = split_brain::ask_others(links, &members, waiting).await {
+    if let Some(reason) = split_brain::check_before_start(links, &members, waiting).await {
         return reason;
     }
-    let started = Raft::start(raft::Parts {
-        me: links.me(),
+    let started = Raft::start(raft::RaftParts {
+        local_id: links.local_id(),
         timing,
         log: store.log.clone(),
         state: store.state.clone(),
         links: links.clone(),
-        observer: Arc::downgrade(server) as Weak<dyn raft::Observer>,
+        listener: Arc::downgrade(server) as Weak<dyn raft::ApplyListener>,
         blocking,
     });
     let raft = match started.await {
@@ -355,20 +364,20 @@ async fn run_raft(
     };
     server.join(raft.clone());
     if let Some(initialize) = begin.initialize {
-        tokio::time::sleep(initialize.after).await;
+        tokio::time::sleep(initialize.delay).await;
         if !store.has_log() {
             if let Err(error) = raft.initialize(initialize.members).await {
                 return error.to_string();
             }
-            server.has_begun();
+            server.on_bootstrapped();
         }
     }
     let mut status = raft.status();
-    let follow_members = async {
+    let track_members = async {
         loop {
-            let now = status.borrow_and_update().members.clone();
-            let voters: Vec<_> = now.next_voters().cloned().collect();
-            let others = now.nodes.values();
+            let current = status.borrow_and_update().members.clone();
+            let voters: Vec<_> = current.target_voters().cloned().collect();
+            let others = current.nodes.values();
             let others = others.filter(|member| !voters.contains(member)).cloned();
             links.set_members(&voters, &others.collect::<Vec<_>>());
             if status.changed().await.is_err() {
@@ -378,24 +387,24 @@ async fn run_raft(
     };
     let mut identity = links.identity();
     tokio::select! {
-        // The first cause comes first: a failed disk ends the consensus, too.
+        // Report the root cause first, because a failed disk also stops Raft.
         biased;
-        failed = store.log.failed() => failed.to_string(),
-        failed = store.state.failed() => failed.to_string(),
-        stopped = raft.stopped() => stopped.to_string(),
-        reason = split_brain::found(links, &raft) => reason,
+        error = store.log.wait_for_failure() => error.to_string(),
+        error = store.state.wait_for_failure() => error.to_string(),
+        error = raft.wait_until_stopped() => error.to_string(),
+        reason = split_brain::wait_for_fatal_conflict(links, &raft) => reason,
         _ = identity.wait_for(|identity| identity.is_removed) => REMOVED.into(),
-        () = follow_members => "the consensus of this voter has ended".into(),
+        () = track_members => "the consensus of this voter has ended".into(),
     }
 }
 
-/// The last handle is gone without a shutdown: all that runs ends.
+/// Stops all background work if the last handle is dropped without a shutdown.
 impl Drop for Node {
     fn drop(&mut self) {
-        self.links.down().cancel();
+        self.links.shutdown_token().cancel();
         let links = self.links.clone();
-        // The others are told.
+        // Close the connections explicitly, so that peers need not wait for a timeout.
         let close = async move { links.close("the program has dropped the node").await };
-        self.thread.end_after(close);
+        self.thread.stop_after(close);
     }
 }

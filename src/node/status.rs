@@ -1,4 +1,4 @@
-//! What a node can say about itself.
+//! Status snapshots of a node, and diagnostics for why it cannot write.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -9,68 +9,72 @@ use tokio::time::Instant;
 use super::health::VoterHealth;
 use super::start::Node;
 use super::{MembersError, Network};
-use crate::engine::client::{FromResponse, NoAnswer, ReadIndexResponse};
+use crate::engine::client::{FromResponse, ReadIndexResponse, RequestError};
 use crate::engine::peer::bootstrap::{
-    MOST_LOST, Waiting, guest_remedy, have_most_lost, is_bootstrapping, seen_by_observer,
+    QUORUM_LOSS_ADVICE, WaitReason, has_quorum_lost_data, is_bootstrapping, observer_wait_reason,
+    unjoined_advice,
 };
 use crate::engine::peer::{Links, Peer};
-use crate::engine::protocol::Ask;
+use crate::engine::protocol::RequestBody;
 use crate::executor::{boxed_in_runtime, timeout};
 use crate::id::{GroupId, NodeId, Version};
 use crate::limits::Limits;
 use crate::metrics::Metrics;
 
-/// How long a node that is not ready waits before it says what it waits for.
-const SAY_AFTER: Duration = Duration::from_secs(1);
+/// How often a node that is not ready checks whether to log what it is waiting for.
+const NOT_READY_LOG_INTERVAL: Duration = Duration::from_secs(1);
 
-/// What a node does on its network.
+/// The role of a node in its cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, serde::Serialize)]
 #[non_exhaustive]
 pub enum Role {
-    /// It keeps logs and decides.
+    /// Stores the Raft log and votes.
     Voter,
-    /// It forwards proposals and follows cells.
+    /// Forwards proposals to the voters and subscribes to cells.
     Observer,
 }
 
-/// A node's view of its network at one moment. See [`Network::status`](crate::Network::status).
+/// A snapshot of a node's view of its cluster. Returned by
+/// [`Network::status`](crate::Network::status).
 #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize)]
 #[non_exhaustive]
 pub struct NetworkStatus {
-    /// The network's name.
+    /// The name of the cluster.
     pub network: String,
-    /// This node.
+    /// This node's ID.
     pub node_id: NodeId,
-    /// What this node does.
+    /// This node's role.
     pub role: Role,
-    /// The address it is bound to.
+    /// The address that this node is bound to.
     pub local_addr: SocketAddr,
-    /// This node reaches a majority of the voters. An observer reaches at least one voter. Only
-    /// then can writes finish.
+    /// Whether this voter reaches a quorum, or this observer reaches a voter. Writes cannot
+    /// complete otherwise.
     pub is_connected: bool,
-    /// What this node waits for before it can take part, as text. Empty: nothing.
+    /// What this node is waiting for before it can join the cluster, or an empty string.
     pub waiting_for: String,
-    /// Why the node stopped by itself: its disk failed, say, or the network was replaced.
+    /// Why the node stopped by itself, for example because its disk failed or the cluster was
+    /// replaced.
     pub failure: Option<String>,
     /// Why a voter last refused a request of this node, for example because its ticket was revoked.
     /// The call failed with `Offline`, but a retry fails again until the cause is fixed. Later
     /// successes do not clear this. A refused connection appears in [`VoterStatus::error`] instead.
     pub last_refusal: Option<String>,
-    /// The network has removed this voter: it has stopped, and its data is of no more use.
+    /// Whether the cluster has removed this voter. If so, it has stopped and its data can be
+    /// deleted.
     pub removed: bool,
-    /// The voters, in order of their names.
+    /// The voters, ordered by name.
     pub voters: Vec<VoterStatus>,
-    /// Linked observers.
+    /// The number of connected observers.
     pub observers: usize,
-    /// The leader, if this node knows it.
+    /// The Raft leader, if this node knows it.
     pub leader: Option<NodeId>,
-    /// The Raft term that this voter is in; 0 on an observer.
+    /// This voter's current Raft term, or 0 on an observer.
     pub term: u64,
-    /// The cells in use here, in order of group id.
+    /// The cells that are open on this node, ordered by group ID.
     pub cells: Vec<CellStatus>,
-    /// What this node has counted since it started.
+    /// This node's metrics since it started.
     pub metrics: Metrics,
-    /// The limits that it was started with.
+    /// The limits that this node was started with.
     pub limits: Limits,
 }
 
@@ -78,15 +82,16 @@ pub struct NetworkStatus {
 #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize)]
 #[non_exhaustive]
 pub struct VoterStatus {
-    /// Its name.
+    /// The voter's name.
     pub name: String,
-    /// Its id, if this node has met it.
+    /// Its ID, if this node is connected to it.
     pub node_id: Option<NodeId>,
-    /// The address at which this node looks for it.
+    /// The address that this node dials.
     pub addr: String,
-    /// An admitted link to it is up, and it takes part in the network; true for this node itself.
+    /// Whether it has an authenticated connection to this node and has joined the cluster. Always
+    /// true for this node itself.
     pub linked: bool,
-    /// Why it is not linked, in words.
+    /// Why it is not connected.
     pub error: Option<String>,
     /// Its lag and latencies. A voter updates them every five seconds, an observer only in
     /// [`NetworkStatus::probe`]. `None` if it did not respond, or runs release 0.1.0 or 0.1.1.
@@ -97,17 +102,17 @@ pub struct VoterStatus {
 #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize)]
 #[non_exhaustive]
 pub struct CellStatus {
-    /// The cell's group.
+    /// The cell's group ID.
     pub group: GroupId,
     /// The highest version seen.
     pub version: Version,
-    /// Its value is decided and known here.
+    /// Whether this node has the decided value.
     pub decided: bool,
     /// A handle on it is online. On an observer, a namespace of leases is online only once a handle
     /// has watched all of it.
     pub online: bool,
-    /// The other type names under which cells of the same store id were decided. If there are any
-    /// and this cell is not decided, a type was probably renamed or moved: see
+    /// Other type names under which cells with the same store ID were decided. If there are any and
+    /// this cell is undecided, a type was probably renamed or moved: see
     /// [`OnceConfig::type_name`](crate::OnceConfig::type_name).
     pub other_types: Vec<String>,
 }
@@ -126,12 +131,15 @@ impl NetworkStatus {
     ///
     /// # Cancel safety
     ///
-    /// Cancel safe: this changes no data.
+    /// This method is cancel safe because it changes no data.
     pub async fn probe(network: &Network) -> Result<Self, MembersError> {
         let probe = async {
             // The leader's index is needed because voters of older releases report none.
             let deadline = Instant::now() + network.write_timeout();
-            let response = network.client().ask(Ask::ReadIndex, deadline).await;
+            let response = network
+                .client()
+                .request(RequestBody::ReadIndex, deadline)
+                .await;
             let committed = response
                 .and_then(ReadIndexResponse::from_response)
                 .map(|ReadIndexResponse(index)| index.as_u64());
@@ -142,14 +150,14 @@ impl NetworkStatus {
                 .await;
             committed
         };
-        let probed = network.down().run_until_cancelled(probe);
-        let probed = boxed_in_runtime(probed).await;
-        probed.unwrap_or(Err(NoAnswer::NetworkDown))?;
+        let probing = network.stop_token().run_until_cancelled(probe);
+        let result = boxed_in_runtime(probing).await;
+        result.unwrap_or(Err(RequestError::NetworkDown))?;
         Ok(network.status())
     }
 
-    /// Returns the status with fresh health, without asking a leader. With `probe`, the disks are
-    /// tested.
+    /// Returns the status with fresh health, without contacting the leader. With `probe`, also
+    /// tests the disks.
     #[cfg(any(test, feature = "cli"))]
     #[doc(hidden)]
     pub async fn refresh(network: &Network, probe: bool) -> Self {
@@ -157,7 +165,7 @@ impl NetworkStatus {
         network.status()
     }
 
-    /// Why this node cannot write yet, in words.
+    /// Explains why this node cannot write yet.
     #[doc(hidden)]
     pub fn reason(&self) -> String {
         match self.missing() {
@@ -178,7 +186,7 @@ impl NetworkStatus {
         format!("{symptom}{}", delays.collect::<String>())
     }
 
-    /// Who or what is missing, in words: the voters that this node does not reach, and why.
+    /// Describes what this node is waiting for, or else the voters that it cannot reach and why.
     #[doc(hidden)]
     pub fn missing(&self) -> String {
         if !self.waiting_for.is_empty() {
@@ -204,44 +212,48 @@ impl fmt::Debug for Network {
 }
 
 /// Explains a voter that is connected but not part of the cluster.
-fn why_not_joined(links: &Links, peer: &Peer, name: &str) -> String {
+fn describe_unjoined(links: &Links, peer: &Peer, name: &str) -> String {
     if is_bootstrapping(links, peer) {
         "it is still joining the cluster".into()
-    } else if have_most_lost(links) {
+    } else if has_quorum_lost_data(links) {
         "its data directory is empty".into()
     } else {
-        format!("its data directory is empty; {}", guest_remedy(name))
+        format!("its data directory is empty; {}", unjoined_advice(name))
     }
 }
 
-pub(super) fn of(node: &Node) -> NetworkStatus {
+pub(super) fn snapshot(node: &Node) -> NetworkStatus {
     let links = &node.links;
     let raft = node.server.as_ref().and_then(|server| server.raft());
     let raft = raft
         .map(|raft| raft.status().borrow().clone())
         .unwrap_or_default();
-    let touch = node.server.as_ref().map(|server| *server.touch().borrow());
-    let own = links.identity().borrow().clone();
-    let have_most_lost = have_most_lost(links);
+    let leader_contact = node
+        .server
+        .as_ref()
+        .map(|server| *server.leader_contact().borrow());
+    let identity = links.identity().borrow().clone();
+    let has_lost_quorum = has_quorum_lost_data(links);
     let health = node.health.latest();
     let mut contacts = links.voters();
-    // While the secret changes, a voter is there with each of its keys.
-    contacts.sort_by(|one, other| one.name.cmp(&other.name));
-    contacts.dedup_by(|one, other| one.name == other.name);
+    // During a secret rotation, each voter is listed once per key.
+    contacts.sort_by(|left, right| left.name.cmp(&right.name));
+    contacts.dedup_by(|left, right| left.name == right.name);
     let voters = contacts.into_iter().map(|contact| {
-        let is_own = contact.name == own.name;
+        let is_local = contact.name == identity.name;
         let peer = links.peer_named(&contact.name);
-        let is_guest = own.network.is_some() && peer.as_ref().is_some_and(|p| p.network.is_none());
-        let trouble = links.trouble_with(&contact.name);
-        let node_id = is_own.then_some(own.id);
+        let is_unjoined =
+            identity.network.is_some() && peer.as_ref().is_some_and(|p| p.network.is_none());
+        let link_error = links.link_error(&contact.name);
+        let node_id = is_local.then_some(identity.id);
         let node_id = node_id.or(peer.as_ref().map(|peer| peer.id));
         VoterStatus {
             node_id,
             health: node_id.and_then(|id| health.get(&id).copied()),
-            linked: is_own || (peer.is_some() && !is_guest),
-            error: match peer.filter(|_| is_guest) {
-                Some(peer) => Some(why_not_joined(links, &peer, &contact.name)),
-                None => trouble.map(|trouble| trouble.to_string()),
+            linked: is_local || (peer.is_some() && !is_unjoined),
+            error: match peer.filter(|_| is_unjoined) {
+                Some(peer) => Some(describe_unjoined(links, &peer, &contact.name)),
+                None => link_error.map(|link_error| link_error.to_string()),
             },
             name: contact.name,
             addr: contact.addr,
@@ -249,9 +261,9 @@ pub(super) fn of(node: &Node) -> NetworkStatus {
     });
     let mut cells = Vec::new();
     node.client.for_each_view(|view| {
-        if view.place.slot.is_empty() {
+        if view.key.slot.is_empty() {
             cells.push(CellStatus {
-                group: view.place.group,
+                group: view.key.group,
                 version: view.version(),
                 decided: view.record().is_some(),
                 online: view.is_online(),
@@ -261,58 +273,58 @@ pub(super) fn of(node: &Node) -> NetworkStatus {
     });
     let waiting = match node.server {
         Some(_) => node.waiting.borrow().clone(),
-        None => seen_by_observer(links),
+        None => observer_wait_reason(links),
     };
     NetworkStatus {
         network: node.network.clone(),
-        node_id: links.me(),
+        node_id: links.local_id(),
         role: match node.server {
             Some(_) => Role::Voter,
             None => Role::Observer,
         },
         local_addr: node.local_addr(),
-        is_connected: match touch {
-            Some(touch) => touch.is_connected,
+        is_connected: match leader_contact {
+            Some(contact) => contact.is_connected,
             None => !links.linked_voters().is_empty(),
         },
         waiting_for: match waiting {
-            Waiting::Nothing if have_most_lost => MOST_LOST.into(),
-            Waiting::Nothing => String::new(),
+            WaitReason::Nothing if has_lost_quorum => QUORUM_LOSS_ADVICE.into(),
+            WaitReason::Nothing => String::new(),
             waiting => waiting.to_string(),
         },
         last_refusal: node.client.last_refusal(),
         failure: node.failure(),
-        removed: own.is_removed,
+        removed: identity.is_removed,
         voters: voters.collect(),
         observers: links.peers().iter().filter(|peer| !peer.is_voter()).count(),
-        leader: raft.leader.or_else(|| node.client.known_leader()),
+        leader: raft.leader.or_else(|| node.client.last_known_leader()),
         term: raft.term,
         cells,
-        metrics: node.counts.metrics(),
+        metrics: node.metrics.metrics(),
         limits: node.limits,
     }
 }
 
-/// Waits until a node can write, and says what it waits for.
-pub(super) async fn until_ready(network: &Network) -> bool {
-    let can_write = network.node.until_writable();
+/// Waits until the node can write, logging the reason for the delay whenever it changes.
+pub(super) async fn wait_until_ready(network: &Network) -> bool {
+    let can_write = network.node.wait_until_writable();
     tokio::pin!(can_write);
-    let mut said = String::new();
+    let mut logged_reason = String::new();
     loop {
-        if let Ok(is_ready) = timeout(SAY_AFTER, &mut can_write).await {
-            // Else the last line of the log would tell of a problem that is over.
-            if is_ready && !said.is_empty() {
+        if let Ok(is_ready) = timeout(NOT_READY_LOG_INTERVAL, &mut can_write).await {
+            // Log the recovery, or the last log line would describe a problem that is over.
+            if is_ready && !logged_reason.is_empty() {
                 tracing::warn!("this node can write now");
             }
             return is_ready;
         }
         let status = network.status();
         let reason = status.reason();
-        // A voter that waits for its network says so itself.
-        let is_said = status.role == Role::Voter && !status.waiting_for.is_empty();
-        if !is_said && reason != said {
+        // A voter that is bootstrapping logs that itself.
+        let is_logged_elsewhere = status.role == Role::Voter && !status.waiting_for.is_empty();
+        if !is_logged_elsewhere && reason != logged_reason {
             tracing::warn!(reason, "this node cannot write yet");
-            said = reason;
+            logged_reason = reason;
         }
     }
 }

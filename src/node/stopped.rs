@@ -1,5 +1,8 @@
-//! Data directories of voters that do not run: one is read for a backup, a new one is made from a
-//! backup.
+//! Offline access to data directories: reading a stopped voter for a backup, and restoring a backup
+//! into a new voter.
+//!
+//! Invariants of a restore: the identity file is written last, so an interrupted restore cannot be
+//! started; and the log index jumps forward, so fencing tokens never repeat.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -13,19 +16,19 @@ use super::NetworkError;
 use super::voter_store::{IDENTITY, Store, UNFINISHED, is_data};
 use crate::clock::Clock;
 use crate::engine::peer::{Identity, Member};
-use crate::engine::raft::{Members, apply_whole_log};
+use crate::engine::raft::{Members, replay_entire_log};
 use crate::engine::server::{BackupHead, BackupPages};
 use crate::engine::state_machine::job::{self, JobId, JobStep, Retry, Slot};
 use crate::engine::state_machine::task::{ClaimId, Failure};
 use crate::engine::state_machine::{self, Command, Op};
 use crate::engine::storage::{
-    Disk, DiskFolder, Log, LogConfig, LogPosition, LogWriter, OpenError, SmallFile, StateConfig,
-    StatePage, StorageFailed, Vote, VoterState,
+    DataDir, Disk, Log, LogConfig, LogPosition, LogWriter, OpenError, SmallFile, StateConfig,
+    StatePage, StorageError, Vote, VoterState,
 };
 use crate::engine::transport::PeerKey;
 use crate::id::{GroupId, NetworkId, NodeId, Version};
 
-/// A voter that does not run, opened to be read.
+/// The data of a stopped voter, opened for a backup.
 pub(crate) struct StoppedVoter {
     store: Store,
     identity: Identity,
@@ -34,13 +37,14 @@ pub(crate) struct StoppedVoter {
 }
 
 impl StoppedVoter {
-    /// It has the whole log, also entries of which nobody knows whether a majority has them.
+    /// Opens the directory and applies the whole log, including entries that may never have been
+    /// committed.
     pub(crate) fn open(dir: &Path) -> Result<Self, NetworkError> {
-        // To open the log may write to it.
-        let written_at = written_at(dir).unwrap_or_else(|_| SystemTime::now());
+        // Read the time first, because opening the log may write to it.
+        let written_at = last_modified(dir).unwrap_or_else(|_| SystemTime::now());
         let (store, identity) = Store::open_stopped(dir)?;
-        let applied = apply_whole_log(&store.log, &store.state);
-        applied.map_err(|error| NetworkError::of_data(dir, &error))?;
+        let result = replay_entire_log(&store.log, &store.state);
+        result.map_err(|error| NetworkError::invalid_data(dir, &error))?;
         Ok(Self {
             store,
             identity,
@@ -49,18 +53,21 @@ impl StoppedVoter {
         })
     }
 
-    /// As of the time when the voter was last written to: it may have been down for long.
+    /// Returns the pages of a backup, dated by the voter's last write because it may have been down
+    /// for long.
     pub(crate) fn backup(&self) -> Result<Option<BackupPages>, NetworkError> {
-        let since = self.written_at.duration_since(UNIX_EPOCH);
-        let made_at_ms = since.map_or(0, |since| since.as_millis() as u64);
+        let since_epoch = self.written_at.duration_since(UNIX_EPOCH);
+        let created_at_ms = since_epoch.map_or(0, |since_epoch| since_epoch.as_millis() as u64);
         let reader = self.store.state.read_stored();
-        let backup = reader.and_then(|reader| BackupPages::new(reader, &self.identity, made_at_ms));
-        backup.map_err(|error| NetworkError::of_data(&self.dir, &error))
+        let backup =
+            reader.and_then(|reader| BackupPages::new(reader, &self.identity, created_at_ms));
+        backup.map_err(|error| NetworkError::invalid_data(&self.dir, &error))
     }
 
     pub(crate) async fn close(self) {
         self.store.close().await;
-        // Else the next backup would name the time of this one. Without it, that is all.
+        // Restore the modification times, or the next backup would be dated by this one. This is
+        // best effort, because only the date depends on it.
         for file in log_files(&self.dir).into_iter().flatten().flatten() {
             let file = fs::File::options().write(true).open(file.path());
             let _ = file.and_then(|file| file.set_modified(self.written_at));
@@ -72,7 +79,7 @@ fn log_files(dir: &Path) -> io::Result<fs::ReadDir> {
     fs::read_dir(dir.join("log"))
 }
 
-fn written_at(dir: &Path) -> io::Result<SystemTime> {
+fn last_modified(dir: &Path) -> io::Result<SystemTime> {
     let mut latest = UNIX_EPOCH;
     for file in log_files(dir)? {
         latest = latest.max(file?.metadata()?.modified()?);
@@ -80,51 +87,52 @@ fn written_at(dir: &Path) -> io::Result<SystemTime> {
     Ok(latest)
 }
 
-/// A new voter whose state comes from a backup. Until it is finished, its data directory cannot be
-/// started.
-pub(crate) struct NewVoter {
+/// A voter that is being restored from a backup. Its data directory cannot be started before
+/// `finish`.
+pub(crate) struct RestoringVoter {
     dir: PathBuf,
     disk: Arc<dyn Disk>,
     state: VoterState,
 }
 
-/// No network takes more commands in a millisecond, for long. A restored log goes on at an index
-/// that grows with the time, so that fencing tokens never go back, whatever was restored before.
-const COMMANDS_A_MS_MAX: u64 = 100;
+/// An upper bound on a cluster's sustained commit rate. A restored log continues at this rate times
+/// the Unix time, so that fencing tokens never decrease, even across repeated restores.
+const COMMANDS_PER_MS_MAX: u64 = 100;
 
-/// If the clock is wrong: more commands than a network takes between two backups.
-const COMMANDS_SINCE_MAX: u64 = 1 << 36;
+/// The index gap to use if the clock is wrong: more commands than a cluster commits between two
+/// backups.
+const COMMANDS_SINCE_BACKUP_MAX: u64 = 1 << 36;
 
-impl NewVoter {
+impl RestoringVoter {
     pub(crate) fn begin(dir: &Path) -> Result<Self, NetworkError> {
-        let failed = |error: OpenError| NetworkError::of_storage(dir, error);
-        let disk: Arc<dyn Disk> = Arc::new(DiskFolder::open(dir).map_err(failed)?);
+        let open_error = |error: OpenError| NetworkError::from_open_error(dir, error);
+        let disk: Arc<dyn Disk> = Arc::new(DataDir::open(dir).map_err(open_error)?);
         let names = disk
             .list()
-            .map_err(|error| NetworkError::of_data(dir, &error))?;
+            .map_err(|error| NetworkError::invalid_data(dir, &error))?;
         if names.iter().any(|name| name == IDENTITY) {
             let reason = "a voter's data is in it; restore into an empty directory";
-            return Err(NetworkError::of_data(dir, &reason));
+            return Err(NetworkError::invalid_data(dir, &reason));
         }
         if names.iter().any(|name| is_data(name)) {
-            return Err(NetworkError::of_data(dir, &UNFINISHED));
+            return Err(NetworkError::invalid_data(dir, &UNFINISHED));
         }
-        let state = VoterState::open(&disk, StateConfig::default(), None).map_err(failed)?;
+        let state = VoterState::open(&disk, StateConfig::default(), None).map_err(open_error)?;
         let dir = dir.into();
         Ok(Self { dir, disk, state })
     }
 
-    fn broken(&self, error: StorageFailed) -> NetworkError {
-        NetworkError::of_data(&self.dir, &error)
+    fn storage_error(&self, error: StorageError) -> NetworkError {
+        NetworkError::invalid_data(&self.dir, &error)
     }
 
-    pub(crate) fn take(&self, page: &StatePage) -> Result<(), NetworkError> {
-        let taken = self.state.put_page(page);
-        taken.map(drop).map_err(|error| self.broken(error))
+    pub(crate) fn put_page(&self, page: &StatePage) -> Result<(), NetworkError> {
+        let result = self.state.stage_page(page);
+        result.map(drop).map_err(|error| self.storage_error(error))
     }
 
-    /// The only voter of a new network, which goes on where the backup ends. These jobs are paused:
-    /// nobody knows which of their ticks were run since.
+    /// Completes the restore as the sole voter of a new cluster. Pauses `jobs`, because it is
+    /// unknown which of their ticks have run since the backup.
     pub(crate) async fn finish(
         self,
         head: &BackupHead,
@@ -135,7 +143,7 @@ impl NewVoter {
         let member = Member {
             id,
             name: name.into(),
-            // It says where it is when it starts.
+            // The voter advertises its address and key when it starts.
             addr: String::new(),
             key: PeerKey([0; 32]),
         };
@@ -145,40 +153,40 @@ impl NewVoter {
             nodes: BTreeMap::from([(id, member)]),
         };
         let installed = self.state.install(head.at, &members.encode());
-        installed.map_err(|error| self.broken(error))?;
-        let mut at = head.at;
-        let least = COMMANDS_A_MS_MAX * Clock::default().now_ms();
-        at.index = if least > at.index {
-            least
+        installed.map_err(|error| self.storage_error(error))?;
+        let mut position = head.at;
+        let min_index = COMMANDS_PER_MS_MAX * Clock::default().now_ms();
+        position.index = if min_index > position.index {
+            min_index
         } else {
-            at.index + COMMANDS_SINCE_MAX
+            position.index + COMMANDS_SINCE_BACKUP_MAX
         };
-        let paused = self.pause(at, jobs);
-        let paused_at = paused.map_err(|error| self.broken(error))?;
+        let paused = self.pause_jobs(position, jobs);
+        let paused_at = paused.map_err(|error| self.storage_error(error))?;
         let persisted = self.state.persist();
-        persisted.map_err(|error| self.broken(error))?;
-        self.begin_log(paused_at, id).await?;
+        persisted.map_err(|error| self.storage_error(error))?;
+        self.create_log(paused_at, id).await?;
         let identity = Identity {
             network: Some(NetworkId(rand::random())),
             ..Identity::with_id(&head.network_name, name, id)
         };
         let file = SmallFile::new(self.disk.clone(), IDENTITY);
         let written = file.replace(&identity.encode());
-        written.map_err(|error| NetworkError::of_storage(&self.dir, error))?;
+        written.map_err(|error| NetworkError::from_open_error(&self.dir, error))?;
         self.state.close();
         self.disk.close();
         Ok(())
     }
 
-    /// Returns where the state ends then.
-    fn pause(
+    /// Closes the open runs of `jobs` and pauses them. Returns the last applied position.
+    fn pause_jobs(
         &self,
-        mut at: LogPosition,
+        mut position: LogPosition,
         jobs: &[(GroupId, JobId)],
-    ) -> Result<LogPosition, StorageFailed> {
+    ) -> Result<LogPosition, StorageError> {
         let mut rows = self.state.write()?;
         for (group, job) in jobs {
-            let Some(known) = job::get(&rows, *group, *job)? else {
+            let Some(row) = job::get(&rows, *group, *job)? else {
                 continue;
             };
             let fail = |slot, failure: &str| JobStep::Fail {
@@ -196,31 +204,32 @@ impl NewVoter {
                 ]
             };
             let mut steps = Vec::new();
-            for open in known.open() {
-                let (claim, slot) = (open.claim, open.slot);
-                match (known.is_at_least_once(), &open.end) {
+            for run in row.active_executions() {
+                let (claim, slot) = (run.claim, run.slot);
+                match (row.is_at_least_once(), &run.end) {
                     (false, _) => steps.push((claim, JobStep::Abandon { slot })),
-                    // A retry would start by itself, perhaps weeks later.
+                    // Fail it permanently, or a retry could start unattended weeks later.
                     (true, None) => steps.push((claim, fail(slot, "given up"))),
                     (true, Some(_)) => {
-                        steps.extend(claim_and_fail(slot, open.attempt + 1, "given up"));
+                        steps.extend(claim_and_fail(slot, run.attempt + 1, "given up"));
                     }
                 }
             }
-            // An operator has asked for a run, which a pause does not stop.
-            if let Some(asked) = known.asked.filter(|asked| !asked.is_taken) {
-                steps.extend(claim_and_fail(Slot::Now(asked.version), 1, "not run"));
+            // Also fail a pending manual run, which a pause would not stop.
+            if let Some(manual_run) = row.manual_run.filter(|manual_run| !manual_run.is_claimed) {
+                steps.extend(claim_and_fail(Slot::Now(manual_run.version), 1, "not run"));
             }
             steps.push((ClaimId(rand::random()), JobStep::Pause));
             for (id, step) in steps {
-                at.index += 1;
-                let version = Version::new(at.index);
+                position.index += 1;
+                let version = Version::new(position.index);
                 let step = job::JobCommand {
                     job: *job,
                     id,
                     by: "restore".into(),
-                    // A backup may say that an operator has acted on the job at any version.
-                    seen: Version::new(u64::MAX),
+                    // Bypass the version check, because a backup can claim an operator's change at
+                    // any version.
+                    read_version: Version::new(u64::MAX),
                     at_ms: Clock::default().now_ms(),
                     step,
                 };
@@ -229,50 +238,51 @@ impl NewVoter {
             }
             if !job::get(&rows, *group, *job)?.is_some_and(|job| job.is_paused) {
                 let reason = format!("job {job} cannot be paused: use another backup");
-                return Err(StorageFailed::Read(reason.into()));
+                return Err(StorageError::Read(reason.into()));
             }
         }
-        rows.commit(at, None)?;
-        Ok(at)
+        rows.commit(position, None)?;
+        Ok(position)
     }
 
-    /// An empty log that goes on after `at`, in a later term.
-    async fn begin_log(&self, at: LogPosition, id: NodeId) -> Result<(), NetworkError> {
+    /// Creates an empty log that continues after `position`. Its vote is uncommitted, so the next
+    /// leader has a later term.
+    async fn create_log(&self, position: LogPosition, id: NodeId) -> Result<(), NetworkError> {
         let log = Log::open(self.disk.clone(), LogConfig::default(), LogWriter::Thread);
-        let log = log.map_err(|error| NetworkError::of_storage(&self.dir, error))?;
-        log.purge(at);
+        let log = log.map_err(|error| NetworkError::from_open_error(&self.dir, error))?;
+        log.purge(position);
         let vote = Vote {
-            term: at.term,
+            term: position.term,
             node: id,
             committed: false,
         };
-        let (saved, is_saved) = oneshot::channel();
-        log.save_vote(vote, move |done| drop(saved.send(done)));
-        let done = is_saved.await.unwrap_or(Err(StorageFailed::Closed));
+        let (tx, rx) = oneshot::channel();
+        log.save_vote(vote, move |result| drop(tx.send(result)));
+        let result = rx.await.unwrap_or(Err(StorageError::Closed));
         log.close().await;
-        done.map_err(|error| self.broken(error))
+        result.map_err(|error| self.storage_error(error))
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::engine::state_machine::job::{Action, FirstSpec, Tick};
+    use crate::engine::state_machine::job::{Action, BaseSpec, Tick};
     use crate::engine::state_machine::task::Policy;
 
     const CREATED: Version = Version::new(1 << 60);
     const CLAIM: ClaimId = ClaimId([1; 16]);
 
-    /// What a restore makes of a job after these steps.
+    /// Applies `steps` to a new job, runs the restore's pause, and returns the job.
     fn restored(policy: Policy, steps: impl IntoIterator<Item = JobStep>) -> Arc<job::JobRow> {
-        let folder = tempfile::tempdir().unwrap();
-        let voter = NewVoter::begin(folder.path()).unwrap();
-        let (group, job) = (GroupId::of_jobs("default"), JobId::of(CREATED));
+        let dir = tempfile::tempdir().unwrap();
+        let voter = RestoringVoter::begin(dir.path()).unwrap();
+        let (group, job) = (GroupId::of_jobs("default"), JobId::from_version(CREATED));
         let at_ms = Clock::default().now_ms();
-        let spec = FirstSpec {
+        let spec = BaseSpec {
             schedule: "* * * * * *".into(),
             zone: "UTC".into(),
-            after: Tick::of_utc(at_ms).unwrap(),
+            after: Tick::from_unix_ms(at_ms).unwrap(),
             policy,
             is_recurring: true,
             timeout_ms: 30_000,
@@ -287,7 +297,7 @@ mod tests {
                 job,
                 id: CLAIM,
                 by: "a".into(),
-                seen: version,
+                read_version: version,
                 at_ms,
                 step,
             };
@@ -296,27 +306,30 @@ mod tests {
         }
         let at = LogPosition { term: 1, index: 1 };
         rows.commit(at, None).unwrap();
-        voter.pause(at, &[(group, job)]).unwrap();
+        voter.pause_jobs(at, &[(group, job)]).unwrap();
         let rows = voter.state.read().unwrap();
         job::get(&rows, group, job).unwrap().unwrap()
     }
 
-    /// The attack: a backup says that an operator has acted on the job later than any restore.
+    /// A tampered backup claims an operator's change at a version beyond any restore.
     #[test]
-    fn job_of_a_changed_backup_is_paused() {
+    fn job_in_tampered_backup_is_paused() {
         assert!(restored(Policy::AtMostOnce, []).is_paused);
     }
 
     #[test]
-    fn run_that_was_open_in_a_backup_is_not_tried_again() {
+    fn open_run_in_backup_is_not_retried() {
         let policy = Policy::AtLeastOnce {
             retries_max: 3,
             backoff_first_ms: 1,
             backoff_max_ms: 1,
         };
-        let slot = Slot::Tick(Tick::of_utc(Clock::default().now_ms() + 2_000).unwrap());
+        let slot = Slot::Tick(Tick::from_unix_ms(Clock::default().now_ms() + 2_000).unwrap());
         let claim = JobStep::Claim { slot, attempt: 1 };
         let job = restored(policy, [claim]);
-        assert_eq!((job.executions.len(), job.open().count()), (1, 0));
+        assert_eq!(
+            (job.executions.len(), job.active_executions().count()),
+            (1, 0)
+        );
     }
 }

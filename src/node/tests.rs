@@ -1,4 +1,4 @@
-//! Whole nodes on a simulated network, in paused time.
+//! End-to-end tests of nodes on a simulated network, with paused time.
 
 mod clock_skew;
 mod disks;
@@ -30,7 +30,7 @@ use crate::once::Once;
 
 const NAMES: [&str; 3] = ["a", "b", "c"];
 
-async fn voters(net: &SimNet) -> Vec<Network> {
+async fn start_voters(net: &SimNet) -> Vec<Network> {
     let list = NAMES
         .iter()
         .zip(100..)
@@ -49,45 +49,45 @@ async fn voters(net: &SimNet) -> Vec<Network> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn three_voters_decide_a_cell_and_an_observer_learns_it() {
+async fn observer_receives_value_decided_by_three_voters() {
     let net = SimNet::new(1);
-    let nodes = voters(&net).await;
-    let began = tokio::time::Instant::now();
+    let nodes = start_voters(&net).await;
+    let started_at = tokio::time::Instant::now();
     assert!(
         tokio::time::timeout(Duration::from_secs(10), nodes[0].ready())
             .await
             .unwrap()
     );
-    eprintln!("ready after {:?}", began.elapsed());
+    eprintln!("ready after {:?}", started_at.elapsed());
     let observer = Network::join_simulated(nodes[0].ticket(), &net)
         .await
         .unwrap();
-    let there = Once::<u64>::reader(&observer, "seed");
+    let observer_cell = Once::<u64>::reader(&observer, "seed");
     for (n, node) in nodes.iter().enumerate() {
-        let began = tokio::time::Instant::now();
+        let started_at = tokio::time::Instant::now();
         let cell = Once::<u64>::writer(node, "seed");
         let version = cell.write(n as u64 + 7).await.unwrap();
-        eprintln!("{n}: {version} after {:?}", began.elapsed());
+        eprintln!("{n}: {version} after {:?}", started_at.elapsed());
         assert_eq!(cell.read(), Some(7));
     }
-    let told = tokio::time::timeout(Duration::from_secs(5), there.wait()).await;
-    assert_eq!(told.unwrap(), Ok(&7));
+    let result = tokio::time::timeout(Duration::from_secs(5), observer_cell.wait()).await;
+    assert_eq!(result.unwrap(), Ok(&7));
     for node in nodes {
-        let down = tokio::time::timeout(Duration::from_secs(10), node.shutdown());
-        assert!(down.await.is_ok(), "a node does not stop");
+        let shutdown = tokio::time::timeout(Duration::from_secs(10), node.shutdown());
+        assert!(shutdown.await.is_ok(), "a node does not stop");
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn values_arrive_while_handles_come_and_go() {
+async fn values_arrive_despite_subscription_churn() {
     let net = SimNet::new(1);
-    let mut nodes = voters(&net).await;
+    let mut nodes = start_voters(&net).await;
     assert!(nodes[0].ready().await);
     let observer = Network::join_simulated(nodes[0].ticket(), &net);
     nodes.push(observer.await.unwrap());
     net.set_delay(Duration::from_millis(5), Duration::from_millis(5));
     for node in nodes.clone() {
-        // Faster than any answer of the leader.
+        // Open and drop handles faster than the leader can respond.
         tokio::spawn(async move {
             for n in 0.. {
                 drop(Once::<u64>::reader(&node, format!("other-{n}")));
@@ -97,19 +97,19 @@ async fn values_arrive_while_handles_come_and_go() {
     }
     let readers = nodes.iter().map(|node| Once::<u64>::reader(node, "seed"));
     let readers: Vec<_> = readers.collect();
-    let written = Once::<u64>::writer(&nodes[0], "seed").write(7).await;
-    assert!(written.is_ok());
+    let result = Once::<u64>::writer(&nodes[0], "seed").write(7).await;
+    assert!(result.is_ok());
     for reader in &readers {
-        let told = tokio::time::timeout(Duration::from_secs(5), reader.wait()).await;
-        assert_eq!(told.expect("the value arrives"), Ok(&7));
+        let result = tokio::time::timeout(Duration::from_secs(5), reader.wait()).await;
+        assert_eq!(result.expect("the value arrives"), Ok(&7));
     }
 }
 
-/// On several threads: cells are decided while a voter looks up what to tell.
+/// Uses several threads, so that cells are decided while a voter is loading their initial state.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_wait_ends_while_many_cells_are_decided() {
+async fn no_wakeup_is_lost_while_many_cells_are_decided() {
     let net = SimNet::new(1);
-    let nodes = voters(&net).await;
+    let nodes = start_voters(&net).await;
     assert!(nodes[0].ready().await);
     let cells = || (0..3_000).map(|n| n.to_string());
     let readers = cells().map(|cell| Once::<u64>::reader(&nodes[1], cell));
@@ -118,29 +118,29 @@ async fn every_wait_ends_while_many_cells_are_decided() {
         let cell = Once::<u64>::writer(&nodes[0], cell);
         async move { cell.write(7).await.map(drop) }
     });
-    let written = futures::stream::iter(writes).buffer_unordered(64);
-    assert!(written.all(|written| async move { written.is_ok() }).await);
-    let told = join_all(readers.iter().map(|reader| reader.wait()));
-    let told = tokio::time::timeout(Duration::from_secs(30), told).await;
-    let told = told.expect("no wait is forgotten");
-    assert!(told.iter().all(|value| *value == Ok(&7)));
+    let results = futures::stream::iter(writes).buffer_unordered(64);
+    assert!(results.all(|result| async move { result.is_ok() }).await);
+    let result = join_all(readers.iter().map(|reader| reader.wait()));
+    let result = tokio::time::timeout(Duration::from_secs(30), result).await;
+    let result = result.expect("no wait is forgotten");
+    assert!(result.iter().all(|value| *value == Ok(&7)));
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_map_is_as_new_as_what_was_read_from_it() {
+async fn reading_a_map_advances_its_version() {
     let net = SimNet::new(1);
-    let nodes = voters(&net).await;
+    let nodes = start_voters(&net).await;
     let map = OnceMap::<u32, u64>::writer(&nodes[0], "map");
-    let written = map.write(1, 7).await.unwrap();
-    for way in 0..3 {
+    let version = map.write(1, 7).await.unwrap();
+    for method in 0..3 {
         let observer = Network::join_simulated(nodes[0].ticket(), &net);
         let observer = observer.await.unwrap();
         let map = OnceMap::<u32, u64>::reader(&observer, "map");
-        let value = match way {
+        let value = match method {
             0 => map.get_linearizable(&1).await.unwrap().unwrap(),
             1 => map.wait(&1).await.unwrap(),
             _ => map.changes(..).next().await.unwrap().unwrap().value,
         };
-        assert_eq!((value, map.version()), (7, written));
+        assert_eq!((value, map.version()), (7, version));
     }
 }

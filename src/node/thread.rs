@@ -1,9 +1,10 @@
-//! Where a node runs: its sockets, links and consensus have one thread of their own. So they wait
-//! for nothing else that the process does, and a message wakes one thread.
+//! The dedicated thread on which a node runs its sockets, connections and Raft. This isolates them
+//! from the application's runtime, and a message wakes only one thread.
 //!
-//! Safety depends on it too. openraft 0.10.0-alpha.37 checks leadership and reads the commit index in
-//! two steps of a replication task. If the Raft core could run between them, a deposed leader could
-//! make a follower apply an overwritten entry. Both must share one thread until openraft is upgraded.
+//! Safety depends on it too. openraft 0.10.0-alpha.37 checks leadership and reads the commit index
+//! in two steps of a replication task. If the Raft core could run between them, a deposed leader
+//! could make a follower apply an overwritten entry. Both must share one thread until openraft is
+//! upgraded.
 
 use std::io;
 use std::sync::{Arc, Mutex};
@@ -17,12 +18,13 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use tracing::dispatcher;
 use tracing::subscriber::NoSubscriber;
 
-use crate::engine::raft::Blocking;
+use crate::engine::raft::BlockingPool;
 use crate::engine::transport::without_spans;
 use crate::sync::lock;
 
-/// Threads that wait for the disk are kept: later the process may be allowed no new one.
-const KEEP_ALIVE: Duration = Duration::from_secs(365 * 24 * 60 * 60);
+/// Keeps blocking threads alive indefinitely, because the process may later be unable to spawn new
+/// ones.
+const IDLE_THREAD_TTL: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 
 /// How long a start waits for dropped nodes to release their ports and data directories.
 const DROPPED_TIMEOUT: Duration = Duration::from_secs(10);
@@ -30,7 +32,8 @@ const DROPPED_TIMEOUT: Duration = Duration::from_secs(10);
 /// The threads of nodes that were dropped without a shutdown. Each token fires when one has ended.
 static DROPPED: Mutex<Vec<CancellationToken>> = Mutex::new(Vec::new());
 
-/// Returns a future that waits for the nodes of this process that are closing now, if there are any.
+/// Returns a future that waits for the nodes of this process that are closing now, if there are
+/// any.
 pub(super) fn dropped_nodes_closed() -> Option<impl Future<Output = ()>> {
     let mut closing = lock(&DROPPED).clone();
     closing.retain(|ended| !ended.is_cancelled());
@@ -40,25 +43,25 @@ pub(super) fn dropped_nodes_closed() -> Option<impl Future<Output = ()>> {
     })
 }
 
-/// Clones share the thread. It ends with the last one, and all that runs on it.
+/// A handle to a node's thread. Dropping the last clone ends the thread and all its tasks.
 #[derive(Clone)]
 pub(super) struct NodeThread {
     runtime: Handle,
-    blocking: Blocking,
-    /// `None`: the node runs on the runtime of its caller.
-    ends: Option<Arc<ThreadEnd>>,
+    blocking: BlockingPool,
+    /// `None` if the node runs on its caller's runtime.
+    thread: Option<Arc<OwnedThread>>,
 }
 
-struct ThreadEnd {
-    ends: CancellationToken,
-    _end_when_dropped: DropGuard,
-    has_ended: CancellationToken,
-    thread: Mutex<Option<JoinHandle<()>>>,
+struct OwnedThread {
+    stop: CancellationToken,
+    _stop_on_drop: DropGuard,
+    exited: CancellationToken,
+    join_handle: Mutex<Option<JoinHandle<()>>>,
 }
 
 struct Runtimes {
     node: Runtime,
-    /// It runs no task, and only has the one thread that writes the state.
+    /// Runs no tasks. It only provides the single blocking thread that writes the state.
     writer: Runtime,
 }
 
@@ -66,7 +69,7 @@ impl Runtimes {
     fn new() -> io::Result<Self> {
         let builder = || {
             let mut builder = Builder::new_current_thread();
-            builder.thread_keep_alive(KEEP_ALIVE);
+            builder.thread_keep_alive(IDLE_THREAD_TTL);
             builder
         };
         Ok(Self {
@@ -75,31 +78,36 @@ impl Runtimes {
         })
     }
 
-    fn handles(&self) -> (Handle, Blocking) {
+    fn handles(&self) -> (Handle, BlockingPool) {
         let (node, writer) = (self.node.handle(), self.writer.handle());
-        (node.clone(), Blocking::on(node.clone(), writer.clone()))
+        (
+            node.clone(),
+            BlockingPool::new(node.clone(), writer.clone()),
+        )
     }
 }
 
 impl NodeThread {
     pub(super) async fn start() -> io::Result<Self> {
-        let (ends, has_ended) = (CancellationToken::new(), CancellationToken::new());
-        let (until_end, ended) = (ends.clone(), has_ended.clone().drop_guard());
-        let (tell, told) = oneshot::channel();
-        // A program that logs nothing yet may begin later.
+        let (stop, exited) = (CancellationToken::new(), CancellationToken::new());
+        let (thread_stop, exit_guard) = (stop.clone(), exited.clone().drop_guard());
+        let (tx, rx) = oneshot::channel();
+        // Pin the current subscriber only if there is one, because the program may install a global
+        // one later.
         let has_subscriber = dispatcher::get_default(|current| !current.is::<NoSubscriber>());
         let log = has_subscriber.then(without_spans);
         let run = move || {
-            let _ended = ended;
-            // Made here: a runtime must not be dropped by a task, not even if there is no thread.
+            let _exit_guard = exit_guard;
+            // Build the runtimes on this thread, because dropping one inside an async task panics,
+            // as would happen if spawning failed.
             let runtimes = Runtimes::new();
             let handles = runtimes.as_ref().map(Runtimes::handles);
-            let is_wanted = tell.send(handles.map_err(|error| error.kind())).is_ok();
+            let has_caller = tx.send(handles.map_err(|error| error.kind())).is_ok();
             if let Ok(runtimes) = runtimes
-                && is_wanted
+                && has_caller
             {
-                // What is under way at the disk holds up its end.
-                runtimes.node.block_on(until_end.cancelled());
+                // Dropping the runtimes afterwards waits for disk I/O in progress.
+                runtimes.node.block_on(thread_stop.cancelled());
             }
         };
         let thread = std::thread::Builder::new().name("once-node".into());
@@ -107,72 +115,73 @@ impl NodeThread {
             Some(log) => dispatcher::with_default(&log, run),
             None => run(),
         })?;
-        let handles = told.await.map_err(io::Error::other)?;
-        let ends = ThreadEnd {
-            _end_when_dropped: ends.clone().drop_guard(),
-            ends,
-            has_ended,
-            thread: Mutex::new(Some(thread)),
+        let handles = rx.await.map_err(io::Error::other)?;
+        let owned = OwnedThread {
+            _stop_on_drop: stop.clone().drop_guard(),
+            stop,
+            exited,
+            join_handle: Mutex::new(Some(thread)),
         };
         let (runtime, blocking) = handles?;
         Ok(Self {
             runtime,
             blocking,
-            ends: Some(Arc::new(ends)),
+            thread: Some(Arc::new(owned)),
         })
     }
 
-    /// The runtime of the caller: for simulated time, which has one thread.
-    pub(super) fn here() -> Self {
+    /// Uses the caller's runtime instead of a new thread, as simulated time requires.
+    pub(super) fn current() -> Self {
         Self {
             runtime: Handle::current(),
-            blocking: Blocking::inline(),
-            ends: None,
+            blocking: BlockingPool::inline(),
+            thread: None,
         }
     }
 
-    /// Where work runs that may wait for the disk. The program can fill the threads of its own
-    /// runtime: the heartbeats would go on, and nothing would be applied.
-    pub(super) fn blocking(&self) -> Blocking {
+    /// Returns the pools for blocking disk I/O. They are separate from the application's, whose
+    /// saturation would stall the state machine while heartbeats continue.
+    pub(super) fn blocking(&self) -> BlockingPool {
         self.blocking.clone()
     }
 
-    /// Runs `work` there. On a thread of the node it goes on if this is dropped. `None`: the thread
-    /// has ended, or the work has panicked.
+    /// Runs `future` on the node's runtime. On a dedicated thread it continues if this call is
+    /// cancelled. Returns `None` if the thread has exited or the future panicked.
     pub(super) async fn run<T: Send + 'static>(
         &self,
-        work: impl Future<Output = T> + Send + 'static,
+        future: impl Future<Output = T> + Send + 'static,
     ) -> Option<T> {
-        match self.ends {
-            Some(_) => self.runtime.spawn(work).await.ok(),
-            None => Some(work.await),
+        match self.thread {
+            Some(_) => self.runtime.spawn(future).await.ok(),
+            None => Some(future.await),
         }
     }
 
-    /// The last handle on a node is gone, maybe outside of any runtime: `work` is the last that runs.
-    pub(super) fn end_after(&self, work: impl Future<Output = ()> + Send + 'static) {
-        if let Some(thread) = &self.ends {
+    /// Runs `future` as the thread's last work. Called when the last handle to a node is dropped,
+    /// possibly outside any runtime.
+    pub(super) fn stop_after(&self, future: impl Future<Output = ()> + Send + 'static) {
+        if let Some(thread) = &self.thread {
             let mut dropped = lock(&DROPPED);
             dropped.retain(|ended| !ended.is_cancelled());
-            dropped.push(thread.has_ended.clone());
+            dropped.push(thread.exited.clone());
             drop(dropped);
-            let this = self.clone();
+            let keep_alive = self.clone();
             self.runtime.spawn(async move {
-                work.await;
-                drop(this);
+                future.await;
+                drop(keep_alive);
             });
         }
     }
 
-    /// Ends the thread with all that runs on it.
+    /// Stops the thread and all its tasks, and joins it.
     pub(super) async fn close(&self) {
-        if let Some(thread) = &self.ends {
-            thread.ends.cancel();
-            thread.has_ended.cancelled().await;
-            let last = lock(&thread.thread).take();
-            // It has nothing left to do, but the system may still show it. If it had panicked, that
-            // would be logged.
-            let _ = last.map(JoinHandle::join);
+        if let Some(thread) = &self.thread {
+            thread.stop.cancel();
+            thread.exited.cancelled().await;
+            let join_handle = lock(&thread.join_handle).take();
+            // The thread is about to exit, so this does not block; joining ensures that the OS no
+            // longer lists it. A panic has already been logged.
+            let _ = join_handle.map(JoinHandle::join);
         }
     }
 }
@@ -184,21 +193,21 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn one_thread_writes_the_state_however_many_have_read_it() {
+    async fn writes_use_one_thread_despite_many_readers() {
         let node = NodeThread::start().await.unwrap();
-        let (blocking, together) = (node.blocking(), Arc::new(Barrier::new(4)));
+        let (blocking, barrier) = (node.blocking(), Arc::new(Barrier::new(4)));
         for _ in 0..4 {
-            let together = together.clone();
-            blocking.spawn(move || _ = together.wait());
+            let barrier = barrier.clone();
+            blocking.spawn(move || _ = barrier.wait());
         }
-        // The first write lasts until the second one has run, if another thread takes that.
-        let (tell, told) = std::sync::mpsc::channel();
-        let first = blocking.write(move || {
-            let _ = told.recv_timeout(Duration::from_millis(300));
+        // Hold the first write until the second has run, which only another thread could do.
+        let (tx, rx) = std::sync::mpsc::channel();
+        let first = blocking.run_on_writer(move || {
+            let _ = rx.recv_timeout(Duration::from_millis(300));
             std::thread::current().id()
         });
-        let second = blocking.write(move || {
-            let _ = tell.send(());
+        let second = blocking.run_on_writer(move || {
+            let _ = tx.send(());
             std::thread::current().id()
         });
         let (first, second) = tokio::join!(biased; first, second);

@@ -1,4 +1,5 @@
-//! The tickets of a network, as operators see them.
+//! Listing, checking and revoking tickets. First uses and revocations are write-once slots of an
+//! internal map.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -7,30 +8,30 @@ use tokio::time::Instant;
 
 use super::Network;
 use crate::engine::client::{
-    CommitResponse, FromResponse, NoAnswer, SlotsResponse, from_no_answer,
+    CommitResponse, FromResponse, RequestError, SlotsResponse, impl_from_request_error,
 };
 use crate::engine::peer::{
-    Denied, Links, Refusal, ScopeError, Ticket, TicketScope, check_shown_ticket,
+    Denied, Links, Refusal, ScopeError, Ticket, TicketScope, check_presented_ticket,
 };
-use crate::engine::protocol::{AsOf, Ask, Response, StateQuery};
+use crate::engine::protocol::{AsOf, RequestBody, Response, StateQuery};
 use crate::engine::server::tickets;
 use crate::engine::state_machine::{Op, Proposal, Range};
 
-/// Why the tickets are not known, or a ticket was not revoked.
+/// Error returned when listing or revoking tickets.
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum TicketsError {
-    /// No ticket can have this name.
+    /// The ticket name is invalid.
     #[error(transparent)]
     Name(#[from] ScopeError),
-    /// No majority of the voters answered within the network's write timeout. A ticket may be
-    /// revoked all the same: ask again.
+    /// No quorum responded within the write timeout. A revocation may still take effect, so retry
+    /// it.
     #[error(
         "no majority of the voters answers; find the cause with `once status` or \
          Network::status, then try again"
     )]
     Offline,
-    /// The ticket of this node does not allow it. Nothing was done.
+    /// This node's ticket does not permit the operation. Nothing was changed.
     #[error(transparent)]
     Denied(#[from] Denied),
     /// The node was shut down.
@@ -40,33 +41,33 @@ pub enum TicketsError {
 
 debug_is_display!(TicketsError);
 
-from_no_answer!(TicketsError);
+impl_from_request_error!(TicketsError);
 
 /// A ticket that was used or revoked. See [`Network::tickets`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct TicketStatus {
-    /// Its name.
+    /// The ticket's name.
     pub name: String,
-    /// What it allows, as of its first use. `None`: it was never used.
+    /// Its scope at its first use, or `None` if it was never used.
     pub scope: Option<TicketScope>,
-    /// When it was used for the first time.
+    /// When it was first used.
     pub used_at: Option<SystemTime>,
     /// When it was revoked.
     pub revoked_at: Option<SystemTime>,
 }
 
-/// Why a voter does not accept a ticket. See [`Network::check_ticket`].
+/// Error returned by [`Network::check_ticket`].
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum TicketRefused {
-    /// It was not made with the secret and the name of this network.
+    /// The ticket was not created with this cluster's secret and name.
     #[error("{}", Refusal::WrongSecret)]
     WrongSecret,
-    /// Its time is over.
+    /// The ticket has expired.
     #[error("{}", Refusal::Expired)]
     Expired,
-    /// An operator has revoked the tickets of this name.
+    /// An operator has revoked the tickets with this name.
     #[error("the ticket {0} was revoked; make one with another name")]
     Revoked(String),
     /// This node is an observer, or a voter that has not started yet.
@@ -77,7 +78,7 @@ pub enum TicketRefused {
 debug_is_display!(TicketRefused);
 
 pub(super) fn check(links: &Links, ticket: &Ticket) -> Result<(), TicketRefused> {
-    check_shown_ticket(links, ticket).map_err(|refusal| match refusal {
+    check_presented_ticket(links, ticket).map_err(|refusal| match refusal {
         Refusal::WrongSecret => TicketRefused::WrongSecret,
         Refusal::Expired => TicketRefused::Expired,
         Refusal::Revoked { name } => TicketRefused::Revoked(name),
@@ -86,41 +87,43 @@ pub(super) fn check(links: &Links, ticket: &Ticket) -> Result<(), TicketRefused>
 }
 
 pub(super) async fn list(network: &Network) -> Result<Vec<TicketStatus>, TicketsError> {
-    let mut all = BTreeMap::new();
+    let mut by_name = BTreeMap::new();
     let mut range = Some(Range::default());
     while let Some(from) = range.take() {
         let group = tickets::group();
         let query = StateQuery::Page { group, range: from };
         let as_of = AsOf::Now;
-        let SlotsResponse { slots, next } = ask(network, Ask::Read { as_of, query }).await?;
+        let SlotsResponse { slots, next } =
+            request(network, RequestBody::Read { as_of, query }).await?;
         for (slot, record) in slots {
-            let Some((name, is_revoked)) = tickets::ticket_of(&slot) else {
+            let Some((name, is_revoked)) = tickets::parse_slot(&slot) else {
                 continue;
             };
-            let at = UNIX_EPOCH.checked_add(Duration::from_millis(record.proposal.proposed_at_ms));
-            let ticket = all.entry(name.clone()).or_insert(TicketStatus {
+            let recorded_at =
+                UNIX_EPOCH.checked_add(Duration::from_millis(record.proposal.proposed_at_ms));
+            let ticket = by_name.entry(name.clone()).or_insert(TicketStatus {
                 name,
                 scope: None,
                 used_at: None,
                 revoked_at: None,
             });
             if is_revoked {
-                ticket.revoked_at = at;
+                ticket.revoked_at = recorded_at;
             } else {
-                ticket.used_at = at;
+                ticket.used_at = recorded_at;
                 ticket.scope = TicketScope::decode(&record.proposal.value).ok();
             }
         }
         range = next;
     }
-    Ok(all.into_values().collect())
+    Ok(by_name.into_values().collect())
 }
 
 pub(super) async fn revoke(network: &Network, name: &str) -> Result<(), TicketsError> {
     TicketScope::run().name(name).check()?;
     let value = Vec::new();
     let op = Op::Set {
-        slot: tickets::revoked(name),
+        slot: tickets::revoked_slot(name),
         proposal: Proposal {
             id: network.proposal_id(&value),
             value: value.into(),
@@ -129,21 +132,24 @@ pub(super) async fn revoke(network: &Network, name: &str) -> Result<(), TicketsE
         name: None,
     };
     let deadline = Instant::now() + network.write_timeout();
-    let proposed = network.client().propose(tickets::group(), op, deadline);
-    let CommitResponse { .. } = answer(network, proposed).await?;
+    let request = network.client().propose(tickets::group(), op, deadline);
+    let CommitResponse { .. } = unless_shutdown(network, request).await?;
     Ok(())
 }
 
-async fn ask<R: FromResponse>(network: &Network, ask: Ask) -> Result<R, TicketsError> {
+async fn request<R: FromResponse>(
+    network: &Network,
+    request: RequestBody,
+) -> Result<R, TicketsError> {
     let deadline = Instant::now() + network.write_timeout();
-    answer(network, network.client().ask(ask, deadline)).await
+    unless_shutdown(network, network.client().request(request, deadline)).await
 }
 
-async fn answer<R: FromResponse>(
+async fn unless_shutdown<R: FromResponse>(
     network: &Network,
-    asked: impl Future<Output = Result<Response, NoAnswer>>,
+    request: impl Future<Output = Result<Response, RequestError>>,
 ) -> Result<R, TicketsError> {
-    let answer = network.down().run_until_cancelled(asked).await;
-    let response = answer.unwrap_or(Err(NoAnswer::NetworkDown))?;
+    let result = network.stop_token().run_until_cancelled(request).await;
+    let response = result.unwrap_or(Err(RequestError::NetworkDown))?;
     Ok(R::from_response(response)?)
 }

@@ -1,4 +1,4 @@
-//! How an operator ends an upgrade of the voters.
+//! The client side of rolling upgrades: querying and raising the cluster's feature level.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -6,44 +6,46 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::Network;
-use crate::engine::client::{FromResponse, NoAnswer, from_no_answer};
+use crate::engine::client::{FromResponse, RequestError, impl_from_request_error};
 use crate::engine::peer::Denied;
-use crate::engine::protocol::{Ask, Levels, MembersAsk};
-use crate::engine::state_machine::level::{FIRST, LEVEL};
+use crate::engine::protocol::{Levels, MembersRequest, RequestBody};
+use crate::engine::state_machine::level::{INITIAL, LEVEL};
 use crate::executor::{sleep, timeout};
 
-/// How long a new observer may need to meet all voters.
-const MEET_WITHIN: Duration = Duration::from_secs(2);
+/// How long a new observer may need to contact all voters.
+const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(2);
 
-const LOOK_AGAIN: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// How far the voters are upgraded.
+/// The progress of a rolling upgrade.
 ///
-/// Each release understands a level. The network has one, too: what all its voters must understand,
-/// for good. While the network has the old level, each voter can go back to the old release.
+/// Each release supports feature levels up to some maximum. The cluster's own level, which never
+/// decreases, is what all its voters must support. Until it is raised, any voter can be rolled back
+/// to the old release.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct UpgradeStatus {
-    /// The level of the network.
+    /// The cluster's feature level.
     pub level: u32,
-    /// The newest level that each voter understands, by its name. `None`: it is not linked.
+    /// The highest feature level that each voter supports, by name, or `None` if it is not
+    /// connected.
     pub voters: BTreeMap<String, Option<u32>>,
 }
 
 impl UpgradeStatus {
-    /// The voters that do not answer.
+    /// Returns the voters that are unreachable.
     pub fn missing(&self) -> Vec<&str> {
-        self.names(|level| level.is_none())
+        self.names_where(|level| level.is_none())
     }
 
-    /// The voters that run an older release than others, or than this node.
+    /// Returns the voters that run an older release than another voter or this node.
     pub fn outdated(&self) -> Vec<&str> {
         let levels = self.voters.values().flatten().copied();
         let newest = levels.fold(LEVEL, u32::max);
-        self.names(|level| level.is_some_and(|level| level < newest))
+        self.names_where(|level| level.is_some_and(|level| level < newest))
     }
 
-    /// Whether [`Network::finalize_upgrade`] would raise the level.
+    /// Returns `true` if [`Network::finalize_upgrade`] would raise the feature level.
     pub fn can_finalize(&self) -> bool {
         let is_ready = self.missing().is_empty() && self.outdated().is_empty();
         is_ready
@@ -54,33 +56,34 @@ impl UpgradeStatus {
                 .any(|level| *level > self.level)
     }
 
-    fn names(&self, is_meant: impl Fn(Option<u32>) -> bool) -> Vec<&str> {
-        let voters = self.voters.iter().filter(|(_, level)| is_meant(**level));
+    fn names_where(&self, predicate: impl Fn(Option<u32>) -> bool) -> Vec<&str> {
+        let voters = self.voters.iter().filter(|(_, level)| predicate(**level));
         voters.map(|(name, _)| name.as_str()).collect()
     }
 }
 
-/// Why an upgrade is not finalized, or how far it is cannot be told.
+/// Error returned when querying or finalizing an upgrade.
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum UpgradeError {
-    /// These voters do not answer. They could run an older release, which would stop for good.
+    /// These voters are unreachable. If they run an older release, finalizing would stop them
+    /// permanently.
     #[error(
         "these voters do not answer: {}. Start them, or replace them: see `once status`",
         .0.join(", ")
     )]
     Missing(Vec<String>),
-    /// These voters run an older release. Nothing was done.
+    /// These voters run an older release. Nothing was changed.
     #[error("these voters run an older release: {}. Upgrade them first", .0.join(", "))]
     Outdated(Vec<String>),
-    /// No leader answered in time. The upgrade may be finalized all the same: ask again, and do not
-    /// go back to an older release before you have an answer.
+    /// No leader responded in time. The upgrade may still be finalized, so retry, and do not roll
+    /// back before you have a result.
     #[error(
-        "no majority of the voters answers; try again, and keep the new release on all voters until \
-         there is an answer"
+        "no majority of the voters answers; try again, and keep the new release on all voters \
+         until there is an answer"
     )]
     Offline,
-    /// The ticket of this node does not allow it. Nothing was done.
+    /// This node's ticket does not permit the operation. Nothing was changed.
     #[error(transparent)]
     Denied(#[from] Denied),
     /// The node was shut down.
@@ -90,30 +93,35 @@ pub enum UpgradeError {
 
 debug_is_display!(UpgradeError);
 
-from_no_answer!(UpgradeError);
+impl_from_request_error!(UpgradeError);
 
 pub(super) async fn status(network: &Network) -> Result<UpgradeStatus, UpgradeError> {
-    let answer = ask(network, MembersAsk::Levels).await;
-    if answer != Err(UpgradeError::Offline) {
-        return answer;
+    let result = request(network, MembersRequest::Levels).await;
+    if result != Err(UpgradeError::Offline) {
+        return result;
     }
-    // A leader of the first release does not know the question. Then the network has this level.
-    let all_known = async {
-        while !has_met_all(network) {
-            sleep(LOOK_AGAIN).await;
+    // A leader of the first release does not understand the request. If a voter runs that release,
+    // the cluster must be at the first level.
+    let discovery = async {
+        while !has_tried_all_voters(network) {
+            sleep(POLL_INTERVAL).await;
         }
     };
-    let _ = timeout(MEET_WITHIN, all_known).await;
-    let seen = seen_from_here(network);
-    if seen.voters.values().any(|level| *level == Some(FIRST)) {
-        Ok(seen)
+    let _ = timeout(DISCOVERY_TIMEOUT, discovery).await;
+    let local_view = status_from_handshakes(network);
+    if local_view
+        .voters
+        .values()
+        .any(|level| *level == Some(INITIAL))
+    {
+        Ok(local_view)
     } else {
-        answer
+        result
     }
 }
 
-/// Each voter is linked, or it is known why not.
-fn has_met_all(network: &Network) -> bool {
+/// Returns whether every voter is connected or has a connection error.
+fn has_tried_all_voters(network: &Network) -> bool {
     let voters = network.status().voters;
     voters
         .iter()
@@ -130,39 +138,44 @@ pub(super) async fn finalize(network: &Network) -> Result<UpgradeStatus, Upgrade
         return Err(UpgradeError::Outdated(owned(status.outdated())));
     }
     if status.can_finalize() {
-        ask(network, MembersAsk::RaiseLevel).await
+        request(network, MembersRequest::RaiseLevel).await
     } else {
         Ok(status)
     }
 }
 
-async fn ask(network: &Network, ask: MembersAsk) -> Result<UpgradeStatus, UpgradeError> {
+async fn request(
+    network: &Network,
+    request: MembersRequest,
+) -> Result<UpgradeStatus, UpgradeError> {
     let deadline = Instant::now() + network.write_timeout();
-    let asked = network.client().ask(Ask::Members(ask), deadline);
-    let answer = network.down().run_until_cancelled(asked).await;
-    let levels = Levels::from_response(answer.unwrap_or(Err(NoAnswer::NetworkDown))?)?;
+    let response = network
+        .client()
+        .request(RequestBody::Members(request), deadline);
+    let result = network.stop_token().run_until_cancelled(response).await;
+    let levels = Levels::from_response(result.unwrap_or(Err(RequestError::NetworkDown))?)?;
     Ok(UpgradeStatus {
         level: levels.network,
         voters: levels.members.into_iter().collect(),
     })
 }
 
-/// What the voters have told this node when they were linked.
-fn seen_from_here(network: &Network) -> UpgradeStatus {
+/// Returns the feature levels that the voters advertised in their handshakes.
+fn status_from_handshakes(network: &Network) -> UpgradeStatus {
     let links = &network.node.links;
-    let own = links.own_member().map(|own| own.name);
+    let local_name = links.local_member().map(|local_name| local_name.name);
     let voters = links.voters().into_iter().map(|voter| {
-        let level = if own.as_ref() == Some(&voter.name) {
+        let level = if local_name.as_ref() == Some(&voter.name) {
             Some(LEVEL)
         } else {
             let peer = links.peer_named(&voter.name);
-            let member = peer.filter(|found| found.network.is_some());
-            member.map(|found| found.level)
+            let member = peer.filter(|info| info.network.is_some());
+            member.map(|info| info.level)
         };
         (voter.name, level)
     });
     UpgradeStatus {
-        level: FIRST,
+        level: INITIAL,
         voters: voters.collect(),
     }
 }

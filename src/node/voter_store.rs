@@ -1,4 +1,7 @@
-//! A voter's disk: who it is, its log, and the state that the log builds.
+//! A voter's persistent storage: its identity, its log and its state machine.
+//!
+//! Invariant: a new voter writes its identity first and a restore writes it last, so data without
+//! an identity is incomplete and is rejected.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -10,22 +13,22 @@ use tokio::time::sleep;
 use super::NetworkError;
 use crate::engine::peer::{Identity, VoterStore};
 use crate::engine::storage::{
-    Disk, DiskFolder, Log, LogConfig, LogWriter, MemoryDisk, OpenError, SmallFile, StateConfig,
+    DataDir, Disk, Log, LogConfig, LogWriter, MemoryDisk, OpenError, SmallFile, StateConfig,
     VoterState,
 };
 use crate::id::NodeId;
 
 pub(super) const IDENTITY: &str = "identity";
 
-/// Why data without an identity cannot be used.
+/// The error for a directory that has data but no identity.
 pub(super) const UNFINISHED: &str =
     "a restore into it was not finished, or files are missing; empty it, then restore again";
 
-/// How often a voter looks whether its data directory is still there, and says that it is not.
-const LOOK_EVERY: Duration = Duration::from_secs(5);
-const SAY_AGAIN: Duration = Duration::from_secs(60);
+/// How often a voter checks that its data directory still exists.
+const DIR_CHECK_INTERVAL: Duration = Duration::from_secs(5);
+const DIR_ERROR_LOG_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Whether a file is part of a voter's log or state.
+/// Returns whether a file is part of a voter's log or state.
 pub(super) fn is_data(name: &str) -> bool {
     name.starts_with("log/") || name.starts_with("state")
 }
@@ -34,8 +37,8 @@ pub(super) fn is_data(name: &str) -> bool {
 #[derive(Debug, Clone)]
 pub(super) enum DataLocation {
     Memory,
-    Folder(PathBuf),
-    /// A folder, and the changes of it before the process aborts.
+    Dir(PathBuf),
+    /// A directory, and the number of file operations after which the process aborts.
     #[cfg(feature = "testing")]
     Aborting(PathBuf, u64),
     #[cfg(any(test, feature = "testing"))]
@@ -56,24 +59,24 @@ pub(super) struct Store {
 }
 
 impl DataLocation {
-    /// The folder, for messages.
+    /// Returns the directory to name in error messages.
     fn dir(&self) -> PathBuf {
         match self {
-            Self::Folder(dir) => dir.clone(),
+            Self::Dir(dir) => dir.clone(),
             #[cfg(feature = "testing")]
             Self::Aborting(dir, _) => dir.clone(),
             _ => PathBuf::from("memory"),
         }
     }
 
-    fn disk(&self) -> Result<(Arc<dyn Disk>, LogWriter), OpenError> {
+    fn open_disk(&self) -> Result<(Arc<dyn Disk>, LogWriter), OpenError> {
         Ok(match self {
             Self::Memory => (Arc::new(MemoryDisk::default()), LogWriter::Task),
-            Self::Folder(dir) => (Arc::new(DiskFolder::open(dir)?), LogWriter::Thread),
+            Self::Dir(dir) => (Arc::new(DataDir::open(dir)?), LogWriter::Thread),
             #[cfg(feature = "testing")]
             Self::Aborting(dir, changes) => {
-                let folder = crate::engine::storage::AbortingFolder::open(dir, *changes)?;
-                (Arc::new(folder), LogWriter::Thread)
+                let disk = crate::engine::storage::AbortingDir::open(dir, *changes)?;
+                (Arc::new(disk), LogWriter::Thread)
             }
             #[cfg(any(test, feature = "testing"))]
             Self::Simulated(disk) => (Arc::new(disk.clone()), LogWriter::Task),
@@ -82,29 +85,30 @@ impl DataLocation {
 }
 
 impl Store {
-    /// Opens and verifies what is on the disk of voter `name`. On a new disk it makes an identity.
+    /// Opens and verifies the storage of voter `name`, creating an identity if the disk is empty.
     pub(super) fn open(
-        place: &DataLocation,
+        location: &DataLocation,
         VoterName { network, name }: VoterName<'_>,
         random: [u8; 8],
         config: LogConfig,
     ) -> Result<(Self, Identity), NetworkError> {
-        let dir = place.dir();
-        let failed = |error: OpenError| NetworkError::of_storage(&dir, error);
-        let (disk, executor) = place.disk().map_err(failed)?;
+        let dir = location.dir();
+        let open_error = |error: OpenError| NetworkError::from_open_error(&dir, error);
+        let (disk, log_writer) = location.open_disk().map_err(open_error)?;
         let file = SmallFile::new(disk.clone(), IDENTITY);
-        let identity = match file.read().map_err(failed)? {
-            Some(bytes) => decode(&dir, &bytes)?,
+        let identity = match file.read().map_err(open_error)? {
+            Some(bytes) => decode_identity(&dir, &bytes)?,
             None => {
                 let names = disk.list();
-                let names = names.map_err(|error| NetworkError::of_data(&dir, &error))?;
-                // A voter saves its identity first, and a restore last.
-                if names.iter().any(|found| is_data(found)) {
-                    return Err(NetworkError::of_data(&dir, &UNFINISHED));
+                let names = names.map_err(|error| NetworkError::invalid_data(&dir, &error))?;
+                // A voter writes its identity first, so this is an unfinished restore or a partial
+                // deletion.
+                if names.iter().any(|file_name| is_data(file_name)) {
+                    return Err(NetworkError::invalid_data(&dir, &UNFINISHED));
                 }
-                let new = Identity::new(network, name, random);
-                file.replace(&new.encode()).map_err(failed)?;
-                new
+                let identity = Identity::new(network, name, random);
+                file.replace(&identity.encode()).map_err(open_error)?;
+                identity
             }
         };
         if identity.network_name != network || identity.name != name {
@@ -119,42 +123,46 @@ impl Store {
         if identity.is_removed {
             return Err(NetworkError::Removed { dir });
         }
-        let store = Self::open_disk(&dir, disk, executor, file, config)?;
+        let store = Self::open_on_disk(&dir, disk, log_writer, file, config)?;
         Ok((store, identity))
     }
 
-    /// Opens what a voter that does not run has left.
+    /// Opens the storage of a stopped voter.
     pub(super) fn open_stopped(dir: &Path) -> Result<(Self, Identity), NetworkError> {
-        let failed = |error: OpenError| NetworkError::of_storage(dir, error);
-        let none = || NetworkError::of_data(dir, &"there is no voter's data in it; check the path");
-        // To open a folder creates it.
+        let open_error = |error: OpenError| NetworkError::from_open_error(dir, error);
+        let no_data =
+            || NetworkError::invalid_data(dir, &"there is no voter's data in it; check the path");
+        // Check first, because opening a missing directory would create it.
         if !dir.join(IDENTITY).exists() {
-            return Err(none());
+            return Err(no_data());
         }
-        let (disk, executor) = DataLocation::Folder(dir.into()).disk().map_err(failed)?;
+        let (disk, log_writer) = DataLocation::Dir(dir.into())
+            .open_disk()
+            .map_err(open_error)?;
         let file = SmallFile::new(disk.clone(), IDENTITY);
-        let identity = decode(dir, &file.read().map_err(failed)?.ok_or_else(none)?)?;
-        let store = Self::open_disk(dir, disk, executor, file, LogConfig::default())?;
+        let identity =
+            decode_identity(dir, &file.read().map_err(open_error)?.ok_or_else(no_data)?)?;
+        let store = Self::open_on_disk(dir, disk, log_writer, file, LogConfig::default())?;
         Ok((store, identity))
     }
 
-    fn open_disk(
+    fn open_on_disk(
         dir: &Path,
         disk: Arc<dyn Disk>,
-        executor: LogWriter,
+        log_writer: LogWriter,
         identity: SmallFile,
         config: LogConfig,
     ) -> Result<Self, NetworkError> {
-        let failed = |error: OpenError| NetworkError::of_storage(dir, error);
-        let log = Log::open(disk.clone(), config, executor).map_err(failed)?;
+        let open_error = |error: OpenError| NetworkError::from_open_error(dir, error);
+        let log = Log::open(disk.clone(), config, log_writer).map_err(open_error)?;
         let state =
-            VoterState::open(&disk, StateConfig::default(), log.purged()).map_err(failed)?;
+            VoterState::open(&disk, StateConfig::default(), log.purged()).map_err(open_error)?;
         let applied = state.applied();
-        let applied = applied.map_err(|error| NetworkError::of_data(dir, &error))?;
-        if applied.at.is_some() && log.synced() == 0 {
+        let applied = applied.map_err(|error| NetworkError::invalid_data(dir, &error))?;
+        if applied.at.is_some() && log.synced_sequence() == 0 {
             let reason = "there is a state and no log: files are missing; restore the whole \
                           directory, or empty it and start as a new voter";
-            return Err(NetworkError::of_data(dir, &reason));
+            return Err(NetworkError::invalid_data(dir, &reason));
         }
         Ok(Self {
             log,
@@ -164,8 +172,8 @@ impl Store {
         })
     }
 
-    /// Releases all files, also if others still hold this store. Another node can use the disk
-    /// then.
+    /// Closes all files, even if this store is still referenced, so that another node can open the
+    /// disk.
     pub(super) async fn close(&self) {
         self.log.close().await;
         self.state.close();
@@ -173,22 +181,22 @@ impl Store {
     }
 }
 
-fn decode(dir: &Path, identity: &[u8]) -> Result<Identity, NetworkError> {
+fn decode_identity(dir: &Path, identity: &[u8]) -> Result<Identity, NetworkError> {
     let identity = Identity::decode(identity);
-    identity.map_err(|error| NetworkError::of_data(dir, &error))
+    identity.map_err(|error| NetworkError::invalid_data(dir, &error))
 }
 
 impl VoterStore for Store {
     fn synced(&self) -> u64 {
-        self.log.synced()
+        self.log.synced_sequence()
     }
 
     fn peer_synced(&self, peer: NodeId) -> u64 {
         self.log.peers().get(&peer).copied().unwrap_or(0)
     }
 
-    fn note_peer(&self, peer: NodeId, synced: u64) {
-        self.log.note_peer(peer, synced);
+    fn record_peer_synced(&self, peer: NodeId, synced: u64) {
+        self.log.record_peer_sequence(peer, synced);
     }
 
     fn save_identity(&self, identity: &Identity) -> io::Result<()> {
@@ -202,13 +210,13 @@ impl VoterStore for Store {
     }
 }
 
-/// Notices when somebody deletes or moves the data directory of a voter that runs. Its files stay open
-/// and whole, so nothing else shows it. But the next start would find nothing.
-pub(super) async fn watch(dir: PathBuf) {
+/// Logs an error if a running voter's data directory is deleted or moved. Its open files keep
+/// working, so the loss would otherwise go unnoticed until the next start.
+pub(super) async fn run_data_dir_check(dir: PathBuf) {
     loop {
-        sleep(LOOK_EVERY).await;
+        sleep(DIR_CHECK_INTERVAL).await;
         let file = dir.join(IDENTITY);
-        // A disk that hangs keeps no other task waiting.
+        // Use the blocking pool, so that a hung disk does not stall other tasks.
         let exists = tokio::task::spawn_blocking(move || file.try_exists());
         if let Ok(Ok(false)) = exists.await {
             tracing::error!(
@@ -216,7 +224,7 @@ pub(super) async fn watch(dir: PathBuf) {
                 "the data directory was deleted or moved: do not stop this voter, since only this \
                  process still has its data; run `once backup` now, then replace the voter"
             );
-            sleep(SAY_AGAIN).await;
+            sleep(DIR_ERROR_LOG_INTERVAL).await;
         }
     }
 }

@@ -1,30 +1,30 @@
-//! What all clones of one handle share: the decoded value, and the way to the cell.
+//! The state that all clones of a `Once` share: the subscription and the lazily decoded value.
 
 use std::sync::{Arc, OnceLock};
 
 use serde::de::DeserializeOwned;
 
 use crate::codec::{DecodeError, decode_value};
-use crate::engine::client::{NoAnswer, View};
-use crate::engine::state_machine::{CellName, Place, Record, SlotKey};
+use crate::engine::client::{RequestError, View};
+use crate::engine::state_machine::{CellName, Record, SlotKey, WatchKey};
 use crate::id::{GroupId, StoreId};
 use crate::node::Network;
 
 use super::config::OnceConfig;
 use super::slot::{SlotOwner, SlotWriter, catch_up};
 use super::when::When;
-use crate::subscription::PlaceHandle;
+use crate::subscription::Subscription;
 
-/// The typed side of a group.
+/// A typed cache over a cell's untyped view.
 ///
-/// Invariant: a value is stored in `value` only from a committed record, at most once; `decoded`
-/// says that this was tried, and why it failed if it did.
+/// Invariant: `value` is set at most once, and only from a committed record. `decoded` records that
+/// decoding was attempted, and its error if it failed.
 pub(super) struct Cell<T> {
-    /// First, so that a read touches as little memory as possible.
+    /// Declared first so that a read touches as little memory as possible.
     value: OnceLock<T>,
     decoded: OnceLock<Result<(), DecodeError>>,
     decode: fn(&[u8]) -> Result<T, DecodeError>,
-    hold: Arc<PlaceHandle>,
+    subscription: Arc<Subscription>,
     pub(super) when: When,
     config: OnceConfig,
 }
@@ -37,20 +37,24 @@ impl<T> Cell<T> {
         let type_name = config.type_name_of::<T>();
         let group = GroupId::of_once(store_id, type_name);
         let name = CellName::new(store_id.clone(), type_name);
-        let hold = Arc::new(PlaceHandle::named(network, Place::of_group(group), name));
+        let subscription = Arc::new(Subscription::named(
+            network,
+            WatchKey::for_group(group),
+            name,
+        ));
         Self {
             value: OnceLock::new(),
             decoded: OnceLock::new(),
             decode: decode_value::<T>,
-            when: When::new(hold.view().clone(), hold.clone()),
-            hold,
+            when: When::new(subscription.view().clone(), subscription.clone()),
+            subscription,
             config,
         }
     }
 
     pub(super) fn writer(&self) -> SlotWriter<'_> {
         SlotWriter {
-            hold: &self.hold,
+            subscription: &self.subscription,
             slot: SlotKey::new(),
             config: &self.config,
             owner: SlotOwner::Cell,
@@ -58,18 +62,18 @@ impl<T> Cell<T> {
     }
 
     pub(super) fn network(&self) -> &Network {
-        self.hold.network()
+        self.subscription.network()
     }
 
     pub(super) fn view(&self) -> &View {
-        self.hold.view()
+        self.subscription.view()
     }
 
     pub(super) fn group(&self) -> GroupId {
-        self.hold.group()
+        self.subscription.group()
     }
 
-    /// The value, if it is decided, known here, and a `T`.
+    /// Returns the value if this node has the decision and it decodes as a `T`.
     #[inline]
     pub(super) fn get(&self) -> Option<&T> {
         match self.value.get() {
@@ -88,24 +92,24 @@ impl<T> Cell<T> {
         self.outcome()?.ok()
     }
 
-    /// The decided value, or why it is none; `None` while nothing is known to be decided.
+    /// Returns the decided value or its decode error, or `None` if this node has seen no decision.
     ///
-    /// It asks the view too, and so never lags behind what the view has told others: a version
-    /// that was waited for, a reply.
+    /// Falls back to the view, so the result never lags behind a version or reply that the caller
+    /// has already observed.
     pub(super) fn outcome(&self) -> Option<Result<&T, &DecodeError>> {
         if let Some(value) = self.value.get() {
             return Some(Ok(value));
         }
-        Some(self.decide(self.view().record()?))
+        Some(self.decode_once(self.view().record()?))
     }
 
-    /// Takes in the decided record: decodes it, once.
-    pub(super) fn decide(&self, record: &Record) -> Result<&T, &DecodeError> {
+    /// Decodes the decided record on the first call, and returns the cached result afterwards.
+    pub(super) fn decode_once(&self, record: &Record) -> Result<&T, &DecodeError> {
         let bytes = &record.proposal.value;
         let decoded = self.decoded.get_or_init(|| {
             match (self.decode)(bytes) {
                 Ok(value) => {
-                    // Empty until now: only this closure sets it, and it runs once.
+                    // Cannot fail: only this closure sets the value, and it runs once.
                     let _ = self.value.set(value);
                     Ok(())
                 }
@@ -123,21 +127,21 @@ impl<T> Cell<T> {
         }
     }
 
-    /// Waits until something is decided and known here.
-    pub(super) async fn decided(&self) -> Result<&T, &DecodeError> {
-        self.decide(self.view().decided().await)
+    /// Waits until this node has the decision, and decodes it.
+    pub(super) async fn wait_for_value(&self) -> Result<&T, &DecodeError> {
+        self.decode_once(self.view().wait_for_record().await)
     }
 
-    /// Everything that was committed before the call is known here after it.
-    pub(super) async fn catch_up(&self) -> Result<(), NoAnswer> {
-        catch_up(&self.hold).await
+    /// Brings the view up to date with everything that was committed before the call.
+    pub(super) async fn catch_up(&self) -> Result<(), RequestError> {
+        catch_up(&self.subscription).await
     }
 
-    /// The result of `work`, unless the network goes down before there is one.
-    pub(super) async fn unless_down<O>(
+    /// Runs `future` to completion, or fails if the node shuts down first.
+    pub(super) async fn unless_shutdown<O>(
         &self,
-        work: impl Future<Output = O>,
-    ) -> Result<O, NoAnswer> {
-        self.hold.unless_down(work).await
+        future: impl Future<Output = O>,
+    ) -> Result<O, RequestError> {
+        self.subscription.unless_down(future).await
     }
 }

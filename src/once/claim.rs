@@ -1,16 +1,19 @@
-//! A claim: a proposal that learns whether it won.
+//! Claims: proposals that report whether they won.
+//!
+//! A proposal's ID is its idempotency key. Invariant: every retry of a `Pending` on the same slot
+//! sends the same ID and the same bytes.
 
 use std::fmt;
 use std::sync::Arc;
 
-use crate::engine::state_machine::{CellName, Op, Place, Proposal};
+use crate::engine::state_machine::{CellName, Op, Proposal, WatchKey};
 use crate::id::{ProposalId, Version};
 
-/// The answer to a [`claim`](crate::Once::claim).
+/// The result of a [`claim`](crate::Once::claim).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Claim<T> {
-    /// This claim decided the cell, at this version. Only one claim of a cell gets this answer. A
-    /// retry of that claim gets the same version again.
+    /// This claim decided the cell at this version. At most one claim of a cell wins, and a retry
+    /// of that claim returns the same version.
     Won(Version),
     /// Another proposal decided the cell.
     #[non_exhaustive]
@@ -19,18 +22,18 @@ pub enum Claim<T> {
         winner: T,
         /// The version at which the cell was decided.
         version: Version,
-        /// The value of your claim. You get it back.
+        /// The value that this claim proposed, returned to the caller.
         offered: T,
     },
 }
 
 impl<T> Claim<T> {
-    /// This claim decided the cell.
+    /// Returns `true` if this claim decided the cell.
     pub fn is_won(&self) -> bool {
         matches!(self, Self::Won(_))
     }
 
-    /// The version at which the cell was decided, by this claim or another one.
+    /// Returns the version at which the cell was decided, whether or not this claim won.
     pub fn version(&self) -> Version {
         match self {
             Self::Won(version) | Self::Lost { version, .. } => *version,
@@ -38,29 +41,28 @@ impl<T> Claim<T> {
     }
 }
 
-/// A value for [`claim`](crate::Once::claim), with the id of its proposal.
+/// A value to [`claim`](crate::Once::claim) with, and the proposal ID that makes retries
+/// idempotent.
 ///
-/// `claim(value)` makes a `Pending` by itself. If the cluster does not answer in time, you get the
-/// `Pending` back in [`ClaimError::Offline`](crate::ClaimError::Offline). Claim the same cell with
-/// this `Pending` again: it is **the same proposal**. If the proposal has won, you get
-/// [`Claim::Won`] with the original version. If you take the value out with
-/// [`into_value`](Self::into_value) and claim with the value, you make a new proposal. The new
-/// proposal loses to the old one.
+/// `claim(value)` creates a `Pending` implicitly, and returns it in
+/// [`ClaimError::Offline`](crate::ClaimError::Offline) if the claim times out. Claiming the same
+/// cell with that `Pending` retries **the same proposal**: if it has won, the result is
+/// [`Claim::Won`] with the original version. In contrast, claiming with the result of
+/// [`into_value`](Self::into_value) makes a new proposal, which loses to the old one.
 ///
-/// A `Pending` belongs to one cell, or to one slot of a map. For any other cell it makes a new
-/// proposal.
+/// A `Pending` is bound to one cell or one slot of a map. On any other, it makes a new proposal.
 ///
-/// You cannot clone or serialize a `Pending`. It ends with its process.
+/// A `Pending` cannot be cloned or serialized, so it does not outlive its process.
 ///
 /// ```no_run
 /// use raft_once::{Claim, ClaimError, Once, Pending};
 ///
-/// /// Asks until there is an answer.
+/// /// Retries until the claim has a result.
 /// async fn claim(cell: &Once<String>, name: String) -> Option<Claim<String>> {
 ///     let mut pending = Pending::from(name);
 ///     loop {
 ///         match cell.claim(pending).await {
-///             Ok(answer) => return Some(answer),
+///             Ok(claim) => return Some(claim),
 ///             Err(ClaimError::Offline(same)) => pending = same,
 ///             Err(_) => return None,
 ///         }
@@ -69,25 +71,25 @@ impl<T> Claim<T> {
 /// ```
 pub struct Pending<T> {
     value: T,
-    offer: Option<Arc<Offer>>,
+    bound: Option<Arc<BoundProposal>>,
 }
 
-/// A value as it was offered to a place. It keeps the bytes: all retries of a proposal carry the
-/// same ones, whatever `Serialize` would make of the value the next time.
-pub(crate) struct Offer {
-    place: Place,
+/// A proposal bound to one slot. It keeps the encoded value so that all retries send identical
+/// bytes, even if `Serialize` is not deterministic.
+pub(crate) struct BoundProposal {
+    key: WatchKey,
     proposal: Proposal,
 }
 
-impl Offer {
+impl BoundProposal {
     pub(crate) fn id(&self) -> ProposalId {
         self.proposal.id
     }
 
-    /// `name`: what the cell is called, for operators.
+    /// Builds the write operation. `name` labels the cell for operators.
     pub(crate) fn op(&self, name: Option<Box<CellName>>) -> Op {
         Op::Set {
-            slot: self.place.slot.clone(),
+            slot: self.key.slot.clone(),
             proposal: self.proposal.clone(),
             name,
         }
@@ -95,49 +97,50 @@ impl Offer {
 }
 
 impl<T> Pending<T> {
-    /// The value to claim with.
+    /// Returns a reference to the value.
     pub fn value(&self) -> &T {
         &self.value
     }
 
-    /// Takes the value out and forgets the proposal. Claiming with the value is a new proposal.
+    /// Returns the value and discards the proposal ID. Claiming with the value makes a new
+    /// proposal.
     pub fn into_value(self) -> T {
         self.value
     }
 
-    /// The offer of this value to a place: the one made before, if it was made to that place, else
-    /// one made by `new`.
-    pub(crate) fn offer_to<E>(
+    /// Returns the existing proposal if it is bound to `key`. Otherwise creates one with
+    /// `new_proposal` and binds it.
+    pub(crate) fn bind_to<E>(
         &mut self,
-        place: &Place,
-        new: impl FnOnce(&T) -> Result<Proposal, E>,
-    ) -> Result<Arc<Offer>, E> {
-        let known = self.offer.as_ref();
-        if let Some(offer) = known.filter(|offer| offer.place == *place) {
-            return Ok(offer.clone());
+        key: &WatchKey,
+        new_proposal: impl FnOnce(&T) -> Result<Proposal, E>,
+    ) -> Result<Arc<BoundProposal>, E> {
+        let existing = self.bound.as_ref();
+        if let Some(bound) = existing.filter(|bound| bound.key == *key) {
+            return Ok(bound.clone());
         }
-        let proposal = new(&self.value)?;
-        let offer = Arc::new(Offer {
-            place: place.clone(),
+        let proposal = new_proposal(&self.value)?;
+        let bound = Arc::new(BoundProposal {
+            key: key.clone(),
             proposal,
         });
-        self.offer = Some(offer.clone());
-        Ok(offer)
+        self.bound = Some(bound.clone());
+        Ok(bound)
     }
 }
 
-/// A value that was not offered yet.
+/// Wraps a value that has not been proposed yet.
 impl<T> From<T> for Pending<T> {
     fn from(value: T) -> Self {
-        Self { value, offer: None }
+        Self { value, bound: None }
     }
 }
 
-/// Shows which cell it is bound to, never the value.
+/// Shows the cell that it is bound to, but never the value.
 impl<T> fmt::Debug for Pending<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let group = self.offer.as_ref().map(|offer| offer.place.group);
-        let id = self.offer.as_ref().map(|offer| offer.id());
+        let group = self.bound.as_ref().map(|bound| bound.key.group);
+        let id = self.bound.as_ref().map(|bound| bound.id());
         f.debug_struct("Pending")
             .field("group", &group)
             .field("proposal", &id)
@@ -152,7 +155,7 @@ mod tests {
     use super::*;
     use crate::id::{GroupId, NodeId};
 
-    fn numbered(n: u8) -> impl FnOnce(&u8) -> Result<Proposal, Infallible> {
+    fn proposal_with_id(n: u8) -> impl FnOnce(&u8) -> Result<Proposal, Infallible> {
         move |value| {
             let id = ProposalId::new([n; 16], NodeId::from_u64(1), [0; 16], &[*value]);
             Ok(Proposal {
@@ -163,54 +166,70 @@ mod tests {
         }
     }
 
-    fn place(n: u8, slot: &[u8]) -> Place {
-        Place::new(GroupId::from_bytes([n; 32]), slot.to_vec())
+    fn watch_key(n: u8, slot: &[u8]) -> WatchKey {
+        WatchKey::new(GroupId::from_bytes([n; 32]), slot.to_vec())
     }
 
     #[test]
-    fn a_retry_on_the_same_cell_is_the_same_proposal() {
+    fn retry_on_same_cell_reuses_proposal() {
         let mut pending = Pending::from(7);
-        let first = pending.offer_to(&place(1, &[]), numbered(1)).unwrap();
-        let again = pending.offer_to(&place(1, &[]), numbered(2)).unwrap();
-        assert_eq!(first.proposal, again.proposal);
-        assert_eq!(again.op(None), first.op(None));
+        let first = pending
+            .bind_to(&watch_key(1, &[]), proposal_with_id(1))
+            .unwrap();
+        let retry = pending
+            .bind_to(&watch_key(1, &[]), proposal_with_id(2))
+            .unwrap();
+        assert_eq!(first.proposal, retry.proposal);
+        assert_eq!(retry.op(None), first.op(None));
     }
 
     #[test]
-    fn on_another_cell_it_is_a_new_proposal_bound_to_that_one() {
+    fn retry_on_other_cell_binds_new_proposal() {
         let mut pending = Pending::from(7);
-        let first = pending.offer_to(&place(1, &[]), numbered(1)).unwrap();
-        let other = pending.offer_to(&place(2, &[]), numbered(2)).unwrap();
+        let first = pending
+            .bind_to(&watch_key(1, &[]), proposal_with_id(1))
+            .unwrap();
+        let other = pending
+            .bind_to(&watch_key(2, &[]), proposal_with_id(2))
+            .unwrap();
         assert_ne!(first.id(), other.id());
-        assert_eq!(other.place, place(2, &[]));
-        // Back at the first cell it does not claim what the first proposal may have won.
-        let back = pending.offer_to(&place(1, &[]), numbered(3)).unwrap();
-        assert_ne!(first.id(), back.id());
+        assert_eq!(other.key, watch_key(2, &[]));
+        // Returning to the first cell must not inherit a win of the first proposal.
+        let rebound = pending
+            .bind_to(&watch_key(1, &[]), proposal_with_id(3))
+            .unwrap();
+        assert_ne!(first.id(), rebound.id());
     }
 
     #[test]
-    fn in_another_slot_it_is_a_new_proposal() {
+    fn retry_on_other_slot_makes_new_proposal() {
         let mut pending = Pending::from(7);
-        let first = pending.offer_to(&place(1, &[1]), numbered(1)).unwrap();
-        let other = pending.offer_to(&place(1, &[2]), numbered(2)).unwrap();
+        let first = pending
+            .bind_to(&watch_key(1, &[1]), proposal_with_id(1))
+            .unwrap();
+        let other = pending
+            .bind_to(&watch_key(1, &[2]), proposal_with_id(2))
+            .unwrap();
         assert_ne!(first.id(), other.id());
-        assert_eq!(other.place.slot, [2]);
+        assert_eq!(other.key.slot, [2]);
     }
 
     #[test]
-    fn a_value_that_cannot_be_encoded_leaves_it_unbound() {
+    fn encode_error_leaves_pending_unbound() {
         let mut pending = Pending::from(7);
-        let refused = pending.offer_to(&place(1, &[]), |_| Err("too large"));
-        assert_eq!(refused.err(), Some("too large"));
-        assert!(pending.offer.is_none());
+        let result = pending.bind_to(&watch_key(1, &[]), |_| Err("too large"));
+        assert_eq!(result.err(), Some("too large"));
+        assert!(pending.bound.is_none());
         assert_eq!(pending.into_value(), 7);
     }
 
     #[test]
-    fn the_value_is_not_shown() {
+    fn debug_omits_value() {
         let mut pending = Pending::from(77);
         assert!(!format!("{pending:?}").contains("77"));
-        pending.offer_to(&place(1, &[]), numbered(1)).unwrap();
+        pending
+            .bind_to(&watch_key(1, &[]), proposal_with_id(1))
+            .unwrap();
         assert!(format!("{pending:?}").contains("01010101"));
     }
 }

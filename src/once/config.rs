@@ -1,11 +1,11 @@
-//! Settings of one cell.
+//! Per-handle configuration of cells and maps.
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::codec::{EncodeError, Encoding, VALUE_BYTES_CAP, encode_readable_value};
 
-/// Settings of one cell, for [`Once::writer_with_config`] and [`Once::reader_with_config`].
+/// Configuration of a cell, for [`Once::writer_with_config`] and [`Once::reader_with_config`].
 ///
 /// ```
 /// use raft_once::{Network, Once, OnceConfig};
@@ -42,15 +42,15 @@ impl Default for OnceConfig {
 }
 
 impl OnceConfig {
-    /// The default settings.
+    /// Creates the default configuration.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// A fixed name for the value type, such as `"orders.Seed.v1"`.
+    /// Sets a stable name for the value type, such as `"orders.Seed.v1"`.
     ///
-    /// A cell belongs to its store id **and** to the name of its value type. By default the
-    /// compiler gives that name. It contains the module path, and can change with the compiler.
+    /// A cell is identified by its store ID **and** the name of its value type. The default is
+    /// [`std::any::type_name`], which contains the module path and can change with the compiler.
     ///
     /// # The hazard of the default
     ///
@@ -60,8 +60,8 @@ impl OnceConfig {
     /// empty cell**. In a rolling upgrade, old and new processes then decide two cells: **two
     /// values, two winners, and no error.**
     ///
-    /// So set a name for every cell that outlives one build of your program. Do it in the first
-    /// release: a name that you add later opens a new cell, too.
+    /// Set a name for every cell that outlives one build of your program. Do so in the first
+    /// release, because adding a name later also opens a new cell.
     ///
     /// </div>
     ///
@@ -107,21 +107,20 @@ impl OnceConfig {
         self
     }
 
-    /// The most bytes that a value offered through this handle may take when encoded: 1 MiB
-    /// unless set, and never more (a greater limit counts as 1 MiB).
+    /// Sets the maximum encoded size of values written through this handle. The default is 1 MiB,
+    /// which also caps `bytes`.
     ///
-    /// A larger one is refused with
-    /// [`EncodeError::TooLarge`](crate::EncodeError::TooLarge) before anything is sent. It limits
-    /// writers only: a reader takes whatever was committed. Every voter keeps the value for ever,
-    /// and every node that opens the cell holds it in memory: for more than a few kilobytes, store
-    /// a digest and an address instead.
+    /// A larger value is rejected with [`EncodeError::TooLarge`](crate::EncodeError::TooLarge)
+    /// before anything is sent. The limit does not apply to reads. Every voter stores the value
+    /// permanently, and every node that opens the cell keeps it in memory, so for more than a few
+    /// kilobytes, store a digest and an address instead.
     #[must_use]
     pub fn value_bytes_max(mut self, bytes: usize) -> Self {
         self.value_bytes_max = bytes.min(VALUE_BYTES_CAP);
         self
     }
 
-    /// Encodes a value to be written, and checks that it reads back.
+    /// Encodes a value and checks that it can be decoded again.
     pub(crate) fn encode<T: Serialize + DeserializeOwned>(
         &self,
         value: &T,
@@ -129,7 +128,7 @@ impl OnceConfig {
         encode_readable_value(value, self.encoding, self.value_bytes_max)
     }
 
-    /// What a type is called in the identity of a cell or map.
+    /// Returns the name of `T` that is hashed into the group ID of a cell or map.
     pub(crate) fn type_name_of<T>(&self) -> &str {
         let type_name = self.type_name.as_deref();
         type_name.unwrap_or_else(|| std::any::type_name::<T>())
@@ -141,7 +140,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_default_identity_is_that_of_the_reference() {
+    fn default_group_id_matches_reference() {
         let store_id = crate::StoreId::from("cell-0");
         let group = crate::GroupId::of_once(store_id, OnceConfig::new().type_name_of::<u64>());
         assert_eq!(
@@ -151,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn a_type_name_makes_two_types_one_cell_and_two_names_two() {
+    fn explicit_type_name_overrides_compiler_name() {
         let named = OnceConfig::new().type_name("v1");
         assert_eq!(named.type_name_of::<u64>(), named.type_name_of::<u32>());
         let default = OnceConfig::new();
@@ -159,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn a_limit_never_exceeds_the_cap() {
+    fn value_size_limit_is_capped() {
         assert_eq!(OnceConfig::new().value_bytes_max, VALUE_BYTES_CAP);
         let config = OnceConfig::new().value_bytes_max(usize::MAX);
         assert_eq!(config.value_bytes_max, VALUE_BYTES_CAP);

@@ -1,4 +1,4 @@
-//! The decided cells of a network, whatever their types are.
+//! Paginated listing of a cluster's decided cells, regardless of their types.
 
 use std::collections::VecDeque;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -8,50 +8,53 @@ use tokio::time::Instant;
 
 use super::ReadError;
 use crate::engine::client::{CellsResponse, FromResponse};
-use crate::engine::protocol::{AsOf, PlaceState, StateQuery};
-use crate::engine::state_machine::{CellName, NamedCell, Place};
+use crate::engine::protocol::{AsOf, KeyState, StateQuery};
+use crate::engine::state_machine::{CellName, NamedCell, WatchKey};
 use crate::id::{GroupId, NodeId, StoreId, Version};
 use crate::node::Network;
-use crate::subscription::stream_of;
+use crate::subscription::impl_stream;
 
-/// A cell that is decided: see [`DecidedCells`].
+/// The metadata of a decided cell, as yielded by [`DecidedCells`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct DecidedCell {
-    /// Its store id. One that is longer than 256 bytes stands here by its digits.
+    /// The store ID. An ID longer than 256 bytes is shown as hex digits: see
+    /// [`id_of`](Self::id_of).
     pub id: String,
-    /// The type of its value, as Rust names it.
+    /// The name of the value type.
     pub type_name: String,
-    /// Its group ID, which belongs to this store ID and type alone.
+    /// The group ID, which is unique to this store ID and type.
     pub group: GroupId,
-    /// The size of its value.
+    /// The size of the encoded value in bytes.
     pub bytes: u64,
-    /// Whose value has won.
+    /// The node whose proposal won.
     pub proposer: NodeId,
-    /// When that was offered, by the clock of the proposer.
+    /// When the value was proposed, by the proposer's wall clock.
     pub proposed_at: SystemTime,
-    /// When it was decided, as a number that grows.
+    /// The version at which the cell was decided.
     pub version: Version,
 }
 
-/// A stream of the decided cells of a network.
+/// A stream of a cluster's decided cells.
 ///
-/// After [`ReadError::Offline`] it goes on where it was. After any other error it ends.
+/// After [`ReadError::Offline`], polling again resumes at the same position. Any other error ends
+/// the stream.
 pub struct DecidedCells(BoxStream<'static, Result<DecidedCell, ReadError>>);
 
-stream_of!(DecidedCells: Result<DecidedCell, ReadError>);
+impl_stream!(DecidedCells: Result<DecidedCell, ReadError>);
 
 struct CellPages {
     network: Network,
     prefix: String,
     page: VecDeque<NamedCell>,
-    /// Where the next page begins, if there is one.
-    next: Option<Vec<u8>>,
+    /// The cursor of the next page, or `None` after the last page.
+    cursor: Option<Vec<u8>>,
 }
 
 impl DecidedCells {
-    /// All decided cells whose store id begins so, by id and type: with `""` all of the network.
-    /// There may be millions, so they come page by page. Keys of maps are not among them.
+    /// Lists the decided cells whose store ID starts with `prefix`, ordered by ID and type. An
+    /// empty prefix matches all cells. There may be millions, so they are fetched page by page. Map
+    /// entries are not included.
     ///
     /// ```
     /// use raft_once::{DecidedCells, Network, Once};
@@ -71,7 +74,7 @@ impl DecidedCells {
         let prefix = prefix.into();
         let pages = CellPages {
             network: network.clone(),
-            next: Some(prefix.clone().into_bytes()),
+            cursor: Some(prefix.clone().into_bytes()),
             prefix,
             page: VecDeque::new(),
         };
@@ -87,11 +90,14 @@ impl DecidedCells {
     }
 }
 
-async fn ask<R: FromResponse>(network: &Network, query: StateQuery) -> Result<R, ReadError> {
+async fn read_linearizable<R: FromResponse>(
+    network: &Network,
+    query: StateQuery,
+) -> Result<R, ReadError> {
     let deadline = Instant::now() + network.write_timeout();
-    let answer = network.client().read(AsOf::Now, query, deadline);
-    let answer = network.down().run_until_cancelled(answer).await;
-    Ok(R::from_response(answer.ok_or(ReadError::NetworkDown)??)?)
+    let request = network.client().read(AsOf::Now, query, deadline);
+    let response = network.stop_token().run_until_cancelled(request).await;
+    Ok(R::from_response(response.ok_or(ReadError::NetworkDown)??)?)
 }
 
 impl CellPages {
@@ -101,24 +107,24 @@ impl CellPages {
                 let has_prefix = cell.name.store().starts_with(&self.prefix);
                 return Ok(has_prefix.then(|| cell.into()));
             }
-            let Some(from) = self.next.clone() else {
+            let Some(from) = self.cursor.clone() else {
                 return Ok(None);
             };
             let CellsResponse { cells, next } =
-                ask(&self.network, StateQuery::Cells { from }).await?;
+                read_linearizable(&self.network, StateQuery::Cells { from }).await?;
             self.page = cells.into();
-            self.next = next;
+            self.cursor = next;
         }
     }
 }
 
 impl DecidedCell {
-    /// The [`id`](Self::id) of the cells with this store id.
+    /// Returns the [`id`](Self::id) under which cells with this store ID are listed.
     pub fn id_of(store: &StoreId) -> String {
         CellName::recorded_id(store)
     }
 
-    /// The value as it is stored, for programs that do not have its type.
+    /// Fetches the encoded value, for programs that do not have its type.
     ///
     /// # Errors
     ///
@@ -126,12 +132,12 @@ impl DecidedCell {
     ///
     /// # Cancel safety
     ///
-    /// Cancel safe: this only reads.
+    /// This method is cancel safe because it only reads.
     pub async fn encoded_value(&self, network: &Network) -> Result<Vec<u8>, ReadError> {
-        let query = StateQuery::Place(Place::of_group(self.group));
-        let standing: PlaceState = ask(network, query).await?;
-        // A decided cell stays decided.
-        let record = standing.record.ok_or(ReadError::Offline)?;
+        let query = StateQuery::Key(WatchKey::for_group(self.group));
+        let state: KeyState = read_linearizable(network, query).await?;
+        // Decisions are permanent, so a linearizable read must find the record.
+        let record = state.record.ok_or(ReadError::Offline)?;
         Ok(record.proposal.value.to_vec())
     }
 }

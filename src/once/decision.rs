@@ -1,11 +1,11 @@
-//! Who decided a cell, and when.
+//! Metadata of a decision: which node won, and when.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use crate::engine::state_machine::Record;
 use crate::id::{NodeId, Version};
 
-/// What is known of a decided cell besides its value: see [`Once::decision`].
+/// The metadata of a decided cell, returned by [`Once::decision`].
 ///
 /// [`Once::decision`]: crate::Once::decision
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -13,12 +13,12 @@ use crate::id::{NodeId, Version};
 pub struct Decision {
     /// The node whose proposal won.
     pub winner: NodeId,
-    /// Its name, if it is a voter.
+    /// The winner's name, if it is a voter.
     pub winner_name: Option<String>,
-    /// Where in the cell's history the proposal won. Greater versions belong to ignored writes.
+    /// The version at which the proposal won. Greater versions belong to ignored writes.
     pub version: Version,
-    /// The winner's wall clock when it made the proposal. Information only: clocks of different
-    /// nodes differ and jump, and nothing in this library depends on them.
+    /// When the value was proposed, by the winner's wall clock. Informational only: wall clocks
+    /// skew and jump, and no guarantee of a cell depends on them.
     pub proposed_at: SystemTime,
     /// The size of the encoded value, in bytes.
     pub value_bytes: usize,
@@ -31,7 +31,7 @@ impl Decision {
             winner: record.proposer(),
             winner_name,
             version: record.version,
-            // A clock so wrong that the platform cannot express it carries no information.
+            // A timestamp that overflows `SystemTime` is meaningless, so fall back to the epoch.
             proposed_at: UNIX_EPOCH.checked_add(since_epoch).unwrap_or(UNIX_EPOCH),
             value_bytes: record.proposal.value.len(),
         }

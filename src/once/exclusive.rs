@@ -1,8 +1,9 @@
-//! `get_or_init_exclusive` for a cell or one slot of a map: one initializer at a time in the cluster.
+//! `get_or_init_exclusive` for a cell or one slot of a map: one initializer at a time in the
+//! cluster.
 //!
-//! One caller per node competes for a lease that is named after the slot. The holder confirms with a
-//! quorum that the slot is empty, and runs its initializer. The lease is released only after
-//! the value is committed, so the next holder finds it. The slot's guarantees do not depend on the
+//! One caller per node competes for a lease that is named after the slot. The holder confirms with
+//! a quorum that the slot is empty, and runs its initializer. The lease is released only after the
+//! value is committed, so the next holder finds it. The slot's guarantees do not depend on the
 //! lease: if it expires early, a second initializer runs, but still only one value wins.
 
 use std::sync::Arc;
@@ -14,12 +15,12 @@ use tokio::sync::{MutexGuard, oneshot};
 
 use super::error::{BoxError, ExclusiveError};
 use super::slot::{self, SlotWriter};
-use crate::engine::client::NoAnswer;
-use crate::engine::state_machine::{Op, Place, Record};
+use crate::engine::client::RequestError;
+use crate::engine::state_machine::{Op, Record, WatchKey};
 use crate::executor::sleep;
 use crate::lease::{Lease, LeaseError, Leases};
 use crate::node::Network;
-use crate::subscription::PlaceHandle;
+use crate::subscription::Subscription;
 
 /// The namespace of the leases. All releases must agree on it, and on [`lease_name`].
 const NAMESPACE: &str = "raft-once.init";
@@ -29,9 +30,9 @@ const RETRY_BACKOFF: Duration = Duration::from_millis(50);
 /// How often a waiting caller checks whether the voters still admit its node.
 const REFUSAL_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-fn lease_name(place: &Place) -> String {
+fn lease_name(key: &WatchKey) -> String {
     let mut hasher = blake3::Hasher::new();
-    hasher.update(place.group.as_bytes()).update(&place.slot);
+    hasher.update(key.group.as_bytes()).update(&key.slot);
     hasher.finalize().to_hex()[..32].into()
 }
 
@@ -48,37 +49,37 @@ where
     F: FnOnce() -> Fut,
     Fut: Future<Output = Result<T, E>>,
 {
-    let hold = writer.hold;
-    let view = hold.view();
-    view.looked().await;
+    let subscription = writer.subscription;
+    let view = subscription.view();
+    view.load().await;
     if let Some(record) = view.record() {
         return Ok(record.clone());
     }
-    let decided_or = |error| view.record().cloned().ok_or(error);
-    let (_one_at_a_time, lease) = tokio::select! {
+    let decision_or = |error| view.record().cloned().ok_or(error);
+    let (_guards, lease) = tokio::select! {
         biased;
-        record = view.decided() => return Ok(record.clone()),
-        turn = take_turn(hold) => match turn {
-            Ok(turn) if view.record().is_none() => turn,
+        record = view.wait_for_record() => return Ok(record.clone()),
+        result = acquire_exclusive(subscription) => match result {
+            Ok(acquired) if view.record().is_none() => acquired,
             // Any error will do, because the slot is decided.
-            Ok(_) => return decided_or(ExclusiveError::Interrupted),
-            Err(error) => return decided_or(error),
+            Ok(_) => return decision_or(ExclusiveError::Interrupted),
+            Err(error) => return decision_or(error),
         },
-        reason = until_refused(hold.network()) => return Err(ExclusiveError::Refused(reason)),
+        reason = wait_for_refusal(subscription.network()) => return Err(ExclusiveError::Refused(reason)),
     };
     let value = tokio::select! {
         biased;
-        () = lease.lost() => return decided_or(if hold.is_down() {
+        () = lease.lost() => return decision_or(if subscription.is_down() {
             ExclusiveError::NetworkDown
         } else {
             ExclusiveError::Interrupted
         }),
         result = async { init().await } => match result {
             Ok(value) => value,
-            Err(error) => return decided_or(ExclusiveError::Init(error.into())),
+            Err(error) => return decision_or(ExclusiveError::Init(error.into())),
         },
     };
-    let op = match writer.propose(&value) {
+    let op = match writer.new_proposal(&value) {
         Ok(proposal) => Op::Set {
             slot: writer.slot.clone(),
             proposal,
@@ -88,9 +89,9 @@ where
     };
     // The initializer has had its effects, so a cancellation must no longer lose the value.
     let (tx, rx) = oneshot::channel();
-    let background = hold.clone();
-    hold.network().spawn_awaited(async move {
-        let _ = tx.send(commit(&background, op).await);
+    let owned_subscription = subscription.clone();
+    subscription.network().spawn_graceful(async move {
+        let _ = tx.send(commit(&owned_subscription, op).await);
         drop(lease);
     });
     match rx.await {
@@ -98,21 +99,23 @@ where
             writer.after_decision(Some(&record), record.version);
             Ok(record)
         }
-        Ok(Err(error)) => decided_or(error.into()),
-        Err(_) => decided_or(ExclusiveError::NetworkDown),
+        Ok(Err(error)) => decision_or(error.into()),
+        Err(_) => decision_or(ExclusiveError::NetworkDown),
     }
 }
 
 /// Waits until this caller alone may initialize the slot, and brings its view up to date.
-async fn take_turn<T>(
-    hold: &PlaceHandle,
+async fn acquire_exclusive<T>(
+    subscription: &Subscription,
 ) -> Result<([MutexGuard<'_, ()>; 2], Lease), ExclusiveError<T>> {
-    let network = hold.network();
-    let contending = hold.unless_down(hold.view().contending.lock()).await?;
+    let network = subscription.network();
+    let contending = subscription
+        .unless_down(subscription.view().contending.lock())
+        .await?;
     let leases = Leases::new(network, NAMESPACE);
-    let name = lease_name(&hold.view().place);
+    let name = lease_name(&subscription.view().key);
     loop {
-        // This logs what the node is waiting for.
+        // `ready` logs what the node is waiting for.
         if !network.ready().await {
             return Err(ExclusiveError::NetworkDown);
         }
@@ -123,11 +126,13 @@ async fn take_turn<T>(
             Err(LeaseError::NetworkDown) => return Err(ExclusiveError::NetworkDown),
             Err(other) => return Err(ExclusiveError::Refused(other.to_string())),
         };
-        // Only now, so that plain `get_or_init` never waits for another node's lease.
-        let initializing = hold.unless_down(hold.view().initializing.lock()).await?;
-        match slot::catch_up(hold).await {
+        // Locked after the lease, so that plain `get_or_init` never waits for another node's lease.
+        let initializing = subscription
+            .unless_down(subscription.view().initializing.lock())
+            .await?;
+        match slot::catch_up(subscription).await {
             Ok(()) if lease.is_held() => return Ok(([initializing, contending], lease)),
-            Ok(()) | Err(NoAnswer::Offline) => {}
+            Ok(()) | Err(RequestError::Offline) => {}
             Err(error) => return Err(error.into()),
         }
     }
@@ -135,7 +140,7 @@ async fn take_turn<T>(
 
 /// Why a value was not committed.
 enum CommitError {
-    Request(NoAnswer),
+    Request(RequestError),
     Refused(String),
 }
 
@@ -150,13 +155,13 @@ impl<T> From<CommitError> for ExclusiveError<T> {
 
 /// Proposes `op` until the slot is decided. This continues after the lease has expired, because the
 /// value may still win.
-async fn commit(hold: &PlaceHandle, op: Op) -> Result<Arc<Record>, CommitError> {
+async fn commit(subscription: &Subscription, op: Op) -> Result<Arc<Record>, CommitError> {
     let retry = async {
         loop {
-            let result = slot::commit(hold, op.clone()).await;
-            match (hold.view().record(), result) {
+            let result = slot::commit(subscription, op.clone()).await;
+            match (subscription.view().record(), result) {
                 (Some(record), _) => return Ok(record.clone()),
-                (None, Ok(_) | Err(NoAnswer::Offline)) => sleep(RETRY_BACKOFF).await,
+                (None, Ok(_) | Err(RequestError::Offline)) => sleep(RETRY_BACKOFF).await,
                 (None, Err(error)) => return Err(CommitError::Request(error)),
             }
         }
@@ -164,16 +169,16 @@ async fn commit(hold: &PlaceHandle, op: Op) -> Result<Arc<Record>, CommitError> 
     tokio::select! {
         biased;
         result = retry => result,
-        reason = until_refused(hold.network()) => Err(CommitError::Refused(reason)),
+        reason = wait_for_refusal(subscription.network()) => Err(CommitError::Refused(reason)),
     }
 }
 
-/// Resolves when most voters reject this node permanently, and returns why.
-async fn until_refused(network: &Network) -> String {
+/// Waits until a quorum of voters rejects this node permanently, and returns the reason.
+async fn wait_for_refusal(network: &Network) -> String {
     loop {
         sleep(REFUSAL_POLL_INTERVAL).await;
-        if let Some(reason) = network.refusal().await {
-            // That text assumes a ticket, whereas the status also covers a wrong secret.
+        if let Some(reason) = network.wait_for_admission().await {
+            // `reason` assumes a ticket, whereas the status also covers a wrong secret.
             let has_secret = network.client().has_secret();
             return if has_secret {
                 network.status().reason()
@@ -191,9 +196,9 @@ mod tests {
 
     #[test]
     fn lease_name_is_pinned() {
-        let place = Place::new(GroupId::from_bytes([7; 32]), b"key".into());
+        let key = WatchKey::new(GroupId::from_bytes([7; 32]), b"key".into());
         assert_eq!(
-            (NAMESPACE, &*lease_name(&place)),
+            (NAMESPACE, &*lease_name(&key)),
             ("raft-once.init", "da8afd4f63a5cb45a226d32592768c1a")
         );
     }

@@ -1,4 +1,4 @@
-//! The handle on a cell.
+//! `Once`, the public handle to a write-once cell.
 
 use std::convert::Infallible;
 use std::fmt;
@@ -19,14 +19,14 @@ use super::error::{BoxError, ClaimError, Error, ExclusiveError, InitError, ReadE
 use super::when::When;
 use super::{OnceReader, READER, WRITER, exclusive, init};
 
-/// A cell that can be written only once, shared by all nodes of a network.
+/// A write-once cell that is shared by all nodes of a cluster.
 ///
-/// It is to a cluster what `tokio::sync::OnceCell` is to a process. The first value that is
-/// committed stays, for good, through crashes, restarts and partitions. All handles with the same
-/// id and the same value type are one cell, wherever on the network you open them.
+/// It is to a cluster what `tokio::sync::OnceCell` is to a process. The first committed value is
+/// permanent and survives crashes, restarts and partitions. Handles with the same ID and value type
+/// refer to the same cell, on whichever node they are opened.
 ///
-/// A `Once` is a handle: clones are cheap and share one decoded value. It keeps its node running,
-/// even if you drop the [`Network`]. The node follows the cell, so reads never touch the network.
+/// A `Once` is cheap to clone, and clones share one decoded value. It keeps its node running even
+/// if the [`Network`] is dropped. The node subscribes to the cell, so reads are local.
 ///
 /// ```
 /// use raft_once::{Network, Once};
@@ -48,10 +48,10 @@ use super::{OnceReader, READER, WRITER, exclusive, init};
 /// # Blocking
 ///
 /// On a voter, the first synchronous read of a cell ([`read`](Self::read), [`get`](Self::get),
-/// [`get_ref`](Self::get_ref), [`is_some`](Self::is_some), [`version`](Self::version), ...) may have
-/// to load the cell from disk. It blocks the calling thread for that one lookup. If the disk takes
-/// more than a second, the read behaves as if the cell were empty, and later reads do not wait
-/// until the disk responds again.
+/// [`get_ref`](Self::get_ref), [`is_some`](Self::is_some), [`version`](Self::version), ...) may
+/// have to load the cell from disk. It blocks the calling thread for that one lookup. If the disk
+/// takes more than a second, the read behaves as if the cell were empty, and later reads do not
+/// wait until the disk responds again.
 ///
 /// A read never waits for the disk on an observer, once the value is known, or while the cell is
 /// [online](When::online). To keep an async runtime responsive, first await
@@ -60,33 +60,33 @@ use super::{OnceReader, READER, WRITER, exclusive, init};
 ///
 /// # Values that this node cannot decode
 ///
-/// Somebody may have written the cell with another type: with the same
-/// [`type_name`](OnceConfig::type_name), or before the type changed. The cell is decided all the
-/// same, and [`is_some`](Self::is_some) is true. [`wait`](Self::wait),
+/// The cell may have been written with another type, either under the same
+/// [`type_name`](OnceConfig::type_name) or before the type changed. It is still decided, and
+/// [`is_some`](Self::is_some) is true. [`wait`](Self::wait),
 /// [`read_linearizable`](Self::read_linearizable), [`claim`](Self::claim) and
 /// [`get_or_init`](Self::get_or_init) return a [`DecodeError`](crate::DecodeError).
-/// [`read`](Self::read), [`get`](Self::get) and [`get_ref`](Self::get_ref) return `None`, and the
-/// log has one warning.
+/// [`read`](Self::read), [`get`](Self::get) and [`get_ref`](Self::get_ref) return `None`, and one
+/// warning is logged.
 pub struct Once<T, const IS_WRITER: bool = WRITER> {
     pub(super) cell: Arc<Cell<T>>,
 }
 
-/// Opening a cell to write. All of these return at once: the node connects in the background, see
-/// [`When::online`].
+/// Opening a cell for writing. These constructors return immediately while the node connects in the
+/// background: see [`When::online`].
 impl<T> Once<T, WRITER>
 where
     T: Serialize + DeserializeOwned + Send + Sync + 'static,
 {
-    /// Opens a cell to read and write.
+    /// Opens a cell for reading and writing.
     ///
-    /// The cell's identity is `store_id` and the name that the compiler gives to `T`. Two builds
-    /// may name a type differently, and then **open two cells**. So set a
-    /// [`type_name`](OnceConfig::type_name) for a cell that outlives one build of your program.
+    /// The cell is identified by `store_id` and the compiler's name for `T`. Two builds that name
+    /// the type differently **open two cells**, so set a [`type_name`](OnceConfig::type_name) for
+    /// any cell that outlives one build of your program.
     pub fn writer(network: &Network, store_id: impl Into<StoreId>) -> Self {
         Self::writer_with_config(network, store_id, OnceConfig::new())
     }
 
-    /// Opens a cell to read and write, with settings.
+    /// Opens a cell for reading and writing with the given configuration.
     pub fn writer_with_config(
         network: &Network,
         store_id: impl Into<StoreId>,
@@ -95,12 +95,13 @@ where
         Self::open(network, store_id.into(), config)
     }
 
-    /// The same as [`writer`](Self::writer).
+    /// Opens a cell for reading and writing. Alias for [`writer`](Self::writer).
     pub fn new(network: &Network, store_id: impl Into<StoreId>) -> Self {
         Self::writer(network, store_id)
     }
 
-    /// The same as [`writer_with_config`](Self::writer_with_config).
+    /// Opens a cell with the given configuration. Alias for
+    /// [`writer_with_config`](Self::writer_with_config).
     pub fn new_with_config(
         network: &Network,
         store_id: impl Into<StoreId>,
@@ -110,18 +111,18 @@ where
     }
 }
 
-/// Opening a cell to read. Both kinds of handle have these, so that you can write
-/// `Once::<T>::reader(..)`.
+/// Opening a cell for reading. These are defined on both kinds of handle, so that
+/// `Once::<T>::reader(...)` compiles.
 impl<T, const IS_WRITER: bool> Once<T, IS_WRITER>
 where
     T: Serialize + DeserializeOwned + Send + Sync + 'static,
 {
-    /// Opens a cell to read.
+    /// Opens a cell for reading.
     pub fn reader(network: &Network, store_id: impl Into<StoreId>) -> OnceReader<T> {
         OnceReader::<T>::reader_with_config(network, store_id, OnceConfig::new())
     }
 
-    /// Opens a cell to read, with settings.
+    /// Opens a cell for reading with the given configuration.
     pub fn reader_with_config(
         network: &Network,
         store_id: impl Into<StoreId>,
@@ -137,13 +138,13 @@ where
     }
 }
 
-/// Reading, on both kinds of handle. What is not `async` never touches the network and works in
-/// any state, also after shutdown.
+/// Reading. The synchronous methods send no messages and work in any state, even after shutdown.
 impl<T, const IS_WRITER: bool> Once<T, IS_WRITER> {
-    /// The cell's value, if this node knows it.
+    /// Returns a clone of the value, or `None` if this node does not have it.
     ///
-    /// `Some` is final: every node reads this value, now and for ever. `None` may be stale: another
-    /// node may have decided the cell. [`read_linearizable`](Self::read_linearizable) asks.
+    /// `Some` is final: no node ever reads a different value. `None` may be stale, because another
+    /// node may have decided the cell; use [`read_linearizable`](Self::read_linearizable) to rule
+    /// that out.
     ///
     /// On a voter, the first read [can block](Self#blocking) the thread for up to a second.
     pub fn read(&self) -> Option<T>
@@ -162,7 +163,7 @@ impl<T, const IS_WRITER: bool> Once<T, IS_WRITER> {
         self.read()
     }
 
-    /// Borrows the cell's value, if this node knows it.
+    /// Returns a reference to the value, or `None` if this node does not have it.
     ///
     /// Once the handle has the value, this is one atomic load and takes no lock. The first read
     /// decodes the value, and on a voter [can block](Self#blocking) the thread for up to a second.
@@ -171,62 +172,66 @@ impl<T, const IS_WRITER: bool> Once<T, IS_WRITER> {
         self.cell.get()
     }
 
-    /// Whether this node knows no value.
+    /// Returns `true` if this node has seen no value. The result may be stale.
     pub fn is_empty(&self) -> bool {
         !self.is_some()
     }
 
-    /// The same as [`is_empty`](Self::is_empty).
+    /// Returns `true` if this node has seen no value. Alias for [`is_empty`](Self::is_empty).
     pub fn is_none(&self) -> bool {
         self.is_empty()
     }
 
-    /// Whether this node knows that the cell has a value, even one that it cannot decode.
+    /// Returns `true` if this node has seen a value, even one that it cannot decode.
     pub fn is_some(&self) -> bool {
         self.cell.view().record().is_some()
     }
 
-    /// The highest version of the cell that this node has seen. It never goes back.
+    /// Returns the highest version of the cell that this node has seen. It never decreases.
     pub fn version(&self) -> Version {
         self.cell.view().version()
     }
 
-    /// Futures for what happens to the cell.
+    /// Returns a [`When`] for waiting on this cell's events.
     pub fn when(&self) -> &When {
         &self.cell.when
     }
 
-    /// The identity of this cell: all handles on one cell have the same, on all nodes.
+    /// Returns the cell's group ID, which is identical for all its handles on all nodes.
     pub fn group_id(&self) -> GroupId {
         self.cell.group()
     }
 
-    /// Who decided the cell, when, and at which version, if this node knows it.
+    /// Returns which node decided the cell, when, and at which version, or `None` if this node has
+    /// seen no decision.
     pub fn decision(&self) -> Option<Decision> {
         let record = self.cell.view().record()?;
         let name = self.cell.network().name_of(record.proposer());
         Some(Decision::new(record, name))
     }
 
-    /// Waits until the cell has a value, however long that takes.
+    /// Waits until the cell has a value, and returns a reference to it.
     ///
-    /// Waiting costs no message: the voters send the value when it is decided. While this node is
-    /// offline it waits on.
+    /// There is no polling: the voters push the value when it is decided. There is no timeout
+    /// either, so the call keeps waiting while this node is offline.
     ///
     /// # Errors
     ///
-    /// [`ReadError::Decode`] if the value is not a `T`, [`ReadError::NetworkDown`] if the network
-    /// is shut down before this node knows a value. Never [`ReadError::Offline`].
+    /// Returns [`ReadError::Decode`] if the value is not a `T`, and [`ReadError::NetworkDown`] if
+    /// the node shuts down before it has a value. Never returns [`ReadError::Offline`].
     ///
     /// # Cancel safety
     ///
-    /// Cancel safe: dropping the future changes nothing.
+    /// This method is cancel safe.
     pub async fn wait(&self) -> Result<&T, ReadError> {
-        let outcome = self.cell.unless_down(self.cell.decided()).await?;
+        let outcome = self
+            .cell
+            .unless_shutdown(self.cell.wait_for_value())
+            .await?;
         outcome.map_err(|error| ReadError::Decode(error.clone()))
     }
 
-    /// The same as [`wait`](Self::wait), with a clone of the value.
+    /// Waits like [`wait`](Self::wait), and returns a clone of the value.
     pub async fn await_value(&self) -> Result<T, ReadError>
     where
         T: Clone,
@@ -234,28 +239,29 @@ impl<T, const IS_WRITER: bool> Once<T, IS_WRITER> {
         self.wait().await.cloned()
     }
 
-    /// The cell's value as of now: `None` means that no write had been acknowledged anywhere
-    /// before this call.
+    /// Performs a linearizable read. `None` means that no write was acknowledged on any node before
+    /// this call.
     ///
-    /// If this node knows the value, it returns at once. Else the leader confirms with a majority
-    /// of the voters that nothing newer is committed.
+    /// Returns immediately if this node has the value. Otherwise the leader confirms with a quorum
+    /// that nothing newer is committed.
     ///
     /// # Errors
     ///
-    /// [`ReadError::Offline`] if no majority answered within the network's write timeout,
-    /// [`ReadError::Decode`] if the value is not a `T`, [`ReadError::NetworkDown`] after shutdown.
+    /// Returns [`ReadError::Offline`] if no quorum responds within the write timeout,
+    /// [`ReadError::Decode`] if the value is not a `T`, and [`ReadError::NetworkDown`] after
+    /// shutdown.
     ///
     /// # Cancel safety
     ///
-    /// Cancel safe: dropping the future changes nothing.
+    /// This method is cancel safe.
     pub async fn read_linearizable(&self) -> Result<Option<T>, ReadError>
     where
         T: Clone,
     {
-        self.cell.view().looked().await;
+        self.cell.view().load().await;
         if self.cell.outcome().is_none() {
             let caught_up = self.cell.catch_up().await;
-            // The value may have come meanwhile.
+            // The value may have arrived although the request failed.
             if self.cell.outcome().is_none() {
                 caught_up?;
             }
@@ -271,11 +277,12 @@ impl<T> Once<T, WRITER>
 where
     T: Serialize + DeserializeOwned,
 {
-    /// Offers a value. The first committed value stays for good; the cell ignores all later ones.
+    /// Proposes a value. The first committed value is permanent, and the cell ignores all later
+    /// ones.
     ///
-    /// Returns the version at which the write was committed, **also if the cell ignored it**. To
-    /// learn whether your value won, use [`claim`](Self::claim). When this returns,
-    /// [`read`](Once::read) on any handle of this node sees the cell's value.
+    /// Returns the version at which the write was committed, **even if the cell ignored it**. To
+    /// learn whether your value won, use [`claim`](Self::claim). After this returns,
+    /// [`read`](Once::read) sees the cell's value through every handle on this node.
     ///
     /// ```
     /// # use raft_once::{Network, Once};
@@ -295,29 +302,28 @@ where
     ///
     /// # Errors
     ///
-    /// [`Error::Offline`] if no majority confirmed the write within the network's write timeout:
-    /// you get the value back, and it may still win. [`Error::Encoding`] if the value cannot be
-    /// encoded or is too large: you get it back. [`Error::NetworkDown`] after shutdown.
+    /// Returns [`Error::Offline`] if no quorum confirms the write within the write timeout; the
+    /// write may still win. Returns [`Error::Encoding`] if the value cannot be encoded or is too
+    /// large. Both contain the value. Returns [`Error::NetworkDown`] after shutdown.
     ///
     /// # Cancel safety
     ///
-    /// A dropped write may still be committed, and win. Nothing else is left half done.
+    /// If the future is dropped, the write may still commit and win. No other state is affected.
     pub async fn write(&self, value: T) -> Result<Version, Error<T>> {
         self.cell.writer().write(value).await
     }
 
-    /// The same as [`write`](Self::write).
+    /// Proposes a value. Alias for [`write`](Self::write).
     pub async fn set(&self, value: T) -> Result<Version, Error<T>> {
         self.write(value).await
     }
 
-    /// Offers a value and says whether it won. One claim of a cell gets [`Claim::Won`]; all others
-    /// get [`Claim::Lost`] with the winner's value.
+    /// Proposes a value and reports whether it won. At most one claim of a cell returns
+    /// [`Claim::Won`]; the others return [`Claim::Lost`] with the winning value.
     ///
-    /// If you retry the [`Pending`] of a claim that won, you get `Won` again. A claim without an
-    /// answer may have won, too: retry its `Pending` to learn that. A process that claims again
-    /// after a restart makes a new claim, which loses to its old one: compare the winner's value
-    /// with your own name.
+    /// A claim that times out may still have won. Retry its [`Pending`] to find out, which returns
+    /// `Won` if it did. A process that claims again after a restart makes a new claim, which loses
+    /// to its earlier one; to recognize that case, compare the winning value with your own name.
     ///
     /// ```
     /// # use raft_once::{Claim, Network, Once};
@@ -338,28 +344,30 @@ where
     ///
     /// # Errors
     ///
-    /// [`ClaimError::Offline`] if no majority confirmed the claim within the network's write
-    /// timeout: you get a [`Pending`] to claim with again. [`ClaimError::Encoding`] returns the
-    /// value. [`ClaimError::Decode`] if the winner's value is not a `T`.
+    /// Returns [`ClaimError::Offline`], with a [`Pending`] to retry, if no quorum confirms the
+    /// claim within the write timeout. Returns [`ClaimError::Encoding`] with the value if it cannot
+    /// be encoded, [`ClaimError::Decode`] if the winning value is not a `T`, and
     /// [`ClaimError::NetworkDown`] after shutdown.
     ///
     /// # Cancel safety
     ///
-    /// A dropped claim may still win, and nobody is told then. Nothing else is left half done.
+    /// If the future is dropped, the claim may still win, and no caller then receives `Won`. No
+    /// other state is affected.
     pub async fn claim(&self, value: impl Into<Pending<T>>) -> Result<Claim<T>, ClaimError<T>>
     where
         T: Clone,
     {
-        let decode = |record: &_| self.cell.decide(record).cloned().map_err(Clone::clone);
+        let decode = |record: &_| self.cell.decode_once(record).cloned().map_err(Clone::clone);
         self.cell.writer().claim(value.into(), decode).await
     }
 
     /// Returns the cell's value, running `init` and proposing the result if the cell is empty.
     ///
     /// A quorum confirms that the cell is empty before `init` runs, and a node runs one initializer
-    /// at a time, however many handles it has. Unlike with tokio's `OnceCell`, **several nodes may run
-    /// theirs concurrently**; all receive the winning value. If the initializer has side effects, or
-    /// the call should wait out an outage, use [`get_or_init_exclusive`](Self::get_or_init_exclusive).
+    /// at a time, however many handles it has. Unlike with tokio's `OnceCell`, **several nodes may
+    /// run theirs concurrently**; all receive the winning value. If the initializer has side
+    /// effects, or the call should wait out an outage, use
+    /// [`get_or_init_exclusive`](Self::get_or_init_exclusive).
     ///
     /// ```
     /// # use raft_once::{Network, Once};
@@ -377,13 +385,14 @@ where
     ///
     /// # Errors
     ///
-    /// [`ClaimError::Unreached`] if no majority answered whether the cell has a value: `init` did
-    /// not run. Else as [`claim`](Self::claim), with the value that `init` made.
+    /// Returns [`ClaimError::Unreached`], without running `init`, if no quorum confirms that the
+    /// cell is empty. Otherwise fails like [`claim`](Self::claim) with the value that `init`
+    /// returned.
     ///
     /// # Cancel safety
     ///
-    /// A dropped call drops the future of `init`; a value that was offered may still win. Another
-    /// waiting call goes on with its own initialiser.
+    /// Dropping the future drops the initializer, and a waiting caller runs its own. A value that
+    /// was already proposed may still win.
     ///
     /// An initializer that initializes the same cell deadlocks, as with tokio.
     pub async fn get_or_init<F, Fut>(&self, init: F) -> Result<&T, ClaimError<T>>
@@ -401,17 +410,17 @@ where
     }
 
     /// Works like [`get_or_init`](Self::get_or_init) with an initializer that can fail. After a
-    /// failure, this returns the value that another node has decided meanwhile, if it is known here.
-    /// Otherwise the cell stays empty, and another call may try.
+    /// failure, this returns the value that another node has decided meanwhile, if it is known
+    /// here. Otherwise the cell stays empty, and another call may try.
     ///
     /// # Errors
     ///
-    /// [`InitError::Init`] with the initialiser's error, or [`InitError::Claim`] with one of
-    /// [`get_or_init`](Self::get_or_init).
+    /// Returns [`InitError::Init`] with the initializer's error, or [`InitError::Claim`] with an
+    /// error of [`get_or_init`](Self::get_or_init).
     ///
     /// # Cancel safety
     ///
-    /// As [`get_or_init`](Self::get_or_init).
+    /// See [`get_or_init`](Self::get_or_init).
     pub async fn get_or_try_init<E, F, Fut>(&self, init: F) -> Result<&T, InitError<T, E>>
     where
         F: FnOnce() -> Fut,
@@ -421,7 +430,7 @@ where
             return Ok(value);
         }
         let record = init::get_or_init(self.cell.writer(), init).await?;
-        let value = self.cell.decide(&record);
+        let value = self.cell.decode_once(&record);
         value.map_err(|error| InitError::Claim(ClaimError::Decode(error.clone())))
     }
 
@@ -429,11 +438,12 @@ where
     /// cluster is running its own. These are the semantics of tokio's `OnceCell`, across machines.
     ///
     /// The first initializer to finish decides the cell, and all callers return its value. If it
-    /// panics, is cancelled or its node dies, a waiting caller runs its own: immediately, or after 15
-    /// seconds in the case of a dead node.
+    /// panics, is cancelled or its node dies, a waiting caller runs its own: immediately, or after
+    /// 15 seconds in the case of a dead node.
     ///
     /// If this node knows the value, the call returns without a message, even during an outage.
-    /// Otherwise it waits for a quorum for as long as that takes, so replicas may start in any order.
+    /// Otherwise it waits for a quorum for as long as that takes, so replicas may start in any
+    /// order.
     ///
     /// ```
     /// # use raft_once::{Network, Once};
@@ -455,17 +465,19 @@ where
     ///
     /// The initializer runs under a [lease](crate::lease). If its node cannot reach a quorum for 12
     /// seconds, its future is dropped, three seconds before another may start. An initializer can
-    /// therefore still run twice, and should be idempotent or tolerate what an earlier one has left:
+    /// therefore still run twice, and should be idempotent or tolerate what an earlier one has
+    /// left:
     ///
-    /// * A node can die, or stay partitioned for 15 seconds, after its initializer has had effects and
-    ///   before the value is committed.
-    /// * A process that is paused for longer, or an initializer that blocks its thread, continues up to
-    ///   its next `.await` while another one runs. If it finishes there, it proposes its value.
+    /// * A node can die, or stay partitioned for 15 seconds, after its initializer has had effects
+    ///   and before the value is committed.
+    /// * A process that is paused for longer, or an initializer that blocks its thread, continues
+    ///   up to its next `.await` while another one runs. If it finishes there, it proposes its
+    ///   value.
     /// * Tasks and requests that an initializer has started are not stopped with it.
     ///
     /// The cell takes one value in every case. [`write`](Self::write), [`claim`](Self::claim) and
-    /// [`get_or_init`](Self::get_or_init) do not wait for the lease. For an action that must never start
-    /// twice, use a [`task`](crate::task).
+    /// [`get_or_init`](Self::get_or_init) do not wait for the lease. For an action that must never
+    /// start twice, use a [`task`](crate::task).
     ///
     /// # Errors
     ///
@@ -473,8 +485,8 @@ where
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future drops the initializer and lets the next caller in. Once the initializer has
-    /// returned, its value is committed in the background regardless.
+    /// Dropping the future drops the initializer and lets the next caller in. Once the initializer
+    /// has returned, its value is committed in the background regardless.
     ///
     /// An initializer that initializes the same cell deadlocks, as with tokio.
     pub async fn get_or_init_exclusive<F, Fut>(&self, init: F) -> Result<&T, ExclusiveError<T>>
@@ -486,8 +498,9 @@ where
         self.get_or_try_init_exclusive(init).await
     }
 
-    /// Works like [`get_or_init_exclusive`](Self::get_or_init_exclusive) with an initializer that can
-    /// fail. Only its own caller gets the error; the cell stays empty, and a waiting caller takes over.
+    /// Works like [`get_or_init_exclusive`](Self::get_or_init_exclusive) with an initializer that
+    /// can fail. Only its own caller gets the error; the cell stays empty, and a waiting caller
+    /// takes over.
     ///
     /// `E` can be any `Error + Send + Sync`, `anyhow::Error`, `Box<dyn Error + Send + Sync>` or a
     /// string. It becomes the [`source`](std::error::Error::source) of [`ExclusiveError::Init`].
@@ -504,12 +517,12 @@ where
             return Ok(value);
         }
         let record = exclusive::get_or_init(self.cell.writer(), init).await?;
-        let value = self.cell.decide(&record);
+        let value = self.cell.decode_once(&record);
         value.map_err(|error| ExclusiveError::Decode(error.clone()))
     }
 }
 
-/// Another handle on the same cell that shares the decoded value.
+/// Returns another handle to the same cell, which shares the decoded value.
 impl<T, const IS_WRITER: bool> Clone for Once<T, IS_WRITER> {
     fn clone(&self) -> Self {
         Self {

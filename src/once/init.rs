@@ -10,9 +10,9 @@ use serde::de::DeserializeOwned;
 use super::claim::Pending;
 use super::error::InitError;
 use super::slot::{SlotWriter, catch_up};
-use crate::engine::client::NoAnswer;
+use crate::engine::client::RequestError;
 use crate::engine::state_machine::Record;
-use crate::subscription::PlaceHandle;
+use crate::subscription::Subscription;
 
 /// Returns the slot's decision, running `init` and proposing its result if there is none.
 ///
@@ -26,25 +26,25 @@ where
     F: FnOnce() -> Fut,
     Fut: Future<Output = Result<T, E>>,
 {
-    let hold = writer.hold;
-    let view = hold.view();
-    let unread = |error: NoAnswer| InitError::unread(error.into());
+    let subscription = writer.subscription;
+    let view = subscription.view();
+    let read_failed = |error: RequestError| InitError::from_read_error(error.into());
     // Taken before the first await, so that the first caller initializes first, as with tokio.
     let uncontended = view.initializing.try_lock();
-    view.looked().await;
+    view.load().await;
     // Before waiting for the lock, so that in an outage callers time out together, not in turn.
-    if let Some(record) = confirm(hold).await.map_err(unread)? {
+    if let Some(record) = read_decision(subscription).await.map_err(read_failed)? {
         return Ok(record);
     }
-    let _one_at_a_time = match uncontended {
+    let _guard = match uncontended {
         Ok(guard) => guard,
         Err(_) => {
             let guard = tokio::select! {
                 biased;
-                record = view.decided() => return Ok(record.clone()),
-                guard = hold.unless_down(view.initializing.lock()) => guard.map_err(unread)?,
+                record = view.wait_for_record() => return Ok(record.clone()),
+                guard = subscription.unless_down(view.initializing.lock()) => guard.map_err(read_failed)?,
             };
-            if let Some(record) = confirm(hold).await.map_err(unread)? {
+            if let Some(record) = read_decision(subscription).await.map_err(read_failed)? {
                 return Ok(record);
             }
             guard
@@ -52,21 +52,21 @@ where
     };
     // `init` may fail because another node was faster, with "already exists" for example. A
     // subscription reveals that without a request, across which `E` would have to be `Send`.
-    view.want();
+    view.mark_awaited();
     let value = match init().await {
         Ok(value) => value,
         Err(error) => return view.record().cloned().ok_or(InitError::Init(error)),
     };
-    let offered = writer.offer(Pending::from(value)).await;
-    Ok(offered.map_err(InitError::Claim)?.record)
+    let outcome = writer.submit(Pending::from(value)).await;
+    Ok(outcome.map_err(InitError::Claim)?.record)
 }
 
 /// Returns the slot's decision, or `None` if a quorum confirms that there is none.
-async fn confirm(hold: &PlaceHandle) -> Result<Option<Arc<Record>>, NoAnswer> {
-    let view = hold.view();
+async fn read_decision(subscription: &Subscription) -> Result<Option<Arc<Record>>, RequestError> {
+    let view = subscription.view();
     let caught_up = match view.record() {
         Some(_) => Ok(()),
-        None => catch_up(hold).await,
+        None => catch_up(subscription).await,
     };
     // The decision may have arrived although the request failed.
     match view.record() {

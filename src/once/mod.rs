@@ -1,4 +1,4 @@
-//! The typed cell that users of the library hold.
+//! The typed write-once cell.
 //!
 //! ```text
 //! Once (handle)  -> SlotWriter (slot) -> subscription -> client
@@ -33,16 +33,16 @@ pub use when::{Observed, When};
 pub(crate) use error::BoxError;
 pub(crate) use slot::{SlotOwner, SlotWriter};
 
-/// The parameter of a [`Once`] that reads and writes.
+/// Selects a read-write [`Once`].
 pub const WRITER: bool = true;
 
-/// The parameter of a [`Once`] that only reads.
+/// Selects a read-only [`Once`].
 pub const READER: bool = false;
 
-/// A handle that reads and writes.
+/// A read-write handle to a cell.
 pub type OnceWriter<T> = Once<T, WRITER>;
 
-/// A handle that only reads. It has no method that writes:
+/// A read-only handle to a cell. Writing through it does not compile:
 ///
 /// ```compile_fail,E0599
 /// # use raft_once::{Network, OnceReader};

@@ -1,4 +1,4 @@
-//! What a handle says when messages were lost, late or taken by another.
+//! Tests of cell handles with lost replies, retries and mismatched types.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,32 +12,37 @@ async fn network() -> Network {
     Network::new("once").await.expect("loopback is there")
 }
 
-/// A claim that was committed, and whose reply was lost.
+/// Commits a claim and discards the reply, as if it had been lost.
 async fn claim_without_reply(once: &Once<u64>, value: u64) -> (Pending<u64>, Version) {
     let mut pending = Pending::from(value);
-    let offer = pending
-        .offer_to(&once.cell.view().place, |value| {
-            once.cell.writer().propose(value)
+    let bound = pending
+        .bind_to(&once.cell.view().key, |value| {
+            once.cell.writer().new_proposal(value)
         })
         .expect("a number fits");
-    let reply = once.cell.writer().hold.propose(offer.op(None)).await;
+    let reply = once
+        .cell
+        .writer()
+        .subscription
+        .propose(bound.op(None))
+        .await;
     (pending, reply.expect("one voter is a majority").version)
 }
 
 #[tokio::test]
-async fn a_retried_claim_that_had_won_is_told_the_original_version() {
+async fn retry_of_winning_claim_returns_original_version() {
     let network = network().await;
     let once = Once::<u64>::writer(&network, "slot");
     let (pending, won_at) = claim_without_reply(&once, 1).await;
     once.write(2).await.unwrap();
-    // Through another handle, which has yet to learn that the cell is decided, or not.
+    // Retry through another handle, which may not have seen the decision yet.
     let other = Once::<u64>::writer(&network, "slot");
     assert_eq!(other.claim(pending).await.unwrap(), Claim::Won(won_at));
     network.shutdown().await;
 }
 
 #[tokio::test]
-async fn a_retried_claim_that_had_lost_is_told_so_again() {
+async fn retry_of_losing_claim_loses_again() {
     let network = network().await;
     let once = Once::<u64>::writer(&network, "slot");
     let won_at = once.write(2).await.unwrap();
@@ -52,7 +57,7 @@ async fn a_retried_claim_that_had_lost_is_told_so_again() {
 }
 
 #[tokio::test]
-async fn a_claim_that_won_one_cell_is_nothing_special_in_another() {
+async fn winning_claim_does_not_carry_over_to_other_cell() {
     let network = network().await;
     let first = Once::<u64>::writer(&network, "first");
     let second = Once::<u64>::writer(&network, "second");
@@ -65,17 +70,17 @@ async fn a_claim_that_won_one_cell_is_nothing_special_in_another() {
 }
 
 #[tokio::test]
-async fn the_value_taken_out_is_a_new_proposal() {
+async fn into_value_makes_new_proposal() {
     let network = network().await;
     let once = Once::<u64>::writer(&network, "slot");
     let (pending, _) = claim_without_reply(&once, 1).await;
-    let again = once.claim(pending.into_value()).await.unwrap();
-    assert!(!again.is_won());
+    let retry = once.claim(pending.into_value()).await.unwrap();
+    assert!(!retry.is_won());
     network.shutdown().await;
 }
 
 #[tokio::test]
-async fn a_handle_never_lags_behind_its_view() {
+async fn handle_never_lags_behind_view() {
     let network = network().await;
     let once = Once::<u64>::writer(&network, "slot");
     once.write(1).await.unwrap();
@@ -87,7 +92,7 @@ async fn a_handle_never_lags_behind_its_view() {
 }
 
 #[tokio::test]
-async fn a_cell_is_freed_with_its_last_handle() {
+async fn cell_is_freed_with_last_handle() {
     let network = network().await;
     let once = Once::<u64>::writer(&network, "slot");
     let clone = once.clone();
@@ -100,7 +105,7 @@ async fn a_cell_is_freed_with_its_last_handle() {
 }
 
 #[tokio::test]
-async fn a_store_id_that_was_decided_with_another_type_is_warned_of() {
+async fn status_reports_store_id_decided_with_other_type() {
     let network = network().await;
     Once::<u64>::writer(&network, "seed")
         .write(1)

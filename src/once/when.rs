@@ -1,4 +1,4 @@
-//! Waiting for something to happen to a cell.
+//! Futures for a cell's events, built on the watch channels of its view.
 
 use std::any::Any;
 use std::fmt;
@@ -8,32 +8,32 @@ use std::sync::Arc;
 use crate::engine::client::View;
 use crate::id::Version;
 
-/// How a future of [`When`] ended.
+/// The output of a [`When`] future.
 ///
-/// Not `must_use`: most callers go on in either case, and the next operation tells them that the
-/// network is down.
+/// It is not `must_use`, because most callers continue either way and their next operation reports
+/// a shutdown.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Observed {
-    /// The event has happened.
+    /// The event occurred.
     Reached,
-    /// The network was shut down before the event.
+    /// The node was shut down before the event.
     NetworkDown,
-    /// The ticket of this node does not allow it to follow the cell.
+    /// This node's ticket does not permit subscribing to the cell.
     Denied,
 }
 
 impl Observed {
-    /// The event has happened.
+    /// Returns `true` if the event occurred.
     pub fn is_reached(self) -> bool {
         self == Self::Reached
     }
 }
 
-/// Waits for events of a cell: see [`Once::when`](crate::Once::when).
+/// Waits for the events of a cell. Returned by [`Once::when`](crate::Once::when).
 ///
-/// You can make a future before its event, keep it, and move it into another task. While the future
-/// lives, the node follows the cell, even if you drop all handles. After a shutdown, every future
-/// ends.
+/// The futures are `'static`, so they can be created ahead of their event and moved into another
+/// task. Each keeps the node subscribed to the cell, even after all handles are dropped. All of
+/// them resolve when the node shuts down.
 ///
 /// ```
 /// use raft_once::{Network, Observed, Once};
@@ -57,57 +57,65 @@ impl Observed {
 /// ```
 pub struct When {
     view: Arc<View>,
-    /// What must live for the view to be kept up to date.
-    alive: Arc<dyn Any + Send + Sync>,
+    /// Keeps the subscription that updates `view` alive.
+    keep_alive: Arc<dyn Any + Send + Sync>,
 }
 
 impl When {
-    pub(crate) fn new(view: Arc<View>, alive: Arc<dyn Any + Send + Sync>) -> Self {
-        Self { view, alive }
+    pub(crate) fn new(view: Arc<View>, keep_alive: Arc<dyn Any + Send + Sync>) -> Self {
+        Self { view, keep_alive }
     }
 
-    /// Resolves when the cell is online here, at once if it is.
+    /// Waits until the cell is online on this node, resolving immediately if it already is.
     ///
-    /// A cell is *online* when this node knows everything that was committed before, and reaches a
-    /// majority of the voters (an observer: one voter). Reads also work offline. Writes wait until
-    /// the write timeout.
+    /// A cell is *online* when this node has caught up with earlier commits and can reach a quorum,
+    /// or one voter in the case of an observer. While offline, reads still work and writes wait for
+    /// up to the write timeout.
     ///
     /// # Cancel safety
     ///
-    /// Cancel safe: dropping the future changes nothing.
+    /// This method is cancel safe.
     pub fn online(&self) -> impl Future<Output = Observed> + Send + use<> {
-        self.becomes(true)
+        self.wait_for_online_state(true)
     }
 
-    /// Resolves when the cell is offline here, at once if it is. A cell that was just opened is
-    /// offline for a moment.
+    /// Waits until the cell is offline on this node, resolving immediately if it already is. A
+    /// newly opened cell is briefly offline.
     ///
     /// # Cancel safety
     ///
-    /// Cancel safe: dropping the future changes nothing.
+    /// This method is cancel safe.
     pub fn offline(&self) -> impl Future<Output = Observed> + Send + use<> {
-        self.becomes(false)
+        self.wait_for_online_state(false)
     }
 
-    fn becomes(&self, wanted: bool) -> impl Future<Output = Observed> + Send + use<> {
+    fn wait_for_online_state(
+        &self,
+        expected: bool,
+    ) -> impl Future<Output = Observed> + Send + use<> {
         let mut online = self.view.online();
-        let event = async move { online.wait_for(|is| *is == wanted).await.is_ok() };
-        let (down, alive) = (self.view.down().clone(), self.alive.clone());
-        let denied = self.denied();
+        let event = async move {
+            online
+                .wait_for(|is_online| *is_online == expected)
+                .await
+                .is_ok()
+        };
+        let (shutdown, keep_alive) = (self.view.shutdown_token().clone(), self.keep_alive.clone());
+        let denied = self.wait_for_denial();
         async move {
-            let _alive = alive;
-            // After shutdown nothing is on- or offline any more.
+            let _keep_alive = keep_alive;
+            // Shutdown takes priority, because a stopped node is neither online nor offline.
             tokio::select! {
                 biased;
-                () = down.cancelled() => Observed::NetworkDown,
-                seen = event => observed(seen),
+                () = shutdown.cancelled() => Observed::NetworkDown,
+                occurred = event => observed(occurred),
                 () = denied => Observed::Denied,
             }
         }
     }
 
-    /// Resolves if nothing is ever heard of the place.
-    fn denied(&self) -> impl Future<Output = ()> + Send + use<> {
+    /// Resolves immediately if the ticket does not permit the subscription, and otherwise never.
+    fn wait_for_denial(&self) -> impl Future<Output = ()> + Send + use<> {
         let is_denied = self.view.denied.is_some();
         async move {
             if !is_denied {
@@ -116,57 +124,63 @@ impl When {
         }
     }
 
-    /// Resolves at the next commit that this node learns of after this call: the write that decides
+    /// Waits for the next commit that this node observes after this call: the write that decides
     /// the cell, or a later write that the cell ignores.
     ///
-    /// If the cell was not online yet, the commit may be older than this call. Several commits may
-    /// count as one. Creating the future [can block](crate::Once#blocking) like a first read.
+    /// If the cell was not online yet, the commit may predate this call. Several commits may be
+    /// coalesced. Creating the future [can block](crate::Once#blocking) like a first read.
     ///
     /// # Cancel safety
     ///
-    /// Cancel safe. You can miss a commit between two such futures. So compare
-    /// [`version`](crate::Once::version), or use [`reaches`](Self::reaches).
+    /// This method is cancel safe, but a commit between two calls can be missed. To avoid that,
+    /// compare [`version`](crate::Once::version) or use [`reaches`](Self::reaches).
     pub fn updated(&self) -> impl Future<Output = Observed> + Send + use<> {
         // Load the stored version first, or an old commit would count as an update.
-        self.view.look();
-        // Subscribed here and now, so that a commit before the first poll counts.
+        self.view.load_blocking();
+        // Subscribe eagerly, so that a commit before the first poll counts.
         let mut versions = self.view.versions();
-        self.first(async move { versions.changed().await.is_ok() })
+        self.wait_for_event(async move { versions.changed().await.is_ok() })
     }
 
-    /// Resolves when this node has seen the cell at `version` or a later one, at once if it has,
-    /// also after shutdown.
+    /// Waits until this node has seen the cell at `version` or later. Resolves immediately if it
+    /// already has, even after shutdown.
     ///
     /// # Cancel safety
     ///
-    /// Cancel safe: dropping the future changes nothing.
+    /// This method is cancel safe.
     pub fn reaches(&self, version: Version) -> impl Future<Output = Observed> + Send + use<> {
         let mut versions = self.view.versions();
-        self.first(async move { versions.wait_for(|seen| *seen >= version).await.is_ok() })
+        self.wait_for_event(async move {
+            versions
+                .wait_for(|current| *current >= version)
+                .await
+                .is_ok()
+        })
     }
 
-    /// The event, unless the network goes down first; if both have happened, the event.
-    fn first<F>(&self, event: F) -> impl Future<Output = Observed> + Send + use<F>
+    /// Races `event` against shutdown. If both have happened, the event wins.
+    fn wait_for_event<F>(&self, event: F) -> impl Future<Output = Observed> + Send + use<F>
     where
         F: Future<Output = bool> + Send,
     {
-        let (down, alive) = (self.view.down().clone(), self.alive.clone());
-        let denied = self.denied();
+        let (shutdown, keep_alive) = (self.view.shutdown_token().clone(), self.keep_alive.clone());
+        let denied = self.wait_for_denial();
         async move {
-            let _alive = alive;
+            let _keep_alive = keep_alive;
             tokio::select! {
                 biased;
-                seen = event => observed(seen),
-                () = down.cancelled() => Observed::NetworkDown,
+                occurred = event => observed(occurred),
+                () = shutdown.cancelled() => Observed::NetworkDown,
                 () = denied => Observed::Denied,
             }
         }
     }
 }
 
-/// A watch channel that closed says nothing any more: its view is gone, as if shut down.
-fn observed(seen: bool) -> Observed {
-    if seen {
+/// Maps the result of waiting on a watch channel. A closed channel means that the view is gone,
+/// which counts as a shutdown.
+fn observed(occurred: bool) -> Observed {
+    if occurred {
         Observed::Reached
     } else {
         Observed::NetworkDown
@@ -176,7 +190,7 @@ fn observed(seen: bool) -> Observed {
 impl fmt::Debug for When {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("When")
-            .field("group", &self.view.place.group)
+            .field("group", &self.view.key.group)
             .field("version", &self.view.version())
             .field("online", &self.view.is_online())
             .finish_non_exhaustive()
@@ -186,19 +200,19 @@ impl fmt::Debug for When {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::engine::protocol::PlaceState;
-    use crate::engine::state_machine::Place;
+    use crate::engine::protocol::KeyState;
+    use crate::engine::state_machine::WatchKey;
     use crate::id::GroupId;
 
     fn when() -> When {
-        let place = Place::of_group(GroupId::from_bytes([1; 32]));
-        let view = View::new(place, None, None, Arc::default());
+        let key = WatchKey::for_group(GroupId::from_bytes([1; 32]));
+        let view = View::new(key, None, None, Arc::default());
         When::new(view, Arc::new(()))
     }
 
     fn observe(view: &View, version: u64) {
         let version = Version::new(version);
-        view.observe(&PlaceState {
+        view.observe(&KeyState {
             version,
             record: None,
         });
@@ -207,7 +221,7 @@ mod tests {
     fn assert_static(_: &(impl Future<Output = Observed> + Send + 'static)) {}
 
     #[tokio::test]
-    async fn futures_outlive_their_observer_and_see_what_came_before_the_first_poll() {
+    async fn futures_outlive_when_and_see_events_before_first_poll() {
         let when = when();
         let view = when.view.clone();
         let (online, offline) = (when.online(), when.offline());
@@ -224,7 +238,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn updated_wants_a_new_commit_and_reaches_takes_an_old_one() {
+    async fn updated_needs_new_commit_but_reaches_accepts_old_one() {
         let when = when();
         observe(&when.view, 4);
         let updated = tokio::spawn(when.updated());
@@ -236,11 +250,11 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn nothing_hangs_after_shutdown_and_what_was_reached_stays_so() {
+    async fn shutdown_resolves_futures_and_keeps_reached_versions() {
         let when = when();
         observe(&when.view, 4);
         let before = when.updated();
-        when.view.down().cancel();
+        when.view.shutdown_token().cancel();
         assert_eq!(before.await, Observed::NetworkDown);
         assert_eq!(when.updated().await, Observed::NetworkDown);
         assert_eq!(when.online().await, Observed::NetworkDown);

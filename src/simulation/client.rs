@@ -1,4 +1,5 @@
-//! What programs do with cells: open and drop handles, write, claim, read, wait, give up half way.
+//! The cell workload: clients open and drop handles, write, claim, read, wait, and cancel calls
+//! midway. Every call is recorded in the history.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -9,180 +10,189 @@ use rand::rngs::StdRng;
 use tokio::time::timeout;
 
 use super::handle::{Handle, is_slot, open};
-use super::records::{Followed, Held, Started};
+use super::records::{Held, StartedTask, StreamProgress};
 use crate::sync::lock;
 use crate::testing::{Call, History, OpId, Outcome};
 use crate::{Claim, ClaimError, Error, Network, Pending, ReadError};
 
-/// How often a claim that is in doubt is repeated at most.
+/// The maximum number of attempts for a claim whose outcome is indeterminate.
 const CLAIMS_MAX: u32 = 4;
 
-/// The pause between two looks for new cells, in milliseconds.
-const WATCH_MS: u64 = 200;
+/// How often `run_watcher` checks for new cells, in milliseconds.
+const WATCH_INTERVAL_MS: u64 = 200;
 
-/// The longest that a client waits for a value, in milliseconds.
-const WAIT_MS: u64 = 8_000;
+/// How long a client waits for a value, in milliseconds.
+const WAIT_TIMEOUT_MS: u64 = 8_000;
 
-/// What all clients of a run share.
+/// The state shared by all workloads of a run.
 #[derive(Default)]
-pub(super) struct Shared {
+pub(super) struct WorkloadState {
     pub(super) history: History,
-    /// The value that was offered last: each is offered once.
-    value: u64,
-    /// Handles that were opened so far.
+    /// The last proposed value. Each value is proposed only once.
+    last_value: u64,
+    /// The number of handles opened so far.
     pub(super) opened: u32,
-    /// How many cells may be used by now.
+    /// The number of cells currently in use.
     pub(super) cells: u32,
-    /// Nothing new is begun.
+    /// Whether workloads should stop starting new operations.
     pub(super) stopped: bool,
-    pub(super) given_up: u64,
-    /// By life and cell: handles that stay open for as long as the process lives.
+    pub(super) canceled_calls: u64,
+    /// Handles that stay open for the lifetime of their process, by incarnation and cell.
     pub(super) watched: BTreeMap<(u64, u32), Handle>,
-    /// By life: what a stream of the map has seen, in those that have one.
-    pub(super) followed: BTreeMap<u64, Followed>,
-    /// By number: tasks that were started.
-    pub(super) started: BTreeMap<u32, Started>,
-    pub(super) held: Held,
+    /// What each incarnation's change stream has seen, if it has one.
+    pub(super) streams: BTreeMap<u64, StreamProgress>,
+    /// The tasks that were started, by number.
+    pub(super) started: BTreeMap<u32, StartedTask>,
+    pub(super) leases: Held,
     #[cfg(feature = "jobs")]
     pub(super) ticks: super::records::Ticks,
-    /// What clients themselves have found to be wrong.
-    pub(super) wrong: Vec<String>,
+    /// Invariant violations that the workloads detected.
+    pub(super) violations: Vec<String>,
 }
 
-impl Shared {
-    /// A history is that of handles: what one knew, another need not know yet.
+impl WorkloadState {
+    /// Allocates a client ID. Each handle is a separate client in the history, because one handle
+    /// need not know what another has seen.
     pub(super) fn next_client(&mut self) -> u32 {
         self.opened += 1;
         self.opened
     }
 
     pub(super) fn next_value(&mut self) -> u64 {
-        self.value += 1;
-        self.value
+        self.last_value += 1;
+        self.last_value
     }
 }
 
-pub(super) type Board = Arc<Mutex<Shared>>;
+pub(super) type SharedState = Arc<Mutex<WorkloadState>>;
 
-pub(super) fn on(board: &Board) -> MutexGuard<'_, Shared> {
-    lock(board)
+pub(super) fn lock_state(state: &SharedState) -> MutexGuard<'_, WorkloadState> {
+    lock(state)
 }
 
-/// Opens a handle on every other cell and keeps it, as programs do that wait for a value.
-pub(super) async fn watch(board: Board, life: u64, network: Network, mut chance: StdRng) {
+/// Opens a handle on about half of the cells and keeps it open, like an application that waits for
+/// a value.
+pub(super) async fn run_watcher(
+    state: SharedState,
+    incarnation: u64,
+    network: Network,
+    mut rng: StdRng,
+) {
     let mut next = 0;
-    while !on(&board).stopped {
-        let cells = on(&board).cells;
+    while !lock_state(&state).stopped {
+        let cells = lock_state(&state).cells;
         for cell in next..cells {
-            if chance.random_bool(0.5) && !is_slot(cell) {
+            if rng.random_bool(0.5) && !is_slot(cell) {
                 let handle = open(&network, cell);
-                on(&board).watched.insert((life, cell), handle);
+                lock_state(&state)
+                    .watched
+                    .insert((incarnation, cell), handle);
             }
         }
         next = cells;
-        tokio::time::sleep(Duration::from_millis(WATCH_MS)).await;
+        tokio::time::sleep(Duration::from_millis(WATCH_INTERVAL_MS)).await;
     }
 }
 
 pub(super) struct Client {
-    /// Its handle's name in the history.
+    /// The current handle's client ID in the history.
     id: u32,
-    board: Board,
+    state: SharedState,
     network: Network,
-    chance: StdRng,
+    rng: StdRng,
     think_ms: u64,
 }
 
 impl Client {
-    pub(super) fn new(board: &Board, network: Network, chance: StdRng, think_ms: u64) -> Self {
+    pub(super) fn new(state: &SharedState, network: Network, rng: StdRng, think_ms: u64) -> Self {
         Self {
             id: 0,
-            board: board.clone(),
+            state: state.clone(),
             network,
-            chance,
+            rng,
             think_ms,
         }
     }
 
-    /// Works until the run is over or its process dies.
+    /// Issues calls until the run ends or the process dies.
     pub(super) async fn run(mut self) {
-        while !on(&self.board).stopped {
+        while !lock_state(&self.state).stopped {
             let cell = self.pick();
             let handle = open(&self.network, cell);
-            self.id = on(&self.board).next_client();
-            for _ in 0..self.chance.random_range(1..6) {
+            self.id = lock_state(&self.state).next_client();
+            for _ in 0..self.rng.random_range(1..6) {
                 self.think().await;
-                if on(&self.board).stopped {
+                if lock_state(&self.state).stopped {
                     break;
                 }
                 self.call(&handle, cell).await;
             }
-            self.look(&handle, cell).await;
+            self.read_cached(&handle, cell).await;
         }
     }
 
-    /// Mostly a cell that is new; sometimes any.
+    /// Picks a cell, usually one of the newest.
     fn pick(&mut self) -> u32 {
-        let cells = on(&self.board).cells.max(1);
+        let cells = lock_state(&self.state).cells.max(1);
         let newest = cells.saturating_sub(3);
-        if self.chance.random_bool(0.7) {
-            self.chance.random_range(newest..cells)
+        if self.rng.random_bool(0.7) {
+            self.rng.random_range(newest..cells)
         } else {
-            self.chance.random_range(0..cells)
+            self.rng.random_range(0..cells)
         }
     }
 
     async fn think(&mut self) {
-        let ms = self.chance.random_range(0..=self.think_ms);
+        let ms = self.rng.random_range(0..=self.think_ms);
         tokio::time::sleep(Duration::from_millis(ms)).await;
     }
 
-    async fn look(&self, handle: &Handle, cell: u32) {
+    async fn read_cached(&self, handle: &Handle, cell: u32) {
         let op = self.begin(cell, Call::Read);
-        let outcome = saw(handle, handle.read().await);
+        let outcome = read_outcome(handle, handle.read().await);
         self.end(op, outcome);
     }
 
     fn next_value(&self) -> u64 {
-        on(&self.board).next_value()
+        lock_state(&self.state).next_value()
     }
 
     fn begin(&self, cell: u32, call: Call) -> OpId {
-        on(&self.board).history.invoke(self.id, cell, call)
+        lock_state(&self.state).history.invoke(self.id, cell, call)
     }
 
     fn end(&self, op: OpId, outcome: Outcome) {
-        on(&self.board).history.finish(op, outcome);
+        lock_state(&self.state).history.finish(op, outcome);
     }
 
     async fn call(&mut self, handle: &Handle, cell: u32) {
-        let call = match self.chance.random_range(0..12) {
+        let call = match self.rng.random_range(0..12) {
             0..3 => Call::Write(self.next_value()),
             3..6 => Call::Claim(self.next_value()),
             6 => Call::GetOrInit(self.next_value()),
             7..9 => Call::ReadLinearizable,
             9 => Call::Wait,
-            _ => return self.look(handle, cell).await,
+            _ => return self.read_cached(handle, cell).await,
         };
         let op = self.begin(cell, call);
-        let patience = if self.chance.random_bool(0.15) {
-            Some(Duration::from_millis(self.chance.random_range(0..200)))
+        let cancel_after = if self.rng.random_bool(0.15) {
+            Some(Duration::from_millis(self.rng.random_range(0..200)))
         } else {
             None
         };
-        let asked = ask(handle, call, self.chance.random_range(1..=CLAIMS_MAX));
-        let outcome = match patience {
-            Some(patience) => timeout(patience, asked).await.unwrap_or_else(|_| {
-                on(&self.board).given_up += 1;
+        let execution = execute(handle, call, self.rng.random_range(1..=CLAIMS_MAX));
+        let outcome = match cancel_after {
+            Some(cancel_after) => timeout(cancel_after, execution).await.unwrap_or_else(|_| {
+                lock_state(&self.state).canceled_calls += 1;
                 Outcome::Unclear
             }),
-            None => asked.await,
+            None => execution.await,
         };
         self.end(op, outcome);
     }
 }
 
-async fn ask(handle: &Handle, call: Call, claims: u32) -> Outcome {
+async fn execute(handle: &Handle, call: Call, claims: u32) -> Outcome {
     match call {
         Call::Write(value) => match handle.write(value).await {
             Ok(version) => Outcome::Acknowledged { version },
@@ -199,7 +209,7 @@ async fn ask(handle: &Handle, call: Call, claims: u32) -> Outcome {
                         };
                     }
                     Ok(Claim::Lost { winner, .. }) => return Outcome::Lost { winner },
-                    Err(ClaimError::Offline(same)) => pending = same,
+                    Err(ClaimError::Offline(retry)) => pending = retry,
                     Err(ClaimError::NetworkDown) => return Outcome::Unclear,
                     Err(error) => panic!("a claim: {error}"),
                 }
@@ -207,25 +217,25 @@ async fn ask(handle: &Handle, call: Call, claims: u32) -> Outcome {
             Outcome::Unclear
         }
         Call::GetOrInit(value) => match handle.get_or_init(value).await {
-            Ok(value) => handle.saw(Some(value)),
+            Ok(value) => handle.observation(Some(value)),
             Err(ClaimError::Offline(_) | ClaimError::Unreached | ClaimError::NetworkDown) => {
                 Outcome::Unclear
             }
             Err(error) => panic!("get_or_init: {error}"),
         },
-        Call::Read => saw(handle, handle.read().await),
-        Call::ReadLinearizable => saw(handle, handle.read_linearizable().await),
-        Call::Wait => match timeout(Duration::from_millis(WAIT_MS), handle.wait()).await {
-            Ok(Ok(value)) => handle.saw(Some(value)),
+        Call::Read => read_outcome(handle, handle.read().await),
+        Call::ReadLinearizable => read_outcome(handle, handle.read_linearizable().await),
+        Call::Wait => match timeout(Duration::from_millis(WAIT_TIMEOUT_MS), handle.wait()).await {
+            Ok(Ok(value)) => handle.observation(Some(value)),
             Ok(Err(ReadError::NetworkDown)) | Err(_) => Outcome::Unclear,
             Ok(Err(error)) => panic!("a wait: {error}"),
         },
     }
 }
 
-fn saw(handle: &Handle, read: Result<Option<u64>, ReadError>) -> Outcome {
+fn read_outcome(handle: &Handle, read: Result<Option<u64>, ReadError>) -> Outcome {
     match read {
-        Ok(value) => handle.saw(value),
+        Ok(value) => handle.observation(value),
         Err(ReadError::Offline | ReadError::NetworkDown) => Outcome::Unclear,
         Err(error) => panic!("a read: {error}"),
     }

@@ -1,15 +1,16 @@
-//! What goes wrong, and when. Faults come from the network and the disks alone.
+//! Fault injection. Faults are applied from outside the nodes: to the network, disks, clocks and
+//! processes.
 
 use std::time::Duration;
 
 use rand::RngExt;
 use rand::seq::SliceRandom;
 
-use super::client::on;
-use super::world::{Instead, World, addr};
+use super::client::lock_state;
+use super::world::{Substitute, World, addr};
 
-/// What a run may do to its nodes. The weights make most of a run one in which something can be
-/// decided.
+/// The faults and their weights. Recovery is weighted heavily, so that the cluster can make
+/// progress for most of a run.
 const FAULTS: [(&str, u32); 32] = [
     ("kill", 5),
     ("power cut", 5),
@@ -47,45 +48,45 @@ const FAULTS: [(&str, u32); 32] = [
 
 impl World {
     fn pick_fault(&mut self) -> &'static str {
-        let all: u32 = FAULTS.iter().map(|(_, weight)| weight).sum();
-        let mut at = self.chance.random_range(0..all);
+        let total_weight: u32 = FAULTS.iter().map(|(_, weight)| weight).sum();
+        let mut roll = self.rng.random_range(0..total_weight);
         for (fault, weight) in FAULTS {
-            if at < weight {
+            if roll < weight {
                 return fault;
             }
-            at -= weight;
+            roll -= weight;
         }
         unreachable!("the weights were summed up");
     }
 
-    /// Lets one thing happen. Counted only if it did.
+    /// Injects one random fault, and counts it if it was applicable.
     #[expect(clippy::too_many_lines, reason = "one case after the other")]
-    pub(super) async fn fault(&mut self) -> Result<(), String> {
+    pub(super) async fn inject_fault(&mut self) -> Result<(), String> {
         let fault = self.pick_fault();
-        let n = self.chance.random_range(0..self.voters.len());
-        let is_up = self.voters[n].life.is_some();
+        let n = self.rng.random_range(0..self.voters.len());
+        let is_up = self.voters[n].incarnation.is_some();
         let happened = match fault {
             "kill" | "power cut" if is_up => {
                 self.crash(n, fault == "power cut");
                 true
             }
             "doom" if is_up => {
-                self.doom(n);
+                self.schedule_crash(n);
                 true
             }
             "power up" => self.power_up_some().await?,
             "orderly restart" if is_up => self.restart(n).await?,
             "pause" | "held disk" if is_up => {
                 self.voters[n].disk.hold_syncs();
-                // Others see no more of a paused process: what it gets and sends comes late. Its
-                // own programs go on here, so what they rely on is watched also during the pause.
+                // To its peers, a paused process is one whose messages are delayed. Its workloads
+                // keep running here, so their invariants are also checked during the pause.
                 if fault == "pause" {
                     self.net.isolate(addr(n));
                 }
                 true
             }
             "isolate" | "cut" | "cut one way" | "lost replies" => {
-                let other = (n + 1 + self.chance.random_range(0..4)) % self.voters.len();
+                let other = (n + 1 + self.rng.random_range(0..4)) % self.voters.len();
                 match fault {
                     "isolate" => self.net.isolate(addr(n)),
                     "cut" => self.net.cut(addr(n), addr(other)),
@@ -101,39 +102,39 @@ impl World {
                 true
             }
             "loss" => {
-                let per_mille = [0, 0, 10, 50, 200][self.chance.random_range(0..5)];
+                let per_mille = [0, 0, 10, 50, 200][self.rng.random_range(0..5)];
                 self.net.set_loss(per_mille);
                 per_mille > 0
             }
             "duplicates" => {
-                let per_mille = [0, 20, 100, 300][self.chance.random_range(0..4)];
+                let per_mille = [0, 20, 100, 300][self.rng.random_range(0..4)];
                 self.net.set_duplication(per_mille);
                 per_mille > 0
             }
             "delay" => {
-                let least = [0, 0, 1, 20][self.chance.random_range(0..4)];
-                let most = least + [0, 5, 60, 400][self.chance.random_range(0..4)];
-                let (least, most) = (Duration::from_millis(least), Duration::from_millis(most));
-                self.net.set_delay(least, most);
-                !most.is_zero()
+                let min = [0, 0, 1, 20][self.rng.random_range(0..4)];
+                let max = min + [0, 5, 60, 400][self.rng.random_range(0..4)];
+                let (min, max) = (Duration::from_millis(min), Duration::from_millis(max));
+                self.net.set_delay(min, max);
+                !max.is_zero()
             }
             "slow disk" => {
-                let most = [0, 3, 30, 300][self.chance.random_range(0..4)];
-                self.voters[n].disk.set_sync_ms(most / 3, most);
-                most > 0
+                let max = [0, 3, 30, 300][self.rng.random_range(0..4)];
+                self.voters[n].disk.set_sync_ms(max / 3, max);
+                max > 0
             }
             "failing disk" if is_up => {
-                let syncs = self.chance.random_range(0..20);
+                let syncs = self.rng.random_range(0..20);
                 self.voters[n].disk.fail_after_syncs(syncs);
                 true
             }
             "full disk" if is_up => {
-                let bytes = self.chance.random_range(0..10_000);
+                let bytes = self.rng.random_range(0..10_000);
                 self.voters[n].disk.run_out_of_space(bytes, 4);
                 true
             }
             "power fails at a change" if is_up => {
-                let changes = self.chance.random_range(0..400);
+                let changes = self.rng.random_range(0..400);
                 self.voters[n].disk.fail_after_changes(changes);
                 true
             }
@@ -142,23 +143,23 @@ impl World {
                 is_up
             }
             "backup" => self.back_up(n),
-            "disk away" => self.take_disk(n, Instead::Empty).await?,
-            "old disk" => self.take_disk(n, Instead::Copy).await?,
-            "disk returned" => self.return_disks().await?,
+            "disk away" => self.swap_disk(n, Substitute::Empty).await?,
+            "old disk" => self.swap_disk(n, Substitute::Copy).await?,
+            "disk returned" => self.restore_disks().await?,
             "voters set" => self.change_voters(),
             "voter replaced" => self.replace_disk(),
             "observer joins" if self.observers.len() < self.plan.observers => {
-                self.join().await?;
+                self.start_observer().await?;
                 true
             }
             "observer leaves" | "observer doomed" | "observer cut off"
                 if !self.observers.is_empty() =>
             {
-                let at = self.chance.random_range(0..self.observers.len());
+                let index = self.rng.random_range(0..self.observers.len());
                 match fault {
-                    "observer leaves" => self.leave(at),
-                    "observer doomed" => self.doom_observer(at),
-                    _ => self.net.isolate(self.observers[at].network.local_addr()),
+                    "observer leaves" => self.crash_observer(index),
+                    "observer doomed" => self.schedule_observer_crash(index),
+                    _ => self.net.isolate(self.observers[index].network.local_addr()),
                 }
                 true
             }
@@ -172,53 +173,57 @@ impl World {
     }
 
     async fn power_up_some(&mut self) -> Result<bool, String> {
-        let down = |n: &usize| self.voters[*n].life.is_none();
+        let down = |n: &usize| self.voters[*n].incarnation.is_none();
         let down: Vec<usize> = (0..self.voters.len()).filter(down).collect();
         for n in &down {
-            if self.chance.random_bool(0.7) {
+            if self.rng.random_bool(0.7) {
                 self.power_up(*n).await?;
             }
         }
         Ok(!down.is_empty())
     }
 
-    /// Stops in order and starts again, while others go on.
+    /// Shuts a voter down gracefully and restarts it.
     async fn restart(&mut self, n: usize) -> Result<bool, String> {
-        let Some(life) = &self.voters[n].life else {
+        let Some(incarnation) = &self.voters[n].incarnation else {
             return Ok(false);
         };
-        // A shutdown frees all leases at once.
-        on(&self.board).held.forget(life.number);
-        // A held or failing disk may keep it from ending: then it is killed.
-        let stopped = tokio::time::timeout(Duration::from_secs(10), life.network.shutdown()).await;
+        // A shutdown releases all leases immediately.
+        lock_state(&self.state).leases.forget(incarnation.number);
+        // A stalled or failing disk may block the shutdown, in which case the voter is killed.
+        let stopped =
+            tokio::time::timeout(Duration::from_secs(10), incarnation.network.shutdown()).await;
         self.crash(n, false);
         self.power_up(n).await?;
         Ok(stopped.is_ok())
     }
 
-    /// Voters on two sides that do not see each other.
+    /// Partitions the voters into two groups.
     fn split(&mut self) -> bool {
         let mut order: Vec<usize> = (0..self.voters.len()).collect();
-        order.shuffle(&mut self.chance);
-        let (here, there) = order.split_at(self.chance.random_range(0..order.len()));
-        for (a, b) in here.iter().flat_map(|a| there.iter().map(move |b| (a, b))) {
+        order.shuffle(&mut self.rng);
+        let (side_a, side_b) = order.split_at(self.rng.random_range(0..order.len()));
+        for (a, b) in side_a
+            .iter()
+            .flat_map(|a| side_b.iter().map(move |b| (a, b)))
+        {
             self.net.cut(addr(*a), addr(*b));
         }
-        !here.is_empty()
+        !side_a.is_empty()
     }
 
-    /// Cuts the nodes off one after another, and reconnects them in another order.
+    /// Isolates the voters one by one, then reconnects them in another order.
     async fn swizzle(&mut self) -> bool {
         let mut order: Vec<usize> = (0..self.voters.len()).collect();
         for cut in [true, false] {
-            order.shuffle(&mut self.chance);
+            order.shuffle(&mut self.rng);
             for n in &order {
                 if cut {
                     self.net.isolate(addr(*n));
                 } else {
                     self.net.rejoin(addr(*n));
                 }
-                self.pass(150).await;
+                self.sleep_random(150).await;
             }
         }
         self.voters.len() > 1
@@ -233,41 +238,42 @@ impl World {
             .for_each(|voter| voter.disk.release_syncs());
     }
 
-    /// Some time passes, up to `ms_max`.
-    pub(super) async fn pass(&mut self, ms_max: u64) {
-        let us = self.chance.random_range(0..=ms_max * 1_000);
+    /// Sleeps for a random time of up to `ms_max` milliseconds.
+    pub(super) async fn sleep_random(&mut self, ms_max: u64) {
+        let us = self.rng.random_range(0..=ms_max * 1_000);
         tokio::time::sleep(Duration::from_micros(us)).await;
     }
 
-    /// Ends all that is wrong.
+    /// Ends all faults and starts every voter that is down.
     pub(super) async fn heal(&mut self) -> Result<(), String> {
         self.heal_links();
-        self.bury_dead();
-        self.spare();
-        self.return_disks().await?;
+        self.reap_crashed();
+        self.cancel_crashes();
+        self.restore_disks().await?;
         for n in 0..self.voters.len() {
-            // Only a new process goes on with a disk that has failed or is about to.
-            if self.voters[n].disk.is_to_fail() {
+            // A disk that has failed, or is about to, is usable again only after a restart.
+            if self.voters[n].disk.has_write_fault() {
                 let power = self.voters[n].disk.is_off();
                 self.crash(n, power);
             }
         }
-        self.end_failed();
+        self.reap_stopped_voters();
         self.reset_speeds();
         for n in 0..self.voters.len() {
-            if self.voters[n].life.is_none() {
+            if self.voters[n].incarnation.is_none() {
                 self.power_up(n).await?;
             }
         }
         Ok(())
     }
 
-    /// A voter whose disk has failed has stopped by itself; its process ends.
-    pub(super) fn end_failed(&mut self) {
-        self.bury_dead();
+    /// Ends the processes of voters that stopped by themselves, and reports those that did so with
+    /// a healthy disk.
+    pub(super) fn reap_stopped_voters(&mut self) {
+        self.reap_crashed();
         for n in 0..self.voters.len() {
-            let life = self.voters[n].life.as_ref();
-            let status = life.map(|life| life.network.status());
+            let incarnation = self.voters[n].incarnation.as_ref();
+            let status = incarnation.map(|incarnation| incarnation.network.status());
             let Some((failure, is_removed)) =
                 status.and_then(|status| Some((status.failure?, status.removed)))
             else {
@@ -276,7 +282,7 @@ impl World {
             tracing::info!(target: "simulation", n, failure);
             if is_removed {
                 self.crash(n, false);
-                self.empty_disk(n);
+                self.wipe_disk(n);
                 continue;
             }
             let power = self.voters[n].disk.is_off();
@@ -285,18 +291,18 @@ impl World {
             } else {
                 "stopped by its disk"
             });
-            if !self.voters[n].disk.is_to_fail() {
-                self.wrong
+            if !self.voters[n].disk.has_write_fault() {
+                self.violations
                     .push(format!("voter {n} stopped with a sound disk: {failure}"));
             }
             self.crash(n, power);
         }
     }
 
-    /// More cells come into use.
-    pub(super) fn grow(&mut self) {
+    /// Adds one cell to the workload, up to the plan's limit.
+    pub(super) fn add_cell(&mut self) {
         let cells = self.plan.cells;
-        let mut shared = on(&self.board);
+        let mut shared = lock_state(&self.state);
         shared.cells = (shared.cells + 1).min(cells);
     }
 }

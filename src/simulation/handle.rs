@@ -1,11 +1,10 @@
-//! What clients hold: a handle on a cell, or on a map with the one slot that is meant. To a history
-//! a slot is a cell like any other.
+//! A uniform handle on either a cell or one slot of a map. The history treats both as cells.
 
 use crate::testing::Outcome;
 use crate::{Claim, ClaimError, Error, Network, Once, OnceConfig, OnceMap, Pending, ReadError};
 
-/// Of so many cells in a row the last one is a slot of a map.
-const SLOT_EVERY: u32 = 3;
+/// One in this many cells is a map slot.
+const SLOT_STRIDE: u32 = 3;
 
 #[derive(Clone)]
 pub(super) enum Handle {
@@ -14,7 +13,7 @@ pub(super) enum Handle {
 }
 
 pub(super) fn is_slot(cell: u32) -> bool {
-    cell % SLOT_EVERY == SLOT_EVERY - 1
+    cell % SLOT_STRIDE == SLOT_STRIDE - 1
 }
 
 pub(super) fn open_map(network: &Network) -> OnceMap<u32, u64> {
@@ -41,9 +40,9 @@ impl Handle {
         }
     }
 
-    /// What was read, and the handle's version after it. A map's says nothing of a slot that was
-    /// found empty.
-    pub(super) fn saw(&self, value: Option<u64>) -> Outcome {
+    /// Builds the outcome of a read from its value and the handle's version. A map's version says
+    /// nothing about an empty slot, so zero is used there.
+    pub(super) fn observation(&self, value: Option<u64>) -> Outcome {
         let version = match (self, value) {
             (Self::Slot(..), None) => 0,
             _ => self.version(),
@@ -51,7 +50,7 @@ impl Handle {
         Outcome::Saw { value, version }
     }
 
-    /// A look at what is known.
+    /// Reads the value without requiring linearizability.
     pub(super) async fn read(&self) -> Result<Option<u64>, ReadError> {
         match self {
             Self::Cell(cell) => Ok(cell.read()),
@@ -81,10 +80,10 @@ impl Handle {
         version.map(|version| version.as_u64())
     }
 
-    pub(super) async fn claim(&self, offer: Pending<u64>) -> Result<Claim<u64>, ClaimError<u64>> {
+    pub(super) async fn claim(&self, pending: Pending<u64>) -> Result<Claim<u64>, ClaimError<u64>> {
         match self {
-            Self::Cell(cell) => cell.claim(offer).await,
-            Self::Slot(map, slot) => map.claim(*slot, offer).await,
+            Self::Cell(cell) => cell.claim(pending).await,
+            Self::Slot(map, slot) => map.claim(*slot, pending).await,
         }
     }
 

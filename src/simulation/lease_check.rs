@@ -4,39 +4,41 @@ use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
 
-use super::client::on;
-use super::world::{RECOVER, World, until};
+use super::client::lock_state;
+use super::world::{RECOVERY_TIMEOUT, World, wait_until};
 use crate::lease::Leases;
 
-/// How long a slot may be without a holder once all is well and a leader answers. Where the answer
-/// to a hello was lost, the dialer gives up after 3 s, and the other side takes the link for a good
-/// one until then. After that the ttl and a little more: a leader gives all sessions their full
-/// time anew, also those of dead processes.
-const HELD_WITHIN: Duration = Duration::from_secs(6);
+/// How long a slot may stay unheld once the cluster has healed and has a leader. If a handshake
+/// response was lost, the dialer times out after 3 s, and its peer regards the connection as
+/// healthy until then. The remainder is one TTL plus a margin, because a new leader grants every
+/// session a full TTL, even those of dead processes.
+const REBALANCE_TIMEOUT: Duration = Duration::from_secs(6);
 
-/// The pause before a leader is asked again.
-const AGAIN: Duration = Duration::from_millis(20);
+const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
-/// All is well: every slot is held, by as many as there are.
+/// Checks, after healing, that every slot is held and that the slots are balanced.
 pub(super) async fn check(world: &World) -> Result<(), String> {
     if !world.plan.has_leases {
         return Ok(());
     }
     let networks = world.networks();
     let leases = Leases::new(&networks[0], "slots");
-    let is_led = async {
+    let leader_responds = async {
         while leases.holders().await.is_err() {
-            sleep(AGAIN).await;
+            sleep(RETRY_INTERVAL).await;
         }
     };
-    if timeout(RECOVER, is_led).await.is_err() {
+    if timeout(RECOVERY_TIMEOUT, leader_responds).await.is_err() {
         return Err("no leader answers although all is well".into());
     }
-    let lives: Vec<u64> = world.lives().map(|life| life.number).collect();
-    let uneven = || on(&world.board).held.uneven(&lives);
-    if until(HELD_WITHIN, || uneven().is_none()).await {
+    let incarnations: Vec<u64> = world
+        .incarnations()
+        .map(|incarnation| incarnation.number)
+        .collect();
+    let imbalance = || lock_state(&world.state).leases.check_balance(&incarnations);
+    if wait_until(REBALANCE_TIMEOUT, || imbalance().is_none()).await {
         Ok(())
     } else {
-        Err(uneven().unwrap_or_default())
+        Err(imbalance().unwrap_or_default())
     }
 }

@@ -1,4 +1,5 @@
-//! Operators who change the voters and replace lost disks while all else goes wrong.
+//! The membership workload: operators change voters and replace lost disks while faults are
+//! injected.
 
 use std::time::Duration;
 
@@ -13,56 +14,62 @@ use crate::engine::storage::SimDisk;
 use crate::{MemberRole, MemberStatus, MembersError, Network};
 
 /// How long an operator waits for a change.
-const PATIENCE: Duration = Duration::from_secs(20);
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// What nobody waits for any more has ended at the leader after so long.
-const LATE_WORK: Duration = Duration::from_secs(3);
+/// How long the leader may keep working on a change after its caller has given up.
+const SETTLE_DELAY: Duration = Duration::from_secs(3);
 
-/// How long it may take to repair a network once all is well.
-const REPAIR: Duration = Duration::from_secs(120);
+/// How long restoring the original voters may take after healing.
+const REPAIR_TIMEOUT: Duration = Duration::from_secs(120);
 
-fn list(names: &[usize]) -> Vec<(&'static str, String)> {
+fn voter_list(names: &[usize]) -> Vec<(&'static str, String)> {
     let voters = names.iter().map(|n| (NAMES[*n], addr(*n).to_string()));
     voters.collect()
 }
 
 impl World {
-    /// An operator at some node names 1, 3 or 5 machines.
+    /// Starts an operator that sets the voters to 1, 3 or 5 random machines.
     pub(super) fn change_voters(&mut self) -> bool {
         let mut machines: Vec<usize> = (0..self.voters.len()).collect();
-        machines.shuffle(&mut self.chance);
-        machines.truncate([1, 3, 3, 3, 5, 5][self.chance.random_range(0..6)]);
-        let voters = list(&machines);
-        self.operate(move |network| {
+        machines.shuffle(&mut self.rng);
+        machines.truncate([1, 3, 3, 3, 5, 5][self.rng.random_range(0..6)]);
+        let voters = voter_list(&machines);
+        self.spawn_operator(move |network| {
             let voters = voters.clone();
             async move { network.set_voters(voters).await.map(drop) }
         })
     }
 
-    /// An operator takes the disk of a voter for lost, whether it is or not.
+    /// Starts an operator that replaces a voter, whether or not its disk is actually lost.
     pub(super) fn replace_disk(&mut self) -> bool {
-        let away = self.voters.iter().position(|voter| voter.away.is_some());
-        let n = away.unwrap_or_else(|| self.chance.random_range(0..self.voters.len()));
-        self.operate(move |network| async move { network.replace_voter(NAMES[n]).await.map(drop) })
+        let detached = self
+            .voters
+            .iter()
+            .position(|voter| voter.detached.is_some());
+        let n = detached.unwrap_or_else(|| self.rng.random_range(0..self.voters.len()));
+        self.spawn_operator(move |network| async move {
+            network.replace_voter(NAMES[n]).await.map(drop)
+        })
     }
 
-    /// The operator asks one node after another until one of them has an answer.
-    fn operate<F>(&mut self, act: impl Fn(Network) -> F + Send + 'static) -> bool
+    /// Spawns an operator that tries `action` on one node after another until it succeeds or is
+    /// refused.
+    fn spawn_operator<F>(&mut self, action: impl Fn(Network) -> F + Send + 'static) -> bool
     where
         F: Future<Output = Result<(), MembersError>> + Send + 'static,
     {
         let mut networks = self.networks();
-        if !self.plan.changes_members || !self.has_begun || networks.is_empty() {
+        if !self.plan.changes_members || !self.is_bootstrapped || networks.is_empty() {
             return false;
         }
-        // Most operators see to it that all is well before they begin.
-        if self.chance_of(0.7) {
+        // Most operators repair the network before they start.
+        if self.with_probability(0.7) {
             self.heal_links();
         }
-        networks.shuffle(&mut self.chance);
-        let ask_all = async move {
+        networks.shuffle(&mut self.rng);
+        let try_each_node = async move {
             for network in networks {
-                match timeout(PATIENCE, act(network)).await {
+                match timeout(CHANGE_TIMEOUT, action(network)).await {
                     Ok(Ok(())) => return true,
                     Ok(Err(MembersError::Refused(_))) => return false,
                     _ => {}
@@ -70,12 +77,12 @@ impl World {
             }
             false
         };
-        self.changes.spawn(ask_all);
+        self.changes.spawn(try_each_node);
         true
     }
 
-    /// Notes which changes have ended.
-    pub(super) fn note_changes(&mut self) {
+    /// Collects the membership changes that have finished.
+    pub(super) fn collect_changes(&mut self) {
         while let Some(changed) = self.changes.try_join_next() {
             self.changed_at = Instant::now();
             if changed.is_ok_and(|changed| changed) {
@@ -84,21 +91,21 @@ impl World {
         }
     }
 
-    /// Whether the network would live on without the disk of this voter, as the promise P3 asks:
-    /// all voters are up, there are others, and nobody changes them.
+    /// Returns whether the cluster is guaranteed to survive the loss of this voter's disk: there
+    /// are at least three voters, all are up, and no membership change is in progress.
     pub(super) async fn may_lose_disk(&mut self, n: usize) -> bool {
-        self.note_changes();
-        if !self.changes.is_empty() || self.changed_at.elapsed() < LATE_WORK {
+        self.collect_changes();
+        if !self.changes.is_empty() || self.changed_at.elapsed() < SETTLE_DELAY {
             return false;
         }
-        let Some(life) = &self.voters[n].life else {
+        let Some(incarnation) = &self.voters[n].incarnation else {
             return false;
         };
-        let (id, network) = (life.network.node_id(), life.network.clone());
+        let (id, network) = (incarnation.network.node_id(), incarnation.network.clone());
         let voters = network.status().voters.into_iter();
         let voters: Vec<_> = voters.map(|voter| (voter.name, voter.addr)).collect();
-        // This also finishes a change that was left half done.
-        let members = timeout(PATIENCE, network.set_voters(voters)).await;
+        // This also completes an unfinished change.
+        let members = timeout(CHANGE_TIMEOUT, network.set_voters(voters)).await;
         let Ok(Ok(members)) = members else {
             return false;
         };
@@ -110,28 +117,29 @@ impl World {
             && voters.iter().any(|voter| voter.node_id == id)
     }
 
-    /// The network has removed this disk: an operator empties the directory and starts anew.
-    pub(super) fn empty_disk(&mut self, n: usize) {
+    /// Wipes the disk of a removed voter, as an operator would before restarting it.
+    pub(super) fn wipe_disk(&mut self, n: usize) {
         self.count("removed");
-        self.voters[n].disk = SimDisk::new(self.chance.random());
-        self.voters[n].away = None;
+        self.voters[n].disk = SimDisk::new(self.rng.random());
+        self.voters[n].detached = None;
     }
 
-    /// Whether the disk in the place of another one has a vote by now, or may have.
+    /// Returns whether the voter's substitute disk has, or may have, joined the cluster.
     pub(super) fn has_joined(&self, n: usize) -> bool {
         let voter = &self.voters[n];
-        let life = voter.life.as_ref();
-        life.is_some_and(|life| life.network.status().term > 0) || has_log(&voter.disk)
+        let incarnation = voter.incarnation.as_ref();
+        incarnation.is_some_and(|incarnation| incarnation.network.status().term > 0)
+            || has_log(&voter.disk)
     }
 
-    /// All is well: operators bring back the voters of the first start. The other machines end.
+    /// Restores the bootstrap voters after healing, and stops the other machines.
     pub(super) async fn repair(&mut self) -> Result<(), String> {
         while self.changes.join_next().await.is_some() {}
         let voters: Vec<usize> = (0..self.plan.voters).collect();
-        let began = Instant::now();
-        let mut last = String::new();
+        let started_at = Instant::now();
+        let mut last_error = String::new();
         loop {
-            // A guest cannot ask.
+            // Try every node, because an unjoined voter cannot send requests.
             for network in self.networks() {
                 match restore(&network, &voters).await {
                     Ok(()) => {
@@ -140,18 +148,20 @@ impl World {
                         }
                         return Ok(());
                     }
-                    Err(why) => last = why,
+                    Err(error) => last_error = error,
                 }
             }
-            if began.elapsed() >= REPAIR {
-                let found = self.describe();
-                return Err(format!("the voters cannot be repaired: {last}; {found}"));
+            if started_at.elapsed() >= REPAIR_TIMEOUT {
+                let status = self.describe();
+                return Err(format!(
+                    "the voters cannot be repaired: {last_error}; {status}"
+                ));
             }
             sleep(Duration::from_millis(100)).await;
-            // Removed voters come back as new ones.
-            self.end_failed();
+            // Removed voters rejoin with a new identity.
+            self.reap_stopped_voters();
             for n in 0..self.voters.len() {
-                if self.voters[n].life.is_none() {
+                if self.voters[n].incarnation.is_none() {
                     self.power_up(n).await?;
                 }
             }
@@ -160,15 +170,15 @@ impl World {
 }
 
 async fn restore(network: &Network, voters: &[usize]) -> Result<(), String> {
-    let failed = |error: &dyn std::fmt::Display| error.to_string();
-    let set = timeout(PATIENCE, network.set_voters(list(voters))).await;
-    set.map_err(|error| failed(&error))?
-        .map_err(|error| failed(&error))?;
+    let to_error = |error: &dyn std::fmt::Display| error.to_string();
+    let set = timeout(CHANGE_TIMEOUT, network.set_voters(voter_list(voters))).await;
+    set.map_err(|error| to_error(&error))?
+        .map_err(|error| to_error(&error))?;
     for n in voters {
-        let replaced = timeout(PATIENCE, network.replace_voter(NAMES[*n])).await;
+        let replaced = timeout(CHANGE_TIMEOUT, network.replace_voter(NAMES[*n])).await;
         replaced
-            .map_err(|error| failed(&error))?
-            .map_err(|error| failed(&error))?;
+            .map_err(|error| to_error(&error))?
+            .map_err(|error| to_error(&error))?;
     }
     Ok(())
 }

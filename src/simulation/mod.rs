@@ -1,15 +1,14 @@
-//! Whole clusters in one thread: their real code on a simulated network, simulated disks and a
-//! paused clock, with one seed for everything that is random. The same seed gives the same history.
+//! Deterministic simulation testing. Whole clusters run their real code on one thread, with a
+//! simulated network, simulated disks and a paused clock. One seed drives all randomness, so the
+//! same seed reproduces the same history.
 //!
-//!     plan.rs   what a seed stands for
-//!     world.rs  the nodes, and how they start and crash      faults.rs  what goes wrong, and when
-//!     disks.rs  disks that are lost or put back               polls.rs  deaths between two polls
-//!     members.rs  operators who change the voters             slow.rs   lasting slowness
-//!     client.rs, tasks.rs, leases.rs, jobs.rs  what programs do
-//!     records.rs  what the workloads record                   lease_check.rs  lease liveness
-//!     run.rs    one seed to its verdict
+//! - `plan`: the parameters that a seed selects
+//! - `world`: the nodes, and how they start and crash
+//! - `faults`, `disks`, `polls`, `slow`: fault injection
+//! - `client`, `follower`, `tasks`, `leases`, `jobs`, `members`: workloads
+//! - `run`: runs one seed and checks the result
 //!
-//! Start reading at [`run::run`].
+//! Start reading at `run::run`.
 
 mod client;
 mod disks;

@@ -1,5 +1,5 @@
-//! What happens between two polls: tasks of all nodes are polled in turn, and a process may die
-//! before any of them.
+//! A hook that runs before every task poll. It crashes processes between two polls, and detects
+//! livelocks.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -9,11 +9,11 @@ use std::sync::{Arc, Weak};
 use tokio::runtime::TaskMeta;
 use tokio::time::Instant;
 
-/// So many polls at one moment of simulated time are an endless loop.
-const AT_ONCE_MAX: u64 = 1_000_000;
+/// This many polls at one instant of simulated time count as a livelock.
+const POLLS_PER_INSTANT_MAX: u64 = 1_000_000;
 
-/// So many of its last polls are reported.
-const REPORTED: u64 = 1_000;
+/// How many of a livelock's last polls are reported.
+const REPORTED_POLLS: u64 = 1_000;
 
 thread_local! {
     static POLLS: RefCell<Polls> = RefCell::default();
@@ -22,40 +22,44 @@ thread_local! {
 #[derive(Default)]
 struct Polls {
     seed: u64,
-    deaths: Vec<Planned>,
-    /// The moment of the last poll, and how many there were at it.
+    crashes: Vec<CrashTrigger>,
+    /// The time of the last poll, and the number of polls at that time.
     at: Option<(Instant, u64)>,
-    /// What was polled in an endless loop: where each task was spawned, and how often.
+    /// The number of polls in a suspected livelock, by the task's spawn location.
     looping: BTreeMap<String, u64>,
 }
 
-struct Planned {
+struct CrashTrigger {
     polls_left: u64,
-    death: Weak<Death>,
-    die: Box<dyn FnOnce()>,
+    crash: Weak<ScheduledCrash>,
+    kill: Box<dyn FnOnce()>,
 }
 
-/// The planned death of a process. It does not happen if this is dropped before.
-pub(super) struct Death {
-    /// The power fails, too.
-    pub(super) power: bool,
+/// A scheduled process crash. Dropping it cancels the crash.
+pub(super) struct ScheduledCrash {
+    /// Whether the crash is also a power failure.
+    pub(super) cuts_power: bool,
     has_happened: AtomicBool,
 }
 
-impl Death {
-    /// After so many more polls `die` is called, between two of them.
-    pub(super) fn plan(polls: u64, power: bool, die: impl FnOnce() + 'static) -> Arc<Self> {
-        let death = Arc::new(Self {
-            power,
+impl ScheduledCrash {
+    /// Schedules `kill` to run between two polls, after `polls` more of them.
+    pub(super) fn schedule(
+        polls: u64,
+        cuts_power: bool,
+        kill: impl FnOnce() + 'static,
+    ) -> Arc<Self> {
+        let crash = Arc::new(Self {
+            cuts_power,
             has_happened: AtomicBool::new(false),
         });
-        let planned = Planned {
+        let trigger = CrashTrigger {
             polls_left: polls,
-            death: Arc::downgrade(&death),
-            die: Box::new(die),
+            crash: Arc::downgrade(&crash),
+            kill: Box::new(kill),
         };
-        POLLS.with_borrow_mut(|all| all.deaths.push(planned));
-        death
+        POLLS.with_borrow_mut(|state| state.crashes.push(trigger));
+        crash
     }
 
     pub(super) fn has_happened(&self) -> bool {
@@ -63,7 +67,7 @@ impl Death {
     }
 }
 
-/// A new run begins on this thread.
+/// Resets this thread's state for a new run.
 pub(super) fn reset(seed: u64) {
     POLLS.set(Polls {
         seed,
@@ -71,35 +75,35 @@ pub(super) fn reset(seed: u64) {
     });
 }
 
-/// The runtime calls it before each poll of a task.
+/// Called by the runtime before each task poll.
 pub(super) fn before_poll(task: &TaskMeta<'_>) {
     let due = POLLS.with_borrow_mut(|polls| {
         let now = Instant::now();
-        let at_once = match polls.at {
+        let count = match polls.at {
             Some((at, polls)) if at == now => polls + 1,
             _ => 1,
         };
-        polls.at = Some((now, at_once));
-        if at_once + REPORTED > AT_ONCE_MAX {
+        polls.at = Some((now, count));
+        if count + REPORTED_POLLS > POLLS_PER_INSTANT_MAX {
             let spawned_at = task.spawned_at().to_string();
             *polls.looping.entry(spawned_at).or_default() += 1;
         }
         assert!(
-            at_once < AT_ONCE_MAX,
+            count < POLLS_PER_INSTANT_MAX,
             "seed {}: an endless loop of {:#?}",
             polls.seed,
             polls.looping
         );
-        for planned in &mut polls.deaths {
-            planned.polls_left = planned.polls_left.saturating_sub(1);
+        for trigger in &mut polls.crashes {
+            trigger.polls_left = trigger.polls_left.saturating_sub(1);
         }
-        let is_due = |planned: &mut Planned| planned.polls_left == 0;
-        polls.deaths.extract_if(.., is_due).collect::<Vec<_>>()
+        let is_due = |trigger: &mut CrashTrigger| trigger.polls_left == 0;
+        polls.crashes.extract_if(.., is_due).collect::<Vec<_>>()
     });
-    for planned in due {
-        if let Some(death) = planned.death.upgrade() {
-            death.has_happened.store(true, Ordering::Relaxed);
-            (planned.die)();
+    for trigger in due {
+        if let Some(crash) = trigger.crash.upgrade() {
+            crash.has_happened.store(true, Ordering::Relaxed);
+            (trigger.kill)();
         }
     }
 }

@@ -11,16 +11,16 @@ use crate::lease::Lease;
 /// The number of slots that the nodes share.
 pub(super) const SLOTS: u32 = 7;
 
-/// What a stream has seen since its process began.
+/// What a change stream has seen since its process started.
 #[derive(Default)]
-pub(super) struct Followed {
+pub(super) struct StreamProgress {
     pub(super) slots: BTreeSet<u32>,
     pub(super) last: Version,
 }
 
-/// What became of one task.
+/// The recorded outcome of a started task.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Started {
+pub(super) struct StartedTask {
     pub(super) has_succeeded: bool,
 }
 
@@ -35,44 +35,44 @@ pub(super) struct StartedTick {
     pub(super) has_succeeded: bool,
 }
 
-/// What the programs of a run hold.
+/// The leases and slots that the workloads hold.
 #[derive(Default)]
 pub(super) struct Held {
-    /// By name: what the last ones hold, or have held, and in which life.
+    /// The current or most recent holders of each lease, with their incarnations.
     pub(super) leases: BTreeMap<u32, Vec<(u64, Arc<Lease>)>>,
     tokens: BTreeMap<String, Version>,
-    /// By life.
+    /// The slots held by each incarnation.
     pub(super) slots: BTreeMap<u64, BTreeSet<u32>>,
     pub(super) acquired: u64,
     pub(super) gained: u64,
 }
 
 impl Held {
-    /// A process has died.
-    pub(super) fn forget(&mut self, life: u64) {
+    /// Forgets everything that a dead process held.
+    pub(super) fn forget(&mut self, incarnation: u64) {
         for leases in self.leases.values_mut() {
-            leases.retain(|(of, _)| *of != life);
+            leases.retain(|(holder, _)| *holder != incarnation);
         }
-        self.slots.remove(&life);
+        self.slots.remove(&incarnation);
     }
 
-    /// Returns what is wrong with the token of a new holder.
+    /// Records a new holder's fencing token, and returns a violation if it did not increase.
     pub(super) fn check_token(&mut self, name: &str, token: Version) -> Option<String> {
         let last = self.tokens.insert(name.into(), token);
         let last = last.filter(|last| *last >= token)?;
         Some(format!("lease {name}: token {token} comes after {last}"))
     }
 
-    /// Why the slots are not divided evenly among these lives.
-    pub(super) fn uneven(&self, lives: &[u64]) -> Option<String> {
+    /// Returns a violation unless all slots are distributed evenly among `incarnations`.
+    pub(super) fn check_balance(&self, incarnations: &[u64]) -> Option<String> {
         let mut held: Vec<u32> = self.slots.values().flatten().copied().collect();
         held.sort_unstable();
         let all: Vec<u32> = (0..SLOTS).collect();
-        let counts = lives
+        let counts = incarnations
             .iter()
-            .map(|life| self.slots.get(life).map_or(0, BTreeSet::len));
-        let (least, most) = (counts.clone().min()?, counts.max()?);
-        let is_even = held == all && most - least <= 1;
+            .map(|incarnation| self.slots.get(incarnation).map_or(0, BTreeSet::len));
+        let (min, max) = (counts.clone().min()?, counts.max()?);
+        let is_even = held == all && max - min <= 1;
         (!is_even).then(|| format!("slots are held so: {:?}", self.slots))
     }
 }

@@ -1,4 +1,4 @@
-//! One seed from its beginning to its verdict.
+//! Runs one seed: injects faults, heals the cluster, then checks liveness and the recorded history.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -7,51 +7,53 @@ use std::time::Duration;
 use rand::RngExt;
 use tokio::time::Instant;
 
-use super::client::{Board, on};
+use super::client::{SharedState, lock_state};
 use super::handle::{Handle, is_slot, open};
 use super::plan::Plan;
-use super::world::{RECOVER, World, until};
+use super::world::{RECOVERY_TIMEOUT, World, wait_until};
 use super::{lease_check, polls, slow, tasks};
 use crate::Error;
 use crate::engine::raft::seed_elections;
 use crate::testing::{Call, Checked, Outcome};
 
-/// How long the nodes may take to find each other once all is well.
-const MEET: Duration = Duration::from_secs(30);
+/// How long the nodes may take to connect and elect a leader after healing.
+const CONVERGE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// How long it may take then until everybody who keeps a handle open knows what is decided.
-const TELL: Duration = Duration::from_secs(10);
+/// How long a decision may then take to reach every open handle.
+const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How long calls may take to end then; each has a deadline of its own.
-const END: Duration = Duration::from_secs(30);
+/// How long pending calls may then take to finish. Each also has its own deadline.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
 
 thread_local! {
-    /// The panics of this thread's run: a panic in a task ends the task alone.
+    /// The panics of this thread's run. They are collected because a panic ends only its own task.
     static PANICS: RefCell<Vec<String>> = const { RefCell::new(Vec::new()) };
-    /// When this thread's run began.
-    static BEGAN: Cell<Option<Instant>> = const { Cell::new(None) };
+    /// When this thread's run started.
+    static STARTED_AT: Cell<Option<Instant>> = const { Cell::new(None) };
 }
 
-/// How long this thread's run has lasted, by its own clock.
+/// Returns the simulated time since this thread's run started.
 pub(super) fn simulated_time() -> Duration {
-    BEGAN.get().map_or(Duration::ZERO, |began| began.elapsed())
+    STARTED_AT
+        .get()
+        .map_or(Duration::ZERO, |started_at| started_at.elapsed())
 }
 
-/// What a run has played and found.
+/// The result of one run.
 #[derive(Debug, Default)]
 pub(super) struct Report {
     pub(super) seed: u64,
-    /// What was found to be wrong.
-    pub(super) wrong: Vec<String>,
-    /// Of all messages that were delivered, and of all that clients did and saw.
+    /// The invariant violations, if any.
+    pub(super) violations: Vec<String>,
+    /// Digests of all delivered messages and of the client history.
     pub(super) digest: (u64, [u8; 32]),
     pub(super) counts: BTreeMap<&'static str, u64>,
     pub(super) history: String,
 }
 
-/// Runs a plan to its end in a runtime of its own, whose time goes on when nothing else does.
+/// Runs a plan in its own runtime, whose clock advances only when all tasks are idle.
 pub(super) fn run(plan: &Plan) -> Report {
-    note_panics();
+    install_panic_hook();
     PANICS.take();
     polls::reset(plan.seed);
     seed_elections(plan.seed);
@@ -63,47 +65,54 @@ pub(super) fn run(plan: &Plan) -> Report {
         .on_before_task_poll(polls::before_poll)
         .build()
         .expect("a runtime of one thread needs nothing");
-    let mut report = runtime.block_on(play(plan));
-    // Those of the last shutdown.
-    report.wrong.extend(PANICS.take());
+    let mut report = runtime.block_on(simulate(plan));
+    // Include panics during the final shutdown.
+    report.violations.extend(PANICS.take());
     report
 }
 
-fn note_panics() {
+fn install_panic_hook() {
     static ONCE: std::sync::Once = std::sync::Once::new();
     ONCE.call_once(|| {
-        let before = std::panic::take_hook();
+        let previous_hook = std::panic::take_hook();
         std::panic::set_hook(Box::new(move |info| {
-            // Panics of threads without a run are nobody's violation; the list is never read.
+            // On a thread without a run, the list is never read.
             let _ = PANICS.try_with(|panics| panics.borrow_mut().push(format!("panic: {info}")));
-            before(info);
+            previous_hook(info);
         }));
     });
 }
 
-async fn play(plan: &Plan) -> Report {
+async fn simulate(plan: &Plan) -> Report {
     let mut world = World::new(plan);
-    BEGAN.set(Some(world.began));
-    let played = act(&mut world).await;
-    let history = std::mem::take(&mut on(&world.board).history);
-    let judged = history.check();
-    let mut wrong = PANICS.take();
-    wrong.extend(judged.as_ref().err().map(ToString::to_string));
-    wrong.append(&mut on(&world.board).wrong);
-    wrong.append(&mut world.wrong);
-    wrong.extend(played.err());
-    for wrong in &wrong {
-        tracing::error!(target: "simulation", wrong);
+    STARTED_AT.set(Some(world.started_at));
+    let outcome = run_scenario(&mut world).await;
+    let history = std::mem::take(&mut lock_state(&world.state).history);
+    let verdict = history.check();
+    let mut violations = PANICS.take();
+    violations.extend(verdict.as_ref().err().map(ToString::to_string));
+    violations.append(&mut lock_state(&world.state).violations);
+    violations.append(&mut world.violations);
+    violations.extend(outcome.err());
+    for violation in &violations {
+        tracing::error!(target: "simulation", violation);
     }
     let mut counts = std::mem::take(&mut world.counts);
     let net = world.net.counts();
-    let (given_up, started, ended, opened, acquired, gained) = {
-        let shared = on(&world.board);
+    let (canceled_calls, started, ended, opened, acquired, gained) = {
+        let shared = lock_state(&world.state);
         let ended = shared.started.values().filter(|task| task.has_succeeded);
         let ended = ended.count();
-        let (acquired, gained) = (shared.held.acquired, shared.held.gained);
-        let (given_up, started) = (shared.given_up, shared.started.len());
-        (given_up, started, ended, shared.opened, acquired, gained)
+        let (acquired, gained) = (shared.leases.acquired, shared.leases.gained);
+        let (canceled_calls, started) = (shared.canceled_calls, shared.started.len());
+        (
+            canceled_calls,
+            started,
+            ended,
+            shared.opened,
+            acquired,
+            gained,
+        )
     };
     counts.extend([
         ("steps", world.steps() + history.len() as u64),
@@ -112,8 +121,8 @@ async fn play(plan: &Plan) -> Report {
         ("messages lost", net.lost),
         ("requests doubled", net.doubled),
         ("messages reordered", net.reordered),
-        ("simulated seconds", world.began.elapsed().as_secs()),
-        ("calls given up", given_up),
+        ("simulated seconds", world.started_at.elapsed().as_secs()),
+        ("calls given up", canceled_calls),
         ("tasks started", started as u64),
         ("tasks ended", ended as u64),
         ("handles opened", u64::from(opened)),
@@ -121,29 +130,29 @@ async fn play(plan: &Plan) -> Report {
         ("slots gained", gained),
     ]);
     #[cfg(feature = "jobs")]
-    counts.insert("ticks started", on(&world.board).ticks.len() as u64);
+    counts.insert("ticks started", lock_state(&world.state).ticks.len() as u64);
     for voter in &world.voters {
-        for (what, times) in voter.disk.losses() {
-            *counts.entry(what).or_default() += times;
+        for (label, times) in voter.disk.losses() {
+            *counts.entry(label).or_default() += times;
         }
     }
-    counts.extend(counted(&judged.unwrap_or_default()));
+    counts.extend(history_counts(&verdict.unwrap_or_default()));
     let report = Report {
         seed: plan.seed,
         digest: (world.net.history(), history.digest()),
         counts,
-        history: if wrong.is_empty() {
+        history: if violations.is_empty() {
             String::new()
         } else {
             history.to_lines()
         },
-        wrong,
+        violations,
     };
-    world.end().await;
+    world.shutdown().await;
     report
 }
 
-fn counted(checked: &Checked) -> [(&'static str, u64); 7] {
+fn history_counts(checked: &Checked) -> [(&'static str, u64); 7] {
     [
         ("operations", checked.operations),
         ("acknowledged", checked.acknowledged),
@@ -155,76 +164,80 @@ fn counted(checked: &Checked) -> [(&'static str, u64); 7] {
     ]
 }
 
-/// Faults until there were enough steps, then none until all is well again. What is not.
-async fn act(world: &mut World) -> Result<(), String> {
+/// Injects faults until the step budget is used up, then heals the cluster and checks that it
+/// recovers.
+async fn run_scenario(world: &mut World) -> Result<(), String> {
     for n in 0..world.plan.voters {
         world.power_up(n).await?;
     }
-    if !world.plan.rough_start && !until(MEET, || world.has_met()).await {
+    if !world.plan.has_bootstrap_faults
+        && !wait_until(CONVERGE_TIMEOUT, || world.has_converged()).await
+    {
         return Err(format!("the network does not begin: {}", world.describe()));
     }
-    world.grow();
-    while world.steps() < world.plan.steps && !has_panicked() && world.wrong.is_empty() {
-        let calm_ms = world.plan.calm_ms >> world.chance.random_range(0..6);
-        world.pass(calm_ms).await;
-        world.end_failed();
-        world.has_begun |= world.has_met();
-        world.note_changes();
-        if let Some(stranger) = world.find_stranger() {
-            return Err(stranger);
+    world.add_cell();
+    while world.steps() < world.plan.steps && !has_panicked() && world.violations.is_empty() {
+        let interval_ms = world.plan.fault_interval_ms >> world.rng.random_range(0..6);
+        world.sleep_random(interval_ms).await;
+        world.reap_stopped_voters();
+        world.is_bootstrapped |= world.has_converged();
+        world.collect_changes();
+        if let Some(violation) = world.check_empty_disks() {
+            return Err(violation);
         }
-        if world.chance_of(0.5) {
-            world.grow();
+        if world.with_probability(0.5) {
+            world.add_cell();
         }
-        world.fault().await?;
+        world.inject_fault().await?;
     }
-    if has_panicked() || !world.wrong.is_empty() {
+    if has_panicked() || !world.violations.is_empty() {
         return Ok(());
     }
     tracing::info!(target: "simulation", "healed");
     world.heal().await?;
-    settle(world).await
+    check_recovery(world).await
 }
 
 fn has_panicked() -> bool {
     PANICS.with_borrow(|panics| !panics.is_empty())
 }
 
-/// All is well: the nodes find each other, everyone is told, every call ends, and everyone reads
-/// the same.
-async fn settle(world: &mut World) -> Result<(), String> {
+/// Checks liveness after healing: the nodes converge, every decision propagates, every call
+/// finishes, and all nodes read the same values.
+async fn check_recovery(world: &mut World) -> Result<(), String> {
     if world.plan.changes_members {
-        if !world.has_begun && !until(MEET, || world.has_met()).await {
+        if !world.is_bootstrapped && !wait_until(CONVERGE_TIMEOUT, || world.has_converged()).await {
             return Err(format!("the network does not begin: {}", world.describe()));
         }
-        world.has_begun = true;
+        world.is_bootstrapped = true;
         world.repair().await?;
     }
     if world.plan.slow.is_some() {
-        meet(world).await?;
+        wait_for_convergence(world).await?;
         tracing::info!(target: "simulation", "met while slow");
         slow::check(world).await?;
     }
-    on(&world.board).stopped = true;
-    meet(world).await?;
+    lock_state(&world.state).stopped = true;
+    wait_for_convergence(world).await?;
     tracing::info!(target: "simulation", "met");
     lease_check::check(world).await?;
-    // Before any call that would bring it about.
-    let decided = on(&world.board).history.decided();
-    all_told(world, &decided).await?;
+    // Check propagation before any further call could trigger it.
+    let decided = lock_state(&world.state).history.decided();
+    wait_for_propagation(world, &decided).await?;
     tracing::info!(target: "simulation", "told");
     let networks = world.networks();
-    let cells = on(&world.board).cells;
-    // A write to each cell, from one node after another: a majority is up, so it is acknowledged.
+    let cells = lock_state(&world.state).cells;
+    // Write every cell, rotating through the nodes. A quorum is up, so each write must be
+    // acknowledged.
     let writes = (0..cells).map(|cell| {
         let network = &networks[cell as usize % networks.len()];
-        write(&world.board, open(network, cell), cell)
+        write(&world.state, open(network, cell), cell)
     });
     let written = futures::future::join_all(writes).await;
     written.into_iter().collect::<Result<(), String>>()?;
     tracing::info!(target: "simulation", "written");
-    all_told(world, &(0..cells).collect()).await?;
-    if tokio::time::timeout(END, world.clients_end())
+    wait_for_propagation(world, &(0..cells).collect()).await?;
+    if tokio::time::timeout(DRAIN_TIMEOUT, world.wait_for_clients())
         .await
         .is_err()
     {
@@ -232,66 +245,66 @@ async fn settle(world: &mut World) -> Result<(), String> {
     }
     tracing::info!(target: "simulation", "ended");
     for network in &networks {
-        let reads = (0..cells).map(|cell| read(&world.board, open(network, cell), cell));
+        let reads = (0..cells).map(|cell| read(&world.state, open(network, cell), cell));
         let read = futures::future::join_all(reads).await;
         read.into_iter().collect::<Result<(), String>>()?;
-        tasks::check(&world.board, network).await?;
+        tasks::check(&world.state, network).await?;
         #[cfg(feature = "jobs")]
         if world.plan.has_jobs {
-            super::jobs::check(&world.board, network).await?;
+            super::jobs::check(&world.state, network).await?;
         }
     }
     Ok(())
 }
 
-async fn meet(world: &World) -> Result<(), String> {
-    if until(MEET, || world.has_met()).await {
+async fn wait_for_convergence(world: &World) -> Result<(), String> {
+    if wait_until(CONVERGE_TIMEOUT, || world.has_converged()).await {
         return Ok(());
     }
-    let found = world.describe();
-    Err(format!("not all nodes found each other in time: {found}"))
+    let status = world.describe();
+    Err(format!("not all nodes found each other in time: {status}"))
 }
 
-/// Everybody who has kept a handle open on one of these cells, which are decided, learns the value.
-async fn all_told(world: &World, decided: &BTreeSet<u32>) -> Result<(), String> {
-    let untold = || {
-        let shared = on(&world.board);
+/// Waits until every open handle and change stream has seen the `decided` cells.
+async fn wait_for_propagation(world: &World, decided: &BTreeSet<u32>) -> Result<(), String> {
+    let find_stale = || {
+        let shared = lock_state(&world.state);
         let is_empty = |handle: &Handle| matches!(handle, Handle::Cell(cell) if cell.is_none());
         let mut cells = shared.watched.iter();
         let cell = cells.find(|((_, cell), handle)| decided.contains(cell) && is_empty(handle));
-        if let Some(((life, cell), _)) = cell {
-            return Some(format!("a handle of life {life} on cell {cell}"));
+        if let Some(((incarnation, cell), _)) = cell {
+            return Some(format!("a handle of life {incarnation} on cell {cell}"));
         }
         let slots: BTreeSet<u32> = decided.iter().copied().filter(|c| is_slot(*c)).collect();
-        let mut followed = shared.followed.iter();
-        followed.find_map(|(life, followed)| {
-            let missed = slots.difference(&followed.slots).next()?;
-            Some(format!("a stream of life {life}, slot {missed}"))
+        let mut streams = shared.streams.iter();
+        streams.find_map(|(incarnation, progress)| {
+            let missed = slots.difference(&progress.slots).next()?;
+            Some(format!("a stream of life {incarnation}, slot {missed}"))
         })
     };
-    if until(TELL, || untold().is_none()).await {
+    if wait_until(PROPAGATION_TIMEOUT, || find_stale().is_none()).await {
         Ok(())
     } else {
         Err(format!(
             "not told of a decision in time: {}; {}",
-            untold().unwrap_or_default(),
+            find_stale().unwrap_or_default(),
             world.describe()
         ))
     }
 }
 
-/// Writes until it is acknowledged.
-async fn write(board: &Board, handle: Handle, cell: u32) -> Result<(), String> {
+/// Writes a cell, retrying until the write is acknowledged.
+async fn write(state: &SharedState, handle: Handle, cell: u32) -> Result<(), String> {
     let value;
     let op = {
-        let mut shared = on(board);
+        let mut shared = lock_state(state);
         value = shared.next_value();
         let client = shared.next_client();
         shared.history.invoke(client, cell, Call::Write(value))
     };
-    let written = tokio::time::timeout(RECOVER, async {
+    let written = tokio::time::timeout(RECOVERY_TIMEOUT, async {
         loop {
-            // It offers the same value: if any of its proposals wins, that is the value.
+            // Every retry proposes the same value, so the history can treat them as one write.
             match handle.write(value).await {
                 Ok(version) => return Ok(version),
                 Err(Error::Offline(_)) => {}
@@ -304,22 +317,22 @@ async fn write(board: &Board, handle: Handle, cell: u32) -> Result<(), String> {
             "cell {cell} cannot be written although all is well"
         ));
     };
-    on(board)
+    lock_state(state)
         .history
         .finish(op, Outcome::Acknowledged { version });
     Ok(())
 }
 
-async fn read(board: &Board, handle: Handle, cell: u32) -> Result<(), String> {
+async fn read(state: &SharedState, handle: Handle, cell: u32) -> Result<(), String> {
     let op = {
-        let mut shared = on(board);
+        let mut shared = lock_state(state);
         let client = shared.next_client();
         shared.history.invoke(client, cell, Call::ReadLinearizable)
     };
     let Ok(value) = handle.read_linearizable().await else {
         return Err(format!("cell {cell} cannot be read although all is well"));
     };
-    let saw = handle.saw(value);
-    on(board).history.finish(op, saw);
+    let outcome = handle.observation(value);
+    lock_state(state).history.finish(op, outcome);
     Ok(())
 }

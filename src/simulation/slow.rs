@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures::future::try_join_all;
 use tokio::time::{sleep, timeout};
 
-use super::client::on;
+use super::client::lock_state;
 use super::plan::MACHINES;
 use super::world::{World, addr};
 use crate::lease::Leases;
@@ -18,7 +18,7 @@ use crate::{Network, NetworkStatus, Once};
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Longer than the default TTL of a lease.
-const QUIET: Duration = Duration::from_secs(16);
+const IDLE_DELAY: Duration = Duration::from_secs(16);
 
 impl World {
     /// Applies the plan's latencies to the links between `node` and all voters. `machine` is
@@ -41,10 +41,8 @@ impl World {
         for (n, voter) in self.voters.iter().enumerate() {
             self.set_latencies(Some(n), addr(n));
             let slow_ms = self.plan.slow.as_ref().map_or(0, |slow| slow.sync_ms[n]);
-            let (least, most) = self.plan.sync_ms;
-            voter
-                .disk
-                .set_sync_ms(least.max(slow_ms), most.max(slow_ms));
+            let (min, max) = self.plan.sync_ms;
+            voter.disk.set_sync_ms(min.max(slow_ms), max.max(slow_ms));
         }
         for observer in &self.observers {
             self.set_latencies(None, observer.network.local_addr());
@@ -59,13 +57,13 @@ pub(super) async fn check(world: &mut World) -> Result<(), String> {
     try_join_all(networks.iter().map(|node| write_eventually(node, "first"))).await?;
     let term = latest_status(&networks).term;
     try_join_all(networks.iter().map(|node| write_and_read(node, "busy"))).await?;
-    on(&world.board).stopped = true;
+    lock_state(&world.state).stopped = true;
 
     let last = networks.last().expect("a voter is up");
     run_task(last).await?;
     let leases = Leases::new(last, "slow");
     let lease = retry("acquire a lease", async || leases.acquire("one").await.ok()).await?;
-    sleep(QUIET).await;
+    sleep(IDLE_DELAY).await;
     if !lease.is_held() {
         return Err("a lease is lost although nothing has failed".into());
     }
@@ -77,8 +75,8 @@ pub(super) async fn check(world: &mut World) -> Result<(), String> {
     drop((lease, leases, networks));
 
     let leads = |n: &usize| {
-        let life = world.voters[*n].life.as_ref();
-        life.is_some_and(|life| Some(life.network.node_id()) == status.leader)
+        let incarnation = world.voters[*n].incarnation.as_ref();
+        incarnation.is_some_and(|incarnation| Some(incarnation.network.node_id()) == status.leader)
     };
     let leader = (0..world.voters.len()).find(leads);
     let killed = leader.filter(|_| world.plan.voters > 1);
@@ -98,11 +96,13 @@ pub(super) async fn check(world: &mut World) -> Result<(), String> {
 
 /// A follower may write through the leader before it has learned of the leader's term.
 fn latest_status(networks: &[Network]) -> NetworkStatus {
-    let all = networks.iter().map(Network::status);
-    all.max_by_key(|status| status.term).expect("a voter is up")
+    let statuses = networks.iter().map(Network::status);
+    statuses
+        .max_by_key(|status| status.term)
+        .expect("a voter is up")
 }
 
-async fn retry<T>(what: &str, attempt: impl AsyncFn() -> Option<T>) -> Result<T, String> {
+async fn retry<T>(action: &str, attempt: impl AsyncFn() -> Option<T>) -> Result<T, String> {
     let succeeded = timeout(PROGRESS_TIMEOUT, async {
         loop {
             match attempt().await {
@@ -111,8 +111,8 @@ async fn retry<T>(what: &str, attempt: impl AsyncFn() -> Option<T>) -> Result<T,
             }
         }
     });
-    let failed = |_| format!("cannot {what} while links or disks are slow");
-    succeeded.await.map_err(failed)
+    let to_error = |_| format!("cannot {action} while links or disks are slow");
+    succeeded.await.map_err(to_error)
 }
 
 async fn write_eventually(node: &Network, name: &str) -> Result<(), String> {
@@ -124,12 +124,12 @@ async fn write_eventually(node: &Network, name: &str) -> Result<(), String> {
 /// With a stable leader, the first call must succeed.
 async fn write_and_read(node: &Network, phase: &str) -> Result<(), String> {
     let name = format!("{phase} {}", node.node_id());
-    let failed = |error: &dyn std::fmt::Display| format!("slow and {name}: {error}");
+    let to_error = |error: &dyn std::fmt::Display| format!("slow and {name}: {error}");
     let empty = Once::<u64>::reader(node, "empty");
     let cell = Once::<u64>::writer(node, name.as_str());
-    cell.write(1).await.map_err(|error| failed(&error))?;
+    cell.write(1).await.map_err(|error| to_error(&error))?;
     let read = empty.read_linearizable().await;
-    read.map(drop).map_err(|error| failed(&error))
+    read.map(drop).map_err(|error| to_error(&error))
 }
 
 async fn run_task(node: &Network) -> Result<(), String> {

@@ -1,44 +1,52 @@
-//! Programs that follow a map: each must see every decision once and in order, whatever happens.
+//! The change stream workload. Under any faults, each stream must see every decision of a map
+//! exactly once and in order.
 
 use futures::StreamExt;
 
-use super::client::{Board, on};
+use super::client::{SharedState, lock_state};
 use super::handle::open_map;
-use super::records::Followed;
+use super::records::StreamProgress;
 use crate::{Network, Version};
 
-/// Follows the map until the process dies. Now and then the stream is dropped, and another one goes
-/// on after what was seen.
-pub(super) async fn follow(board: Board, life: u64, network: Network, again_after: usize) {
+/// Streams the map's changes until the process dies. After every `reopen_after` changes, the stream
+/// is dropped and resumed from the last version.
+pub(super) async fn run_change_stream(
+    state: SharedState,
+    incarnation: u64,
+    network: Network,
+    reopen_after: usize,
+) {
     let map = open_map(&network);
-    let client = on(&board).next_client();
-    on(&board).followed.insert(life, Followed::default());
+    let client = lock_state(&state).next_client();
+    lock_state(&state)
+        .streams
+        .insert(incarnation, StreamProgress::default());
     let mut since = Version::ZERO;
     loop {
-        let mut changes = map.changes_since(since, ..).take(again_after);
+        let mut changes = map.changes_since(since, ..).take(reopen_after);
         while let Some(change) = changes.next().await {
-            // It fails when its node is shut down, and then it is over.
+            // The stream fails only when its node shuts down.
             let Ok(change) = change else { return };
-            let mut shared = on(&board);
+            let mut shared = lock_state(&state);
             shared.history.observe(
                 client,
                 change.key,
                 Some(change.value),
                 map.version().as_u64(),
             );
-            let Some(followed) = shared.followed.get_mut(&life) else {
+            let Some(progress) = shared.streams.get_mut(&incarnation) else {
                 return;
             };
-            let is_new = followed.slots.insert(change.key);
-            if !is_new || change.version <= followed.last {
-                let wrong = format!(
-                    "stream: slot {} at {} after {} in life {life}, seen before: {}",
-                    change.key, change.version, followed.last, !is_new
+            let is_new = progress.slots.insert(change.key);
+            if !is_new || change.version <= progress.last {
+                let violation = format!(
+                    "stream: slot {} at {} after {} in life {incarnation}, seen before: {}",
+                    change.key, change.version, progress.last, !is_new
                 );
-                shared.wrong.push(wrong);
+                shared.violations.push(violation);
                 return;
             }
-            followed.last = change.version;
+            progress.last = change.version;
             since = change.version;
         }
     }

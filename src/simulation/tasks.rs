@@ -1,31 +1,36 @@
-//! Programs that run tasks. Whatever happens, a task is started once at most, and an outcome that
-//! was acknowledged stays.
+//! The task workload. Under any faults, a task starts at most once, and an acknowledged outcome is
+//! never lost.
 
 use std::time::Duration;
 
 use rand::RngExt;
 use rand::rngs::StdRng;
 
-use super::client::{Board, on};
-use super::records::Started;
+use super::client::{SharedState, lock_state};
+use super::records::StartedTask;
 use crate::Network;
 use crate::task::{Claimed, Outcome, State, TaskError, Tasks};
 
-/// How often a claim that is in doubt is repeated at most.
+/// The maximum number of attempts for a claim that is in doubt.
 const CLAIMS_MAX: u32 = 4;
 
-pub(super) async fn work(board: Board, network: Network, mut chance: StdRng, think_ms: u64) {
+pub(super) async fn run_task_worker(
+    state: SharedState,
+    network: Network,
+    mut rng: StdRng,
+    think_ms: u64,
+) {
     let tasks = Tasks::new(&network, "tasks");
-    while !on(&board).stopped {
-        let ms = chance.random_range(0..=10 * think_ms);
+    while !lock_state(&state).stopped {
+        let ms = rng.random_range(0..=10 * think_ms);
         tokio::time::sleep(Duration::from_millis(ms)).await;
-        let newest = on(&board).cells.max(1);
-        let number = chance.random_range(newest.saturating_sub(3)..newest);
-        run(&board, &tasks, number, chance.random_range(1..=CLAIMS_MAX)).await;
+        let newest = lock_state(&state).cells.max(1);
+        let number = rng.random_range(newest.saturating_sub(3)..newest);
+        run_task(&state, &tasks, number, rng.random_range(1..=CLAIMS_MAX)).await;
     }
 }
 
-async fn run(board: &Board, tasks: &Tasks, number: u32, claims: u32) {
+async fn run_task(state: &SharedState, tasks: &Tasks, number: u32, claims: u32) {
     let task = tasks.task(format!("task-{number}"));
     let claim = tasks.new_claim_id();
     let mut claims_left = claims;
@@ -40,17 +45,17 @@ async fn run(board: &Board, tasks: &Tasks, number: u32, claims: u32) {
         }
     }
     {
-        let mut shared = on(board);
+        let mut shared = lock_state(state);
         let has_succeeded = false;
-        let start = Started { has_succeeded };
+        let start = StartedTask { has_succeeded };
         if let Some(first) = shared.started.insert(number, start) {
-            let wrong = format!("task {number} was started by {first:?} and by {claim}");
-            shared.wrong.push(wrong);
+            let violation = format!("task {number} was started by {first:?} and by {claim}");
+            shared.violations.push(violation);
         }
     }
     match task.finish(claim, Outcome::SUCCESS).await {
         Ok(_) => {
-            if let Some(started) = on(board).started.get_mut(&number) {
+            if let Some(started) = lock_state(state).started.get_mut(&number) {
                 started.has_succeeded = true;
             }
         }
@@ -59,15 +64,15 @@ async fn run(board: &Board, tasks: &Tasks, number: u32, claims: u32) {
     }
 }
 
-/// All is well: every node finds what was acknowledged.
-pub(super) async fn check(board: &Board, network: &Network) -> Result<(), String> {
-    let started = on(board).started.clone();
+/// Checks, after healing, that a node sees every started task and every acknowledged success.
+pub(super) async fn check(state: &SharedState, network: &Network) -> Result<(), String> {
+    let started = lock_state(state).started.clone();
     let tasks = Tasks::new(network, "tasks");
-    let found = tasks.list().await;
-    let found = found.map_err(|error| format!("tasks cannot be read: {error}"))?;
+    let statuses = tasks.list().await;
+    let statuses = statuses.map_err(|error| format!("tasks cannot be read: {error}"))?;
     for (number, started) in started {
         let name = format!("task-{number}");
-        let status = found.iter().find(|status| status.name == name);
+        let status = statuses.iter().find(|status| status.name == name);
         let is_lost = match status {
             None => true,
             Some(status) => started.has_succeeded && status.state != State::Succeeded,

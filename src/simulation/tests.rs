@@ -1,8 +1,9 @@
-//! The seeds of every test run, and how to run more.
+//! Runs the simulation over a range of seeds.
 //!
-//! `RAFT_ONCE_SIM_SEEDS=100000` plays more seeds, `RAFT_ONCE_SIM_FIRST=17` begins with another one,
-//! `RAFT_ONCE_SIM_STEPS=2000` makes runs shorter or longer.
-//! `RUST_LOG=simulation=info,raft_once=debug` tells all that happens, and at which simulated second.
+//! - `RAFT_ONCE_SIM_SEEDS=100000` sets the number of seeds.
+//! - `RAFT_ONCE_SIM_FIRST=17` sets the first seed.
+//! - `RAFT_ONCE_SIM_STEPS=2000` sets the length of each run.
+//! - `RUST_LOG=simulation=info,raft_once=debug` logs every event with its simulated time.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -14,12 +15,12 @@ use tracing_subscriber::fmt::format::Writer;
 use super::plan::Plan;
 use super::run::{Report, run, simulated_time};
 
-/// How many seeds are played unless it is said otherwise: without optimisation a few.
+/// The default number of seeds, which is small in debug builds.
 const SEEDS: u64 = if cfg!(debug_assertions) { 16 } else { 500 };
 
-/// What must have happened at least in 16 seeds: about a third of what does. A fault that is never
-/// injected proves nothing.
-const LEAST: [(&str, u64); 32] = [
+/// The minimum count of each event per 16 seeds, about a third of the usual count. A fault that is
+/// never injected proves nothing.
+const MIN_COVERAGE: [(&str, u64); 32] = [
     ("acknowledged", 600),
     ("won", 15),
     ("lost", 600),
@@ -55,14 +56,14 @@ const LEAST: [(&str, u64); 32] = [
 ];
 
 fn from_env(name: &str, default: u64) -> u64 {
-    let set = std::env::var(name).ok();
-    set.map_or(default, |set| set.parse().expect("a number"))
+    let value = std::env::var(name).ok();
+    value.map_or(default, |value| value.parse().expect("a number"))
 }
 
-/// With `RUST_LOG` set, what happens is told on stderr.
-fn say() {
+/// Logs to stderr if `RUST_LOG` is set.
+fn init_logging() {
     if std::env::var_os("RUST_LOG").is_some() {
-        // A second test of this process finds it set.
+        // This fails harmlessly if another test has already installed the subscriber.
         let _ = tracing_subscriber::fmt()
             .with_env_filter(tracing_subscriber::EnvFilter::from_default_env())
             .with_writer(std::io::stderr)
@@ -76,23 +77,23 @@ fn write_time(line: &mut Writer<'_>) -> fmt::Result {
 }
 
 fn plan(seed: u64) -> Plan {
-    let mut plan = Plan::of(seed);
+    let mut plan = Plan::from_seed(seed);
     plan.steps = from_env("RAFT_ONCE_SIM_STEPS", plan.steps);
     plan
 }
 
-/// What failed, in full.
+/// Formats a failed run with its history and the variables that reproduce it.
 fn describe(report: &Report) -> String {
     format!(
         "seed {}: {}\n{}\n(again: RAFT_ONCE_SIM_FIRST={} RAFT_ONCE_SIM_SEEDS=1)",
         report.seed,
-        report.wrong.join("\n"),
+        report.violations.join("\n"),
         report.history,
         report.seed
     )
 }
 
-/// Does the same on each core. More runs at once would only take memory.
+/// Runs `work` once per core. More concurrent runs would only use more memory.
 fn on_all_cores(work: impl Fn() + Sync) {
     let cores = std::thread::available_parallelism().map_or(2, |cores| cores.get());
     std::thread::scope(|scope| {
@@ -103,8 +104,8 @@ fn on_all_cores(work: impl Fn() + Sync) {
 }
 
 #[test]
-fn one_seed_gives_one_history() {
-    say();
+fn same_seed_gives_same_history() {
+    init_logging();
     for seed in 0..4 {
         let (first, second) = (run(&plan(seed)), run(&plan(seed)));
         assert_eq!(first.counts, second.counts, "seed {seed}");
@@ -112,30 +113,31 @@ fn one_seed_gives_one_history() {
     }
 }
 
-/// Two operators name voters that were removed and still run, while the leader hands over.
+/// Two operators name voters that were removed but still run, while leadership is being
+/// transferred.
 #[test]
-fn operators_who_ask_again_do_not_wake_each_other_in_seed_47381() {
-    let report = run(&Plan::of(47_381));
-    assert!(report.wrong.is_empty(), "{}", describe(&report));
+fn retrying_operators_do_not_livelock_in_seed_47381() {
+    let report = run(&Plan::from_seed(47_381));
+    assert!(report.violations.is_empty(), "{}", describe(&report));
 }
 
-/// An observer meets a network of one voter, and its calls give up one after the other.
+/// An observer connects to a single-voter cluster, and its calls are canceled one after another.
 #[test]
-fn calls_that_give_up_do_not_hold_up_an_observer_in_seed_72756() {
-    let report = run(&Plan::of(72_756));
-    assert!(report.wrong.is_empty(), "{}", describe(&report));
+fn canceled_calls_do_not_stall_an_observer_in_seed_72756() {
+    let report = run(&Plan::from_seed(72_756));
+    assert!(report.violations.is_empty(), "{}", describe(&report));
 }
 
-/// A change of the voters needs longer than one request, because links and disks are slow.
+/// A membership change outlasts one request because links and disks are slow.
 #[test]
 fn slow_cluster_is_repaired_in_seed_465() {
-    let report = run(&Plan::of(465));
-    assert!(report.wrong.is_empty(), "{}", describe(&report));
+    let report = run(&Plan::from_seed(465));
+    assert!(report.violations.is_empty(), "{}", describe(&report));
 }
 
 #[test]
-fn no_mix_of_faults_breaks_a_promise() {
-    play_seeds(plan, &LEAST);
+fn no_mix_of_faults_breaks_a_guarantee() {
+    run_seeds(plan, &MIN_COVERAGE);
 }
 
 #[cfg(feature = "jobs")]
@@ -145,12 +147,13 @@ fn no_mix_of_faults_starts_a_tick_twice() {
         has_jobs: true,
         ..plan(seed)
     };
-    play_seeds(with_jobs, &[("ticks started", 16)]);
+    run_seeds(with_jobs, &[("ticks started", 16)]);
 }
 
-/// `least` is what must happen in 16 seeds.
-fn play_seeds(plan: impl Fn(u64) -> Plan + Sync, least: &[(&str, u64)]) {
-    say();
+/// Runs the configured seeds in parallel. `min_coverage` lists the minimum event counts per 16
+/// seeds.
+fn run_seeds(plan: impl Fn(u64) -> Plan + Sync, min_coverage: &[(&str, u64)]) {
+    init_logging();
     let first = from_env("RAFT_ONCE_SIM_FIRST", 0);
     let seeds = from_env("RAFT_ONCE_SIM_SEEDS", SEEDS);
     let next = AtomicU64::new(first);
@@ -167,11 +170,11 @@ fn play_seeds(plan: impl Fn(u64) -> Plan + Sync, least: &[(&str, u64)]) {
             let history = data_encoding::HEXLOWER.encode(&history);
             tracing::info!(target: "digest", seed, messages, %history);
             let mut total = total.lock().unwrap();
-            for (what, times) in &report.counts {
-                *total.entry(what).or_default() += times;
+            for (label, times) in &report.counts {
+                *total.entry(label).or_default() += times;
             }
-            if !report.wrong.is_empty() {
-                eprintln!("seed {seed}: {}", report.wrong.join("\n"));
+            if !report.violations.is_empty() {
+                eprintln!("seed {seed}: {}", report.violations.join("\n"));
                 failed.lock().unwrap().push(describe(&report));
             }
         }
@@ -184,13 +187,13 @@ fn play_seeds(plan: impl Fn(u64) -> Plan + Sync, least: &[(&str, u64)]) {
         failed.len(),
         failed[0]
     );
-    // A run that begins elsewhere plays one seed again, or a part of many.
+    // Skip the coverage check when replaying one seed or running one shard of many.
     if first == 0 && seeds >= SEEDS {
-        for (what, least) in least {
-            let times = total.get(what).copied().unwrap_or_default();
+        for (label, min_count) in min_coverage {
+            let times = total.get(label).copied().unwrap_or_default();
             assert!(
-                times >= least * seeds / 16,
-                "{what}: {times} times in {seeds} seeds"
+                times >= min_count * seeds / 16,
+                "{label}: {times} times in {seeds} seeds"
             );
         }
     }

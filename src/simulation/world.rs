@@ -1,4 +1,4 @@
-//! The nodes of a run: what is up, on which disk; and how nodes start and crash.
+//! The simulated machines: their processes, disks and clocks, and how nodes start and crash.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -12,74 +12,75 @@ use rand::{RngExt, SeedableRng};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use super::client::{Board, Client, on, watch};
+use super::client::{Client, SharedState, lock_state, run_watcher};
 use super::leases;
 use super::plan::{NAMES, Plan};
-use super::polls::Death;
-use super::subscriber::follow;
-use super::tasks::work;
+use super::polls::ScheduledCrash;
+use super::subscriber::run_change_stream;
+use super::tasks::run_task_worker;
 use crate::clock::Clock;
 use crate::engine::storage::SimDisk;
 use crate::engine::transport::sim::SimNet;
 use crate::{Network, NetworkBuilder, NetworkError, Role};
 
-/// How long a cell may take to be writable again then, whatever the timeout of a single write.
-pub(super) const RECOVER: Duration = Duration::from_secs(10);
+/// How long a cell may take to become writable after healing, regardless of the timeout of a single
+/// write.
+pub(super) const RECOVERY_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How many polls of all tasks a doomed process lives at most.
-const DOOM_POLLS_MAX: u64 = 10_000;
+/// The maximum number of task polls before a scheduled crash.
+const CRASH_POLLS_MAX: u64 = 10_000;
 
-/// 1 January 2026, in milliseconds since 1970. Wall clocks begin there or later.
+/// January 1, 2026, in milliseconds since the Unix epoch. No wall clock starts earlier.
 const EPOCH_MS: u64 = 1_767_225_600_000;
 
-/// How far the clock of a machine may be ahead, in hours.
+/// The maximum clock skew of a machine, in hours.
 const CLOCK_HOURS_MAX: u64 = 48;
 
-/// One node from its start to its crash.
-pub(super) struct Life {
+/// One run of a node's process, from start to crash.
+pub(super) struct Incarnation {
     pub(super) number: u64,
     pub(super) network: Network,
-    /// What its program does. It ends with the node.
+    /// The workloads, which end with the process.
     pub(super) clients: JoinSet<()>,
-    /// Streams of changes, which never end by themselves.
-    followers: JoinSet<()>,
-    /// It is to die, or is dead.
-    death: Option<Arc<Death>>,
+    /// Workloads that consume streams and never finish on their own.
+    stream_tasks: JoinSet<()>,
+    /// The scheduled crash, which may already have happened.
+    crash: Option<Arc<ScheduledCrash>>,
 }
 
-impl Life {
-    /// Whether it is dead: then, whether the power failed.
-    fn died(&self) -> Option<bool> {
-        let death = self.death.as_ref()?;
-        death.has_happened().then_some(death.power)
+impl Incarnation {
+    /// If the scheduled crash has happened, returns whether it cut the power.
+    fn crashed(&self) -> Option<bool> {
+        let crash = self.crash.as_ref()?;
+        crash.has_happened().then_some(crash.cuts_power)
     }
 }
 
 pub(super) struct Voter {
     pub(super) disk: SimDisk,
-    pub(super) life: Option<Life>,
-    /// An older copy of its disk.
+    pub(super) incarnation: Option<Incarnation>,
+    /// An older copy of the disk.
     pub(super) backup: Option<SimDisk>,
-    /// Its own disk, if another one is in its place.
-    pub(super) away: Option<Away>,
+    /// The voter's own disk while a substitute is in use.
+    pub(super) detached: Option<DetachedDisk>,
     clock: MachineClock,
 }
 
-/// What is in the place of a voter's disk.
+/// The kind of disk that stands in for a voter's own.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Instead {
+pub(super) enum Substitute {
     Empty,
-    /// A copy of it, from before it acknowledged more.
+    /// A copy from before the voter's latest acknowledgments.
     Copy,
 }
 
-/// The disk that belongs to a voter, while another one is in its place.
-pub(super) struct Away {
+/// A voter's own disk while a substitute is in use.
+pub(super) struct DetachedDisk {
     pub(super) disk: SimDisk,
-    pub(super) instead: Instead,
+    pub(super) substitute: Substitute,
 }
 
-/// How far the clock of a machine is ahead, in milliseconds.
+/// A machine's clock skew, in milliseconds.
 #[derive(Default, Clone)]
 struct MachineClock(Arc<AtomicU64>);
 
@@ -92,21 +93,21 @@ impl MachineClock {
 pub(super) struct World {
     pub(super) plan: Plan,
     pub(super) net: SimNet,
-    pub(super) chance: StdRng,
-    pub(super) board: Board,
+    pub(super) rng: StdRng,
+    pub(super) state: SharedState,
     pub(super) voters: Vec<Voter>,
-    pub(super) observers: Vec<Life>,
-    /// All voters have met once.
-    pub(super) has_begun: bool,
-    lives: u64,
-    pub(super) began: Instant,
-    /// What happened how often.
+    pub(super) observers: Vec<Incarnation>,
+    /// Whether the initial voters have converged at least once.
+    pub(super) is_bootstrapped: bool,
+    last_incarnation: u64,
+    pub(super) started_at: Instant,
+    /// Event counts, by label.
     pub(super) counts: BTreeMap<&'static str, u64>,
-    /// What was found to be wrong.
-    pub(super) wrong: Vec<String>,
-    /// Crashed nodes that free their memory.
+    /// Invariant violations.
+    pub(super) violations: Vec<String>,
+    /// The shutdowns of crashed nodes, which free their memory.
     crashed: JoinSet<()>,
-    /// What operators are at, and when the last one has ended.
+    /// Membership changes in progress. `changed_at` is when the last one finished.
     pub(super) changes: JoinSet<bool>,
     pub(super) changed_at: Instant,
 }
@@ -127,23 +128,23 @@ impl World {
             let disk = SimDisk::new(plan.seed.wrapping_mul(31) + n as u64);
             Voter {
                 disk,
-                life: None,
+                incarnation: None,
                 backup: None,
-                away: None,
+                detached: None,
                 clock: MachineClock::default(),
             }
         });
         let world = Self {
             net,
-            chance: StdRng::seed_from_u64(plan.seed),
-            board: Board::default(),
+            rng: StdRng::seed_from_u64(plan.seed),
+            state: SharedState::default(),
             voters: voters.collect(),
             observers: Vec::new(),
-            has_begun: false,
-            lives: 0,
-            began: Instant::now(),
+            is_bootstrapped: false,
+            last_incarnation: 0,
+            started_at: Instant::now(),
             counts: BTreeMap::new(),
-            wrong: Vec::new(),
+            violations: Vec::new(),
             crashed: JoinSet::new(),
             changes: JoinSet::new(),
             changed_at: Instant::now(),
@@ -153,83 +154,106 @@ impl World {
         world
     }
 
-    pub(super) fn chance_of(&mut self, chance: f64) -> bool {
-        self.chance.random_bool(chance)
+    pub(super) fn with_probability(&mut self, probability: f64) -> bool {
+        self.rng.random_bool(probability)
     }
 
-    pub(super) fn count(&mut self, what: &'static str) {
-        *self.counts.entry(what).or_default() += 1;
+    pub(super) fn count(&mut self, label: &'static str) {
+        *self.counts.entry(label).or_default() += 1;
     }
 
-    /// Everything that the simulator has decided so far.
+    /// Returns the number of steps so far: messages, disk changes, faults and client calls.
     pub(super) fn steps(&self) -> u64 {
         let net = self.net.counts();
         let disks = self.voters.iter().map(|voter| voter.disk.changes());
         let faults: u64 = self.counts.values().sum();
-        let history = on(&self.board).history.len() as u64;
+        let history = lock_state(&self.state).history.len() as u64;
         net.delivered + net.dropped + disks.sum::<u64>() + faults + history
     }
 
-    /// The program of a node that has started.
-    fn live(&mut self, network: Network) -> Life {
-        self.lives += 1;
-        let (number, board) = (self.lives, &self.board);
-        let (mut clients, mut followers) = (JoinSet::new(), JoinSet::new());
-        let watcher = StdRng::from_seed(self.chance.random());
-        clients.spawn(watch(board.clone(), number, network.clone(), watcher));
-        if self.chance.random_bool(0.5) {
-            let again_after = self.chance.random_range(1..30);
-            followers.spawn(follow(board.clone(), number, network.clone(), again_after));
+    /// Spawns the workloads of a newly started node.
+    fn spawn_workloads(&mut self, network: Network) -> Incarnation {
+        self.last_incarnation += 1;
+        let (number, state) = (self.last_incarnation, &self.state);
+        let (mut clients, mut stream_tasks) = (JoinSet::new(), JoinSet::new());
+        let watcher = StdRng::from_seed(self.rng.random());
+        clients.spawn(run_watcher(state.clone(), number, network.clone(), watcher));
+        if self.rng.random_bool(0.5) {
+            let reopen_after = self.rng.random_range(1..30);
+            stream_tasks.spawn(run_change_stream(
+                state.clone(),
+                number,
+                network.clone(),
+                reopen_after,
+            ));
         }
-        let chance = StdRng::from_seed(self.chance.random());
+        let rng = StdRng::from_seed(self.rng.random());
         let think_ms = self.plan.think_ms;
-        clients.spawn(work(board.clone(), network.clone(), chance, think_ms));
+        clients.spawn(run_task_worker(
+            state.clone(),
+            network.clone(),
+            rng,
+            think_ms,
+        ));
         if self.plan.has_leases {
-            let chance = StdRng::from_seed(self.chance.random());
-            clients.spawn(leases::hold(board.clone(), number, network.clone(), chance));
-            followers.spawn(leases::take_part(board.clone(), number, network.clone()));
+            let rng = StdRng::from_seed(self.rng.random());
+            clients.spawn(leases::run_lease_holder(
+                state.clone(),
+                number,
+                network.clone(),
+                rng,
+            ));
+            stream_tasks.spawn(leases::run_share_member(
+                state.clone(),
+                number,
+                network.clone(),
+            ));
         }
         #[cfg(feature = "jobs")]
         if self.plan.has_jobs {
-            let chance = StdRng::from_seed(self.chance.random());
-            clients.spawn(super::jobs::work(board.clone(), network.clone(), chance));
+            let rng = StdRng::from_seed(self.rng.random());
+            clients.spawn(super::jobs::run_job_worker(
+                state.clone(),
+                network.clone(),
+                rng,
+            ));
         }
         for _ in 0..self.plan.clients_per_node {
-            let chance = StdRng::from_seed(self.chance.random());
-            let client = Client::new(board, network.clone(), chance, think_ms);
+            let rng = StdRng::from_seed(self.rng.random());
+            let client = Client::new(state, network.clone(), rng, think_ms);
             clients.spawn(client.run());
         }
-        Life {
+        Incarnation {
             number,
             network,
             clients,
-            followers,
-            death: None,
+            stream_tasks,
+            crash: None,
         }
     }
 
-    /// The clock of a machine jumps.
+    /// Makes a machine's clock jump.
     pub(super) fn set_clock(&mut self, n: usize) {
-        let hours = self.chance.random_range(0..CLOCK_HOURS_MAX);
+        let hours = self.rng.random_range(0..CLOCK_HOURS_MAX);
         self.voters[n].clock.set_hours(hours);
     }
 
-    /// A node with this name, started anew.
-    fn describe_node(&mut self, name: &str, clock: &MachineClock) -> NetworkBuilder {
-        // The order of voters means nothing.
-        // Once the network has begun, lists say where to look first.
-        let listed = if self.has_begun {
+    /// Returns a builder for a node with this name.
+    fn node_builder(&mut self, name: &str, clock: &MachineClock) -> NetworkBuilder {
+        // The list is shuffled because its order must not matter. After bootstrap it only provides
+        // contact addresses, so it may name every machine.
+        let listed = if self.is_bootstrapped {
             self.voters.len()
         } else {
             self.plan.voters
         };
         let mut order: Vec<usize> = (0..listed).collect();
-        order.shuffle(&mut self.chance);
+        order.shuffle(&mut self.rng);
         let voters = order.iter().map(|n| (NAMES[*n], addr(*n).to_string()));
-        let (began, ahead_ms) = (self.began, clock.0.clone());
+        let (started_at, ahead_ms) = (self.started_at, clock.0.clone());
         let clock = move || {
             let ahead_ms = ahead_ms.load(Ordering::Relaxed);
-            EPOCH_MS + ahead_ms + began.elapsed().as_millis() as u64
+            EPOCH_MS + ahead_ms + started_at.elapsed().as_millis() as u64
         };
         Network::builder("simulated")
             .voters(voters)
@@ -242,139 +266,160 @@ impl World {
             .simulated(&self.net)
     }
 
-    /// No fault of this simulator is a reason for a node not to start.
+    /// Starts a voter. No injected fault justifies a failed start.
     pub(super) async fn power_up(&mut self, n: usize) -> Result<(), String> {
-        if n >= self.plan.voters && !self.has_begun {
+        if n >= self.plan.voters && !self.is_bootstrapped {
             return Ok(());
         }
         let clock = self.voters[n].clock.clone();
-        let node = self.describe_node(NAMES[n], &clock);
+        let node = self.node_builder(NAMES[n], &clock);
         let mut started = node.clone().on_disk(&self.voters[n].disk).start().await;
         if let Err(NetworkError::Removed { .. }) = &started {
-            self.empty_disk(n);
+            self.wipe_disk(n);
             started = node.on_disk(&self.voters[n].disk).start().await;
         }
         let network =
             started.map_err(|error| format!("voter {} does not start: {error}", NAMES[n]))?;
-        let life = self.live(network);
-        self.voters[n].life = Some(life);
+        let incarnation = self.spawn_workloads(network);
+        self.voters[n].incarnation = Some(incarnation);
         Ok(())
     }
 
-    pub(super) async fn join(&mut self) -> Result<(), String> {
+    pub(super) async fn start_observer(&mut self) -> Result<(), String> {
         let clock = MachineClock::default();
-        clock.set_hours(self.chance.random_range(0..CLOCK_HOURS_MAX));
-        let started = self.describe_node("observer", &clock).start().await;
+        clock.set_hours(self.rng.random_range(0..CLOCK_HOURS_MAX));
+        let started = self.node_builder("observer", &clock).start().await;
         let network = started.map_err(|error| format!("an observer does not start: {error}"))?;
         self.set_latencies(None, network.local_addr());
-        let life = self.live(network);
-        self.observers.push(life);
+        let incarnation = self.spawn_workloads(network);
+        self.observers.push(incarnation);
         Ok(())
     }
 
-    /// The process of a voter dies now. If the power fails, un-synced pages are lost or not.
+    /// Crashes a voter immediately. With `cuts_power`, each page that was not fsynced may be lost.
     ///
-    /// From this moment on nobody hears what it does, and nothing that it does reaches its disk.
-    pub(super) fn crash(&mut self, n: usize, power: bool) {
-        let Some(life) = self.voters[n].life.take() else {
+    /// From then on, nothing that the process does reaches the network or its disk.
+    pub(super) fn crash(&mut self, n: usize, cuts_power: bool) {
+        let Some(incarnation) = self.voters[n].incarnation.take() else {
             return;
         };
-        let power = power && self.may_lose_power();
+        let cuts_power = cuts_power && self.may_lose_power();
         let disk = &mut self.voters[n].disk;
-        *disk = if power { disk.cut_power() } else { disk.kill() };
-        self.bury(life, addr(n));
+        *disk = if cuts_power {
+            disk.cut_power()
+        } else {
+            disk.kill()
+        };
+        self.tear_down(incarnation, addr(n));
     }
 
-    /// The process of a voter will die between two polls of any task.
-    pub(super) fn doom(&mut self, n: usize) {
-        let polls = self.chance.random_range(0..DOOM_POLLS_MAX);
-        let power = self.chance.random_bool(0.5);
+    /// Schedules a voter to crash between two task polls.
+    pub(super) fn schedule_crash(&mut self, n: usize) {
+        let polls = self.rng.random_range(0..CRASH_POLLS_MAX);
+        let cuts_power = self.rng.random_bool(0.5);
         let (net, disk) = (self.net.clone(), self.voters[n].disk.clone());
-        if let Some(life) = &mut self.voters[n].life {
-            life.death = Some(Death::plan(polls, power, move || {
+        if let Some(incarnation) = &mut self.voters[n].incarnation {
+            incarnation.crash = Some(ScheduledCrash::schedule(polls, cuts_power, move || {
                 net.kill(addr(n));
                 disk.fail_after_changes(0);
             }));
         }
     }
 
-    /// The same for an observer.
-    pub(super) fn doom_observer(&mut self, at: usize) {
-        let polls = self.chance.random_range(0..DOOM_POLLS_MAX);
-        let (net, life) = (self.net.clone(), &mut self.observers[at]);
-        let addr = life.network.local_addr();
-        life.death = Some(Death::plan(polls, false, move || net.kill(addr)));
+    /// Schedules an observer to crash between two task polls.
+    pub(super) fn schedule_observer_crash(&mut self, index: usize) {
+        let polls = self.rng.random_range(0..CRASH_POLLS_MAX);
+        let (net, incarnation) = (self.net.clone(), &mut self.observers[index]);
+        let addr = incarnation.network.local_addr();
+        incarnation.crash = Some(ScheduledCrash::schedule(polls, false, move || {
+            net.kill(addr)
+        }));
     }
 
-    /// Ends the processes that have died by themselves.
-    pub(super) fn bury_dead(&mut self) {
+    /// Cleans up the processes whose scheduled crash has happened.
+    pub(super) fn reap_crashed(&mut self) {
         for n in 0..self.voters.len() {
-            if let Some(power) = self.voters[n].life.as_ref().and_then(Life::died) {
+            if let Some(cuts_power) = self.voters[n]
+                .incarnation
+                .as_ref()
+                .and_then(Incarnation::crashed)
+            {
                 self.count("died between two polls");
-                self.crash(n, power);
+                self.crash(n, cuts_power);
             }
         }
-        while let Some(at) = (self.observers.iter()).position(|life| life.died().is_some()) {
+        while let Some(index) =
+            (self.observers.iter()).position(|incarnation| incarnation.crashed().is_some())
+        {
             self.count("observer died between two polls");
-            self.leave(at);
+            self.crash_observer(index);
         }
     }
 
-    /// Nobody else is to die.
-    pub(super) fn spare(&mut self) {
-        let voters = self.voters.iter_mut().filter_map(|v| v.life.as_mut());
-        for life in voters.chain(&mut self.observers) {
-            life.death = None;
+    /// Cancels all scheduled crashes.
+    pub(super) fn cancel_crashes(&mut self) {
+        let voters = self
+            .voters
+            .iter_mut()
+            .filter_map(|v| v.incarnation.as_mut());
+        for incarnation in voters.chain(&mut self.observers) {
+            incarnation.crash = None;
         }
     }
 
-    /// The process of an observer dies.
-    pub(super) fn leave(&mut self, at: usize) {
-        let life = self.observers.remove(at);
-        let addr = life.network.local_addr();
-        self.bury(life, addr);
+    /// Crashes an observer immediately.
+    pub(super) fn crash_observer(&mut self, index: usize) {
+        let incarnation = self.observers.remove(index);
+        let addr = incarnation.network.local_addr();
+        self.tear_down(incarnation, addr);
     }
 
-    fn bury(&mut self, life: Life, addr: SocketAddr) {
+    fn tear_down(&mut self, incarnation: Incarnation, addr: SocketAddr) {
         self.net.kill(addr);
-        let Life {
+        let Incarnation {
             number,
             network,
             clients,
-            followers,
+            stream_tasks,
             ..
-        } = life;
-        drop((clients, followers));
-        let mut shared = on(&self.board);
-        let kept = shared.watched.split_off(&(number, 0));
-        let (_dead, later) = kept
+        } = incarnation;
+        drop((clients, stream_tasks));
+        let mut shared = lock_state(&self.state);
+        let tail = shared.watched.split_off(&(number, 0));
+        let (_dead, later) = tail
             .into_iter()
-            .partition::<BTreeMap<_, _>, _>(|((life, _), _)| *life == number);
+            .partition::<BTreeMap<_, _>, _>(|((incarnation, _), _)| *incarnation == number);
         shared.watched.extend(later);
-        shared.followed.remove(&number);
-        shared.held.forget(number);
+        shared.streams.remove(&number);
+        shared.leases.forget(number);
         drop(shared);
         self.crashed.spawn(async move { network.shutdown().await });
     }
 
-    pub(super) fn lives(&self) -> impl Iterator<Item = &Life> {
-        let voters = self.voters.iter().filter_map(|voter| voter.life.as_ref());
+    pub(super) fn incarnations(&self) -> impl Iterator<Item = &Incarnation> {
+        let voters = self
+            .voters
+            .iter()
+            .filter_map(|voter| voter.incarnation.as_ref());
         voters.chain(&self.observers)
     }
 
-    /// All nodes that are up.
+    /// Returns all running nodes.
     pub(super) fn networks(&self) -> Vec<Network> {
-        self.lives().map(|life| life.network.clone()).collect()
+        self.incarnations()
+            .map(|incarnation| incarnation.network.clone())
+            .collect()
     }
 
-    /// What each node says of itself, for messages.
+    /// Formats every node's status for failure messages.
     pub(super) fn describe(&self) -> String {
-        let told = self.lives().map(|life| {
-            let status = life.network.status();
+        let lines = self.incarnations().map(|incarnation| {
+            let status = incarnation.network.status();
             let linked = status.voters.iter().map(|v| (&v.name, v.linked, &v.error));
             format!(
-                "\n    life {}, node {}: leader {:?}, term {}, connected {}, waits for {:?}, {:?}, {:?}",
-                life.number,
+                "\n    life {}, node {}: leader {:?}, term {}, connected {}, waits for {:?}, \
+                 {:?}, {:?}",
+                incarnation.number,
                 status.node_id,
                 status.leader,
                 status.term,
@@ -384,36 +429,39 @@ impl World {
                 linked.collect::<Vec<_>>()
             )
         });
-        told.collect()
+        lines.collect()
     }
 
-    /// Returns when all programs have ended, after they were told to.
-    pub(super) async fn clients_end(&mut self) {
-        let voters = self.voters.iter_mut().filter_map(|v| v.life.as_mut());
-        for life in voters.chain(&mut self.observers) {
-            while life.clients.join_next().await.is_some() {}
+    /// Waits until all workloads have finished after being stopped.
+    pub(super) async fn wait_for_clients(&mut self) {
+        let voters = self
+            .voters
+            .iter_mut()
+            .filter_map(|v| v.incarnation.as_mut());
+        for incarnation in voters.chain(&mut self.observers) {
+            while incarnation.clients.join_next().await.is_some() {}
         }
     }
 
-    /// Frees what the run has held.
-    pub(super) async fn end(mut self) {
+    /// Stops all nodes and frees their resources.
+    pub(super) async fn shutdown(mut self) {
         for n in 0..self.voters.len() {
             self.crash(n, false);
         }
         while !self.observers.is_empty() {
-            self.leave(0);
+            self.crash_observer(0);
         }
-        let all = async { while self.crashed.join_next().await.is_some() {} };
-        let _ = tokio::time::timeout(Duration::from_secs(60), all).await;
+        let shutdowns = async { while self.crashed.join_next().await.is_some() {} };
+        let _ = tokio::time::timeout(Duration::from_secs(60), shutdowns).await;
     }
 
-    /// All voters of the first start are up. Everybody is linked with all voters, and the voters
-    /// hear a leader.
-    pub(super) fn has_met(&self) -> bool {
-        let mut first = self.voters[..self.plan.voters].iter();
-        first.all(|voter| voter.life.is_some())
-            && self.lives().all(|life| {
-                let status = life.network.status();
+    /// Returns whether all initial voters are up, every node is connected to all voters, and every
+    /// voter knows a leader.
+    pub(super) fn has_converged(&self) -> bool {
+        let mut initial_voters = self.voters[..self.plan.voters].iter();
+        initial_voters.all(|voter| voter.incarnation.is_some())
+            && self.incarnations().all(|incarnation| {
+                let status = incarnation.network.status();
                 status.is_connected
                     && (status.leader.is_some() || status.role == Role::Observer)
                     && status.voters.iter().all(|voter| voter.linked)
@@ -421,12 +469,12 @@ impl World {
     }
 }
 
-/// Waits, in simulated time, until something is so.
-pub(super) async fn until(within: Duration, is_so: impl Fn() -> bool) -> bool {
+/// Polls `condition` in simulated time. Returns `false` if it does not hold within `timeout`.
+pub(super) async fn wait_until(timeout: Duration, condition: impl Fn() -> bool) -> bool {
     let wait = async {
-        while !is_so() {
+        while !condition() {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
-    tokio::time::timeout(within, wait).await.is_ok()
+    tokio::time::timeout(timeout, wait).await.is_ok()
 }

@@ -1,5 +1,5 @@
-//! What the typed handles have in common: a subscription to one cell, slot or namespace, which keeps
-//! the node alive and sends requests under the write timeout.
+//! What the typed handles have in common: a subscription to one cell, slot or namespace, which
+//! keeps the node alive and sends requests under the write timeout.
 
 mod stream;
 mod watcher;
@@ -9,30 +9,30 @@ use std::sync::Arc;
 
 use tokio::time::Instant;
 
-use crate::engine::client::{CommitResponse, FromResponse, Interest, NoAnswer, View};
-use crate::engine::protocol::{AsOf, Ask, PlaceState, Response, StateQuery};
-use crate::engine::state_machine::{CellName, Op, Place, Proposal, Record, Reply};
+use crate::engine::client::{CommitResponse, FromResponse, RequestError, View, ViewGuard};
+use crate::engine::protocol::{AsOf, KeyState, RequestBody, Response, StateQuery};
+use crate::engine::state_machine::{CellName, Op, Proposal, Record, Reply, WatchKey};
 use crate::id::{GroupId, Version};
 use crate::node::Network;
 
-pub(crate) use stream::stream_of;
-pub(crate) use watcher::PlaceWatcher;
+pub(crate) use stream::impl_stream;
+pub(crate) use watcher::KeyWatcher;
 
-pub struct PlaceHandle {
-    // In this order: the interest ends before the node may.
-    interest: Interest,
+pub struct Subscription {
+    // Field order matters: the guard must be dropped before the node can shut down.
+    guard: ViewGuard,
     network: Network,
 }
 
-impl PlaceHandle {
-    pub fn new(network: &Network, place: Place) -> Self {
-        Self::named(network, place, None)
+impl Subscription {
+    pub fn new(network: &Network, key: WatchKey) -> Self {
+        Self::named(network, key, None)
     }
 
-    /// `name`: what the cell is called.
-    pub(crate) fn named(network: &Network, place: Place, name: Option<CellName>) -> Self {
+    /// Subscribes to `key`. `name` is set for cells.
+    pub(crate) fn named(network: &Network, key: WatchKey, name: Option<CellName>) -> Self {
         Self {
-            interest: network.client().open(place, name),
+            guard: network.client().subscribe(key, name),
             network: network.clone(),
         }
     }
@@ -42,24 +42,24 @@ impl PlaceHandle {
     }
 
     pub(crate) fn group(&self) -> GroupId {
-        self.view().place.group
+        self.view().key.group
     }
 
     pub fn view(&self) -> &Arc<View> {
-        self.interest.view()
+        self.guard.view()
     }
 
-    /// Reads on this node are no older than this version from now on. `record`: the decision of
-    /// the place, if there is one.
+    /// Ensures that later reads on this node are no older than `version`. `record` is the key's
+    /// decision, if it has one.
     pub(crate) fn observe_version(&self, version: Version, record: Option<Arc<Record>>) {
-        self.view().observe(&PlaceState { version, record });
+        self.view().observe(&KeyState { version, record });
     }
 
     pub(crate) fn is_down(&self) -> bool {
-        self.network.down().is_cancelled()
+        self.network.stop_token().is_cancelled()
     }
 
-    /// A new proposal of these bytes.
+    /// Creates a proposal of `value` with a fresh ID.
     pub(crate) fn proposal(&self, value: Vec<u8>) -> Proposal {
         Proposal {
             id: self.network.proposal_id(&value),
@@ -68,40 +68,44 @@ impl PlaceHandle {
         }
     }
 
-    /// Commits an operation, within the write timeout.
-    pub(crate) async fn propose(&self, op: Op) -> Result<Reply, NoAnswer> {
+    /// Commits an operation within the write timeout and returns its reply.
+    pub(crate) async fn propose(&self, op: Op) -> Result<Reply, RequestError> {
         let CommitResponse { reply, .. } = self.commit(op).await?;
         Ok(reply)
     }
 
-    /// The same, where the leader may have another answer than that it was committed.
-    pub(crate) async fn commit<R: FromResponse>(&self, op: Op) -> Result<R, NoAnswer> {
+    /// Commits an operation within the write timeout and returns the raw response, for operations
+    /// that the leader may resolve without a commit.
+    pub(crate) async fn commit<R: FromResponse>(&self, op: Op) -> Result<R, RequestError> {
         let client = self.network.client();
-        let proposed = client.propose(self.group(), op, self.deadline());
-        self.unless_stopped(proposed).await
+        let proposal = client.propose(self.group(), op, self.deadline());
+        self.run_request(proposal).await
     }
 
-    /// Asks the leader something.
-    pub(crate) async fn ask<R: FromResponse>(&self, ask: Ask) -> Result<R, NoAnswer> {
-        let asked = self.network.client().ask(ask, self.deadline());
-        self.unless_stopped(asked).await
+    /// Sends a request within the write timeout.
+    pub(crate) async fn request<R: FromResponse>(
+        &self,
+        request: RequestBody,
+    ) -> Result<R, RequestError> {
+        let response = self.network.client().request(request, self.deadline());
+        self.run_request(response).await
     }
 
-    /// Reads the state, as new as `as_of` says.
+    /// Reads the state with the consistency that `as_of` requires.
     pub(crate) async fn read<R: FromResponse>(
         &self,
         as_of: AsOf,
         query: StateQuery,
-    ) -> Result<R, NoAnswer> {
-        self.ask(Ask::Read { as_of, query }).await
+    ) -> Result<R, RequestError> {
+        self.request(RequestBody::Read { as_of, query }).await
     }
 
-    /// Reads the state, no older than what this node has seen of the place.
-    pub(crate) async fn read_seen<R: FromResponse>(
+    /// Reads state that is at least as new as this node's view of the key (a monotonic read).
+    pub(crate) async fn read_monotonic<R: FromResponse>(
         &self,
         query: StateQuery,
-    ) -> Result<R, NoAnswer> {
-        let as_of = AsOf::AtLeast(self.view().known_version());
+    ) -> Result<R, RequestError> {
+        let as_of = AsOf::AtLeast(self.view().cached_version());
         self.read(as_of, query).await
     }
 
@@ -109,29 +113,29 @@ impl PlaceHandle {
         Instant::now() + self.network.write_timeout()
     }
 
-    async fn unless_stopped<R: FromResponse>(
+    async fn run_request<R: FromResponse>(
         &self,
-        answer: impl Future<Output = Result<Response, NoAnswer>>,
-    ) -> Result<R, NoAnswer> {
+        request: impl Future<Output = Result<Response, RequestError>>,
+    ) -> Result<R, RequestError> {
         if self.is_down() {
-            return Err(NoAnswer::NetworkDown);
+            return Err(RequestError::NetworkDown);
         }
-        match self.unless_down(answer).await? {
-            Err(NoAnswer::Offline) if self.is_down() => Err(NoAnswer::NetworkDown),
+        match self.unless_down(request).await? {
+            Err(RequestError::Offline) if self.is_down() => Err(RequestError::NetworkDown),
             response => R::from_response(response?),
         }
     }
 
-    /// The result of `work`, unless the network goes down before there is one, or nothing is ever
-    /// heard of the place.
-    pub async fn unless_down<O>(&self, work: impl Future<Output = O>) -> Result<O, NoAnswer> {
+    /// Runs `work`, but fails if the node shuts down first or its ticket does not permit watching
+    /// the key.
+    pub async fn unless_down<O>(&self, work: impl Future<Output = O>) -> Result<O, RequestError> {
         if let Some(denied) = self.view().denied {
-            return Err(NoAnswer::Denied(denied));
+            return Err(RequestError::Denied(denied));
         }
         tokio::select! {
             biased;
-            done = work => Ok(done),
-            () = self.network.down().cancelled() => Err(NoAnswer::NetworkDown),
+            output = work => Ok(output),
+            () = self.network.stop_token().cancelled() => Err(RequestError::NetworkDown),
         }
     }
 }

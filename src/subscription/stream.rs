@@ -1,7 +1,7 @@
-//! What the public streams have in common: each is a struct around a boxed stream.
+//! Boilerplate for the public stream types, each of which wraps a boxed stream.
 
-/// Makes such a struct a stream of these items.
-macro_rules! stream_of {
+/// Implements `Stream`, `Debug` and an inherent `next` for a newtype around a boxed stream.
+macro_rules! impl_stream {
     ($name:ident $(<$($type:ident),+>)?: $item:ty) => {
         impl$(<$($type),+>)? futures::Stream for $name$(<$($type),+>)? {
             type Item = $item;
@@ -15,13 +15,13 @@ macro_rules! stream_of {
         }
 
         impl$(<$($type),+>)? $name$(<$($type),+>)? {
-            /// The next item. `None`: the stream has ended. `StreamExt::next` of the crate futures
-            /// does the same.
+            /// Returns the next item, or `None` if the stream has ended. Equivalent to
+            /// `StreamExt::next` from the `futures` crate.
             ///
             /// # Cancel safety
             ///
-            /// Cancel safe: no item is lost.
-            // Programs that call `StreamExt::next` get this one. So its future has what theirs has.
+            /// This method is cancel safe: no item is lost.
+            // This shadows `StreamExt::next`, so its future must have the same bounds.
             #[expect(clippy::should_implement_trait, reason = "its future is no item")]
             pub fn next(&mut self) -> impl Future<Output = Option<$item>> + Send + Unpin {
                 futures::StreamExt::next(self)
@@ -35,4 +35,4 @@ macro_rules! stream_of {
         }
     };
 }
-pub(crate) use stream_of;
+pub(crate) use impl_stream;

@@ -1,84 +1,89 @@
-//! How to follow what changes in a place: read it, and read it again after each change.
+//! A level-triggered watch loop: read a key, wait until its version changes, and read it again.
 
 use std::ops::{ControlFlow, Deref};
 use std::time::Duration;
 
 use tokio::sync::watch;
 
-use super::PlaceHandle;
-use crate::engine::client::NoAnswer;
+use super::Subscription;
+use crate::engine::client::RequestError;
 use crate::executor::{sleep, timeout};
 use crate::id::Version;
 
-/// The pauses between two questions that nobody answers: doubled from the first up to the second.
-const PAUSE: Duration = Duration::from_millis(1);
-const PAUSE_MAX: Duration = Duration::from_millis(200);
+/// The initial backoff after a read that got no response. It doubles up to `RETRY_BACKOFF_MAX`.
+const RETRY_BACKOFF: Duration = Duration::from_millis(1);
+const RETRY_BACKOFF_MAX: Duration = Duration::from_millis(200);
 
-/// Says when a place is to be read again. Make one before the place is read.
-pub(crate) struct PlaceWatcher<H> {
-    hold: H,
+/// Decides when to read a key again. Create it before the first read, so that no change is missed.
+pub(crate) struct KeyWatcher<H> {
+    subscription: H,
     versions: watch::Receiver<Version>,
-    /// What was known before the place was read: whatever comes later is news.
-    seen: Version,
-    /// After this time, if there is one, the place is read even if this node has heard of no change.
-    trusted_for: Option<Duration>,
-    pause: Duration,
+    /// The view's version before the last read. Any later version triggers another read.
+    last_version: Version,
+    /// If set, the key is read again after this time even without a change notification.
+    poll_interval: Option<Duration>,
+    backoff: Duration,
 }
 
-impl<H: Deref<Target = PlaceHandle>> PlaceWatcher<H> {
-    pub(crate) fn new(hold: H, trusted_for: Option<Duration>) -> Self {
-        let versions = hold.view().versions();
-        let seen = *versions.borrow();
+impl<H: Deref<Target = Subscription>> KeyWatcher<H> {
+    pub(crate) fn new(subscription: H, poll_interval: Option<Duration>) -> Self {
+        let versions = subscription.view().versions();
+        let last_version = *versions.borrow();
         Self {
-            hold,
+            subscription,
             versions,
-            seen,
-            trusted_for,
-            pause: PAUSE,
+            last_version,
+            poll_interval,
+            backoff: RETRY_BACKOFF,
         }
     }
 
-    /// Returns when the place is to be read again. `read`: up to which version it was read. If
-    /// nobody has answered, this is after a pause.
-    pub(crate) async fn again<E>(&mut self, read: Result<Version, E>) -> Result<(), E>
+    /// Waits until the key should be read again. `read` is the version that the last read
+    /// reflected, or its error. An `Offline` error causes a backoff; other errors are returned.
+    pub(crate) async fn wait_for_change<E>(&mut self, read: Result<Version, E>) -> Result<(), E>
     where
-        E: From<NoAnswer> + PartialEq,
+        E: From<RequestError> + PartialEq,
     {
         match read {
-            Ok(upto) => {
-                let known = upto.max(self.seen);
-                let changed = self.versions.wait_for(|now| *now > known);
-                // Another error says that the node is down, as the next question will.
-                match self.trusted_for {
-                    Some(long) => drop(self.hold.unless_down(timeout(long, changed)).await?),
-                    None => drop(self.hold.unless_down(changed).await?),
+            Ok(read_version) => {
+                let baseline = read_version.max(self.last_version);
+                let changed = self.versions.wait_for(|version| *version > baseline);
+                // An inner error is either the poll interval or a shutdown, which the next read
+                // reports.
+                match self.poll_interval {
+                    Some(interval) => drop(
+                        self.subscription
+                            .unless_down(timeout(interval, changed))
+                            .await?,
+                    ),
+                    None => drop(self.subscription.unless_down(changed).await?),
                 }
-                self.pause = PAUSE;
+                self.backoff = RETRY_BACKOFF;
             }
-            Err(error) if error == NoAnswer::Offline.into() => {
-                self.hold.unless_down(sleep(self.pause)).await?;
-                self.pause = (self.pause * 2).min(PAUSE_MAX);
+            Err(error) if error == RequestError::Offline.into() => {
+                self.subscription.unless_down(sleep(self.backoff)).await?;
+                self.backoff = (self.backoff * 2).min(RETRY_BACKOFF_MAX);
             }
             Err(error) => return Err(error),
         }
-        self.seen = *self.versions.borrow();
+        self.last_version = *self.versions.borrow();
         Ok(())
     }
 
-    /// The same for somebody who looks for something. `None`: it is not there yet, and the place is
-    /// to be read again.
-    pub(crate) async fn found<T, E>(
+    /// Returns the value if `read` found it. Otherwise waits as `wait_for_change` does and returns
+    /// `None`, so that the caller reads again.
+    pub(crate) async fn break_or_wait<T, E>(
         &mut self,
         read: Result<ControlFlow<T, Version>, E>,
     ) -> Result<Option<T>, E>
     where
-        E: From<NoAnswer> + PartialEq,
+        E: From<RequestError> + PartialEq,
     {
-        let upto = match read {
-            Ok(ControlFlow::Break(found)) => return Ok(Some(found)),
-            Ok(ControlFlow::Continue(upto)) => Ok(upto),
+        let read_version = match read {
+            Ok(ControlFlow::Break(value)) => return Ok(Some(value)),
+            Ok(ControlFlow::Continue(read_version)) => Ok(read_version),
             Err(error) => Err(error),
         };
-        self.again(upto).await.map(|()| None)
+        self.wait_for_change(read_version).await.map(|()| None)
     }
 }

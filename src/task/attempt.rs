@@ -1,4 +1,4 @@
-//! One attempt at a task, and what became of it.
+//! A single attempt at a task: its identity, its heartbeats and its result.
 
 use std::any::Any;
 use std::fmt;
@@ -12,19 +12,19 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::status::Status;
 use super::{ClaimId, Failure, Outcome, Tasks};
-use crate::engine::server::RENEW_MS;
+use crate::engine::server::HEARTBEAT_INTERVAL_MS;
 use crate::engine::state_machine::task;
 use crate::executor::sleep;
 use crate::id::Version;
 
-/// The answer to a [`claim`](super::Task::claim).
+/// The result of a [`claim`](super::Task::claim).
 #[derive(Debug, Clone)]
 pub enum Claimed {
-    /// This claim holds: start the action, once, and [`finish`](super::Task::finish) the task.
+    /// The claim succeeded. Start the action once, then [`finish`](super::Task::finish) the task.
     Here(Attempt),
-    /// Somebody else runs the task, or it has ended: do not start the action.
+    /// Another process is running the task, or it has ended. Do not start the action.
     Elsewhere(Box<Status>),
-    /// The last attempt failed. Claim the next one after this pause.
+    /// The last attempt failed. Claim again after this backoff.
     RetryAfter(Duration),
 }
 
@@ -33,27 +33,27 @@ pub enum Claimed {
 pub enum Ran<T, E> {
     /// This process ran the action.
     Here(Here<T, E>),
-    /// Another process ran the action, or runs it: the task's status.
+    /// Another process ran or is running the action. Contains the task's status.
     Elsewhere(Box<Status>),
 }
 
-/// The result of an action that ran here.
+/// The result of an action that ran in this process.
 #[derive(Debug)]
 pub struct Here<T, E> {
-    /// What the action returned: the last time, if it was started more than once.
+    /// The action's return value, from its last attempt if there were several.
     pub result: Result<T, E>,
-    /// The task's status, with the outcome recorded.
+    /// The task's status after the outcome was recorded.
     ///
-    /// `None` if no majority took the outcome within a minute. This node goes on to record it until
-    /// it is shut down. If your process ends before, the task shows as abandoned: record the
-    /// outcome later, with [`Task::finish`](super::Task::finish) and the [`claim`](Attempt::claim)
-    /// of this attempt. Also `None` if somebody reset, deleted or took over the task.
+    /// `None` if the task was reset, deleted or taken over, or if no quorum committed the outcome
+    /// within a minute. In the latter case the node keeps retrying until it shuts down. If the
+    /// process exits first, the task shows as abandoned; record the outcome later by passing this
+    /// attempt's [`claim`](Attempt::claim) to [`Task::finish`](super::Task::finish).
     pub status: Option<Box<Status>>,
-    /// The attempt that this was.
+    /// The attempt that produced this result.
     pub attempt: Attempt,
 }
 
-/// One committed start of an action. The action receives it.
+/// One committed start of an action, passed to the action as its argument.
 #[derive(Clone)]
 pub struct Attempt {
     tasks: Tasks,
@@ -65,72 +65,78 @@ pub struct Attempt {
 }
 
 impl Attempt {
-    pub(super) fn new(tasks: Tasks, name: String, attempt: &task::AttemptRow) -> Self {
+    pub(super) fn new(tasks: Tasks, name: String, row: &task::AttemptRow) -> Self {
         Self {
             tasks,
             name,
-            claim: attempt.claim,
-            number: attempt.number,
-            version: attempt.version,
+            claim: row.claim,
+            number: row.number,
+            version: row.version,
             superseded: watch::Sender::new(false),
         }
     }
 
-    /// The name of the task.
+    /// Returns the name of the task.
     pub fn name(&self) -> &str {
         &self.name
     }
 
-    /// The id of the claim.
+    /// Returns the ID of the claim.
     pub fn claim(&self) -> ClaimId {
         self.claim
     }
 
-    /// The number of the attempt in its generation, from 1.
+    /// Returns the number of this attempt within its generation, starting at 1.
     pub fn number(&self) -> u32 {
         self.number
     }
 
-    /// A fencing token: greater than that of every attempt before, also of earlier generations.
+    /// Returns a fencing token that is greater than that of every earlier attempt, in any
+    /// generation.
     pub fn version(&self) -> Version {
         self.version
     }
 
-    /// Resolves when the leader says that this claim no longer runs the task: somebody has taken
-    /// over, reset, resolved or deleted it. It works while [`Task::run`](super::Task::run) renews
-    /// the attempt.
+    /// Waits until the leader reports that this claim no longer runs the task, because the task was
+    /// taken over, reset, resolved or deleted. This is detected only while
+    /// [`Task::run`](super::Task::run) is sending heartbeats for the attempt.
     ///
     /// # Cancel safety
     ///
-    /// Cancel safe.
+    /// This method is cancel safe.
     pub async fn superseded(&self) {
         let mut superseded = self.superseded.subscribe();
-        // It cannot fail: the sender lives in `self`.
+        // Cannot fail, because `self` owns the sender.
         let _ = superseded.wait_for(|superseded| *superseded).await;
     }
 
-    /// Renews the lease until the guard is dropped, or the node is shut down.
-    pub(super) fn keep_renewed(&self) -> DropGuard {
-        let ended = CancellationToken::new();
-        let guard = ended.clone().drop_guard();
-        let this = self.clone();
-        let renewing = async move {
+    /// Sends heartbeats until the guard is dropped, the attempt is superseded, or the node shuts
+    /// down.
+    pub(super) fn spawn_heartbeats(&self) -> DropGuard {
+        let stop = CancellationToken::new();
+        let guard = stop.clone().drop_guard();
+        let attempt = self.clone();
+        let heartbeats = async move {
             loop {
-                sleep(Duration::from_millis(RENEW_MS)).await;
-                if let Ok(false) = this.tasks.renew(&this.name, this.claim, None).await {
-                    this.superseded.send_replace(true);
+                sleep(Duration::from_millis(HEARTBEAT_INTERVAL_MS)).await;
+                if let Ok(false) = attempt
+                    .tasks
+                    .renew(&attempt.name, attempt.claim, None)
+                    .await
+                {
+                    attempt.superseded.send_replace(true);
                     return;
                 }
             }
         };
-        // A task of its own: the lease is renewed even if the action blocks its thread.
-        self.tasks.hold().network().spawn(async move {
-            let _ = ended.run_until_cancelled(renewing).await;
+        // Use a separate tokio task, so that heartbeats continue if the action blocks its thread.
+        self.tasks.subscription().network().spawn(async move {
+            let _ = stop.run_until_cancelled(heartbeats).await;
         });
         guard
     }
 
-    /// Runs the action. Returns its result, or the message of its panic, and the outcome to record.
+    /// Runs the action. Returns its result or its panic message, and the outcome to record.
     pub(super) async fn run<T, E, F, Fut>(
         &self,
         action: &mut F,
@@ -140,21 +146,21 @@ impl Attempt {
         Fut: Future<Output = Result<T, E>>,
         E: fmt::Display,
     {
-        // The closure may panic as well as the future that it makes.
-        let running = async { action(self.clone()).await };
-        let ended = AssertUnwindSafe(running).catch_unwind().await;
-        let ended = ended.map_err(|panic| message_of(&panic));
+        // Call the closure inside the future, so that its own panic is caught too.
+        let future = async { action(self.clone()).await };
+        let result = AssertUnwindSafe(future).catch_unwind().await;
+        let result = result.map_err(|panic| panic_message(&panic));
         let failed = |reason: String| Outcome::Failed(Failure::Error(reason));
-        let outcome = match &ended {
+        let outcome = match &result {
             Ok(Ok(_)) => Outcome::SUCCESS,
             Ok(Err(error)) => failed(format!("{error:#}")),
             Err(panic) => failed(format!("panic: {panic}")),
         };
-        (ended, outcome)
+        (result, outcome)
     }
 }
 
-fn message_of(panic: &Box<dyn Any + Send>) -> String {
+fn panic_message(panic: &Box<dyn Any + Send>) -> String {
     let message = panic.downcast_ref::<&str>().map(ToString::to_string);
     let message = message.or_else(|| panic.downcast_ref::<String>().cloned());
     message.unwrap_or_else(|| "without a message".into())

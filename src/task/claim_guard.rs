@@ -8,10 +8,10 @@ use std::time::Duration;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use super::attempt::Claimed;
-use super::steps::Steps;
+use super::steps::TaskClient;
 use super::{ClaimId, Outcome, TaskError};
 use crate::engine::client::FromResponse;
-use crate::engine::protocol::{Response, TasksAnswer};
+use crate::engine::protocol::{Response, TasksResponse};
 use crate::engine::state_machine::level;
 use crate::engine::state_machine::task::{TaskReply, TaskStep};
 use crate::executor::sleep;
@@ -28,7 +28,7 @@ const LEVEL_POLLS_MAX: u32 = 4;
 
 /// Owns a claim ID. Dropping the guard releases the claim in the background if it may hold.
 pub(super) struct ClaimGuard<'a> {
-    steps: &'a Steps,
+    steps: &'a TaskClient,
     id: ClaimId,
     sent: Option<SentClaim>,
 }
@@ -41,17 +41,17 @@ struct SentClaim {
 }
 
 impl<'a> ClaimGuard<'a> {
-    pub(super) fn new(steps: &'a Steps) -> Self {
+    pub(super) fn new(steps: &'a TaskClient) -> Self {
         Self {
             steps,
-            id: steps.tasks.new_claim_id(),
+            id: steps.backend.new_claim_id(),
             sent: None,
         }
     }
 
     /// Claims the task. After an error, the next call retries the same claim.
     pub(super) async fn claim(&mut self) -> Result<Claimed, TaskError> {
-        let network = self.steps.tasks.hold().network();
+        let network = self.steps.backend.subscription().network();
         let before_send = |seen| {
             let shutdown_delay = network.delay_shutdown().ok_or(TaskError::NetworkDown)?;
             self.sent = Some(SentClaim {
@@ -60,29 +60,29 @@ impl<'a> ClaimGuard<'a> {
             });
             Ok(())
         };
-        let claimed = self.steps.claim_as(self.id, before_send).await;
-        match &claimed {
+        let result = self.steps.claim_as(self.id, before_send).await;
+        match &result {
             // An action that starts now would probably outlive the node that records its outcome.
-            Ok(Claimed::Here(_)) if network.shuts_down().is_cancelled() => {
+            Ok(Claimed::Here(_)) if network.draining().is_cancelled() => {
                 return Err(TaskError::NetworkDown);
             }
             Ok(Claimed::Here(_))
             | Err(TaskError::Offline | TaskError::InDoubt(_) | TaskError::NetworkDown) => {}
             Ok(_) | Err(_) => self.sent = None,
         }
-        claimed
+        result
     }
 
     /// Hands the claim to an action or to the caller, and continues with a new ID. A shutdown
     /// waits for the returned token.
     pub(super) fn hand_over(&mut self) -> Option<TaskTrackerToken> {
-        self.id = self.steps.tasks.new_claim_id();
+        self.id = self.steps.backend.new_claim_id();
         self.sent.take().map(|sent| sent.shutdown_delay)
     }
 
     /// Hands the claim to the caller if `error` reveals its ID, because the caller may then retry
     /// it with `claim_as`.
-    pub(super) fn returning(&mut self, error: TaskError) -> TaskError {
+    pub(super) fn hand_over_if_in_doubt(&mut self, error: TaskError) -> TaskError {
         if matches!(error, TaskError::InDoubt(_)) {
             self.hand_over();
         }
@@ -95,9 +95,9 @@ impl Drop for ClaimGuard<'_> {
         let Some(sent) = &self.sent else { return };
         let steps = self.steps.clone();
         let (claim, seen) = (self.id, sent.seen);
-        self.steps.tasks.hold().network().spawn_awaited(async move {
-            let released = steps.retry_offline(|| release(&steps, claim, seen)).await;
-            if let Err(error) = released {
+        self.steps.backend.subscription().network().spawn_graceful(async move {
+            let result = steps.retry_offline(|| release(&steps, claim, seen)).await;
+            if let Err(error) = result {
                 tracing::warn!(task = steps.name, %claim, %error, "cannot release an unused claim");
             }
         });
@@ -105,13 +105,13 @@ impl Drop for ClaimGuard<'_> {
 }
 
 /// Releases a claim that may still be in flight. Idempotent.
-async fn release(steps: &Steps, claim: ClaimId, seen: Version) -> Result<(), TaskError> {
+async fn release(steps: &TaskClient, claim: ClaimId, seen: Version) -> Result<(), TaskError> {
     // A release that overtakes its claim does nothing, and the claim would then block the task.
     // Resending the claim orders the two: once one copy has been applied, the version check rejects
     // all later ones. At level 1 this could fail a task that would otherwise never be claimed.
-    if supports_release(steps.tasks.hold().network()).await? {
+    if supports_release(steps.backend.subscription().network()).await? {
         match steps.send_claim(claim, seen).await? {
-            Response::Tasks(TasksAnswer::NotYet { .. }) => return Ok(()),
+            Response::Tasks(TasksResponse::RetryAfter { .. }) => return Ok(()),
             response => drop(TaskReply::from_response(response)?),
         }
     }
@@ -123,7 +123,7 @@ async fn release(steps: &Steps, claim: ClaimId, seen: Version) -> Result<(), Tas
 async fn supports_release(network: &Network) -> Result<bool, TaskError> {
     for _ in 0..LEVEL_POLLS_MAX {
         match network.upgrade_status().await {
-            Ok(status) if status.level > level::FIRST => return Ok(true),
+            Ok(status) if status.level > level::INITIAL => return Ok(true),
             Ok(_) => sleep(LEVEL_POLL_INTERVAL).await,
             Err(UpgradeError::NetworkDown) => return Err(TaskError::NetworkDown),
             Err(_) => return Err(TaskError::Offline),
@@ -137,20 +137,20 @@ mod tests {
     use tokio::time::timeout;
 
     use super::*;
-    use crate::node::tests::tuned::Tuned;
+    use crate::node::tests::tuned::TunedCluster;
     use crate::task::{State, Tasks};
 
     #[tokio::test(start_paused = true)]
     async fn cluster_at_level_one_records_an_unstarted_claim_as_failed() {
-        let voters = Tuned::not_finalized().await;
+        let voters = TunedCluster::not_finalized().await;
         voters.disk('a').set_sync_ms(100, 100);
         let tasks = Tasks::new(voters.node('a'), "tests");
         let once = tasks.task("once");
         let retried = tasks.task("retried").at_least_once();
         for (task, state) in [(once, State::Failed), (retried, State::Pending)] {
             // The claim is waiting for its fsync when the timeout expires.
-            let claimed = timeout(Duration::from_millis(50), task.claim()).await;
-            assert!(claimed.is_err(), "{claimed:?}");
+            let result = timeout(Duration::from_millis(50), task.claim()).await;
+            assert!(result.is_err(), "{result:?}");
             sleep(Duration::from_secs(2)).await;
             let status = task.status().await.unwrap().unwrap();
             assert_eq!(status.state, state);
@@ -160,11 +160,11 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn cluster_at_level_one_does_not_fail_a_task_whose_claim_was_lost() {
-        let voters = Tuned::not_finalized().await;
+        let voters = TunedCluster::not_finalized().await;
         let tasks = Tasks::new(voters.node('a'), "tests");
-        let steps = Steps::new(tasks.clone(), "lost".into(), Default::default());
-        let released = release(&steps, tasks.new_claim_id(), Version::ZERO).await;
-        assert_eq!(released, Ok(()));
+        let steps = TaskClient::new(tasks.clone(), "lost".into(), Default::default());
+        let result = release(&steps, tasks.new_claim_id(), Version::ZERO).await;
+        assert_eq!(result, Ok(()));
         assert_eq!(steps.status().await, Ok(None));
     }
 }

@@ -1,4 +1,8 @@
-//! The call for actions that must have succeeded before a program goes on: migrations, first data.
+//! `Task::ensure`, for actions that must have succeeded before a program continues, such as
+//! migrations and seed data.
+//!
+//! It retries `run` through outages, and accepts a stale read of an earlier success so that a
+//! replica can restart without a quorum.
 
 use std::convert::Infallible;
 use std::fmt;
@@ -11,40 +15,41 @@ use super::attempt::{Attempt, Here, Ran};
 use super::claim_guard::ClaimGuard;
 use super::run::{RunOptions, run};
 use super::status::{State, Status};
-use super::steps::{AGAIN_MS, Steps};
+use super::steps::{RETRY_BACKOFF_MS, TaskClient};
 use super::{Outcome, TaskError};
-use crate::engine::protocol::{Response, StateQuery, TasksAnswer};
+use crate::engine::protocol::{Response, StateQuery, TasksResponse};
 use crate::executor::{sleep, timeout};
 
-/// How long the leader may take to say how the task stands, before this node looks at its own disk.
-const ANSWER_WITHIN: Duration = Duration::from_secs(1);
+/// How long a status query may take. If the leader exceeds it, the node falls back to a stale read.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// What to do about a task that has failed.
+/// The advice appended to the message of a failed task.
 const REMEDY: &str = "repair the cause, then reset the task";
 
-/// Why [`Task::ensure`](super::Task::ensure) cannot say that the task has succeeded.
+/// Error returned by [`Task::ensure`](super::Task::ensure) when the task is not known to have
+/// succeeded.
 ///
 /// `E` need not implement `Error`, so it cannot be the [`source`](std::error::Error::source). The
-/// message includes its alternate form (`{:#}`), which for `anyhow::Error` is the whole chain. To pass
-/// the error on intact, use [`flatten`](Self::flatten).
+/// message includes its alternate form (`{:#}`), which for `anyhow::Error` is the whole chain. To
+/// pass the error on intact, use [`flatten`](Self::flatten).
 #[derive(thiserror::Error)]
 pub enum EnsureError<E> {
-    /// The action failed here. This is recorded: [`reset`](super::Task::reset) the task to run it
-    /// again.
+    /// The action failed in this process, and the failure is recorded.
+    /// [`reset`](super::Task::reset) the task to run it again.
     #[error("the action failed ({0:#}): {REMEDY}")]
     Failed(E),
-    /// The task has failed on another node, nobody knows how it ended, or it still runs and the
-    /// wait is over.
-    #[error("{}", in_words(.0))]
+    /// The task failed on another node, was abandoned, or was still running when the wait timed
+    /// out.
+    #[error("{}", describe_status(.0))]
     Elsewhere(Box<Status>),
-    /// The cluster could not be asked, or the action could not be started.
+    /// The cluster was unreachable, or the action could not be started.
     #[error(transparent)]
     Task(#[from] TaskError),
 }
 
 impl<E> EnsureError<E> {
-    /// Converts every case into your own error type, so that the action's error keeps its type and its
-    /// causes: `.map_err(EnsureError::flatten::<anyhow::Error>)?`.
+    /// Converts every case into your own error type, so that the action's error keeps its type and
+    /// its causes: `.map_err(EnsureError::flatten::<anyhow::Error>)?`.
     pub fn flatten<F: From<E> + From<EnsureError<Infallible>>>(self) -> F {
         match self {
             Self::Failed(error) => error.into(),
@@ -54,34 +59,34 @@ impl<E> EnsureError<E> {
     }
 }
 
-/// In words, as all errors. But the error of an action may have no `Display`.
+/// Prints the message, using `Debug` for `E` because it may not implement `Display`.
 impl<E: fmt::Debug> fmt::Debug for EnsureError<E> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Failed(error) => write!(f, "the action failed ({error:?}): {REMEDY}"),
-            Self::Elsewhere(status) => f.write_str(&in_words(status)),
+            Self::Elsewhere(status) => f.write_str(&describe_status(status)),
             Self::Task(error) => fmt::Display::fmt(error, f),
         }
     }
 }
 
-fn in_words(status: &Status) -> String {
+fn describe_status(status: &Status) -> String {
     let name = &status.name;
-    let who = status.executor.as_deref().unwrap_or("another node");
+    let executor = status.executor.as_deref().unwrap_or("another node");
     match (status.state, &status.outcome) {
         (State::Failed, Some(Outcome::Failed(failure))) => {
-            format!("{name} has failed on {who} ({failure}): {REMEDY}")
+            format!("{name} has failed on {executor} ({failure}): {REMEDY}")
         }
         (State::Abandoned, _) => format!(
-            "{who} started {name} and has stopped reporting: find out how it ended, then resolve or \
-             reset the task"
+            "{executor} started {name} and has stopped reporting: find out how it ended, then \
+             resolve or reset the task"
         ),
-        _ => format!("{name} still runs on {who}, and your wait is over: call ensure again"),
+        _ => format!("{name} still runs on {executor}, and your wait is over: call ensure again"),
     }
 }
 
 pub(super) async fn ensure<T, E, F, Fut>(
-    steps: &Steps,
+    steps: &TaskClient,
     mut options: RunOptions,
     mut action: F,
 ) -> Result<(), EnsureError<E>>
@@ -90,44 +95,46 @@ where
     Fut: Future<Output = Result<T, E>>,
     E: fmt::Display,
 {
-    let until = options
+    let deadline = options
         .timeout
         .and_then(|timeout| Instant::now().checked_add(timeout));
-    let is_over = || until.is_some_and(|until| until <= Instant::now());
-    // One id until an action starts: a claim may hold although its answer was lost.
+    let has_timed_out = || deadline.is_some_and(|deadline| deadline <= Instant::now());
+    // Reuse one claim ID until an action starts, because a claim may commit although its response
+    // is lost.
     let mut guard = ClaimGuard::new(steps);
     let mut has_logged_wait = false;
-    let ran = loop {
+    let result = loop {
         if has_succeeded(steps).await {
             return Ok(());
         }
-        let left = until.map(|until| until.saturating_duration_since(Instant::now()));
-        options.timeout = left;
-        let ran = run(steps, &mut options, &mut guard, &mut action).await;
-        match &ran {
-            // Nothing was started here. The voters of a new service start one after the other.
+        let remaining = deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()));
+        options.timeout = remaining;
+        let result = run(steps, &mut options, &mut guard, &mut action).await;
+        match &result {
+            // No action was started, so retry. The voters of a new service may still be starting.
             Err(TaskError::Offline | TaskError::InDoubt(_)) => {}
-            // It failed here, and no majority answered when the next attempt was due.
-            Ok(Ran::Here(here)) if is_pending(here) && !is_over() && !options.is_single_attempt => {
-            }
-            _ => break ran,
+            // The attempt failed here, and no quorum responded when the next one was due.
+            Ok(Ran::Here(here))
+                if is_pending(here) && !has_timed_out() && !options.is_single_attempt => {}
+            _ => break result,
         }
-        if left == Some(Duration::ZERO) || steps.tasks.hold().network().is_refused() {
-            break ran;
+        if remaining == Some(Duration::ZERO) || steps.backend.subscription().network().is_refused()
+        {
+            break result;
         }
         if !std::mem::replace(&mut has_logged_wait, true) {
-            let reason = steps.tasks.hold().network().status().reason();
+            let reason = steps.backend.subscription().network().status().reason();
             tracing::warn!(task = steps.name, reason, "waiting for a quorum");
         }
-        sleep(Duration::from_millis(AGAIN_MS)).await;
+        sleep(Duration::from_millis(RETRY_BACKOFF_MS)).await;
     };
-    match ran.map_err(|error| guard.returning(error))? {
+    match result.map_err(|error| guard.hand_over_if_in_doubt(error))? {
         // The node can no longer record the success, so other replicas would see an abandoned task.
         Ran::Here(Here {
             result: Ok(_),
             status: None,
             ..
-        }) if steps.tasks.hold().is_down() => Err(TaskError::NetworkDown.into()),
+        }) if steps.backend.subscription().is_down() => Err(TaskError::NetworkDown.into()),
         Ran::Here(here) => here.result.map(drop).map_err(EnsureError::Failed),
         Ran::Elsewhere(status) if status.state == State::Succeeded => Ok(()),
         Ran::Elsewhere(status) => Err(EnsureError::Elsewhere(status)),
@@ -139,31 +146,35 @@ fn is_pending<T, E>(here: &Here<T, E>) -> bool {
     status.is_some_and(|status| status.state == State::Pending)
 }
 
-async fn has_succeeded(steps: &Steps) -> bool {
-    match timeout(ANSWER_WITHIN, steps.status()).await {
+/// Checks with the leader whether the task has succeeded, falling back to a stale read.
+async fn has_succeeded(steps: &TaskClient) -> bool {
+    match timeout(STATUS_TIMEOUT, steps.status()).await {
         Ok(Ok(status)) => status.is_some_and(|status| status.state == State::Succeeded),
         _ => {
-            let had_succeeded = had_succeeded(steps).await;
-            if had_succeeded {
+            let succeeded = has_succeeded_stale(steps).await;
+            if succeeded {
                 let name = &steps.name;
                 tracing::info!(name, "no majority answers, but the task had succeeded");
             }
-            had_succeeded
+            succeeded
         }
     }
 }
 
-/// What this node, or a voter that it reaches, knows without the leader.
-async fn had_succeeded(steps: &Steps) -> bool {
-    let hold = steps.tasks.hold();
-    let (group, name) = (hold.group(), steps.name.clone());
-    let known = hold.read_seen(StateQuery::Task { group, name });
-    match timeout(ANSWER_WITHIN, known).await {
-        Ok(Ok(Response::Tasks(TasksAnswer::Seen {
-            seen: Some(seen), ..
+/// Checks for a success without the leader, in the state of this node or of a reachable voter.
+async fn has_succeeded_stale(steps: &TaskClient) -> bool {
+    let subscription = steps.backend.subscription();
+    let (group, name) = (subscription.group(), steps.name.clone());
+    let request = subscription.read_monotonic(StateQuery::Task { group, name });
+    match timeout(STATUS_TIMEOUT, request).await {
+        Ok(Ok(Response::Tasks(TasksResponse::Task {
+            observed: Some(snapshot),
+            ..
         }))) => {
-            let is_over = seen.task.is_over(hold.network().clock().now_ms());
-            !is_over && steps.status_of(&seen).state == State::Succeeded
+            let is_expired = snapshot
+                .task
+                .is_expired(subscription.network().clock().now_ms());
+            !is_expired && steps.status_of(&snapshot).state == State::Succeeded
         }
         _ => false,
     }

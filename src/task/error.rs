@@ -1,56 +1,55 @@
-//! Why something about a task could not be done.
+//! The error type of task operations.
 
 use super::ClaimId;
 use super::status::Status;
-use crate::engine::client::from_no_answer;
+use crate::engine::client::impl_from_request_error;
 use crate::engine::peer::Denied;
 
-/// Why something about a task was not done, or is not known to be.
+/// Error returned when a task operation failed or its outcome is unknown.
 ///
 /// Exhaustive, so that a `match` handles every case.
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
 pub enum TaskError {
-    /// A name, or what was asked for, is out of bounds. Nothing was sent.
+    /// A name or another argument is invalid. Nothing was sent.
     #[error("{0}")]
     Invalid(String),
-    /// No leader could be asked within the network's write timeout. Of a
-    /// [`claim`](super::Task::claim) or a [`run`](super::Task::run): nothing was claimed. Anything
-    /// else may be committed yet; to ask for it again is harmless.
+    /// No leader responded within the write timeout. For [`claim`](super::Task::claim) and
+    /// [`run`](super::Task::run), nothing was claimed. Any other operation may still commit, and is
+    /// safe to retry.
     #[error(
         "no majority of the voters answers; nothing was started here: find the cause with \
          `once status` or Network::status, then try again"
     )]
     Offline,
-    /// The claim was not confirmed within the network's write timeout, and may be committed yet.
-    /// Nothing was started here, and if it is committed, nothing else is: claim with the same id
-    /// ([`claim_as`](super::Task::claim_as)) to learn it.
+    /// The claim timed out but may still commit, blocking other claimants. The action was not
+    /// started. Call [`claim_as`](super::Task::claim_as) with the same ID to learn the result.
     #[error(
         "the cluster did not confirm claim {0} in time, so the task may be claimed; nothing \
          was started here: claim again with this id, or reset the task when it shows as \
          abandoned"
     )]
     InDoubt(ClaimId),
-    /// There is no such task: it was never created, or was deleted or forgotten.
+    /// The task was never created, was deleted, or has expired.
     #[error("there is no such task: nobody created it, or it was deleted, or its ttl is over")]
     Missing,
-    /// The task is there already.
+    /// The task already exists.
     #[error("the task exists already: reset it to run it again, or delete it first")]
     Exists(Box<Status>),
-    /// The namespace holds as many tasks as it may, and none is over.
+    /// The namespace has reached its task limit, and none of its tasks has expired.
     #[error(
         "the namespace is full: it holds 10,000 tasks; delete some, give tasks a ttl, or use \
          another namespace"
     )]
     Full,
-    /// The claim is not that of the task's last attempt: another one was claimed, or the task was
-    /// reset. The outcome was not recorded.
+    /// The claim no longer belongs to the task's latest attempt, because another attempt was
+    /// claimed or the task was reset. The outcome was not recorded.
     #[error(
         "the outcome was not recorded: somebody has reset the task, or another host has taken \
          it over"
     )]
     Superseded,
-    /// The task has another outcome, which stays: an operator has resolved it, or its last attempt
-    /// was given up.
+    /// The task already has a final outcome, because an operator resolved it or its last attempt
+    /// expired.
     #[error("the outcome was not recorded: the task has an outcome already")]
     Ended(Box<Status>),
     /// Only an abandoned task can be resolved.
@@ -59,25 +58,26 @@ pub enum TaskError {
          reset or delete the task"
     )]
     NotAbandoned(Box<Status>),
-    /// The task changes all the time; nothing was done.
+    /// Every retry conflicted with a concurrent change to the task. Nothing was changed.
     #[error("other programs change this task all the time; try again")]
     Busy,
-    /// The action panicked, with this message. It is recorded as failed, if that could be recorded.
+    /// The action panicked with this message. The attempt is recorded as failed if a quorum is
+    /// reachable.
     #[error("the action panicked: {0}")]
     Panicked(String),
-    /// The ticket of this node does not allow it. Nothing was done.
+    /// This node's ticket does not permit the operation. Nothing was changed.
     #[error(transparent)]
     Denied(#[from] Denied),
-    /// The network was shut down, for good: open a new one.
+    /// The node was shut down.
     #[error("the network was shut down; start a new one and open the tasks there")]
     NetworkDown,
 }
 
 debug_is_display!(TaskError);
 
-from_no_answer!(TaskError);
+impl_from_request_error!(TaskError);
 
-/// Of a bound that is not kept.
+/// Converts a validation failure into `TaskError::Invalid`.
 pub(super) fn invalid(reason: &'static str) -> TaskError {
     TaskError::Invalid(reason.into())
 }

@@ -1,4 +1,4 @@
-//! One task: how often it may be started, and everything that one can do with it.
+//! `Task`, the public handle to a single task.
 
 use std::fmt;
 use std::future::Future;
@@ -9,109 +9,111 @@ use super::claim_guard::ClaimGuard;
 use super::ensure::{EnsureError, ensure};
 use super::run::{PendingReset, RunOptions, run, single_attempt};
 use super::status::Status;
-use super::steps::Steps;
+use super::steps::TaskClient;
 use super::{ClaimId, Outcome, Policy, TaskError, Tasks};
 use crate::engine::state_machine::task::{TaskSpec, TaskStep};
 
-/// A task by its name.
+/// A handle to a named task.
 ///
-/// The policy and the ttl count if this handle creates the task. A task that exists keeps its own:
+/// The policy and TTL apply only if this handle creates the task. An existing task keeps its own:
 /// see [`status`](Self::status).
 ///
 /// # Errors
 ///
-/// Every method can return [`TaskError::Offline`] if no leader answered in time,
-/// [`TaskError::Invalid`] if the name is not valid, and [`TaskError::NetworkDown`] after shutdown.
-/// Methods that change the task can return [`TaskError::Busy`] if others change it all the time.
-/// `Offline` then means that the change may still be committed; it is safe to ask again.
+/// Every method can return [`TaskError::Offline`] if no leader responds in time,
+/// [`TaskError::Invalid`] if the name is invalid, and [`TaskError::NetworkDown`] after shutdown.
+/// Methods that change the task can also return [`TaskError::Busy`] under heavy contention. For
+/// them, `Offline` means that the change may still commit, and retrying is safe.
 ///
 /// # Cancel safety
 ///
-/// Reading is cancel safe. If you drop a future that changes the task, the change may still be
-/// committed. The methods that claim the task say what happens to their claim.
+/// Reading is cancel safe. If you drop a future that changes the task, the change may still commit.
+/// Methods that claim the task document what happens to their claim.
 #[derive(Clone)]
 pub struct Task {
-    steps: Steps,
+    steps: TaskClient,
     options: RunOptions,
 }
 
 impl Task {
     pub(super) fn new(tasks: Tasks, name: String) -> Self {
-        let steps = Steps::new(tasks, name, TaskSpec::default());
+        let steps = TaskClient::new(tasks, name, TaskSpec::default());
         Self {
             steps,
             options: RunOptions::default(),
         }
     }
 
-    /// The task is started once at most: [`Policy::AtMostOnce`], the default.
+    /// Starts the task at most once. This is the default: see [`Policy::AtMostOnce`].
     #[must_use]
     pub fn at_most_once(self) -> Self {
         self.policy(Policy::AtMostOnce)
     }
 
-    /// The task is started again after a failure, three times at most: [`Policy::at_least_once`].
+    /// Retries the task after a failure, with the defaults of [`Policy::at_least_once`].
     #[must_use]
     pub fn at_least_once(self) -> Self {
         self.policy(Policy::at_least_once())
     }
 
-    /// How often the task may be started.
+    /// Sets the retry policy.
     #[must_use]
     pub fn policy(mut self, policy: Policy) -> Self {
         self.steps.spec.policy = policy;
         self
     }
 
-    /// The voters forget the task so long after its end. **The next claim runs the task again.**
-    /// Without a ttl they keep the task until somebody deletes it.
+    /// Makes the task expire this long after it ends. **The next claim then runs it again.**
+    /// Without a TTL, the task is kept until it is deleted.
     ///
-    /// The wall clocks of leaders count. A task that has not ended is never forgotten.
+    /// The TTL is measured by the leaders' wall clocks. A task that has not ended never expires.
     #[must_use]
     pub fn ttl(mut self, ttl: Duration) -> Self {
         self.steps.spec.ttl_ms = Some(ttl.as_millis().try_into().unwrap_or(u64::MAX));
         self
     }
 
-    /// How long [`run`](Self::run) and [`ensure`](Self::ensure) wait for another process that runs
-    /// the task, and `ensure` for a majority of the voters. The default is for ever.
+    /// Limits how long [`run`](Self::run) and [`ensure`](Self::ensure) wait for another process
+    /// that is running the task, and how long `ensure` waits for a quorum. By default they wait
+    /// indefinitely.
     #[must_use]
-    pub fn wait_at_most(mut self, patience: Duration) -> Self {
-        self.options.timeout = Some(patience);
+    pub fn wait_at_most(mut self, timeout: Duration) -> Self {
+        self.options.timeout = Some(timeout);
         self
     }
 
-    /// Makes [`run`](Self::run) and [`ensure`](Self::ensure) start over if the task had already failed
-    /// when they were called, so that the next deployment retries a failed migration without an operator.
+    /// Makes [`run`](Self::run) and [`ensure`](Self::ensure) start over if the task had already
+    /// failed when they were called, so that the next deployment retries a failed migration without
+    /// an operator.
     ///
-    /// Each call [resets](Self::reset) the task at most once, and keeps its policy. An abandoned task is
-    /// not reset, because its action may still be running; [`at_least_once`](Self::at_least_once) covers
-    /// that case. A reset needs the secret or an admin ticket, and otherwise fails with
-    /// [`TaskError::Denied`].
+    /// Each call [resets](Self::reset) the task at most once, and keeps its policy. An abandoned
+    /// task is not reset, because its action may still be running;
+    /// [`at_least_once`](Self::at_least_once) covers that case. A reset needs the secret or an
+    /// admin ticket, and otherwise fails with [`TaskError::Denied`].
     #[must_use]
     pub fn retry_failed(mut self) -> Self {
         self.options.reset = PendingReset::IfFailed;
         self
     }
 
-    /// Its name within the namespace.
+    /// Returns the task's name within its namespace.
     pub fn name(&self) -> &str {
         &self.steps.name
     }
 
-    /// Runs the action, if no other process has run it or runs it. Else waits for the other
-    /// process, and for at most [`wait_at_most`](Self::wait_at_most).
+    /// Runs the action unless another process has run it or is running it. In the latter case,
+    /// waits for that process, for up to [`wait_at_most`](Self::wait_at_most).
     ///
-    /// A majority commits the claim before the action starts. The outcome is recorded: `Ok` as
-    /// success; `Err`, with its message, and a panic as failure. If the task may be started more
-    /// than once ([`Policy::AtLeastOnce`]), it is started again after a failure, here or elsewhere,
-    /// after a pause that doubles. A task that has ended costs one question to the leader.
+    /// A quorum commits the claim before the action starts. `Ok` is recorded as a success; `Err`,
+    /// with its message, and a panic are recorded as failures. Under [`Policy::AtLeastOnce`], a
+    /// failed action is retried here or elsewhere with exponential backoff. If the task has already
+    /// ended, the call costs one request to the leader.
     ///
     /// # Errors
     ///
-    /// [`TaskError::Offline`] if nothing was claimed. [`TaskError::InDoubt`] if the claim may hold,
-    /// but nothing was started. [`TaskError::Panicked`] if the action panicked.
-    /// [`TaskError::Full`].
+    /// Returns [`TaskError::Offline`] if nothing was claimed, [`TaskError::InDoubt`] if the claim
+    /// may have committed but the action was not started, [`TaskError::Panicked`] if the action
+    /// panicked, and [`TaskError::Full`] if the namespace is full.
     ///
     /// # Cancel safety
     ///
@@ -131,8 +133,8 @@ impl Task {
         E: fmt::Display,
     {
         let mut guard = ClaimGuard::new(&self.steps);
-        let ran = run(&self.steps, &mut { self.options }, &mut guard, action).await;
-        ran.map_err(|error| guard.returning(error))
+        let result = run(&self.steps, &mut { self.options }, &mut guard, action).await;
+        result.map_err(|error| guard.hand_over_if_in_doubt(error))
     }
 
     /// Works like [`run`](Self::run) with an action that is called at most once, and can therefore
@@ -146,10 +148,10 @@ impl Task {
         self.with_single_attempt().run(single_attempt(action)).await
     }
 
-    /// Returns `Ok` when the task has succeeded, here or on another node. Runs the action if nobody
-    /// has run it, and waits for another node that runs it.
+    /// Returns `Ok` once the task has succeeded on any node. Runs the action if no node has, and
+    /// waits if another node is running it.
     ///
-    /// Call it on every replica before the replica serves:
+    /// Call it on every replica before the replica starts serving:
     ///
     /// ```
     /// use raft_once::Network;
@@ -168,20 +170,20 @@ impl Task {
     /// ```
     ///
     /// If the action needs a `&mut` connection or consumes a value, use
-    /// [`ensure_once`](Self::ensure_once). A failure is permanent until the task is reset, unless you
-    /// choose [`retry_failed`](Self::retry_failed).
+    /// [`ensure_once`](Self::ensure_once). A failure is permanent until the task is reset, unless
+    /// you choose [`retry_failed`](Self::retry_failed).
     ///
-    /// If no majority of the voters answers within a second, a voter looks at its own disk. So a
-    /// replica can start again in an outage, if the task had succeeded before. (The disk learns that
-    /// with the next write, at shutdown, or after ten idle seconds.) It may miss a reset that others
-    /// have made since. Otherwise this waits until a majority answers, for as long as
-    /// [`wait_at_most`](Self::wait_at_most) allows. A ticket that the voters refuse ends the wait.
+    /// If no quorum responds within a second, a voter checks its own disk, so a replica can restart
+    /// during an outage if the task had already succeeded. (The disk has that success after the
+    /// next write, at shutdown, or after ten idle seconds.) This stale read may miss a later reset.
+    /// Otherwise the call waits for a quorum, for up to [`wait_at_most`](Self::wait_at_most). It
+    /// stops waiting if the voters reject this node's ticket.
     ///
     /// # Errors
     ///
-    /// [`EnsureError`]. The task then has not succeeded, or nobody knows it: do not go on.
-    /// [`TaskError::NetworkDown`] is also returned if the action succeeded here but the node shut
-    /// down before it could record that.
+    /// An [`EnsureError`] means that the task has not succeeded or that its outcome is unknown, so
+    /// do not proceed. [`TaskError::NetworkDown`] is also returned if the action succeeded here but
+    /// the node shut down before it could record that.
     ///
     /// # Cancel safety
     ///
@@ -198,8 +200,8 @@ impl Task {
     /// Works like [`ensure`](Self::ensure) with an action that is called at most once, and can
     /// therefore borrow mutably or consume what it captures.
     ///
-    /// If an at-least-once task fails here, this returns the error and leaves the remaining attempts to
-    /// other replicas or to your next call, which waits for the backoff.
+    /// If an at-least-once task fails here, this returns the error and leaves the remaining
+    /// attempts to other replicas or to your next call, which waits for the backoff.
     ///
     /// ```
     /// # use raft_once::{Network, task::Tasks};
@@ -232,16 +234,17 @@ impl Task {
         task
     }
 
-    /// Claims the task, and creates it if it does not exist. For each attempt, one caller gets
+    /// Claims the task, creating it if it does not exist. For each attempt, exactly one caller gets
     /// [`Claimed::Here`].
     ///
-    /// The claim is committed before this returns. [`renew`](Self::renew) it every few seconds
-    /// while the action runs, and [`finish`](Self::finish) it.
+    /// The claim is committed before this returns. Call [`renew`](Self::renew) every few seconds
+    /// while the action runs, and [`finish`](Self::finish) when it ends.
     ///
     /// # Errors
     ///
-    /// [`TaskError::Offline`] if nothing was claimed. [`TaskError::InDoubt`] if the claim may hold:
-    /// call [`claim_as`](Self::claim_as) with its id. [`TaskError::Full`].
+    /// Returns [`TaskError::Offline`] if nothing was claimed, and [`TaskError::Full`] if the
+    /// namespace is full. Returns [`TaskError::InDoubt`] if the claim may have committed; pass its
+    /// ID to [`claim_as`](Self::claim_as) to find out.
     ///
     /// # Cancel safety
     ///
@@ -249,22 +252,23 @@ impl Task {
     /// see the task as running.
     pub async fn claim(&self) -> Result<Claimed, TaskError> {
         let mut guard = ClaimGuard::new(&self.steps);
-        let claimed = guard.claim().await;
-        if claimed.is_ok() {
+        let result = guard.claim().await;
+        if result.is_ok() {
             guard.hand_over();
         }
-        claimed.map_err(|error| guard.returning(error))
+        result.map_err(|error| guard.hand_over_if_in_doubt(error))
     }
 
-    /// Claims the task with an id of [`Tasks::new_claim_id`]. If you used the id before and that
-    /// claim holds, you get [`Claimed::Here`] again. Use one id for one attempt of one process: two
-    /// processes with the same id would both run.
+    /// Claims the task with an ID from [`Tasks::new_claim_id`]. The call is idempotent: if an
+    /// earlier claim with this ID is still active, it returns [`Claimed::Here`] again. Use each ID
+    /// for one attempt of one process, because two processes with the same ID would both run the
+    /// action.
     ///
     /// # Errors
     ///
-    /// As [`claim`](Self::claim). [`TaskError::Offline`] says that *this call* claimed nothing: an
-    /// earlier claim may still hold. [`TaskError::Superseded`] if the attempt of this id is over
-    /// and another one may follow.
+    /// Fails like [`claim`](Self::claim), except that [`TaskError::Offline`] means only that *this
+    /// call* claimed nothing; an earlier claim may still be active. Returns
+    /// [`TaskError::Superseded`] if the attempt with this ID has ended and another may follow.
     ///
     /// # Cancel safety
     ///
@@ -275,72 +279,73 @@ impl Task {
         self.steps.claim_as(claim, |_| Ok(())).await
     }
 
-    /// Tells the leader that the process with this claim is at work. `false` if the claim no longer
-    /// runs the task: the task has ended, or somebody took it over, reset or deleted it.
+    /// Sends a heartbeat for `claim` to the leader. Returns `false` if the claim no longer runs the
+    /// task, because the task has ended or was taken over, reset or deleted.
     pub async fn renew(&self, claim: ClaimId) -> Result<bool, TaskError> {
         self.steps.renew(claim).await
     }
 
-    /// Records how the attempt with this claim ended. The first outcome stays, so it is safe to
-    /// repeat the call. The outcome of an abandoned task is still recorded, unless an operator or
-    /// another attempt was faster.
+    /// Records the outcome of the attempt with this claim. The first outcome is final, so the call
+    /// is idempotent. The late outcome of an abandoned task is still recorded, unless an operator
+    /// or another attempt got there first.
     ///
     /// # Errors
     ///
-    /// [`TaskError::Superseded`], [`TaskError::Ended`] or [`TaskError::Missing`] if the outcome was
-    /// not recorded. [`TaskError::Offline`] if nobody knows: try again.
+    /// Returns [`TaskError::Superseded`], [`TaskError::Ended`] or [`TaskError::Missing`] if the
+    /// outcome was not recorded. After [`TaskError::Offline`] the result is unknown, so retry.
     pub async fn finish(&self, claim: ClaimId, outcome: Outcome) -> Result<Status, TaskError> {
         self.steps.finish(claim, outcome).await
     }
 
-    /// Creates the task, to be run later.
+    /// Creates the task without running it.
     ///
     /// # Errors
     ///
-    /// [`TaskError::Exists`] with the status of the task that exists. [`TaskError::Full`].
-    /// [`TaskError::Missing`] if somebody deleted or reset the task at once.
+    /// Returns [`TaskError::Exists`] with the status of an existing task, [`TaskError::Full`] if
+    /// the namespace is full, and [`TaskError::Missing`] if the task was concurrently deleted or
+    /// reset.
     pub async fn create(&self) -> Result<Status, TaskError> {
         self.steps.create(TaskStep::Create(self.steps.spec)).await
     }
 
-    /// The task's status as of now, or `None` if there is no such task. It includes everything that
-    /// was acknowledged before this call.
+    /// Returns the task's status, or `None` if it does not exist. The read is linearizable: it
+    /// reflects everything that was acknowledged before this call.
     pub async fn status(&self) -> Result<Option<Status>, TaskError> {
         self.steps.status().await
     }
 
-    /// Waits until the task has ended or is abandoned, however long that takes, also if it does not
-    /// exist yet. Never returns [`TaskError::Offline`].
+    /// Waits until the task has ended or is abandoned, even if it does not exist yet. There is no
+    /// timeout, so this never returns [`TaskError::Offline`].
     pub async fn wait(&self) -> Result<Status, TaskError> {
         self.steps.wait().await
     }
 
-    /// Makes the task as new: it begins a new generation. A process that runs the task goes on, but
-    /// its outcome is refused. A process that was paused just before its start may **still start
-    /// once** for the old generation.
+    /// Starts a new generation, so that the task can run again. A process that is running the task
+    /// continues, but its outcome is rejected. A process that was paused just before starting the
+    /// action may **still start it once** for the old generation.
     ///
-    /// [`history`](super::Tasks::history) shows who did it.
+    /// The reset is recorded in [`history`](super::Tasks::history).
     ///
     /// # Errors
     ///
-    /// [`TaskError::Missing`].
+    /// Returns [`TaskError::Missing`] if the task does not exist.
     pub async fn reset(&self) -> Result<Status, TaskError> {
         self.steps.reset().await
     }
 
-    /// Deletes the task in any state. `false` if it did not exist. The next claim begins a new
+    /// Deletes the task in any state, and returns whether it existed. The next claim starts a new
     /// generation, as after a [`reset`](Self::reset).
     pub async fn delete(&self) -> Result<bool, TaskError> {
         self.steps.delete().await
     }
 
-    /// Records how an abandoned task ended, in place of the process that ran it. The outcome of
-    /// that process is refused from then on. To run the task again, [`reset`](Self::reset) it.
+    /// Records the outcome of an abandoned task on behalf of its executor, whose own outcome is
+    /// rejected from then on. To run the task again instead, [`reset`](Self::reset) it.
     ///
     /// # Errors
     ///
-    /// [`TaskError::NotAbandoned`] if the task does not run, or the leader hears from the process
-    /// that runs it. [`TaskError::Missing`].
+    /// Returns [`TaskError::NotAbandoned`] if the task is not running or its executor is still
+    /// sending heartbeats, and [`TaskError::Missing`] if it does not exist.
     pub async fn resolve(&self, outcome: Outcome) -> Result<Status, TaskError> {
         self.steps.resolve(outcome, false).await
     }

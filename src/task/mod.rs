@@ -1,8 +1,8 @@
-//! Tasks: actions that a whole cluster starts at most once, or until they succeed.
+//! Run-once tasks: actions that a cluster starts at most once, or retries until they succeed.
 //!
-//! A task has a name in a namespace. A process *claims* the task, and a majority of the voters
-//! commits the claim, before the action starts. So only one process starts the action. The voters
-//! record how the action ended. Other processes can read this, or wait for it.
+//! A task has a name within a namespace. Before the action starts, a process *claims* the task and
+//! a quorum commits the claim, so only one process starts it. The voters then record the outcome,
+//! which other processes can read or wait for.
 //!
 //! ```
 //! use raft_once::Network;
@@ -14,17 +14,17 @@
 //! # async fn seed() -> Result<u32, std::io::Error> { Ok(42) }
 //! let tasks = Tasks::new(&network, "shop");
 //!
-//! // The same line on every host. It returns `Ok` when the task has succeeded on one of them.
+//! // Run this on every host. It returns `Ok` once the task has succeeded on one of them.
 //! tasks.task("seed-data").ensure(|_| seed()).await?;
 //!
-//! // `run` also says where it ran, and what the action returned.
+//! // `run` also reports where the action ran, and what it returned.
 //! let task = tasks.task("count");
 //! match task.run(|_| seed()).await? {
 //!     Ran::Here(here) => println!("counted here: {}", here.result?),
 //!     Ran::Elsewhere(status) => println!("{:?} elsewhere", status.state),
 //! }
 //!
-//! // It ran, so it is never started again.
+//! // The task has run, so it is never started again.
 //! let again = task.run(|_| async { unreachable!() as Result<(), std::io::Error> }).await?;
 //! let Ran::Elsewhere(status) = again else { unreachable!() };
 //! assert_eq!(status.state, State::Succeeded);
@@ -33,22 +33,22 @@
 //! # }
 //! ```
 //!
-//! # What is promised
+//! # Guarantees
 //!
-//! In each generation, at most one process starts an *at-most-once* task
-//! ([`Policy::AtMostOnce`], the default), even if machines crash or the network fails (P9). If
-//! this process dies, the task shows as [`Abandoned`](State::Abandoned). An operator then
-//! [resolves](Task::resolve) or [resets](Task::reset) the task.
+//! In each generation, at most one process starts an *at-most-once* task ([`Policy::AtMostOnce`],
+//! the default), regardless of crashes and partitions (P9). If that process dies, the task shows as
+//! [`Abandoned`](State::Abandoned) until an operator [resolves](Task::resolve) or
+//! [resets](Task::reset) it.
 //!
-//! An *at-least-once* task ([`Policy::AtLeastOnce`]) starts again after a failure, or if its
-//! process does not report for 15 seconds. That process may still run, so attempts can overlap.
-//! Each attempt has a number, and a version that you can use as a fencing token.
+//! An *at-least-once* task ([`Policy::AtLeastOnce`]) is retried after a failure, or if its process
+//! sends no heartbeat for 15 seconds. That process may still be running, so attempts can overlap.
+//! Each attempt has a number, and a version that serves as a fencing token.
 //!
-//! A task that has failed stays so until it is reset, which [`Task::retry_failed`] does at the next
+//! A failed task stays failed until it is reset, which [`Task::retry_failed`] does at the next
 //! deployment.
 //!
-//! A *generation* begins when a task is created or reset. A process that was paused before a
-//! reset may still start the action once. The voters refuse its outcome.
+//! A *generation* begins when a task is created or reset. A process that was paused before a reset
+//! may still start the action once, but the voters reject its outcome.
 //!
 //! # Cancellation and shutdown
 //!
@@ -95,7 +95,7 @@
 //! # }
 //! ```
 //!
-//! # For scripts
+//! # Running the action in another program
 //!
 //! If another program does the work, use [`Task::claim`] and [`Task::finish`] instead of
 //! [`Task::run`]:
@@ -109,7 +109,7 @@
 //! # let network = Network::new("demo").await?;
 //! let task = Tasks::new(&network, "shop").identity("host-7").task("migrate");
 //! if let Claimed::Here(attempt) = task.claim().await? {
-//!     // Some other program works on it, and says so now and then.
+//!     // Send heartbeats while the other program works.
 //!     assert!(task.renew(attempt.claim()).await?);
 //!     let status = task.finish(attempt.claim(), Outcome::SUCCESS).await?;
 //!     assert_eq!((status.state, status.executor.as_deref()), (State::Succeeded, Some("host-7")));
@@ -134,13 +134,13 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use crate::engine::protocol::{Ask, Process, Response, TasksAnswer, TasksQuery};
+use crate::engine::protocol::{Process, RequestBody, Response, TasksQuery, TasksResponse};
 use crate::engine::state_machine::task::{self, TaskCommand};
-use crate::engine::state_machine::{Op, Place};
+use crate::engine::state_machine::{Op, WatchKey};
 use crate::id::{GroupId, Version};
 use crate::node::Network;
 use crate::once::When;
-use crate::subscription::PlaceHandle;
+use crate::subscription::Subscription;
 
 pub use crate::engine::state_machine::task::{
     ClaimId, ClaimIdError, Failure, HistoryAction, Outcome, Policy,
@@ -150,97 +150,99 @@ pub use ensure::EnsureError;
 pub use error::TaskError;
 pub use handle::Task;
 pub use status::{Condition, State, Status};
-pub(crate) use steps::{TaskLink, history, page_at};
+pub(crate) use steps::{TaskService, history, page_at};
 pub use watch::{TaskChange, Watch};
 
-/// The tasks of one namespace.
+/// A handle to a namespace of tasks.
 ///
-/// A handle: clones share it, and it keeps the node alive. The namespace has one group ID, and
-/// handles with one name are one namespace, on whatever node they are opened. It holds 10,000 tasks
-/// at most.
+/// Clones share their state and keep the node running. Handles with the same name refer to the same
+/// namespace, and have the same group ID, on every node. A namespace holds at most 10,000 tasks.
 #[derive(Clone)]
 pub struct Tasks {
     shared: Arc<SharedTasks>,
 }
 
 struct SharedTasks {
-    hold: Arc<PlaceHandle>,
+    subscription: Arc<Subscription>,
     when: When,
-    /// Who acts.
-    who: String,
+    /// The name recorded as executor and in the history.
+    identity: String,
 }
 
-/// What an operator did to a task, or to a job.
+/// An audit record of an operator's action on a task or job.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct HistoryEntry {
-    /// The name of the task or of the job, or the number of a job that has no name or was deleted.
+    /// The name of the task or job, or the number of a job that is unnamed or deleted.
     pub task: String,
-    /// What was done.
+    /// The action.
     pub kind: HistoryAction,
-    /// By whom: the name of the ticket, if it came from a node that joined by one.
+    /// The caller's identity, or the name of its ticket if it joined with one.
     pub by: String,
-    /// When, by the leader's wall clock.
+    /// When the action was taken, by the leader's wall clock.
     pub at: SystemTime,
-    /// The generation that the task was in before. Jobs have none.
+    /// The task's generation before the action. Jobs have no generations.
     pub generation: Version,
-    /// Where in the history of the namespace.
+    /// The namespace version at which the action was committed.
     pub version: Version,
 }
 
 impl HistoryEntry {
-    pub(crate) fn of(entry: task::HistoryRow) -> Self {
+    pub(crate) fn from_row(row: task::HistoryRow) -> Self {
         Self {
-            task: entry.task,
-            kind: entry.kind,
-            by: entry.by,
-            at: status::at(entry.at_ms),
-            generation: entry.generation,
-            version: entry.version,
+            task: row.task,
+            kind: row.kind,
+            by: row.by,
+            at: status::system_time(row.at_ms),
+            generation: row.generation,
+            version: row.version,
         }
     }
 }
 
 impl Tasks {
-    /// Opens a namespace. It returns at once: the node connects in the background, see
+    /// Opens a namespace. Returns immediately while the node connects in the background: see
     /// [`when`](Self::when).
     ///
-    /// What is done through it is done in the name of this node; see [`identity`](Self::identity).
+    /// Operations are attributed to this node unless you set an [`identity`](Self::identity).
     pub fn new(network: &Network, namespace: impl AsRef<str>) -> Self {
         let node = network.node_id();
-        let who = network.name_of(node).unwrap_or_else(|| node.to_string());
+        let identity = network.name_of(node).unwrap_or_else(|| node.to_string());
         let group = GroupId::of_tasks(namespace.as_ref());
-        let hold = Arc::new(PlaceHandle::new(network, Place::of_group(group)));
+        let subscription = Arc::new(Subscription::new(network, WatchKey::for_group(group)));
         Self {
             shared: Arc::new(SharedTasks {
-                when: When::new(hold.view().clone(), hold.clone()),
-                hold,
-                who,
+                when: When::new(subscription.view().clone(), subscription.clone()),
+                subscription,
+                identity,
             }),
         }
     }
 
-    /// The same namespace, with another name for this process. Tasks and the history show the name.
-    /// It decides nothing.
+    /// Returns a handle to the same namespace that attributes its operations to `identity`. The
+    /// name appears in task statuses and the history, and has no other effect.
     #[must_use]
-    pub fn identity(&self, who: impl Into<String>) -> Self {
+    pub fn identity(&self, identity: impl Into<String>) -> Self {
         Self {
             shared: Arc::new(SharedTasks {
-                hold: self.shared.hold.clone(),
-                when: When::new(self.hold().view().clone(), self.shared.hold.clone()),
-                who: who.into(),
+                subscription: self.shared.subscription.clone(),
+                when: When::new(
+                    self.subscription().view().clone(),
+                    self.shared.subscription.clone(),
+                ),
+                identity: identity.into(),
             }),
         }
     }
 
-    /// The task with this name. It need not exist yet.
+    /// Returns a handle to the task with this name, which need not exist yet.
     pub fn task(&self, name: impl Into<String>) -> Task {
         Task::new(self.clone(), name.into())
     }
 
-    /// The status of all tasks, by name.
+    /// Returns the status of every task, ordered by name.
     ///
-    /// Each status is current, but they are not from the same moment.
+    /// Each status is current, but the list is not a consistent snapshot.
     ///
     /// # Errors
     ///
@@ -248,13 +250,13 @@ impl Tasks {
     ///
     /// # Cancel safety
     ///
-    /// Cancel safe: dropping the future changes nothing.
+    /// This method is cancel safe.
     pub async fn list(&self) -> Result<Vec<Status>, TaskError> {
         Ok(self.page("", usize::MAX).await?.0)
     }
 
-    /// One page of tasks, by name: at most `at_most` tasks, from the name `from` on. Also returns
-    /// the name at which the next page begins.
+    /// Returns up to `limit` tasks in name order, starting at `from`, and the name at which the
+    /// next page starts.
     ///
     /// # Errors
     ///
@@ -263,33 +265,33 @@ impl Tasks {
     ///
     /// # Cancel safety
     ///
-    /// Cancel safe: dropping the future changes nothing.
+    /// This method is cancel safe.
     pub async fn page(
         &self,
         from: &str,
-        at_most: usize,
+        limit: usize,
     ) -> Result<(Vec<Status>, Option<String>), TaskError> {
-        let (page, next, _) = self.page_at(from, at_most).await?;
+        let (page, next, _) = self.page_at(from, limit).await?;
         Ok((page, next))
     }
 
-    /// As [`page`](Self::page), and a version: later changes of these tasks may be missing.
+    /// Returns a page like [`page`](Self::page), with the version that it is at least as recent as.
     #[doc(hidden)]
     pub async fn page_at(
         &self,
         from: &str,
-        at_most: usize,
+        limit: usize,
     ) -> Result<(Vec<Status>, Option<String>, Version), TaskError> {
         // The leader's refusal would be reported as `Offline`, which invites a retry.
-        let first_page = Ask::Tasks {
+        let first_page = RequestBody::Tasks {
             group: self.group_id(),
             query: TasksQuery::Page { from: from.into() },
         };
-        first_page.check().map_err(error::invalid)?;
-        page_at(self, from, at_most).await
+        first_page.validate().map_err(error::invalid)?;
+        page_at(self, from, limit).await
     }
 
-    /// What operators did: the last 256 times that a task was reset, deleted or resolved.
+    /// Returns the audit history: the last 256 resets, deletions and resolutions.
     ///
     /// # Errors
     ///
@@ -297,44 +299,44 @@ impl Tasks {
     ///
     /// # Cancel safety
     ///
-    /// Cancel safe: dropping the future changes nothing.
+    /// This method is cancel safe.
     pub async fn history(&self) -> Result<Vec<HistoryEntry>, TaskError> {
         history(self).await
     }
 
-    /// A stream of what changes: first all tasks as they stand, then each that has changed, as soon
-    /// as this node hears of it. See [`Watch`].
+    /// Returns a stream that yields every existing task, then each change as it reaches this node.
+    /// See [`Watch`].
     pub fn watch(&self) -> Watch {
         Watch::new(self.clone())
     }
 
-    /// Futures for what happens to the namespace.
+    /// Returns a [`When`] for waiting on this namespace's events.
     pub fn when(&self) -> &When {
         &self.shared.when
     }
 
-    /// The highest version of the namespace that this node has seen.
+    /// Returns the highest version of the namespace that this node has seen.
     pub fn version(&self) -> Version {
-        self.hold().view().version()
+        self.subscription().view().version()
     }
 
     /// Returns the group ID of this namespace.
     pub fn group_id(&self) -> GroupId {
-        self.hold().group()
+        self.subscription().group()
     }
 
-    fn hold(&self) -> &PlaceHandle {
-        &self.shared.hold
+    fn subscription(&self) -> &Subscription {
+        &self.shared.subscription
     }
 
-    /// A new random claim id for [`Task::claim_as`]. Use it if you must store the id before you
-    /// claim.
+    /// Generates a random claim ID for [`Task::claim_as`], for callers that must persist the ID
+    /// before claiming.
     pub fn new_claim_id(&self) -> ClaimId {
-        TaskLink::new_claim_id(self)
+        TaskService::new_claim_id(self)
     }
 
-    /// Says that the executor with this claim is at work, and perhaps what runs there. Returns
-    /// whether the task still runs under this claim.
+    /// Sends a heartbeat for `claim`, optionally describing the process that runs the action.
+    /// Returns whether the task is still running under this claim.
     #[doc(hidden)]
     pub async fn renew(
         &self,
@@ -343,7 +345,7 @@ impl Tasks {
         process: Option<Process>,
     ) -> Result<bool, TaskError> {
         let task = task.to_string();
-        let renew = match process {
+        let query = match process {
             None => TasksQuery::Renew { task, claim },
             Some(process) => TasksQuery::Report {
                 task,
@@ -351,39 +353,42 @@ impl Tasks {
                 process,
             },
         };
-        match self.ask(renew).await? {
-            TasksAnswer::Renewed(is_running) => Ok(is_running),
+        match self.query(query).await? {
+            TasksResponse::Renewed(is_running) => Ok(is_running),
             _ => Err(TaskError::Offline),
         }
     }
 }
 
-impl TaskLink for Tasks {
+impl TaskService for Tasks {
     type Error = TaskError;
 
-    fn who(&self) -> &str {
-        &self.shared.who
+    fn caller(&self) -> &str {
+        &self.shared.identity
     }
 
     fn new_claim_id(&self) -> ClaimId {
-        ClaimId(self.hold().network().random_id())
+        ClaimId(self.subscription().network().random_id())
     }
 
-    async fn ask(&self, query: TasksQuery) -> Result<TasksAnswer, TaskError> {
+    async fn query(&self, query: TasksQuery) -> Result<TasksResponse, TaskError> {
         let group = self.group_id();
-        let answer = self.hold().ask(Ask::Tasks { group, query }).await?;
-        if let TasksAnswer::Seen { version, .. } = &answer {
-            self.hold().observe_version(*version, None);
+        let response = self
+            .subscription()
+            .request(RequestBody::Tasks { group, query })
+            .await?;
+        if let TasksResponse::Task { version, .. } = &response {
+            self.subscription().observe_version(*version, None);
         }
-        Ok(answer)
+        Ok(response)
     }
 
     async fn commit(&self, command: TaskCommand) -> Result<Response, TaskError> {
-        let answer = self.hold().commit(Op::Task(command)).await?;
-        if let Response::Committed { reply, .. } = &answer {
-            self.hold().observe_version(reply.version, None);
+        let response = self.subscription().commit(Op::Task(command)).await?;
+        if let Response::Committed { reply, .. } = &response {
+            self.subscription().observe_version(reply.version, None);
         }
-        Ok(answer)
+        Ok(response)
     }
 }
 
@@ -392,7 +397,7 @@ impl fmt::Debug for Tasks {
         f.debug_struct("Tasks")
             .field("group", &self.group_id())
             .field("version", &self.version())
-            .field("who", &self.shared.who)
+            .field("who", &self.shared.identity)
             .finish()
     }
 }

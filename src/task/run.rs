@@ -1,4 +1,7 @@
-//! Runs an action under a claim, and waits for others that run it.
+//! The claim-run-record loop behind `Task::run`.
+//!
+//! Invariant: an action starts only after its claim is committed, and its outcome is recorded in
+//! the background even if the caller is cancelled.
 
 use std::fmt;
 use std::future::Future;
@@ -11,20 +14,21 @@ use tokio_util::sync::DropGuard;
 use super::attempt::{Attempt, Claimed, Here, Ran};
 use super::claim_guard::ClaimGuard;
 use super::status::{State, Status};
-use super::steps::Steps;
+use super::steps::TaskClient;
 use super::{ClaimId, Outcome, Policy, TaskError};
-use crate::engine::server::RENEW_MS;
+use crate::engine::server::HEARTBEAT_INTERVAL_MS;
 use crate::engine::state_machine::task::TaskStep;
 use crate::executor::timeout;
 use crate::id::Version;
 
-/// How long the caller waits until an outcome is recorded.
-const RECORD_WITHIN: Duration = Duration::from_secs(60);
+/// How long the caller waits for an outcome to be recorded. Recording continues in the background
+/// afterwards.
+const RECORD_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The failure of an attempt whose future was dropped.
 const CANCELLED: &str = "cancelled while the action was running; it may have had effects";
 
-/// How one call treats a task.
+/// Per-call options of `run` and `ensure`.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct RunOptions {
     /// Bounds the wait for other processes.
@@ -40,13 +44,13 @@ pub(super) enum PendingReset {
     #[default]
     No,
     IfFailed,
-    /// The task was seen failed at this version. The reset is conditional on it, so it has no effect
-    /// if another replica was faster, or if it is repeated after a lost response.
+    /// The task was seen failed at this version. The reset is conditional on it, so it has no
+    /// effect if another replica was faster, or if it is repeated after a lost response.
     At(Version),
 }
 
 /// Performs `reset`, and advances it so that a retry after an error continues where this left off.
-async fn reset_first(steps: &Steps, reset: &mut PendingReset) -> Result<(), TaskError> {
+async fn reset_first(steps: &TaskClient, reset: &mut PendingReset) -> Result<(), TaskError> {
     if let PendingReset::IfFailed = reset {
         let failed = steps
             .status()
@@ -56,7 +60,7 @@ async fn reset_first(steps: &Steps, reset: &mut PendingReset) -> Result<(), Task
     }
     if let PendingReset::At(seen) = *reset {
         steps
-            .commit(steps.tasks.new_claim_id(), seen, TaskStep::Reset)
+            .commit(steps.backend.new_claim_id(), seen, TaskStep::Reset)
             .await?;
         *reset = PendingReset::No;
     }
@@ -71,10 +75,10 @@ pub(super) fn single_attempt<Fut>(
     move |attempt| action.take().expect("the call makes a single attempt")(attempt)
 }
 
-/// Claims the task and runs `action`, or waits for whoever does. On return, `guard` owns any
-/// claim that may hold although no action was started for it.
+/// Claims the task and runs `action`, or waits for the process that does. On return, `guard` owns
+/// any claim that may have committed although no action was started for it.
 pub(super) async fn run<T, E, F, Fut>(
-    steps: &Steps,
+    steps: &TaskClient,
     options: &mut RunOptions,
     guard: &mut ClaimGuard<'_>,
     mut action: F,
@@ -86,48 +90,48 @@ where
 {
     steps.check()?;
     reset_first(steps, &mut options.reset).await?;
-    // A deadline that is too far away to be told is none.
-    let deadline = || {
+    // A deadline that overflows `Instant` counts as no deadline.
+    let new_deadline = || {
         options
             .timeout
             .and_then(|timeout| Instant::now().checked_add(timeout))
     };
-    let mut until = deadline();
-    // The last attempt that was made here, where another may follow.
-    let mut last = None;
+    let mut deadline = new_deadline();
+    // The result of this process's last attempt, if the task will be retried.
+    let mut last_result = None;
     loop {
-        let mut versions = steps.tasks.hold().view().versions();
+        let mut versions = steps.backend.subscription().view().versions();
         versions.mark_unchanged();
         let claimed = match guard.claim().await {
-            // The claim held, the answer was lost, and the claim has expired.
+            // The claim committed, but its response was lost and the attempt has since expired.
             Err(TaskError::Superseded) => {
                 guard.hand_over();
                 continue;
             }
-            // Nothing was started just now, but perhaps earlier.
-            Err(error) => return last.unwrap_or(Err(error)),
+            // If an earlier attempt ran here, report its result rather than this error.
+            Err(error) => return last_result.unwrap_or(Err(error)),
             Ok(claimed) => claimed,
         };
-        let (wait, status) = match claimed {
+        let (delay, status) = match claimed {
             Claimed::Here(attempt) => {
                 // No await may separate this from the call of the action: a cancellation there
                 // would neither release the claim nor start the action.
                 let _shutdown_delay = guard.hand_over();
-                let (ran, may_follow) = start(steps, attempt, &mut action).await;
-                if !may_follow || options.is_single_attempt {
-                    return ran;
+                let (result, will_retry) = run_attempt(steps, attempt, &mut action).await;
+                if !will_retry || options.is_single_attempt {
+                    return result;
                 }
-                last = Some(ran);
-                until = deadline();
+                last_result = Some(result);
+                deadline = new_deadline();
                 continue;
             }
-            Claimed::RetryAfter(wait) => match steps.status().await {
-                Ok(status) => (wait, status.map(Box::new)),
-                Err(error) => return last.unwrap_or(Err(error)),
+            Claimed::RetryAfter(delay) => match steps.status().await {
+                Ok(status) => (delay, status.map(Box::new)),
+                Err(error) => return last_result.unwrap_or(Err(error)),
             },
             Claimed::Elsewhere(status) => match status.state {
-                State::Running => (Duration::from_millis(RENEW_MS), Some(status)),
-                // It has changed since the claim.
+                State::Running => (Duration::from_millis(HEARTBEAT_INTERVAL_MS), Some(status)),
+                // The task changed after the claim was rejected, so claim again.
                 State::Pending => continue,
                 State::Succeeded | State::Failed | State::Abandoned => {
                     return Ok(Ran::Elsewhere(status));
@@ -135,25 +139,25 @@ where
             },
         };
         let Some(status) = status else { continue };
-        let mut wait = wait.max(Duration::from_millis(1));
-        if let Some(until) = until {
-            let left = until.saturating_duration_since(Instant::now());
-            if left.is_zero() {
-                return last.unwrap_or(Ok(Ran::Elsewhere(status)));
+        let mut delay = delay.max(Duration::from_millis(1));
+        if let Some(deadline) = deadline {
+            let remaining = deadline.saturating_duration_since(Instant::now());
+            if remaining.is_zero() {
+                return last_result.unwrap_or(Ok(Ran::Elsewhere(status)));
             }
-            wait = wait.min(left);
+            delay = delay.min(remaining);
         }
-        let changed = timeout(wait, versions.changed());
-        // The next look shows what has become of the task.
-        if let Err(error) = steps.tasks.hold().unless_down(changed).await {
-            return last.unwrap_or(Err(error.into()));
+        let changed = timeout(delay, versions.changed());
+        // Whether the wait times out or not, the next iteration reads the task again.
+        if let Err(error) = steps.backend.subscription().unless_down(changed).await {
+            return last_result.unwrap_or(Err(error.into()));
         }
     }
 }
 
-/// Runs the action and records the outcome. Also says whether another attempt may follow.
-async fn start<T, E, F, Fut>(
-    steps: &Steps,
+/// Runs the action and records its outcome. Also returns whether the task will be retried.
+async fn run_attempt<T, E, F, Fut>(
+    steps: &TaskClient,
     attempt: Attempt,
     action: &mut F,
 ) -> (Result<Ran<T, E>, TaskError>, bool)
@@ -167,35 +171,35 @@ where
     let mut running = RunningAttempt {
         steps,
         claim: attempt.claim(),
-        renewal: Some(attempt.keep_renewed()),
+        renewal: Some(attempt.spawn_heartbeats()),
     };
-    let (ended, outcome) = attempt.run(action).await;
-    let recorded = running.finish(outcome);
-    let status = match timeout(RECORD_WITHIN, recorded).await {
+    let (action_result, outcome) = attempt.run(action).await;
+    let status_rx = running.finish(outcome);
+    let status = match timeout(RECORD_TIMEOUT, status_rx).await {
         Ok(Ok(status)) => status,
-        // No majority answers, or the node is down.
+        // No quorum responded, or the node has shut down.
         _ => {
             let (task, claim) = (&steps.name, attempt.claim());
             tracing::warn!(task, %claim, "an outcome is not recorded yet");
             None
         }
     };
-    let may_follow = status.as_ref().is_some_and(|status| {
+    let will_retry = status.as_ref().is_some_and(|status| {
         status.state == State::Pending && matches!(status.policy, Policy::AtLeastOnce { .. })
     });
-    let ran = ended.map_err(TaskError::Panicked).map(|result| {
+    let ran = action_result.map_err(TaskError::Panicked).map(|result| {
         Ran::Here(Here {
             result,
             status: status.map(Box::new),
             attempt,
         })
     });
-    (ran, may_follow)
+    (ran, will_retry)
 }
 
 /// An attempt whose action has started. Dropping it unfinished records a cancellation.
 struct RunningAttempt<'a> {
-    steps: &'a Steps,
+    steps: &'a TaskClient,
     claim: ClaimId,
     /// Keeps the heartbeats going. `None` once the attempt has an outcome.
     renewal: Option<DropGuard>,
@@ -204,14 +208,18 @@ struct RunningAttempt<'a> {
 impl RunningAttempt<'_> {
     /// Records the outcome in a background task, which outlives a cancelled caller.
     fn finish(&mut self, outcome: Outcome) -> oneshot::Receiver<Option<Status>> {
-        let recording = record(self.steps.clone(), self.claim, outcome);
+        let recording = record_outcome(self.steps.clone(), self.claim, outcome);
         let renewal = self.renewal.take();
         let (tx, rx) = oneshot::channel();
-        self.steps.tasks.hold().network().spawn_awaited(async move {
-            // The caller may be gone.
-            let _ = tx.send(recording.await);
-            drop(renewal);
-        });
+        self.steps
+            .backend
+            .subscription()
+            .network()
+            .spawn_graceful(async move {
+                // The caller may be gone.
+                let _ = tx.send(recording.await);
+                drop(renewal);
+            });
         rx
     }
 }
@@ -224,8 +232,8 @@ impl Drop for RunningAttempt<'_> {
     }
 }
 
-/// Records an outcome as soon as a majority answers. `None` if the cluster does not take it.
-async fn record(steps: Steps, claim: ClaimId, outcome: Outcome) -> Option<Status> {
+/// Records an outcome, retrying until a quorum responds. Returns `None` if the cluster rejects it.
+async fn record_outcome(steps: TaskClient, claim: ClaimId, outcome: Outcome) -> Option<Status> {
     let finish = || steps.finish(claim, outcome.clone());
     match steps.retry_offline(finish).await {
         Ok(status) => Some(status),

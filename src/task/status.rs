@@ -1,26 +1,26 @@
-//! The status of a task, as people read it.
+//! The public status of a task, derived from its replicated row and the leader's liveness data.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use super::{Failure, Outcome, Policy};
-use crate::engine::protocol::{Process, Seen};
-use crate::engine::server::SILENT_MS;
+use crate::engine::protocol::{ObservedTask, Process};
+use crate::engine::server::LIVENESS_TIMEOUT_MS;
 use crate::engine::state_machine::task::{self, AttemptResult, TaskMetadata, TaskPhase};
 use crate::id::Version;
 
 /// The state of a task.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum State {
-    /// No process runs the task: nobody has claimed it, or it waits for a retry.
+    /// The task has not been claimed, or is waiting for a retry.
     Pending,
-    /// A process runs the task and reports to the leader.
+    /// A process is running the task and sending heartbeats.
     Running,
     /// The task has succeeded.
     Succeeded,
     /// The task has failed, and has no retries left.
     Failed,
-    /// The process of this at-most-once task has not reported for 15 seconds. If the process is
-    /// still alive, its outcome is recorded later.
+    /// The executor of this at-most-once task has sent no heartbeat for 15 seconds. If it is still
+    /// alive, its late outcome is recorded.
     Abandoned,
 }
 
@@ -34,9 +34,9 @@ pub struct Status {
     pub generation: Version,
     /// The version of the last change.
     pub version: Version,
-    /// How often the action may start.
+    /// The retry policy.
     pub policy: Policy,
-    /// How long the voters keep the task after its end. `None`: until somebody deletes it.
+    /// How long the task is kept after it ends, or `None` to keep it until it is deleted.
     pub ttl: Option<Duration>,
     /// The state of the task.
     pub state: State,
@@ -48,7 +48,7 @@ pub struct Status {
     pub executed_at: Option<SystemTime>,
     /// The fencing token of the last attempt.
     pub claimed: Option<Version>,
-    /// How long the process has not reported to the leader, while the task runs.
+    /// The time since the executor's last heartbeat, while the task is running.
     pub silent_for: Option<Duration>,
     /// The process that runs the action.
     #[doc(hidden)]
@@ -59,7 +59,7 @@ pub struct Status {
     pub ended_at: Option<SystemTime>,
     /// The operator who resolved the task, if one did.
     pub resolved_by: Option<String>,
-    /// Who created the task, or reset it last.
+    /// The identity that created or last reset the task.
     pub created_by: String,
     /// When the task was created or reset, by the leader's clock.
     pub created_at: SystemTime,
@@ -69,9 +69,9 @@ pub struct Status {
 
 impl Status {
     #[doc(hidden)]
-    pub fn of(name: String, seen: &Seen) -> Self {
-        let task = &seen.task;
-        let silent = Duration::from_millis(seen.silent_ms);
+    pub fn new(name: String, snapshot: &ObservedTask) -> Self {
+        let task = &snapshot.task;
+        let heartbeat_age = Duration::from_millis(snapshot.heartbeat_age_ms);
         let attempt = task.attempt.as_ref();
         let end = attempt.and_then(|attempt| attempt.end.as_ref());
         Self {
@@ -80,14 +80,14 @@ impl Status {
             version: task.version(),
             policy: task.spec.policy,
             ttl: task.spec.ttl_ms.map(Duration::from_millis),
-            state: state_of(task, silent),
+            state: state_of(task, heartbeat_age),
             attempt: attempt.map_or(0, |attempt| attempt.number),
             executor: attempt.map(|attempt| attempt.executor.clone()),
-            executed_at: attempt.map(|attempt| at(attempt.at_ms)),
+            executed_at: attempt.map(|attempt| system_time(attempt.at_ms)),
             claimed: attempt.map(|attempt| attempt.version),
-            silent_for: task.running().map(|_| silent),
-            process: seen.process.clone(),
-            outcome: end.map(|end| match &end.how {
+            silent_for: task.running_claim().map(|_| heartbeat_age),
+            process: snapshot.process.clone(),
+            outcome: end.map(|end| match &end.result {
                 AttemptResult::Ended(outcome) | AttemptResult::Resolved { outcome, .. } => {
                     outcome.clone()
                 }
@@ -95,32 +95,32 @@ impl Status {
                     Outcome::Failed(Failure::Error("its host has stopped reporting".into()))
                 }
             }),
-            ended_at: end.map(|end| at(end.at_ms)),
-            resolved_by: end.and_then(|end| match &end.how {
+            ended_at: end.map(|end| system_time(end.at_ms)),
+            resolved_by: end.and_then(|end| match &end.result {
                 AttemptResult::Resolved { by, .. } => Some(by.clone()),
                 AttemptResult::Ended(_) | AttemptResult::Expired => None,
             }),
-            created_by: task.made.by.clone(),
-            created_at: at(task.made.at_ms),
-            metadata: task.more.metadata.clone(),
+            created_by: task.origin.by.clone(),
+            created_at: system_time(task.origin.at_ms),
+            metadata: task.extension.metadata.clone(),
         }
     }
 
-    /// It was claimed in this generation: its action was started, or may have been.
+    /// Returns `true` if the task was claimed in this generation, so its action may have started.
     pub fn executed(&self) -> bool {
         self.attempt > 0
     }
 
-    /// It has an outcome that does not change any more in this generation.
+    /// Returns `true` if the task has a final outcome in this generation.
     pub fn has_ended(&self) -> bool {
         matches!(self.state, State::Succeeded | State::Failed)
     }
 
-    /// The same as a list of conditions, in the manner of Kubernetes: each is true or not, for a
-    /// reason in one word and in a sentence. As for a Job there, `Complete` means success.
+    /// Returns the status as Kubernetes-style conditions. As for a Kubernetes Job, `Complete` means
+    /// success.
     pub fn conditions(&self) -> Vec<Condition> {
-        let who = self.executor.as_deref().unwrap_or("nobody");
-        let said = match &self.outcome {
+        let executor = self.executor.as_deref().unwrap_or("nobody");
+        let outcome = match &self.outcome {
             Some(Outcome::Failed(failure)) => failure.to_string(),
             Some(Outcome::Succeeded { code }) => format!("exit code {code}"),
             None => String::new(),
@@ -128,13 +128,16 @@ impl Status {
         let (reason, message) = match self.state {
             State::Pending if self.executed() => (
                 "Retrying",
-                format!("attempt {} failed: {said}", self.attempt),
+                format!("attempt {} failed: {outcome}", self.attempt),
             ),
             State::Pending => ("NotClaimed", "it was not started yet".into()),
-            State::Running => ("Running", format!("{who} runs it")),
-            State::Succeeded => ("Succeeded", said),
-            State::Failed => ("Failed", said),
-            State::Abandoned => ("ExecutorSilent", format!("{who} has stopped reporting")),
+            State::Running => ("Running", format!("{executor} runs it")),
+            State::Succeeded => ("Succeeded", outcome),
+            State::Failed => ("Failed", outcome),
+            State::Abandoned => (
+                "ExecutorSilent",
+                format!("{executor} has stopped reporting"),
+            ),
         };
         let condition = |kind, holds| Condition {
             kind,
@@ -157,24 +160,26 @@ impl Status {
     }
 }
 
-/// One thing that is so of a task, or is not.
+/// A Kubernetes-style condition of a task.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Condition {
-    /// What: `Ready`, `Executed`, `Complete`, `Failed`, `Abandoned`.
+    /// The condition type: `Ready`, `Executed`, `Complete`, `Failed` or `Abandoned`.
     pub kind: &'static str,
-    /// Whether it is so.
+    /// Whether the condition is true.
     pub holds: bool,
-    /// Why, in one word.
+    /// A machine-readable reason in CamelCase.
     pub reason: &'static str,
-    /// Why, in a sentence.
+    /// A human-readable explanation.
     pub message: String,
 }
 
-fn state_of(task: &task::TaskRow, silent: Duration) -> State {
+fn state_of(task: &task::TaskRow, heartbeat_age: Duration) -> State {
     match (task.phase(), task.spec.policy) {
         (TaskPhase::Pending | TaskPhase::Waiting, _) => State::Pending,
-        (TaskPhase::Running, Policy::AtMostOnce) if silent >= Duration::from_millis(SILENT_MS) => {
+        (TaskPhase::Running, Policy::AtMostOnce)
+            if heartbeat_age >= Duration::from_millis(LIVENESS_TIMEOUT_MS) =>
+        {
             State::Abandoned
         }
         (TaskPhase::Running, _) => State::Running,
@@ -183,8 +188,8 @@ fn state_of(task: &task::TaskRow, silent: Duration) -> State {
     }
 }
 
-/// A clock so wrong that the platform cannot express it carries no information.
-pub(super) fn at(ms: u64) -> SystemTime {
+/// Converts Unix milliseconds to a `SystemTime`, falling back to the epoch on overflow.
+pub(super) fn system_time(ms: u64) -> SystemTime {
     let since_epoch = Duration::from_millis(ms);
     UNIX_EPOCH.checked_add(since_epoch).unwrap_or(UNIX_EPOCH)
 }

@@ -1,4 +1,7 @@
-//! What is asked about tasks, and what is committed about them, in a cluster or on one machine.
+//! The client side of the task protocol, generic over its backend: a cluster or the local database.
+//!
+//! Changes use optimistic concurrency control: read the task, commit a step that is conditional on
+//! the version read, and retry on a conflict.
 
 use std::time::Duration;
 
@@ -6,24 +9,24 @@ use super::attempt::{Attempt, Claimed};
 use super::error::invalid;
 use super::status::{State, Status};
 use super::{ClaimId, HistoryEntry, Outcome, Policy, TaskError, Tasks};
-use crate::engine::client::{FromResponse, NoAnswer};
-use crate::engine::protocol::{Response, Seen, TasksAnswer, TasksQuery};
-use crate::engine::server::{RENEW_MS, SILENT_MS};
+use crate::engine::client::{FromResponse, RequestError};
+use crate::engine::protocol::{ObservedTask, Response, TasksQuery, TasksResponse};
+use crate::engine::server::{HEARTBEAT_INTERVAL_MS, LIVENESS_TIMEOUT_MS};
 use crate::engine::state_machine::task::{
-    self, REASON_BYTES_MAX, TaskCommand, TaskRefusal, TaskReply, TaskSpec, TaskStep, check_name,
-    check_outcome, check_who,
+    self, REASON_BYTES_MAX, TaskCommand, TaskRefusal, TaskReply, TaskSpec, TaskStep, check_actor,
+    check_name, check_outcome,
 };
 use crate::executor::{sleep, timeout};
 use crate::id::Version;
 
-/// How often a step is tried on a task that others change at the same time.
+/// How many times a step is tried before conflicts make it fail with `TaskError::Busy`.
 const TRIES_MAX: u32 = 64;
 
-/// The pause before a question that failed is repeated, in milliseconds.
-pub(super) const AGAIN_MS: u64 = 200;
+/// The backoff before a failed request is retried, in milliseconds.
+pub(super) const RETRY_BACKOFF_MS: u64 = 200;
 
 /// The error of a task backend: a [`TaskError`], or a failure that only this backend has.
-pub trait TaskLinkError: From<TaskError> + From<NoAnswer> {
+pub trait TaskLinkError: From<TaskError> + From<RequestError> {
     /// Returns the [`TaskError`], unless the failure is specific to the backend.
     fn as_task_error(&self) -> Option<&TaskError>;
 }
@@ -34,87 +37,87 @@ impl TaskLinkError for TaskError {
     }
 }
 
-/// Who is asked about the tasks of a namespace: the leader of a cluster, or this machine.
-pub trait TaskLink {
+/// The backend that stores a namespace's tasks: a cluster's leader or the local database.
+pub trait TaskService {
     type Error: TaskLinkError;
 
-    /// Who asks.
-    fn who(&self) -> &str;
+    /// Returns the identity that operations are attributed to.
+    fn caller(&self) -> &str;
 
     fn new_claim_id(&self) -> ClaimId;
 
-    fn ask(
+    fn query(
         &self,
         query: TasksQuery,
-    ) -> impl Future<Output = Result<TasksAnswer, Self::Error>> + Send;
+    ) -> impl Future<Output = Result<TasksResponse, Self::Error>> + Send;
 
-    /// Commits a step, the same one until it is answered or time is up.
+    /// Commits a command, retrying it unchanged until it gets a response or times out.
     fn commit(
         &self,
         command: TaskCommand,
     ) -> impl Future<Output = Result<Response, Self::Error>> + Send;
 }
 
-/// Up to `at_most` tasks from a name on, the name of the next one, and a version: later changes of
-/// these tasks may be missing.
-pub async fn page_at<L: TaskLink>(
-    link: &L,
+/// Returns up to `limit` tasks starting at `from`, the name of the next task, and the version that
+/// the page is at least as recent as.
+pub async fn page_at<L: TaskService>(
+    backend: &L,
     from: &str,
-    at_most: usize,
+    limit: usize,
 ) -> Result<(Vec<Status>, Option<String>, Version), L::Error> {
-    let (mut page, mut rest) = (Vec::new(), Some(from.to_string()));
-    let mut at = None;
-    while page.len() < at_most
-        && let Some(next_name) = rest.take()
+    let (mut page, mut cursor) = (Vec::new(), Some(from.to_string()));
+    let mut first_version = None;
+    while page.len() < limit
+        && let Some(next_name) = cursor.take()
     {
-        match link.ask(TasksQuery::Page { from: next_name }).await? {
-            TasksAnswer::Page {
+        match backend.query(TasksQuery::Page { from: next_name }).await? {
+            TasksResponse::Page {
                 tasks,
                 next,
                 version,
             } => {
-                at.get_or_insert(version);
+                first_version.get_or_insert(version);
                 let statuses = tasks.into_iter();
-                page.extend(statuses.map(|(name, seen)| Status::of(name, &seen)));
-                rest = next;
+                page.extend(statuses.map(|(name, snapshot)| Status::new(name, &snapshot)));
+                cursor = next;
             }
             _ => return Err(TaskError::Offline.into()),
         }
     }
-    if let Some(beyond) = page.get(at_most) {
-        rest = Some(beyond.name.clone());
-        page.truncate(at_most);
+    if let Some(first_excess) = page.get(limit) {
+        cursor = Some(first_excess.name.clone());
+        page.truncate(limit);
     }
-    Ok((page, rest, at.unwrap_or_default()))
+    Ok((page, cursor, first_version.unwrap_or_default()))
 }
 
-pub async fn history<L: TaskLink>(link: &L) -> Result<Vec<HistoryEntry>, L::Error> {
-    match link.ask(TasksQuery::History).await? {
-        TasksAnswer::History { history, .. } => {
-            Ok(history.into_iter().map(HistoryEntry::of).collect())
+pub async fn history<L: TaskService>(backend: &L) -> Result<Vec<HistoryEntry>, L::Error> {
+    match backend.query(TasksQuery::History).await? {
+        TasksResponse::History { history, .. } => {
+            Ok(history.into_iter().map(HistoryEntry::from_row).collect())
         }
         _ => Err(TaskError::Offline.into()),
     }
 }
 
-/// The answer to a claim.
+/// The result of a claim, independent of the backend.
 pub enum TaskClaim<A = task::AttemptRow> {
-    /// It holds.
+    /// The claim succeeded.
     Here(A),
     Elsewhere(Box<Status>),
     RetryAfter(Duration),
 }
 
-/// One task by its name.
+/// The operations on one named task.
 #[derive(Clone)]
-pub struct Steps<L = Tasks> {
-    pub(super) tasks: L,
+pub struct TaskClient<L = Tasks> {
+    pub(super) backend: L,
     pub(super) name: String,
-    /// For a task that is created by a step.
+    /// Applies only if a step creates the task.
     pub(super) spec: TaskSpec,
 }
 
-impl Steps {
+impl TaskClient {
     /// Claims the task for an [`Attempt`]. See [`claim_with`](Self::claim_with) for `before_send`.
     pub(super) async fn claim_as(
         &self,
@@ -123,12 +126,12 @@ impl Steps {
     ) -> Result<Claimed, TaskError> {
         Ok(match self.claim_with(claim, before_send).await? {
             TaskClaim::Here(attempt) => Claimed::Here(Attempt::new(
-                self.tasks.clone(),
+                self.backend.clone(),
                 self.name.clone(),
                 &attempt,
             )),
             TaskClaim::Elsewhere(status) => Claimed::Elsewhere(status),
-            TaskClaim::RetryAfter(pause) => Claimed::RetryAfter(pause),
+            TaskClaim::RetryAfter(backoff) => Claimed::RetryAfter(backoff),
         })
     }
 
@@ -143,22 +146,22 @@ impl Steps {
     {
         loop {
             match step().await {
-                Err(TaskError::Offline) if !self.tasks.hold().network().is_refused() => {}
+                Err(TaskError::Offline) if !self.backend.subscription().network().is_refused() => {}
                 result => return result,
             }
-            sleep(Duration::from_millis(AGAIN_MS)).await;
+            sleep(Duration::from_millis(RETRY_BACKOFF_MS)).await;
         }
     }
 
     pub(super) async fn renew(&self, claim: ClaimId) -> Result<bool, TaskError> {
         self.check()?;
-        self.tasks.renew(&self.name, claim, None).await
+        self.backend.renew(&self.name, claim, None).await
     }
 
     pub(super) async fn wait(&self) -> Result<Status, TaskError> {
         self.check()?;
         loop {
-            let mut versions = self.tasks.hold().view().versions();
+            let mut versions = self.backend.subscription().view().versions();
             versions.mark_unchanged();
             let is_running = match self.status().await {
                 Ok(Some(status)) if status.has_ended() || status.state == State::Abandoned => {
@@ -166,24 +169,32 @@ impl Steps {
                 }
                 Ok(status) => status.is_some_and(|status| status.state == State::Running),
                 Err(TaskError::Offline) => {
-                    let pause = sleep(Duration::from_millis(AGAIN_MS));
-                    self.tasks.hold().unless_down(pause).await?;
+                    let backoff = sleep(Duration::from_millis(RETRY_BACKOFF_MS));
+                    self.backend.subscription().unless_down(backoff).await?;
                     continue;
                 }
                 Err(error) => return Err(error),
             };
-            // Only the leader notices a silent process, and only when somebody asks. And the voter
-            // that tells of changes may apply nothing now.
-            let wait_ms = if is_running { RENEW_MS } else { SILENT_MS };
+            // Also poll, because the leader detects missed heartbeats only when queried, and the
+            // voter that serves the subscription may have stalled.
+            let wait_ms = if is_running {
+                HEARTBEAT_INTERVAL_MS
+            } else {
+                LIVENESS_TIMEOUT_MS
+            };
             let changed = timeout(Duration::from_millis(wait_ms), versions.changed());
-            let _ = self.tasks.hold().unless_down(changed).await?;
+            let _ = self.backend.subscription().unless_down(changed).await?;
         }
     }
 }
 
-impl<L: TaskLink> Steps<L> {
-    pub fn new(tasks: L, name: String, spec: TaskSpec) -> Self {
-        Self { tasks, name, spec }
+impl<L: TaskService> TaskClient<L> {
+    pub fn new(backend: L, name: String, spec: TaskSpec) -> Self {
+        Self {
+            backend,
+            name,
+            spec,
+        }
     }
 
     #[cfg(feature = "cli")]
@@ -200,36 +211,39 @@ impl<L: TaskLink> Steps<L> {
     ) -> Result<TaskClaim, L::Error> {
         self.check()?;
         for _ in 0..TRIES_MAX {
-            let (version, seen) = self.look().await?;
-            let is_taken = |now: &&Seen| {
-                // A leader has ended such an attempt before it answers. One machine does so when the
-                // task is claimed.
-                let may_be_followed = now.silent_ms >= SILENT_MS
-                    && matches!(now.task.spec.policy, Policy::AtLeastOnce { .. });
-                let is_of_other = now.task.running().is_some_and(|running| running != claim);
-                now.task.has_ended() || (is_of_other && !may_be_followed)
+            let (version, snapshot) = self.read().await?;
+            let is_taken = |current: &&ObservedTask| {
+                // A leader expires such an attempt before it responds, whereas the local backend
+                // does so only when the task is claimed.
+                let can_take_over = current.heartbeat_age_ms >= LIVENESS_TIMEOUT_MS
+                    && matches!(current.task.spec.policy, Policy::AtLeastOnce { .. });
+                let is_held_by_other = current
+                    .task
+                    .running_claim()
+                    .is_some_and(|running| running != claim);
+                current.task.has_ended() || (is_held_by_other && !can_take_over)
             };
-            if let Some(seen) = seen.as_deref().filter(is_taken) {
-                return Ok(TaskClaim::Elsewhere(Box::new(self.status_of(seen))));
+            if let Some(snapshot) = snapshot.as_deref().filter(is_taken) {
+                return Ok(TaskClaim::Elsewhere(Box::new(self.status_of(snapshot))));
             }
             before_send(version)?;
-            let answered = self.send_claim(claim, version).await;
-            if let Ok(Response::Tasks(TasksAnswer::NotYet { wait_ms })) = answered {
+            let response = self.send_claim(claim, version).await;
+            if let Ok(Response::Tasks(TasksResponse::RetryAfter { wait_ms })) = response {
                 return Ok(TaskClaim::RetryAfter(Duration::from_millis(wait_ms)));
             }
-            let answer = match answered.and_then(|response| Ok(TaskReply::from_response(response)?))
+            let reply = match response.and_then(|response| Ok(TaskReply::from_response(response)?))
             {
                 Err(error) if error.as_task_error() == Some(&TaskError::Offline) => {
                     return Err(TaskError::InDoubt(claim).into());
                 }
-                answer => answer?,
+                reply => reply?,
             };
-            let attempt = answer.task.and_then(|task| task.base.attempt);
-            match (answer.refused, attempt) {
+            let attempt = reply.task.and_then(|task| task.base.attempt);
+            match (reply.refusal, attempt) {
                 (None, Some(attempt)) => return Ok(TaskClaim::Here(attempt)),
                 (Some(TaskRefusal::Full), _) => return Err(TaskError::Full.into()),
                 (Some(TaskRefusal::Superseded), _) => return Err(TaskError::Superseded.into()),
-                // The next look shows what has become of the task.
+                // The task changed concurrently, so read it again.
                 _ => {}
             }
         }
@@ -243,16 +257,16 @@ impl<L: TaskLink> Steps<L> {
         seen: Version,
     ) -> Result<Response, L::Error> {
         let command = self.command(claim, seen, TaskStep::Claim(self.spec));
-        self.tasks.commit(command).await
+        self.backend.commit(command).await
     }
 
     pub async fn finish(&self, claim: ClaimId, outcome: Outcome) -> Result<Status, L::Error> {
-        let step = TaskStep::Finish(outcome.shortened(REASON_BYTES_MAX));
-        let answer = self.commit(claim, Version::ZERO, step).await?;
-        match (answer.refused, answer.task) {
-            (None, Some(task)) => Ok(self.status_now(task)),
+        let step = TaskStep::Finish(outcome.truncated(REASON_BYTES_MAX));
+        let reply = self.commit(claim, Version::ZERO, step).await?;
+        match (reply.refusal, reply.task) {
+            (None, Some(task)) => Ok(self.status_after_commit(task)),
             (Some(TaskRefusal::Ended), Some(task)) => {
-                Err(TaskError::Ended(Box::new(self.status_now(task))).into())
+                Err(TaskError::Ended(Box::new(self.status_after_commit(task))).into())
             }
             (Some(TaskRefusal::Superseded), _) => Err(TaskError::Superseded.into()),
             _ => Err(TaskError::Missing.into()),
@@ -261,11 +275,11 @@ impl<L: TaskLink> Steps<L> {
 
     pub async fn create(&self, create: TaskStep) -> Result<Status, L::Error> {
         self.check()?;
-        let answer = self.act(create).await?;
-        match (answer.refused, answer.task) {
-            (None, Some(task)) => Ok(self.status_now(task)),
+        let reply = self.commit_with_retry(create).await?;
+        match (reply.refusal, reply.task) {
+            (None, Some(task)) => Ok(self.status_after_commit(task)),
             (Some(TaskRefusal::Exists), Some(task)) => {
-                Err(TaskError::Exists(Box::new(self.status_now(task))).into())
+                Err(TaskError::Exists(Box::new(self.status_after_commit(task))).into())
             }
             (Some(TaskRefusal::Superseded), _) => Err(TaskError::Missing.into()),
             _ => Err(TaskError::Full.into()),
@@ -274,60 +288,66 @@ impl<L: TaskLink> Steps<L> {
 
     pub async fn status(&self) -> Result<Option<Status>, L::Error> {
         self.check()?;
-        let (_, seen) = self.look().await?;
-        Ok(seen.map(|seen| self.status_of(&seen)))
+        let (_, snapshot) = self.read().await?;
+        Ok(snapshot.map(|snapshot| self.status_of(&snapshot)))
     }
 
     pub async fn reset(&self) -> Result<Status, L::Error> {
         self.check()?;
-        let answer = self.act(TaskStep::Reset).await?;
-        match (answer.refused, answer.task) {
-            (None, Some(task)) => Ok(self.status_now(task)),
+        let reply = self.commit_with_retry(TaskStep::Reset).await?;
+        match (reply.refusal, reply.task) {
+            (None, Some(task)) => Ok(self.status_after_commit(task)),
             _ => Err(TaskError::Missing.into()),
         }
     }
 
     pub async fn delete(&self) -> Result<bool, L::Error> {
         self.check()?;
-        if self.look().await?.1.is_none() {
+        if self.read().await?.1.is_none() {
             return Ok(false);
         }
-        self.act(TaskStep::Delete).await?;
+        self.commit_with_retry(TaskStep::Delete).await?;
         Ok(true)
     }
 
-    /// `is_free`: nobody holds the claim, even if the task shows as running.
-    pub async fn resolve(&self, outcome: Outcome, is_free: bool) -> Result<Status, L::Error> {
+    /// Records the outcome of an abandoned task. `is_unheld` asserts that no process holds the
+    /// claim, even if the task shows as running.
+    pub async fn resolve(&self, outcome: Outcome, is_unheld: bool) -> Result<Status, L::Error> {
         self.check()?;
         check_outcome(&outcome).map_err(invalid)?;
-        let (version, seen) = self.look().await?;
-        let Some(status) = seen.map(|seen| self.status_of(&seen)) else {
+        let (version, snapshot) = self.read().await?;
+        let Some(status) = snapshot.map(|snapshot| self.status_of(&snapshot)) else {
             return Err(TaskError::Missing.into());
         };
-        if status.state != State::Abandoned && !is_free {
+        if status.state != State::Abandoned && !is_unheld {
             return Err(TaskError::NotAbandoned(Box::new(status)).into());
         }
-        // It is about this very attempt, so it is not tried again on a later one.
-        let (id, step) = (self.tasks.new_claim_id(), TaskStep::Resolve(outcome));
-        let answer = self.commit(id, version, step).await?;
-        match (answer.refused, answer.task) {
-            (None, Some(task)) => Ok(self.status_now(task)),
-            (_, Some(task)) => Err(TaskError::NotAbandoned(Box::new(self.status_now(task))).into()),
+        // A resolution applies to this attempt only, so a conflict is not retried.
+        let (id, step) = (self.backend.new_claim_id(), TaskStep::Resolve(outcome));
+        let reply = self.commit(id, version, step).await?;
+        match (reply.refusal, reply.task) {
+            (None, Some(task)) => Ok(self.status_after_commit(task)),
+            (_, Some(task)) => {
+                Err(TaskError::NotAbandoned(Box::new(self.status_after_commit(task))).into())
+            }
             (_, None) => Err(TaskError::Missing.into()),
         }
     }
 
     pub(super) fn check(&self) -> Result<(), TaskError> {
         check_name(&self.name).map_err(invalid)?;
-        check_who(self.tasks.who()).map_err(invalid)?;
+        check_actor(self.backend.caller()).map_err(invalid)?;
         self.spec.check().map_err(invalid)
     }
 
-    /// The task as of now, and the version of the namespace.
-    async fn look(&self) -> Result<(Version, Option<Box<Seen>>), L::Error> {
+    /// Reads the namespace's version and the task linearizably.
+    async fn read(&self) -> Result<(Version, Option<Box<ObservedTask>>), L::Error> {
         let task = self.name.clone();
-        match self.tasks.ask(TasksQuery::Look { task }).await? {
-            TasksAnswer::Seen { version, seen } => Ok((version, seen)),
+        match self.backend.query(TasksQuery::Get { task }).await? {
+            TasksResponse::Task {
+                version,
+                observed: snapshot,
+            } => Ok((version, snapshot)),
             _ => Err(TaskError::Offline.into()),
         }
     }
@@ -336,14 +356,15 @@ impl<L: TaskLink> Steps<L> {
         TaskCommand {
             task: self.name.clone(),
             id,
-            by: self.tasks.who().into(),
-            seen,
+            by: self.backend.caller().into(),
+            read_version: seen,
             at_ms: 0,
             step,
         }
     }
 
-    /// Commits a step that no leader delays. `seen`: the version at which the caller saw the task.
+    /// Commits a step that the leader never defers. `seen` is the version at which the caller read
+    /// the task.
     pub async fn commit(
         &self,
         id: ClaimId,
@@ -351,29 +372,29 @@ impl<L: TaskLink> Steps<L> {
         step: TaskStep,
     ) -> Result<TaskReply, L::Error> {
         self.check()?;
-        let answer = self.tasks.commit(self.command(id, seen, step)).await?;
-        Ok(TaskReply::from_response(answer)?)
+        let response = self.backend.commit(self.command(id, seen, step)).await?;
+        Ok(TaskReply::from_response(response)?)
     }
 
-    /// Commits a step on the task as it is; again, if others change the task at the same time.
-    async fn act(&self, step: TaskStep) -> Result<TaskReply, L::Error> {
-        let id = self.tasks.new_claim_id();
+    /// Commits a step against the task's current version, retrying on conflicts.
+    async fn commit_with_retry(&self, step: TaskStep) -> Result<TaskReply, L::Error> {
+        let id = self.backend.new_claim_id();
         for _ in 0..TRIES_MAX {
-            let (version, _) = self.look().await?;
-            let answer = self.commit(id, version, step.clone()).await?;
-            if answer.refused != Some(TaskRefusal::Changed) {
-                return Ok(answer);
+            let (version, _) = self.read().await?;
+            let reply = self.commit(id, version, step.clone()).await?;
+            if reply.refusal != Some(TaskRefusal::Changed) {
+                return Ok(reply);
             }
         }
         Err(TaskError::Busy.into())
     }
 
-    pub(super) fn status_of(&self, seen: &Seen) -> Status {
-        Status::of(self.name.clone(), seen)
+    pub(super) fn status_of(&self, snapshot: &ObservedTask) -> Status {
+        Status::new(self.name.clone(), snapshot)
     }
 
-    /// The status of a task that was just changed.
-    pub fn status_now(&self, task: task::TaskRow) -> Status {
-        self.status_of(&Seen::now(task))
+    /// Returns the status of a task that was just changed, and therefore has no missed heartbeats.
+    pub fn status_after_commit(&self, task: task::TaskRow) -> Status {
+        self.status_of(&ObservedTask::from_row(task))
     }
 }

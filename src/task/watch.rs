@@ -1,4 +1,7 @@
-//! What changes in a namespace, as a stream.
+//! The change feed of a task namespace.
+//!
+//! Changed rows are fetched with a version cursor. Removals leave no tombstones, so they are found
+//! by comparing the names that the stream has yielded with a fresh listing.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::ControlFlow;
@@ -7,46 +10,45 @@ use futures::stream::{BoxStream, StreamExt, try_unfold};
 
 use super::status::Status;
 use super::{TaskError, Tasks};
-use crate::engine::protocol::{Response, Seen, StateQuery, TasksAnswer};
+use crate::engine::protocol::{ObservedTask, Response, StateQuery, TasksResponse};
 use crate::engine::state_machine::task;
 use crate::id::Version;
-use crate::subscription::{PlaceWatcher, stream_of};
+use crate::subscription::{KeyWatcher, impl_stream};
 
-/// Something that has changed.
+/// A change to a task, as yielded by [`Watch`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum TaskChange {
-    /// A task is new, or stands otherwise than before.
+    /// The task was created or updated.
     Changed(Box<Status>),
-    /// The task of this name was deleted or forgotten.
+    /// The task with this name was deleted or has expired.
     Removed(String),
 }
 
-/// A stream of what changes in a namespace: see [`Tasks::watch`].
+/// A stream of the changes in a namespace. Returned by [`Tasks::watch`].
 ///
-/// Several changes of one task may become one, the last; none is lost. That a task is abandoned is
-/// no change, but something that the leader says when it is asked: see
+/// Several changes to one task may be coalesced, but the latest is always delivered. Abandonment is
+/// not reported as a change, because the leader computes it on request: see
 /// [`Task::status`](super::Task::status) and [`Task::wait`](super::Task::wait). While this node is
-/// offline the stream waits, and then goes on.
+/// offline, the stream waits.
 ///
 /// # Errors
 ///
-/// It ends after [`TaskError::NetworkDown`], when the network is shut down, and after
-/// [`TaskError::Denied`].
+/// The stream ends after [`TaskError::NetworkDown`] or [`TaskError::Denied`].
 pub struct Watch(BoxStream<'static, Result<TaskChange, TaskError>>);
 
-stream_of!(Watch: Result<TaskChange, TaskError>);
+impl_stream!(Watch: Result<TaskChange, TaskError>);
 
-/// What changes in a namespace.
+/// The state of a namespace's change feed.
 pub(crate) struct TaskChanges {
     tasks: Tasks,
-    /// Everything up to here was read.
-    pub(crate) read: Version,
-    /// The last removal that was looked into.
-    pub(crate) removed: Version,
-    /// All that the stream has told of and that is not removed.
-    told: BTreeSet<String>,
-    /// What was read, and is not told yet.
-    pub(crate) untold: VecDeque<TaskChange>,
+    /// All changes up to this version have been fetched.
+    pub(crate) cursor: Version,
+    /// The version of the latest removal that has been processed.
+    pub(crate) removal_cursor: Version,
+    /// The tasks that the stream has yielded and not yet reported as removed.
+    live_names: BTreeSet<String>,
+    /// Changes that were fetched but not yet yielded.
+    pub(crate) buffer: VecDeque<TaskChange>,
 }
 
 impl Watch {
@@ -63,81 +65,83 @@ impl TaskChanges {
     pub(crate) fn new(tasks: Tasks) -> Self {
         Self {
             tasks,
-            read: Version::ZERO,
-            removed: Version::ZERO,
-            told: BTreeSet::new(),
-            untold: VecDeque::new(),
+            cursor: Version::ZERO,
+            removal_cursor: Version::ZERO,
+            live_names: BTreeSet::new(),
+            buffer: VecDeque::new(),
         }
     }
 
     pub(crate) async fn next(&mut self) -> Result<TaskChange, TaskError> {
         let tasks = self.tasks.clone();
-        let mut watcher = PlaceWatcher::new(tasks.hold(), None);
+        let mut watcher = KeyWatcher::new(tasks.subscription(), None);
         loop {
-            if let Some(change) = self.untold.pop_front() {
+            if let Some(change) = self.buffer.pop_front() {
                 match &change {
-                    TaskChange::Changed(status) => self.told.insert(status.name.clone()),
-                    TaskChange::Removed(name) => self.told.remove(name),
+                    TaskChange::Changed(status) => self.live_names.insert(status.name.clone()),
+                    TaskChange::Removed(name) => self.live_names.remove(name),
                 };
                 return Ok(change);
             }
-            watcher.found(self.read().await).await?;
+            watcher.break_or_wait(self.fetch().await).await?;
         }
     }
 
-    /// Reads what has changed. Continues with a version if nothing has changed up to there.
-    pub(crate) async fn read(&mut self) -> Result<ControlFlow<(), Version>, TaskError> {
-        let (group, after) = (self.tasks.hold().group(), self.read);
+    /// Fetches new changes into the buffer. Returns `Continue` with the cursor if there are none.
+    pub(crate) async fn fetch(&mut self) -> Result<ControlFlow<(), Version>, TaskError> {
+        let (group, after) = (self.tasks.subscription().group(), self.cursor);
         let query = StateQuery::TaskChanges { group, after };
-        match self.tasks.hold().read_seen(query).await? {
-            Response::Tasks(TasksAnswer::Changes(task::ChangedTasks {
+        match self.tasks.subscription().read_monotonic(query).await? {
+            Response::Tasks(TasksResponse::Changes(task::ChangedTasks {
                 mut tasks,
                 upto,
                 removed,
-            })) if upto > self.read => {
-                let gone = self.find_removed(removed, upto).await?;
-                self.read = upto;
-                // Their ttl may be over.
-                tasks.retain(|(name, _)| !gone.contains(name));
-                // In the order of the log: a client that breaks off asks for all that is after the
-                // last version that it has heard of.
-                let before = tasks.partition_point(|(_, task)| task.version() < removed);
-                let behind = tasks.split_off(before);
-                self.untold.extend(tasks.into_iter().map(changed));
-                self.untold
-                    .extend(gone.into_iter().map(TaskChange::Removed));
-                self.untold.extend(behind.into_iter().map(changed));
+            })) if upto > self.cursor => {
+                let removed_names = self.find_removed(removed, upto).await?;
+                self.cursor = upto;
+                // The page may still contain tasks whose TTL has expired.
+                tasks.retain(|(name, _)| !removed_names.contains(name));
+                // Keep log order, because a client that disconnects resumes after the last version
+                // it received.
+                let removal_index = tasks.partition_point(|(_, task)| task.version() < removed);
+                let after_removal = tasks.split_off(removal_index);
+                self.buffer.extend(tasks.into_iter().map(into_change));
+                self.buffer
+                    .extend(removed_names.into_iter().map(TaskChange::Removed));
+                self.buffer
+                    .extend(after_removal.into_iter().map(into_change));
                 Ok(ControlFlow::Break(()))
             }
-            _ => Ok(ControlFlow::Continue(self.read)),
+            _ => Ok(ControlFlow::Continue(self.cursor)),
         }
     }
 
-    /// What of all that was told of is not there any more.
+    /// Returns the yielded tasks that no longer exist.
     async fn find_removed(
         &mut self,
         removed: Version,
         upto: Version,
     ) -> Result<Vec<String>, TaskError> {
-        let mut gone = Vec::new();
-        if removed <= self.removed {
-            return Ok(gone);
+        let mut removed_names = Vec::new();
+        if removed <= self.removal_cursor {
+            return Ok(removed_names);
         }
-        if !self.told.is_empty() {
-            let there = names(&self.tasks).await?;
-            gone.extend(self.told.difference(&there).cloned());
+        if !self.live_names.is_empty() {
+            let existing = list_names(&self.tasks).await?;
+            removed_names.extend(self.live_names.difference(&existing).cloned());
         }
-        // What was removed after this page may be told of by somebody who does not know that yet.
-        self.removed = self.removed.max(removed.min(upto));
-        Ok(gone)
+        // Cap at `upto`, because a lagging voter may later return a task that was removed after
+        // this page.
+        self.removal_cursor = self.removal_cursor.max(removed.min(upto));
+        Ok(removed_names)
     }
 }
 
-pub(crate) async fn names(tasks: &Tasks) -> Result<BTreeSet<String>, TaskError> {
-    let all = tasks.list().await?.into_iter();
-    Ok(all.map(|status| status.name).collect())
+pub(crate) async fn list_names(tasks: &Tasks) -> Result<BTreeSet<String>, TaskError> {
+    let statuses = tasks.list().await?.into_iter();
+    Ok(statuses.map(|status| status.name).collect())
 }
 
-fn changed((name, task): (String, task::TaskRow)) -> TaskChange {
-    TaskChange::Changed(Box::new(Status::of(name, &Seen::now(task))))
+fn into_change((name, task): (String, task::TaskRow)) -> TaskChange {
+    TaskChange::Changed(Box::new(Status::new(name, &ObservedTask::from_row(task))))
 }

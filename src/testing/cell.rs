@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 
 use super::operation::Operation;
 
-/// All that happened to one cell.
-pub(super) struct Cell<'a> {
+/// The subhistory of one cell.
+pub(super) struct CellHistory<'a> {
     pub(super) number: u32,
     pub(super) operations: Vec<&'a Operation>,
 }
 
-impl<'a> Cell<'a> {
-    /// The operations of each cell, in the order of their recording.
+impl<'a> CellHistory<'a> {
+    /// Groups operations by cell, preserving the order in which they were recorded.
     pub(super) fn split(operations: &'a [Operation]) -> Vec<Self> {
         let mut cells = BTreeMap::<u32, Vec<&Operation>>::new();
         for operation in operations {
@@ -19,9 +19,9 @@ impl<'a> Cell<'a> {
         }
         cells
             .into_iter()
-            .map(|(number, of_cell)| Self {
+            .map(|(number, cell_operations)| Self {
                 number,
-                operations: of_cell,
+                operations: cell_operations,
             })
             .collect()
     }
@@ -30,12 +30,12 @@ impl<'a> Cell<'a> {
         self.operations.iter().copied()
     }
 
-    /// The first operation that tells the cell's value, and the value.
+    /// Returns the first operation that reveals the cell's value, and that value.
     pub(super) fn value(&self) -> Option<(&'a Operation, u64)> {
-        self.iter().find_map(|op| Some((op, op.seen()?)))
+        self.iter().find_map(|op| Some((op, op.observed_value()?)))
     }
 
-    /// The call that proposed `value`. Values are unique.
+    /// Returns the call that proposed `value`. Proposed values are unique.
     pub(super) fn proposer(&self, value: u64) -> Option<&'a Operation> {
         self.iter().find(|op| op.call.proposes() == Some(value))
     }

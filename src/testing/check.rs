@@ -1,33 +1,35 @@
-//! Whether a history is one of cells that keep their promises. Each cell is judged by itself.
+//! Checks a history against the guarantees of a write-once cell. Linearizability is compositional,
+//! so each cell is checked separately.
 
 use std::collections::{BTreeMap, HashMap};
 use std::fmt;
 use std::ops::AddAssign;
 
-use super::cell::Cell;
-use super::linearizability::{self, linearizability};
+use super::cell::CellHistory;
+use super::linearizability::{self, check_linearizability};
 use super::operation::{Call, Operation, Outcome};
-use super::versions::versions;
+use super::versions::check_versions;
 use super::violation::Violation;
 
-/// What was checked. A check of little says little: demand minimums of these.
+/// Counts of what a check covered. Assert minimums on them, because a nearly empty history passes
+/// trivially.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Checked {
-    /// Calls, but for local reads.
+    /// The number of calls, excluding local reads.
     pub operations: u64,
-    /// Local reads.
+    /// The number of local reads.
     pub observations: u64,
-    /// Writes that were acknowledged.
+    /// The number of acknowledged writes.
     pub acknowledged: u64,
-    /// Calls of which nothing is known.
+    /// The number of calls with an indeterminate outcome.
     pub unclear: u64,
-    /// Calls that were told that they won.
+    /// The number of calls that won.
     pub won: u64,
-    /// Claims that were told that they lost.
+    /// The number of claims that lost.
     pub lost: u64,
-    /// Cells that occur.
+    /// The number of cells in the history.
     pub cells: u64,
-    /// Cells that somebody saw decided.
+    /// The number of cells that a client saw decided.
     pub cells_decided: u64,
 }
 
@@ -48,8 +50,8 @@ impl fmt::Display for Checked {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
-            "{} operations ({} writes acknowledged, {} won, {} lost, {} unclear) and {} local reads \
-             on {} cells, {} of them decided",
+            "{} operations ({} writes acknowledged, {} won, {} lost, {} unclear) and {} local \
+             reads on {} cells, {} of them decided",
             self.operations,
             self.acknowledged,
             self.won,
@@ -64,38 +66,38 @@ impl fmt::Display for Checked {
 
 pub(super) fn check(operations: &[Operation]) -> Result<Checked, Violation> {
     let mut checked = Checked::default();
-    for cell in Cell::split(operations) {
-        well_formed(&cell)?;
-        values(&cell)?;
-        stability(&cell)?;
-        versions(&cell)?;
+    for cell in CellHistory::split(operations) {
+        check_well_formed(&cell)?;
+        check_values(&cell)?;
+        check_stability(&cell)?;
+        check_versions(&cell)?;
         count(&cell, &mut checked);
     }
     Ok(checked)
 }
 
-/// What follows from the values that were seen, and when: exactly linearizability, in parts that
-/// have names of their own.
-pub(super) fn values(cell: &Cell) -> Result<(), Violation> {
-    winners(cell)?;
-    validity(cell)?;
-    agreement(cell)?;
-    linearizability(cell)
+/// Checks the observed values and their timing. Together these checks are exactly linearizability;
+/// they are separate so that a violation names the guarantee that broke.
+pub(super) fn check_values(cell: &CellHistory) -> Result<(), Violation> {
+    check_winners(cell)?;
+    check_validity(cell)?;
+    check_agreement(cell)?;
+    check_linearizability(cell)
 }
 
-/// The recorder has noted nothing but what the calls of a handle can answer.
-fn well_formed(cell: &Cell) -> Result<(), Violation> {
+/// Checks that the history could have been recorded from real calls on a handle.
+fn check_well_formed(cell: &CellHistory) -> Result<(), Violation> {
     let mut proposed = HashMap::new();
     for op in cell.iter() {
-        let malformed = |what| Violation::Malformed {
+        let malformed = |reason| Violation::Malformed {
             cell: cell.number,
-            what,
+            what: reason,
             operation: op.to_string(),
         };
         if op.returned.is_some_and(|(at, _)| at < op.invoked) {
             return Err(malformed("it ended before it began"));
         }
-        if !fits(op.call, op.outcome()) {
+        if !is_possible_outcome(op.call, op.outcome()) {
             return Err(malformed("this call has no such outcome"));
         }
         if let Some(value) = op.call.proposes()
@@ -107,7 +109,7 @@ fn well_formed(cell: &Cell) -> Result<(), Violation> {
     Ok(())
 }
 
-fn fits(call: Call, outcome: Outcome) -> bool {
+fn is_possible_outcome(call: Call, outcome: Outcome) -> bool {
     match (call, outcome) {
         (_, Outcome::Unclear) => true,
         (Call::Write(_), outcome) => matches!(outcome, Outcome::Acknowledged { .. }),
@@ -116,26 +118,26 @@ fn fits(call: Call, outcome: Outcome) -> bool {
         }
         (Call::GetOrInit(_), Outcome::Won { .. }) => true,
         (Call::Read | Call::ReadLinearizable, outcome) => matches!(outcome, Outcome::Saw { .. }),
-        // They return when there is a value.
+        // These return only once there is a value.
         (Call::GetOrInit(_) | Call::Wait, outcome) => {
             matches!(outcome, Outcome::Saw { value: Some(_), .. })
         }
     }
 }
 
-/// At most one is told that it won, and nobody that it lost to itself.
-fn winners(cell: &Cell) -> Result<(), Violation> {
-    let mut won: Option<&Operation> = None;
+/// Checks that at most one call won, and that no claim lost to its own value.
+fn check_winners(cell: &CellHistory) -> Result<(), Violation> {
+    let mut winning_op: Option<&Operation> = None;
     for op in cell.iter() {
-        let clash = match op.outcome() {
-            Outcome::Won { .. } => won.replace(op),
+        let conflict = match op.outcome() {
+            Outcome::Won { .. } => winning_op.replace(op),
             Outcome::Lost { winner } if op.call.proposes() == Some(winner) => Some(op),
             _ => None,
         };
-        if let Some(one) = clash {
+        if let Some(first) = conflict {
             return Err(Violation::Winners {
                 cell: cell.number,
-                one: one.to_string(),
+                one: first.to_string(),
                 other: op.to_string(),
             });
         }
@@ -143,14 +145,14 @@ fn winners(cell: &Cell) -> Result<(), Violation> {
     Ok(())
 }
 
-/// Every value that was seen had been proposed on this cell before.
-fn validity(cell: &Cell) -> Result<(), Violation> {
+/// Checks that every observed value had already been proposed for this cell.
+fn check_validity(cell: &CellHistory) -> Result<(), Violation> {
     let proposed: HashMap<u64, u64> = cell
         .iter()
         .filter_map(|op| Some((op.call.proposes()?, op.invoked)))
         .collect();
     for op in cell.iter() {
-        let (Some(value), Some(ended)) = (op.seen(), op.ended()) else {
+        let (Some(value), Some(ended)) = (op.observed_value(), op.ended()) else {
             continue;
         };
         if proposed.get(&value).is_none_or(|&invoked| invoked > ended) {
@@ -164,43 +166,46 @@ fn validity(cell: &Cell) -> Result<(), Violation> {
     Ok(())
 }
 
-/// All values that were seen are one.
-fn agreement(cell: &Cell) -> Result<(), Violation> {
-    let Some((one, value)) = cell.value() else {
+/// Checks that all observed values are equal.
+fn check_agreement(cell: &CellHistory) -> Result<(), Violation> {
+    let Some((first, value)) = cell.value() else {
         return Ok(());
     };
-    match cell
-        .iter()
-        .find(|op| op.seen().is_some_and(|seen| seen != value))
-    {
+    match cell.iter().find(|op| {
+        op.observed_value()
+            .is_some_and(|observed| observed != value)
+    }) {
         None => Ok(()),
         Some(other) => Err(Violation::Agreement {
             cell: cell.number,
-            one: one.to_string(),
+            one: first.to_string(),
             other: other.to_string(),
         }),
     }
 }
 
-/// A handle that was told that its cell is decided never finds it empty again, with no network.
-/// What other handles find later is a matter of [`linearizability`].
-fn stability(cell: &Cell) -> Result<(), Violation> {
-    let mut knew = BTreeMap::<u32, &Operation>::new();
+/// Checks that a handle that has seen its cell decided never finds it empty again, even in a local
+/// read. Reads through other handles are covered by `check_linearizability`.
+fn check_stability(cell: &CellHistory) -> Result<(), Violation> {
+    let mut first_decided = BTreeMap::<u32, &Operation>::new();
     for op in cell.iter().filter(|op| op.decided_by().is_some()) {
-        let first = knew.entry(op.client).or_insert(op);
+        let first = first_decided.entry(op.client).or_insert(op);
         if op.decided_by() < first.decided_by() {
             *first = op;
         }
     }
     for op in cell.iter() {
         let is_empty = matches!(op.outcome(), Outcome::Saw { value: None, .. });
-        let Some(knew) = knew.get(&op.client).filter(|_| is_empty) else {
+        let Some(earlier) = first_decided.get(&op.client).filter(|_| is_empty) else {
             continue;
         };
-        if knew.decided_by().is_some_and(|known| known < op.invoked) {
+        if earlier
+            .decided_by()
+            .is_some_and(|decided_at| decided_at < op.invoked)
+        {
             return Err(Violation::Stability {
                 cell: cell.number,
-                knew: knew.to_string(),
+                knew: earlier.to_string(),
                 empty: op.to_string(),
             });
         }
@@ -208,9 +213,9 @@ fn stability(cell: &Cell) -> Result<(), Violation> {
     Ok(())
 }
 
-fn count(cell: &Cell, checked: &mut Checked) {
+fn count(cell: &CellHistory, checked: &mut Checked) {
     checked.cells += 1;
-    checked.cells_decided += u64::from(linearizability::decided(cell).is_some());
+    checked.cells_decided += u64::from(linearizability::first_decided(cell).is_some());
     for op in cell.iter() {
         match op.call {
             Call::Read => checked.observations += 1,

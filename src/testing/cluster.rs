@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 use crate::clock::Clock;
-use crate::engine::protocol::Ask;
+use crate::engine::protocol::RequestBody;
 use crate::engine::storage::SimDisk;
 use crate::engine::transport::sim::SimNet;
 use crate::node::{Network, NetworkBuilder, NetworkError};
@@ -19,10 +19,10 @@ const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Voters in this process that a test can kill, restart and partition.
 ///
-/// They use no sockets, files or threads, so tests can run in parallel. All timers and the cluster's
-/// clock follow tokio's, so with `#[tokio::test(start_paused = true)]` elections and TTLs take no real
-/// time. (Paused time stands still during `spawn_blocking`, so call the cluster from `thread::spawn`
-/// instead.) Voters are numbered from 0 and named `a`, `b`, `c` and so on.
+/// They use no sockets, files or threads, so tests can run in parallel. All timers and the
+/// cluster's clock follow tokio's, so with `#[tokio::test(start_paused = true)]` elections and TTLs
+/// take no real time. (Paused time stands still during `spawn_blocking`, so call the cluster from
+/// `thread::spawn` instead.) Voters are numbered from 0 and named `a`, `b`, `c` and so on.
 ///
 /// ```
 /// use raft_once::Once;
@@ -86,7 +86,7 @@ impl Cluster {
     ///
     /// # Errors
     ///
-    /// As `start`, and [`NetworkError::Bind`] if `net` already has a cluster.
+    /// Fails like `start`, and with [`NetworkError::Bind`] if `net` already has a cluster.
     pub async fn start_on(net: SimNet, voters: usize) -> Result<Self, NetworkError> {
         let (started_ms, started) = (Clock::default().now_ms(), Instant::now());
         let clock = Clock::new(move || started_ms + started.elapsed().as_millis() as u64);
@@ -121,7 +121,8 @@ impl Cluster {
         builder.on_disk(&self.disks[voter]).start().await
     }
 
-    /// Returns a voter's node. After a [`restart`](Self::restart), get it and open its handles again.
+    /// Returns a voter's node. After a [`restart`](Self::restart), get it and open its handles
+    /// again.
     pub fn voter(&self, voter: usize) -> &Network {
         &self.voters[voter]
     }
@@ -131,12 +132,12 @@ impl Cluster {
         &self.voters
     }
 
-    /// Starts an observer with an application's ticket. [`partition`](Self::partition) does not affect
-    /// it: pass its [`local_addr`](Network::local_addr) to [`net`](Self::net) instead.
+    /// Starts an observer with an application's ticket. [`partition`](Self::partition) does not
+    /// affect it: pass its [`local_addr`](Network::local_addr) to [`net`](Self::net) instead.
     ///
     /// # Errors
     ///
-    /// As [`NetworkBuilder::start`].
+    /// See [`NetworkBuilder::start`].
     pub async fn observer(&self) -> Result<Network, NetworkError> {
         let builder = NetworkBuilder::from_ticket(self.builder.ticket()?).clock(self.clock.clone());
         builder.simulated(&self.net).start().await
@@ -145,16 +146,16 @@ impl Cluster {
     /// Waits until a quorum confirms a Raft leader, and returns its number. Without a quorum this
     /// waits indefinitely. Cancel safe.
     pub async fn leader(&self) -> usize {
-        let leads = |node: &Network| {
-            !node.down().is_cancelled() && node.status().leader == Some(node.node_id())
+        let is_leader = |node: &Network| {
+            !node.stop_token().is_cancelled() && node.status().leader == Some(node.node_id())
         };
         loop {
             for (voter, node) in self.voters.iter().enumerate() {
                 // A partitioned leader does not know yet that it has been replaced.
                 let confirm = node
                     .client()
-                    .ask(Ask::ReadIndex, Instant::now() + CONFIRM_TIMEOUT);
-                if leads(node) && confirm.await.is_ok() && leads(node) {
+                    .request(RequestBody::ReadIndex, Instant::now() + CONFIRM_TIMEOUT);
+                if is_leader(node) && confirm.await.is_ok() && is_leader(node) {
                     return voter;
                 }
             }
@@ -166,7 +167,7 @@ impl Cluster {
     /// `NetworkDown`, but your own tasks keep running: abort them to complete the crash.
     pub fn kill(&mut self, voter: usize) {
         self.net.kill(addr_of(voter));
-        self.voters[voter].down().cancel();
+        self.voters[voter].stop_token().cancel();
         self.disks[voter] = self.disks[voter].kill();
     }
 
@@ -175,7 +176,7 @@ impl Cluster {
     ///
     /// # Errors
     ///
-    /// As [`NetworkBuilder::start`].
+    /// See [`NetworkBuilder::start`].
     pub async fn restart(&mut self, voter: usize) -> Result<&Network, NetworkError> {
         self.kill(voter);
         self.voters[voter] = self.start_voter(voter).await?;

@@ -1,28 +1,28 @@
-//! What clients of write-once cells did and saw, in order.
+//! Records the invocations and responses of clients, for linearizability checking.
 
 use super::check::{self, Checked};
 use super::operation::{Call, Operation, Outcome};
 use super::violation::Violation;
 
-/// Names a call of a [`History`] until it is [finished](History::finish).
+/// Identifies a call in a [`History`], so that it can be [finished](History::finish).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct OpId(usize);
 
-/// What clients of write-once cells did and saw, in order; [`check`](Self::check) says whether
-/// cells that keep their promises can have behaved so.
+/// A concurrent history of calls on write-once cells. [`check`](Self::check) verifies it against
+/// the cells' guarantees.
 ///
-/// * *Cells* are numbers, and so are *values*: every call proposes a value of its own, so that a
-///   value tells which call it came from.
-/// * A *client* is one handle with its clones, for as long as it lives. A handle that is opened
-///   again, after a crash for instance, is a new client. Calls of one client may overlap.
-/// * *Times* only order. [`invoke`](Self::invoke), [`finish`](Self::finish) and
-///   [`observe`](Self::observe) count up a clock of the history. [`invoke_at`](Self::invoke_at) and
-///   its like take times from outside: nanoseconds of the one monotonic clock of a machine, so that
-///   what several processes noted there can be put together with [`merge`](Self::merge). Calls
-///   that end and begin at one time count as concurrent.
+/// * *Cells* and *values* are numbers. Every call must propose a unique value, so that a value
+///   identifies its call.
+/// * A *client* is one handle with its clones. A handle that is reopened, for example after a
+///   crash, is a new client. Calls of one client may overlap.
+/// * *Times* matter only for ordering. [`invoke`](Self::invoke), [`finish`](Self::finish) and
+///   [`observe`](Self::observe) advance a logical clock. [`invoke_at`](Self::invoke_at) and the
+///   other `_at` methods take external times, such as nanoseconds of a machine's monotonic clock,
+///   so that the histories of several processes can be [merged](Self::merge). A call that begins at
+///   the time when another ends is concurrent with it.
 ///
-/// Record a call *before* making it and finish it after its answer. What has no answer stays
-/// unfinished: it may have happened, and it may happen yet.
+/// Record a call *before* making it, and finish it after its response. A call without a response
+/// stays unfinished, which means that it may have taken effect or may still do so.
 ///
 /// ```
 /// use raft_once::testing::{Call, History, Outcome, SimNet, Violation};
@@ -35,7 +35,7 @@ pub struct OpId(usize);
 /// let cell = Once::<u64>::writer(&network, "leader");
 /// let mut history = History::new();
 ///
-/// // Client 1 claims cell 0 with a value that nobody else proposes.
+/// // Client 1 claims cell 0 with a unique value.
 /// let claim = history.invoke(1, 0, Call::Claim(10));
 /// let outcome = match cell.claim(10).await {
 ///     Ok(Claim::Won(version)) => Outcome::Won { version: version.as_u64() },
@@ -48,7 +48,7 @@ pub struct OpId(usize);
 /// let checked = history.check()?;
 /// assert_eq!((checked.won, checked.cells_decided), (1, 1));
 ///
-/// // Had another client then seen something else, the cell would have broken its word.
+/// // If another client saw a value that was never proposed, the check fails.
 /// history.observe(2, 0, Some(11), 5);
 /// assert!(matches!(history.check(), Err(Violation::Validity { value: 11, .. })));
 /// # network.shutdown().await;
@@ -62,32 +62,32 @@ pub struct History {
 }
 
 impl History {
-    /// A history in which nothing has happened.
+    /// Creates an empty history.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// A client makes a call, now.
+    /// Records the invocation of a call at the next logical time.
     pub fn invoke(&mut self, client: u32, cell: u32, call: Call) -> OpId {
         self.invoke_at(self.clock + 1, client, cell, call)
     }
 
-    /// The call has this outcome, now.
+    /// Records the outcome of a call at the next logical time.
     ///
     /// # Panics
     ///
-    /// If the call is finished already, or of another history.
+    /// Panics if the call is already finished, or belongs to another history.
     pub fn finish(&mut self, op: OpId, outcome: Outcome) {
         self.finish_at(self.clock + 1, op, outcome);
     }
 
-    /// A client looks at its handle with [`Once::read`](crate::Once::read), now, which takes no
-    /// time.
+    /// Records an instantaneous local read with [`Once::read`](crate::Once::read) at the next
+    /// logical time.
     pub fn observe(&mut self, client: u32, cell: u32, value: Option<u64>, version: u64) {
         self.observe_at(self.clock + 1, client, cell, value, version);
     }
 
-    /// [`invoke`](Self::invoke) at the time `at`.
+    /// Works like [`invoke`](Self::invoke) with an explicit time.
     pub fn invoke_at(&mut self, at: u64, client: u32, cell: u32, call: Call) -> OpId {
         self.add(Operation {
             client,
@@ -98,11 +98,11 @@ impl History {
         })
     }
 
-    /// [`finish`](Self::finish) at the time `at`.
+    /// Works like [`finish`](Self::finish) with an explicit time.
     ///
     /// # Panics
     ///
-    /// If the call is finished already, or of another history.
+    /// Panics if the call is already finished, or belongs to another history.
     pub fn finish_at(&mut self, at: u64, op: OpId, outcome: Outcome) {
         let operation = &mut self.operations[op.0];
         assert!(
@@ -113,7 +113,7 @@ impl History {
         self.clock = self.clock.max(at);
     }
 
-    /// [`observe`](Self::observe) at the time `at`.
+    /// Works like [`observe`](Self::observe) with an explicit time.
     pub fn observe_at(
         &mut self,
         at: u64,
@@ -133,8 +133,8 @@ impl History {
         OpId(self.operations.len() - 1)
     }
 
-    /// What several recorders noted by one clock, in the order of invocation. Of one time, the
-    /// earlier recorder's comes first. Ids of calls do not carry over.
+    /// Merges histories that were recorded with the same clock, ordering calls by invocation time
+    /// and then by history. Existing [`OpId`]s are not valid in the result.
     pub fn merge(histories: impl IntoIterator<Item = Self>) -> Self {
         let mut merged = Self::new();
         for history in histories {
@@ -145,48 +145,47 @@ impl History {
         merged
     }
 
-    /// How many calls were made, looks at a handle among them.
+    /// Returns the number of calls, including local reads.
     pub fn len(&self) -> usize {
         self.operations.len()
     }
 
-    /// Nothing has happened.
+    /// Returns `true` if no call was recorded.
     pub fn is_empty(&self) -> bool {
         self.operations.is_empty()
     }
 
-    /// The operation as a line of [`to_lines`](Self::to_lines), without an end of line.
+    /// Formats one operation as a line of [`to_lines`](Self::to_lines), without the newline.
     ///
-    /// A recorder that may be killed appends this line to its file when it has recorded a call,
-    /// before it makes it, and again when the call is finished.
+    /// A recorder that may be killed should append this line to its file before it makes the call,
+    /// and again when the call has finished.
     ///
     /// # Panics
     ///
-    /// If the call is of another history.
+    /// Panics if the call belongs to another history.
     pub fn line(&self, op: OpId) -> String {
         self.operations[op.0].to_string()
     }
 
-    /// The cells that somebody was told to be decided.
+    /// Returns the cells that a client saw decided.
     #[cfg(test)]
     pub(crate) fn decided(&self) -> std::collections::BTreeSet<u32> {
-        let told = self.operations.iter();
-        let told = told.filter(|op| op.decided_by().is_some());
-        told.map(|op| op.cell).collect()
+        let operations = self.operations.iter();
+        let operations = operations.filter(|op| op.decided_by().is_some());
+        operations.map(|op| op.cell).collect()
     }
 
-    /// A hash of all that was recorded, and when: two runs of one seed are compared by it.
+    /// Returns a hash of all operations and their times, for checking that two runs of a seed are
+    /// identical.
     pub fn digest(&self) -> [u8; 32] {
         *blake3::hash(self.to_lines().as_bytes()).as_bytes()
     }
 
-    /// Whether cells that keep their promises can have behaved so.
-    ///
-    /// It takes time in proportion to n log n for n operations.
+    /// Checks the history against the cells' guarantees, in O(n log n) time for n operations.
     ///
     /// # Errors
     ///
-    /// The first contradiction that is found, with the operations that contradict each other.
+    /// Returns the first violation found, with the conflicting operations.
     pub fn check(&self) -> Result<Checked, Violation> {
         check::check(&self.operations)
     }

@@ -1,73 +1,71 @@
-//! Linearizability of one write-once cell, in linear time.
+//! A linear-time linearizability check for one write-once cell.
 //!
-//! An operation takes effect at one moment between its invocation and its return; an unclear one
-//! at any moment after its invocation, or never. A write-once cell changes once, at the moment *d*
-//! at which it is decided. All other moments can be chosen freely on the right side of *d*: no
-//! operation before *d* changes anything, nor does any after it. So a history is linearizable
-//! exactly if some *d* leaves each operation a moment on its side. All values proposed are
-//! different, so each operation's side is known:
+//! An operation takes effect at a linearization point between its invocation and its return. An
+//! indeterminate one takes effect at any time after its invocation, or never. A write-once cell
+//! changes only once, at the time *d* of its decision. All other points can be chosen freely on the
+//! correct side of *d*, because no other operation changes the state. A history is therefore
+//! linearizable exactly if some *d* leaves each operation a point on its side. Proposed values are
+//! unique, so each operation's side is known:
 //!
-//! * Before *d*: a completed linearizable read that found the cell empty. Its moment can lie before
-//!   *d* exactly if it was invoked before *d*.
-//! * After *d*: whatever tells the cell's value, which is a read that saw it, local or not, a wait,
-//!   a claim that lost; and an acknowledged write that did not win, for else it had decided the
-//!   cell. Their moments can lie after *d* exactly if they returned after *d*.
-//! * At *d*: the winner's. It was invoked before *d*, and if it has returned, then after *d*.
-//! * On either side: a local read that found nothing, for it may be stale, and what is unclear. An
-//!   unclear write after *d* changes nothing, and never taking effect it does not either.
+//! * Before *d*: a completed linearizable read that found the cell empty. This is possible exactly
+//!   if it was invoked before *d*.
+//! * After *d*: every operation that reveals the value (a local or linearizable read, a wait, a
+//!   lost claim), and an acknowledged write that did not win, because it would otherwise have
+//!   decided the cell. This is possible exactly if it returned after *d*.
+//! * At *d*: the winner, which was invoked before *d* and, if it returned, did so after *d*.
+//! * On either side: an empty local read, which may be stale, and indeterminate operations. An
+//!   indeterminate write changes nothing, whether it takes effect after *d* or never.
 //!
-//! So *d* exists exactly if the latest invocation of those on the left, and of the winner, is not
-//! after the earliest return of those on the right, and of the winner. It remains to say who the
-//! winner is.
+//! Hence *d* exists exactly if the latest invocation among the winner and the operations before *d*
+//! is not after the earliest return among the winner and the operations after *d*. It remains to
+//! identify the winner.
 //!
-//! *Some value was seen.* By agreement and validity, which are checked before, it is one value and
-//! one call proposed it. That call is the winner. It was not told otherwise: told that it lost, or
-//! that it saw another value, it would break agreement. Nobody else was told that he won: he would
-//! have told another value.
+//! *If a value was observed,* agreement and validity, which are checked first, imply that it is the
+//! only one and that one call proposed it. That call is the winner. Had it lost or seen another
+//! value, or had another call won, agreement would be violated.
 //!
-//! *No value was seen.* Then nobody was told that it won or lost, all completed proposals are
-//! acknowledged writes, and any one proposal may have won. If none is acknowledged, nothing needs
-//! to be decided: let *d* be after all. Else let the acknowledged write that returned first be the
-//! winner: it was invoked before the earliest return, since that is its own. So no history is
-//! refused for want of a winner that was early enough, and only empty reads bound *d* from below.
+//! *If no value was observed,* no call won or lost, all completed proposals are acknowledged
+//! writes, and any proposal may be the winner. If none is acknowledged, let *d* be after all
+//! operations. Otherwise choose the acknowledged write that returned first, which was invoked
+//! before the earliest return because that return is its own. An early enough winner therefore
+//! always exists, and only empty reads bound *d* from below.
 //!
-//! Times that are equal order nothing: such operations may have overlapped.
+//! Equal times imply no order, because the operations may have overlapped.
 
-use super::cell::Cell;
+use super::cell::CellHistory;
 use super::operation::Operation;
 use super::violation::Violation;
 
-/// The operation by whose end the cell was decided: of all that show it decided, the one that
-/// returned first.
-pub(super) fn decided<'a>(cell: &Cell<'a>) -> Option<(&'a Operation, u64)> {
+/// Returns the earliest-returning operation that shows the cell to be decided, and its return time.
+pub(super) fn first_decided<'a>(cell: &CellHistory<'a>) -> Option<(&'a Operation, u64)> {
     cell.iter()
         .filter_map(|op| Some((op, op.decided_by()?)))
         .min_by_key(|&(_, at)| at)
 }
 
-/// The latest linearizable read that found the cell empty.
-pub(super) fn last_empty<'a>(cell: &Cell<'a>) -> Option<&'a Operation> {
+/// Returns the last-invoked linearizable read that found the cell empty.
+pub(super) fn last_empty<'a>(cell: &CellHistory<'a>) -> Option<&'a Operation> {
     cell.iter()
         .filter(|op| op.found_empty())
         .max_by_key(|op| op.invoked)
 }
 
-/// The moment at which the cell was decided exists. Validity and agreement hold.
-pub(super) fn linearizability(cell: &Cell) -> Result<(), Violation> {
-    let Some((decided, by)) = decided(cell) else {
+/// Checks that a decision time *d* exists. Assumes that validity and agreement hold.
+pub(super) fn check_linearizability(cell: &CellHistory) -> Result<(), Violation> {
+    let Some((decided, decided_by)) = first_decided(cell) else {
         return Ok(());
     };
-    let violation = |why, late: &Operation| Violation::Linearizability {
+    let violation = |reason, late: &Operation| Violation::Linearizability {
         cell: cell.number,
         decided: decided.to_string(),
-        why,
+        why: reason,
         late: late.to_string(),
     };
-    if let Some(empty) = last_empty(cell).filter(|op| op.invoked > by) {
+    if let Some(empty) = last_empty(cell).filter(|op| op.invoked > decided_by) {
         return Err(violation("it was found empty later by", empty));
     }
     let winner = cell.value().and_then(|(_, value)| cell.proposer(value));
-    if let Some(winner) = winner.filter(|op| op.invoked > by) {
+    if let Some(winner) = winner.filter(|op| op.invoked > decided_by) {
         return Err(violation("its value was proposed later by", winner));
     }
     Ok(())

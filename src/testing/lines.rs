@@ -1,4 +1,4 @@
-//! Histories as text, one line an operation.
+//! The text format of a history: one line per operation.
 //!
 //! ```text
 //! 1..4 client 1 cell 0 claim 10: won at 3
@@ -13,34 +13,34 @@ use std::fmt;
 use super::history::History;
 use super::operation::{Call, Operation, Outcome};
 
-/// A line that [`History::to_lines`] does not write.
+/// Error returned by [`History::from_lines`] for a malformed line.
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[error("line {line} is no operation of a history: {text:?}")]
 pub struct LineError {
-    /// Its number, from 1.
+    /// The line number, starting at 1.
     pub line: usize,
-    /// What stands there.
+    /// The text of the line.
     pub text: String,
 }
 
 debug_is_display!(LineError);
 
 impl History {
-    /// The history as text, one line an operation, in the order of recording.
+    /// Formats the history with one line per operation, in the order of recording.
     pub fn to_lines(&self) -> String {
         self.to_string()
     }
 
-    /// Reads what [`to_lines`](Self::to_lines) wrote, or what was put together from
+    /// Parses the output of [`to_lines`](Self::to_lines), or a log of individual
     /// [`line`](Self::line)s.
     ///
-    /// A finished operation takes the place of the line that was written when it was invoked. What
-    /// stands after the last end of line was being written when the recorder died, and is left
-    /// out: the call was not made yet, or its invocation is in a line before.
+    /// A finished operation replaces the line that was written at its invocation. Text after the
+    /// last newline is a torn write of a recorder that died, and is ignored: either the call had
+    /// not been made yet, or its invocation is on an earlier line.
     ///
     /// # Errors
     ///
-    /// [`LineError`] for the first line that is no operation.
+    /// Returns a [`LineError`] for the first malformed line.
     pub fn from_lines(lines: &str) -> Result<Self, LineError> {
         let mut history = Self::new();
         let mut unfinished = BTreeMap::new();
@@ -48,7 +48,7 @@ impl History {
             let Some(text) = line.strip_suffix('\n') else {
                 break;
             };
-            let operation = operation(text).ok_or_else(|| LineError {
+            let operation = parse_canonical(text).ok_or_else(|| LineError {
                 line: index + 1,
                 text: text.to_owned(),
             })?;
@@ -76,7 +76,7 @@ impl History {
     }
 }
 
-/// One line an operation.
+/// Prints one line per operation.
 impl fmt::Display for History {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.operations
@@ -85,7 +85,7 @@ impl fmt::Display for History {
     }
 }
 
-/// One line an operation.
+/// Prints one line per operation.
 impl fmt::Debug for History {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Display::fmt(self, f)
@@ -124,20 +124,20 @@ impl fmt::Display for Operation {
     }
 }
 
-/// The operation of a line. There is one way to write each: `+7`, `007` and an outcome of what has
-/// not returned are refused.
-fn operation(line: &str) -> Option<Operation> {
+/// Parses a line, accepting only the canonical form. This rejects `+7`, `007`, and an outcome
+/// without a return time.
+fn parse_canonical(line: &str) -> Option<Operation> {
     parse(line).filter(|operation| operation.to_string() == line)
 }
 
 fn parse(text: &str) -> Option<Operation> {
-    let (asked, answered) = text.split_once(": ")?;
-    let asked: Vec<&str> = asked.split(' ').collect();
-    let [times, "client", client, "cell", cell, call @ ..] = asked.as_slice() else {
+    let (invocation, response) = text.split_once(": ")?;
+    let invocation: Vec<&str> = invocation.split(' ').collect();
+    let [times, "client", client, "cell", cell, call @ ..] = invocation.as_slice() else {
         return None;
     };
     let (invoked, at) = times.split_once("..")?;
-    let outcome = parse_outcome(answered)?;
+    let outcome = parse_outcome(response)?;
     Some(Operation {
         client: client.parse().ok()?,
         cell: cell.parse().ok()?,

@@ -1,4 +1,4 @@
-//! For tests of services built on this crate, with the feature `testing`.
+//! Test support for services built on this crate. Requires the `testing` feature.
 //!
 //! Start with [`Cluster`]: real voters on a simulated network, which a test can kill, restart and
 //! partition. [`SimNet`] offers finer faults, and [`History`] checks what clients saw against the

@@ -1,6 +1,6 @@
-//! One call of a client, and what came of it.
+//! A client's call and its outcome.
 
-/// What a client asked of its handle. A value is proposed by one call only, on one cell.
+/// A call on a cell's handle. Each value must be proposed by only one call, on one cell.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Call {
     /// [`Once::write`](crate::Once::write) or [`set`](crate::Once::set) with this value.
@@ -8,9 +8,9 @@ pub enum Call {
     /// [`Once::claim`](crate::Once::claim) with this value. Retries of its
     /// [`Pending`](crate::Pending) belong to the same call.
     Claim(u64),
-    /// [`Once::get_or_init`](crate::Once::get_or_init) with an initialiser that makes this value.
+    /// [`Once::get_or_init`](crate::Once::get_or_init) with an initializer that returns this value.
     GetOrInit(u64),
-    /// [`Once::read`](crate::Once::read): a look at what the handle knows.
+    /// [`Once::read`](crate::Once::read), a local read that may be stale.
     Read,
     /// [`Once::read_linearizable`](crate::Once::read_linearizable).
     ReadLinearizable,
@@ -19,7 +19,7 @@ pub enum Call {
 }
 
 impl Call {
-    /// The value that it may make the cell's.
+    /// Returns the value that this call proposes, if any.
     pub fn proposes(self) -> Option<u64> {
         match self {
             Self::Write(value) | Self::Claim(value) | Self::GetOrInit(value) => Some(value),
@@ -28,43 +28,45 @@ impl Call {
     }
 }
 
-/// What a client learned from its call.
+/// The response to a [`Call`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Outcome {
-    /// A write was committed at this version. It says nothing about who won.
+    /// A write was committed, whether or not it won.
     Acknowledged {
-        /// What the write returned.
+        /// The version that the write returned.
         version: u64,
     },
-    /// This very value is the cell's: of a claim, or of an initialiser that ran and won.
+    /// This call's value decided the cell. Applies to a claim, or to an initializer that ran and
+    /// won.
     Won {
-        /// Where the cell was decided.
+        /// The version at which the cell was decided.
         version: u64,
     },
-    /// Another value than the claimed one is the cell's.
+    /// Another value decided the cell before this claim.
     Lost {
         /// The cell's value.
         winner: u64,
     },
-    /// What a read, a wait or `get_or_init` returned.
+    /// The result of a read, a wait or `get_or_init`.
     Saw {
-        /// The cell's value, or none.
+        /// The cell's value, or `None` if it was empty.
         value: Option<u64>,
-        /// The handle's version right after; 0 while nothing is known.
+        /// The handle's version immediately afterwards, or 0 if it has seen none.
         version: u64,
     },
-    /// No answer in time, or the client died: it may have happened, and it may happen yet.
+    /// The outcome is indeterminate because the call timed out or the client died. It may have
+    /// taken effect, or may still do so.
     Unclear,
 }
 
-/// A call with the times between which it ran.
+/// A call with its invocation and return times.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Operation {
     pub(super) client: u32,
     pub(super) cell: u32,
     pub(super) call: Call,
     pub(super) invoked: u64,
-    /// The time of its return, and what it returned.
+    /// The return time and the outcome.
     pub(super) returned: Option<(u64, Outcome)>,
 }
 
@@ -74,7 +76,8 @@ impl Operation {
             .map_or(Outcome::Unclear, |(_, outcome)| outcome)
     }
 
-    /// When it was over, if it has an answer. An unclear one may take effect at any time.
+    /// Returns the return time, or `None` if the operation is indeterminate and may take effect at
+    /// any later time.
     pub(super) fn ended(&self) -> Option<u64> {
         match self.returned? {
             (_, Outcome::Unclear) => None,
@@ -82,8 +85,8 @@ impl Operation {
         }
     }
 
-    /// The value that its answer says is the cell's.
-    pub(super) fn seen(&self) -> Option<u64> {
+    /// Returns the cell's value according to the response.
+    pub(super) fn observed_value(&self) -> Option<u64> {
         match self.outcome() {
             Outcome::Won { .. } => self.call.proposes(),
             Outcome::Lost { winner } => Some(winner),
@@ -92,16 +95,17 @@ impl Operation {
         }
     }
 
-    /// Since when the cell is decided, by its answer: an acknowledged write has won or come after
-    /// the one that has.
+    /// Returns a time by which the response proves the cell decided. An acknowledged write proves
+    /// that too, because it either won or followed the winner.
     pub(super) fn decided_by(&self) -> Option<u64> {
         match self.outcome() {
             Outcome::Acknowledged { .. } => self.ended(),
-            _ => self.seen().and(self.ended()),
+            _ => self.observed_value().and(self.ended()),
         }
     }
 
-    /// The version in its answer: the log index of something that was committed by its end.
+    /// Returns the version in the response, which is a log index that was committed before the
+    /// operation returned.
     pub(super) fn version(&self) -> Option<u64> {
         match self.outcome() {
             Outcome::Acknowledged { version }
@@ -111,7 +115,7 @@ impl Operation {
         }
     }
 
-    /// The version in its answer is that of a command of its own.
+    /// Returns whether the version in the response is that of the operation's own log entry.
     pub(super) fn is_command(&self) -> bool {
         matches!(
             self.outcome(),
@@ -119,7 +123,7 @@ impl Operation {
         )
     }
 
-    /// A linearizable read that found the cell empty.
+    /// Returns whether this is a linearizable read that found the cell empty.
     pub(super) fn found_empty(&self) -> bool {
         self.call == Call::ReadLinearizable
             && matches!(self.outcome(), Outcome::Saw { value: None, .. })

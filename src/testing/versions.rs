@@ -1,39 +1,44 @@
-//! Versions are positions in the cell's log. What holds of them follows from that:
+//! Checks the versions in a history. Versions are log indexes, which implies these rules:
 //!
-//! * Each write and claim is a command of its own, so that no two have one version.
-//! * A version that was told is that of a committed command. What is invoked after that is appended
-//!   after it, and has a greater version, on any node.
-//! * A handle's version never runs backwards.
-//! * The cell is decided by its first command. So the version at which it was won is the smallest
-//!   of all acknowledged commands, no handle that knows the value has a smaller one, and it is
-//!   greater than what was committed before the winner was invoked, or before a linearizable read
-//!   was that found the cell empty.
+//! * Each write and claim is its own command, so no two have the same version.
+//! * A returned version belongs to a committed command. A command that is invoked later is appended
+//!   after it and has a greater version, on any node.
+//! * A handle's version never decreases.
+//! * A cell is decided by its first command. The winning version is therefore the smallest of all
+//!   acknowledged commands, and no handle that has the value reports a smaller one. It is greater
+//!   than any version that was committed before the winner, or an empty linearizable read, was
+//!   invoked.
 //!
-//! A write is acknowledged at the version of one of its commands, which need not be the first: a
-//! write that won without hearing of it, and was repeated by the node, is told a greater version
-//! than that at which it won. What is told `Won` is always told the latter.
+//! A write is acknowledged at the version of one of its commands, not necessarily the first: if the
+//! node retries a winning write whose response was lost, it returns a greater version than the
+//! winning one. `Won` always carries the winning version.
 //!
-//! Two rules one might expect do not hold: a local read may lag behind what another handle
-//! was told, and a handle may have a version that says that the cell is decided right after it was
-//! found empty, since the value may arrive in between.
+//! Two plausible rules do not hold. A local read may lag behind another handle. And right after an
+//! empty read, a handle may report a version at which the cell is decided, because the value can
+//! arrive in between.
 
 use std::collections::{BTreeMap, HashMap};
 
-use super::cell::Cell;
+use super::cell::CellHistory;
 use super::linearizability::last_empty;
 use super::operation::{Operation, Outcome};
 use super::violation::Violation;
 
-/// A version, and the operation it was told by.
-type Told<'a> = (u64, &'a Operation);
+/// A version, and the operation that returned it.
+type Witness<'a> = (u64, &'a Operation);
 
-pub(super) fn versions(cell: &Cell) -> Result<(), Violation> {
-    one_command_each(cell)?;
-    in_order_of_time(cell)?;
-    decided_first(cell)
+pub(super) fn check_versions(cell: &CellHistory) -> Result<(), Violation> {
+    check_unique(cell)?;
+    check_monotonic(cell)?;
+    check_decision_version(cell)
 }
 
-fn violation(cell: &Cell, rule: &'static str, earlier: &Operation, later: &Operation) -> Violation {
+fn violation(
+    cell: &CellHistory,
+    rule: &'static str,
+    earlier: &Operation,
+    later: &Operation,
+) -> Violation {
     Violation::Versions {
         cell: cell.number,
         rule,
@@ -42,11 +47,14 @@ fn violation(cell: &Cell, rule: &'static str, earlier: &Operation, later: &Opera
     }
 }
 
-/// No two commands have one version.
-fn one_command_each(cell: &Cell) -> Result<(), Violation> {
-    let mut at = HashMap::<u64, &Operation>::new();
+/// Checks that no two commands have the same version.
+fn check_unique(cell: &CellHistory) -> Result<(), Violation> {
+    let mut by_version = HashMap::<u64, &Operation>::new();
     for op in cell.iter().filter(|op| op.is_command()) {
-        if let Some(other) = op.version().and_then(|version| at.insert(version, op)) {
+        if let Some(other) = op
+            .version()
+            .and_then(|version| by_version.insert(version, op))
+        {
             let rule = "no two commands have one version";
             return Err(violation(cell, rule, other, op));
         }
@@ -54,9 +62,10 @@ fn one_command_each(cell: &Cell) -> Result<(), Violation> {
     Ok(())
 }
 
-/// Commands are committed after what was told before; handles never run backwards.
-fn in_order_of_time(cell: &Cell) -> Result<(), Violation> {
-    // At one time invocations come before returns: they order nothing.
+/// Checks that a command's version exceeds every version returned before its invocation, and that
+/// no handle's version decreases.
+fn check_monotonic(cell: &CellHistory) -> Result<(), Violation> {
+    // At equal times, sort invocations before returns so that the operations count as concurrent.
     let mut events = Vec::with_capacity(2 * cell.operations.len());
     for op in cell.iter() {
         if let (Some(version), Some(ended)) = (op.version(), op.ended()) {
@@ -66,25 +75,25 @@ fn in_order_of_time(cell: &Cell) -> Result<(), Violation> {
     }
     events.sort_by_key(|&(time, is_return, ..)| (time, is_return));
 
-    let mut told_to_any: Option<Told> = None;
-    let mut told_to = BTreeMap::<u32, Told>::new();
+    let mut highest: Option<Witness> = None;
+    let mut highest_by_client = BTreeMap::<u32, Witness>::new();
     for (_, is_return, version, op) in events {
         if is_return {
-            if told_to_any.is_none_or(|(known, _)| known < version) {
-                told_to_any = Some((version, op));
+            if highest.is_none_or(|(previous, _)| previous < version) {
+                highest = Some((version, op));
             }
-            let known = told_to.entry(op.client).or_insert((version, op));
-            if known.0 < version {
-                *known = (version, op);
+            let previous = highest_by_client.entry(op.client).or_insert((version, op));
+            if previous.0 < version {
+                *previous = (version, op);
             }
         } else if op.is_command() {
-            if let Some((_, before)) = told_to_any.filter(|(known, _)| *known >= version) {
+            if let Some((_, before)) = highest.filter(|(previous, _)| *previous >= version) {
                 let rule = "a command is committed behind what was committed before it was invoked";
                 return Err(violation(cell, rule, before, op));
             }
-        } else if let Some((_, before)) = told_to
+        } else if let Some((_, before)) = highest_by_client
             .get(&op.client)
-            .filter(|(known, _)| *known > version)
+            .filter(|(previous, _)| *previous > version)
         {
             let rule = "the version of a handle never runs backwards";
             return Err(violation(cell, rule, before, op));
@@ -93,8 +102,8 @@ fn in_order_of_time(cell: &Cell) -> Result<(), Violation> {
     Ok(())
 }
 
-/// There is a version at which the cell can have been decided.
-fn decided_first(cell: &Cell) -> Result<(), Violation> {
+/// Checks that the lower and upper bounds on the winning version leave a possible value.
+fn check_decision_version(cell: &CellHistory) -> Result<(), Violation> {
     let winner = cell.value().and_then(|(_, value)| cell.proposer(value));
     let Some((highest, upper)) = decided_at_or_before(cell, winner) else {
         return Ok(());
@@ -108,7 +117,7 @@ fn decided_first(cell: &Cell) -> Result<(), Violation> {
         let rule = "the cell was not decided when this was committed";
         return Err(violation(cell, rule, lower, upper));
     }
-    // What was won tells the very version.
+    // `Won` carries the exact winning version.
     let won = winner.filter(|op| matches!(op.outcome(), Outcome::Won { .. }));
     if let Some(won) = won.filter(|op| op.version().is_some_and(|version| version > highest)) {
         let rule = "the cell is decided by its first command";
@@ -117,28 +126,32 @@ fn decided_first(cell: &Cell) -> Result<(), Violation> {
     Ok(())
 }
 
-/// The greatest version that was told before the cell can have been decided.
-fn decided_after<'a>(cell: &Cell<'a>, winner: Option<&'a Operation>) -> Option<Told<'a>> {
-    let undecided = winner
+/// Returns the exclusive lower bound on the winning version: the greatest version returned while
+/// the cell was still undecided.
+fn decided_after<'a>(cell: &CellHistory<'a>, winner: Option<&'a Operation>) -> Option<Witness<'a>> {
+    let undecided_at = winner
         .into_iter()
         .chain(last_empty(cell))
         .map(|op| op.invoked)
         .max()?;
     cell.iter()
-        .filter(|op| op.ended().is_some_and(|ended| ended < undecided))
+        .filter(|op| op.ended().is_some_and(|ended| ended < undecided_at))
         .filter_map(|op| Some((op.version()?, op)))
         .max_by_key(|&(version, _)| version)
 }
 
-/// The smallest version by which the cell must have been decided.
-fn decided_at_or_before<'a>(cell: &Cell<'a>, winner: Option<&'a Operation>) -> Option<Told<'a>> {
+/// Returns the inclusive upper bound on the winning version.
+fn decided_at_or_before<'a>(
+    cell: &CellHistory<'a>,
+    winner: Option<&'a Operation>,
+) -> Option<Witness<'a>> {
     cell.iter()
         .filter(|op| op.decided_by().is_some())
         .filter_map(|op| {
-            // Commands other than the winner's are behind it.
-            let behind = op.is_command()
+            // Any other command comes strictly after the winner's.
+            let is_after_winner = op.is_command()
                 && winner.is_some_and(|winner| winner.call.proposes() != op.call.proposes());
-            Some((op.version()?.saturating_sub(u64::from(behind)), op))
+            Some((op.version()?.saturating_sub(u64::from(is_after_winner)), op))
         })
         .min_by_key(|&(version, _)| version)
 }

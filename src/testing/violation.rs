@@ -1,72 +1,73 @@
-//! What a history contradicts.
+//! The guarantees that a history can violate.
 
-/// A promise that a [`History`](super::History) shows to be broken. Operations are told in the
-/// words of [`History::to_lines`](super::History::to_lines).
+/// A guarantee that a [`History`](super::History) violates. Operations are given in the format of
+/// [`History::to_lines`](super::History::to_lines).
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Violation {
-    /// Nothing about the cells: the recorder has noted what no handle can answer.
+    /// The recording is faulty: it contains an operation that no handle can produce.
     #[error("malformed, cell {cell}: {what}: [{operation}]")]
     Malformed {
         /// The cell.
         cell: u32,
-        /// What is wrong with it.
+        /// The reason.
         what: &'static str,
-        /// The operation that cannot be.
+        /// The malformed operation.
         operation: String,
     },
-    /// A value was seen that nobody had proposed for the cell by then (P2).
+    /// A value was observed before any call had proposed it for the cell (P2).
     #[error("validity, cell {cell}: nobody proposed {value} before it was seen by [{seen}]")]
     Validity {
         /// The cell.
         cell: u32,
         /// The value.
         value: u64,
-        /// Who saw it.
+        /// The operation that observed it.
         seen: String,
     },
-    /// Two were told that they won, or one was told that it lost to itself (P4).
+    /// Two calls won, or a claim lost to its own value (P4).
     #[error("one winner, cell {cell}: [{one}] and [{other}]")]
     Winners {
         /// The cell.
         cell: u32,
-        /// The first of them.
+        /// The first winner, or the claim that lost to itself.
         one: String,
-        /// The second, or the same one.
+        /// The second winner, or that claim again.
         other: String,
     },
-    /// Two values of one cell were seen (P1).
+    /// Two different values of one cell were observed (P1).
     #[error("agreement, cell {cell}: [{one}] and [{other}]")]
     Agreement {
         /// The cell.
         cell: u32,
-        /// Who saw one value.
+        /// The operation that observed one value.
         one: String,
-        /// Who saw another.
+        /// The operation that observed another.
         other: String,
     },
-    /// A handle that knew a value was empty later (P3).
+    /// A handle found the cell empty after it had seen it decided (P3).
     #[error("stability, cell {cell}: the handle knew a value by [{knew}], but then [{empty}]")]
     Stability {
         /// The cell.
         cell: u32,
-        /// What told the handle that the cell is decided.
+        /// The operation that showed the cell to be decided.
         knew: String,
-        /// Its look at an empty cell, later.
+        /// The later read that found it empty.
         empty: String,
     },
-    /// No order of the operations in real time explains the answers (P5).
+    /// No order of the operations that respects real time explains their responses (P5).
     #[error(
-        "linearizability, cell {cell}: the cell was decided by the end of [{decided}], but {why} [{late}]"
+        "linearizability, cell {cell}: the cell was decided by the end of [{decided}], but {why} \
+         [{late}]"
     )]
     Linearizability {
         /// The cell.
         cell: u32,
-        /// The earliest return of an operation that shows the cell to be decided.
+        /// The earliest-returning operation that shows the cell to be decided.
         decided: String,
-        /// Why the cell was not decided yet.
+        /// Why the cell cannot have been decided by then.
         why: &'static str,
-        /// What was invoked after that.
+        /// The conflicting operation, which was invoked later.
         late: String,
     },
     /// Versions contradict the order of the log.
@@ -74,7 +75,7 @@ pub enum Violation {
     Versions {
         /// The cell.
         cell: u32,
-        /// What holds of versions.
+        /// The rule that was violated.
         rule: &'static str,
         /// The operation whose version should be the smaller one.
         earlier: String,

@@ -1,28 +1,28 @@
-//! The cells and maps of `once cell` and of the HTTP API: what `Once<String>` and
-//! `OnceMap<String, String>` are in a Rust program.
+//! The value encoding of `once cell` and the HTTP API, compatible with `Once<String>` and
+//! `OnceMap<String, String>` in a Rust program.
 //!
-//! A value that is no text has the same form, a length and the bytes. It is in the same cell, since
-//! another type would be another cell, and so have a second winner. A Rust program reads it as
-//! `Once<Vec<u8>>` with the type name of a `String`.
+//! Binary values use the same encoding: a length prefix and the bytes. They share the cell with
+//! text values, because another type would address another cell and allow a second winner. A Rust
+//! program reads them as `Once<Vec<u8>>` with the type name of `String`.
 
 use raft_once::internal::codec::{VALUE_BYTES_CAP, decode_value, encode_value};
 use serde::{Deserialize, Deserializer, Serialize};
 
-/// What the compiler calls their types. They are written down, so that no compiler can change where
-/// values are found that users have stored.
+/// The `type_name` of the cell and map types. They are hard-coded so that a compiler change cannot
+/// make stored values unreachable.
 pub(super) const CELL_TYPE: &str = "alloc::string::String";
 pub(super) const MAP_TYPE: &str = "(alloc::string::String, alloc::string::String)";
 
-/// The longest value, in bytes: with its length, it is as long as a cell can hold.
+/// The largest value that fits in a cell together with its length prefix.
 pub(super) const BYTES_MAX: usize = VALUE_BYTES_CAP - 5;
 
 pub(super) const TOO_LARGE: &str =
     "the value exceeds 1,048,571 bytes: store it elsewhere, and its address here";
 
-/// Why a value is refused, if it is.
+/// Checks that a value is neither empty nor too large.
 pub(super) fn check(value: &[u8]) -> Result<(), &'static str> {
     if value.is_empty() {
-        // It is usually the output of a command that failed, and could never be corrected.
+        // An empty value is usually the output of a failed command, and could never be corrected.
         Err("the value is empty, and empty values are not allowed")
     } else if value.len() > BYTES_MAX {
         Err(TOO_LARGE)
@@ -31,18 +31,18 @@ pub(super) fn check(value: &[u8]) -> Result<(), &'static str> {
     }
 }
 
-/// A value that was checked, as a cell holds it.
+/// Encodes a value that has passed `check`.
 pub(super) fn encode(value: &[u8]) -> Vec<u8> {
     encode_value(&value, VALUE_BYTES_CAP).expect("it was checked that the value is short enough")
 }
 
-/// The value that a cell holds. If a Rust program has written another type under this name, these are
-/// the bytes of that.
+/// Decodes a cell's value. Returns the raw bytes if a Rust program has written another type under
+/// this name.
 pub(super) fn decode(encoded: &[u8]) -> Vec<u8> {
     decode_value(encoded).map_or_else(|_| encoded.into(), |CellBytes(value)| value)
 }
 
-/// A value that is written as a `String` is, and read from text or bytes in either encoding.
+/// A value that serializes like a `String`, and deserializes from text or bytes in either encoding.
 #[derive(Clone, Serialize)]
 #[serde(transparent)]
 pub(super) struct CellBytes(pub(super) Vec<u8>);
@@ -71,7 +71,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rust_programs_have_the_same_cells_and_values() {
+    fn type_names_and_encoding_match_the_library() {
         assert_eq!(CELL_TYPE, std::any::type_name::<String>());
         assert_eq!(MAP_TYPE, std::any::type_name::<(String, String)>());
         let text = "é".repeat(200);
@@ -81,7 +81,7 @@ mod tests {
     }
 
     #[test]
-    fn longest_value_fits_and_an_empty_one_is_refused() {
+    fn largest_value_fits_and_empty_value_is_rejected() {
         let longest = vec![b'x'; BYTES_MAX];
         assert_eq!(check(&longest), Ok(()));
         assert_eq!(encode(&longest).len(), VALUE_BYTES_CAP);

@@ -1,4 +1,4 @@
-//! Exit codes, and what is said with them.
+//! The CLI's error type and exit codes. Scripts depend on the codes, so they must not change.
 
 use std::io;
 use std::path::Path;
@@ -11,44 +11,44 @@ use raft_once::{
     Denied, MembersError, Network, NetworkError, ReadError, TicketError, TicketsError, UpgradeError,
 };
 
-/// Something that was asked for could not be done, for no fault of the task: it is not there, or
-/// is in another state.
+/// The request failed although the command did not, for example because the task is missing or in
+/// another state.
 pub(super) const FAILED: u8 = 1;
-/// Of `once check` alone: the task has failed.
-pub(super) const HAS_FAILED: u8 = 2;
-/// The command line, or a manifest, is wrong.
+/// Only for `once check`: the task has failed.
+pub(super) const TASK_FAILED: u8 = 2;
+/// The command line or a manifest is invalid.
 pub(super) const USAGE: u8 = 64;
 /// There is no task to wait for.
 pub(super) const NO_TASK: u8 = 66;
-/// No majority, or no store; nothing was claimed.
+/// There is no quorum, or the local store is unusable. Nothing was claimed.
 pub(super) const UNAVAILABLE: u8 = 69;
-/// Somebody else runs it, still.
+/// Another process is still running the command.
 pub(super) const RUNNING: u8 = 75;
-/// A claim is in doubt, or abandoned.
+/// A claim is in doubt or abandoned.
 pub(super) const IN_DOUBT: u8 = 79;
 pub(super) const NOT_EXECUTABLE: u8 = 126;
 pub(super) const NOT_FOUND: u8 = 127;
-/// The exit code after a signal is this plus the number of the signal.
-const SIGNALLED: u8 = 128;
+/// The exit code for a signal is this plus the signal number.
+const SIGNAL_BASE: u8 = 128;
 
-/// Why it ends without success: what to say, and the exit code.
+/// An exit code and an error message. An empty message is not printed.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Problem {
+pub(crate) struct CliError {
     pub(super) code: u8,
     pub(super) message: String,
 }
 
-/// The exit code of what went as it should, or the reason why not.
-pub(crate) type ExitResult = Result<u8, Problem>;
+/// The exit code of a subcommand that completed, or its error.
+pub(crate) type ExitResult = Result<u8, CliError>;
 
-impl Problem {
+impl CliError {
     pub(super) fn new(code: u8, message: impl Into<String>) -> Self {
         let message = message.into();
         Self { code, message }
     }
 
-    /// Adds why the voters are not reached, if they are not and it does not say so itself. If the
-    /// node has stopped by itself, this is the reason.
+    /// Appends why the voters are unreachable to an `UNAVAILABLE` error, unless the message already
+    /// says so. If the node has failed, its failure replaces the message.
     pub(super) fn with_reason(mut self, network: &Network) -> Self {
         let status = network.status();
         if let (UNAVAILABLE, Some(failure)) = (self.code, &status.failure) {
@@ -74,43 +74,44 @@ impl Problem {
         Self::usage(format!("cannot read {}: {error}", path.display()))
     }
 
-    /// A file of the store could not be used; nothing was claimed.
-    pub(super) fn io(what: &str, path: &Path, error: &io::Error) -> Self {
+    /// Creates the error for a failed file operation, with a remedy for common causes. Nothing was
+    /// claimed.
+    pub(super) fn io(action: &str, path: &Path, error: &io::Error) -> Self {
         let remedy = match error.kind() {
             io::ErrorKind::PermissionDenied => ". Give this user access, or run as the owner",
             io::ErrorKind::ReadOnlyFilesystem => ". Mount a volume there that can be written",
             io::ErrorKind::StorageFull => ". Make room on this disk",
             _ => "",
         };
-        let message = format!("{what} {}: {error}{remedy}", path.display());
+        let message = format!("{action} {}: {error}{remedy}", path.display());
         Self::new(UNAVAILABLE, message)
     }
 
-    pub(super) fn in_doubt(claim: ClaimId, why: &str) -> Self {
+    pub(super) fn in_doubt(claim: ClaimId, reason: &str) -> Self {
         let message = format!(
-            "nobody knows whether claim {claim} was recorded ({why}); nothing was started \
+            "nobody knows whether claim {claim} was recorded ({reason}); nothing was started \
              here. Look with `once get NAME`. `once reset NAME` lets the task run again"
         );
         Self::new(IN_DOUBT, message)
     }
 }
 
-/// An error whose words say what is wrong. It needs only an exit code.
+/// An error whose message can be printed as is, and that only needs an exit code.
 trait ExitCode: ToString {
     fn exit_code(&self) -> u8;
 }
 
-impl<E: ExitCode> From<E> for Problem {
+impl<E: ExitCode> From<E> for CliError {
     fn from(error: E) -> Self {
         Self::new(error.exit_code(), error.to_string())
     }
 }
 
-/// Other reasons why a task is not found.
-pub(super) const NAME_HINT: &str = "it is in another namespace (`-n`). And a task of `--every` has its \
-    period in its name: see `once list`";
+/// Other reasons why a task may not be found.
+pub(super) const NAME_HINT: &str = "it is in another namespace (`-n`). And a task of `--every` has its period in its name: see \
+     `once list`";
 
-impl From<TaskError> for Problem {
+impl From<TaskError> for CliError {
     fn from(error: TaskError) -> Self {
         let code = match &error {
             TaskError::Missing => return Self::new(FAILED, format!("{error}. Or {NAME_HINT}")),
@@ -132,13 +133,13 @@ impl From<TaskError> for Problem {
     }
 }
 
-impl From<TicketError> for Problem {
+impl From<TicketError> for CliError {
     fn from(error: TicketError) -> Self {
         Self::usage(format!("the ticket cannot be used: {error}"))
     }
 }
 
-/// For when there is no state directory at all.
+/// For I/O errors without a path, such as when there is no state directory.
 impl ExitCode for io::Error {
     fn exit_code(&self) -> u8 {
         UNAVAILABLE
@@ -230,42 +231,42 @@ impl ExitCode for TicketsError {
     }
 }
 
-/// An outcome in words.
-pub(super) fn words(outcome: &Outcome) -> String {
+/// Describes an outcome for display.
+pub(super) fn describe_outcome(outcome: &Outcome) -> String {
     match outcome {
         Outcome::Succeeded { .. } => "succeeded".into(),
         Outcome::Failed(failure) => format!("failed: {failure}"),
     }
 }
 
-/// The exit code that an outcome stands for.
-pub(super) fn code_of(outcome: &Outcome) -> u8 {
+/// Returns the exit code for an outcome, following shell conventions.
+pub(super) fn outcome_exit_code(outcome: &Outcome) -> u8 {
     match outcome {
         Outcome::Succeeded { .. } => 0,
         Outcome::Failed(Failure::Exit(code)) => u8::try_from(*code)
             .ok()
             .filter(|code| *code > 0)
             .unwrap_or(FAILED),
-        Outcome::Failed(Failure::Signal(signal)) => of_signal(*signal),
+        Outcome::Failed(Failure::Signal(signal)) => signal_exit_code(*signal),
         Outcome::Failed(Failure::Error(_)) => FAILED,
     }
 }
 
-pub(super) fn of_signal(signal: i32) -> u8 {
-    SIGNALLED.saturating_add(u8::try_from(signal).unwrap_or(0))
+pub(super) fn signal_exit_code(signal: i32) -> u8 {
+    SIGNAL_BASE.saturating_add(u8::try_from(signal).unwrap_or(0))
 }
 
-/// The signal that an exit code stands for.
-pub(super) fn signal_of(code: u8) -> Option<Signal> {
-    let number = code.checked_sub(SIGNALLED).filter(|number| *number > 0)?;
+/// Returns the signal that an exit code represents, if any.
+pub(super) fn signal_from_exit_code(code: u8) -> Option<Signal> {
+    let number = code.checked_sub(SIGNAL_BASE).filter(|number| *number > 0)?;
     Signal::try_from(i32::from(number)).ok()
 }
 
-/// The exit code of a process that did not run the task, but found it in this state.
-pub(super) fn code_elsewhere(status: &Status) -> u8 {
+/// Returns the exit code of a process that did not run the task but found it in this state.
+pub(super) fn status_exit_code(status: &Status) -> u8 {
     match (status.state, &status.outcome) {
         (State::Succeeded, _) => 0,
-        (State::Failed, Some(outcome)) => code_of(outcome),
+        (State::Failed, Some(outcome)) => outcome_exit_code(outcome),
         (State::Failed, None) => FAILED,
         (State::Abandoned, _) => IN_DOUBT,
         (State::Pending | State::Running, _) => RUNNING,
@@ -277,13 +278,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn outcomes_have_the_codes_of_shells() {
-        let code = |failure| code_of(&Outcome::Failed(failure));
-        assert_eq!(code_of(&Outcome::SUCCESS), 0);
+    fn exit_codes_follow_shell_conventions() {
+        let code = |failure| outcome_exit_code(&Outcome::Failed(failure));
+        assert_eq!(outcome_exit_code(&Outcome::SUCCESS), 0);
         assert_eq!(code(Failure::Exit(3)), 3);
         assert_eq!(code(Failure::Signal(9)), 137);
         assert_eq!(code(Failure::Error("so".into())), 1);
-        // No process fails with 0. If such an outcome was recorded elsewhere, it is still a
+        // No process fails with 0, but if another client recorded such an outcome, it is still a
         // failure.
         assert_eq!(code(Failure::Exit(0)), 1);
         assert_eq!(code(Failure::Exit(512)), 1);

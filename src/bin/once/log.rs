@@ -1,32 +1,32 @@
-//! What this process logs, on the standard error.
+//! Configures logging to standard error.
 
 use std::io::{self, Write, stderr};
 
-use raft_once::internal::server::{HISTORY, LEADER_CHANGES};
+use raft_once::internal::server::{AUDIT_TARGET, LEADER_CHANGES_TARGET};
 use tracing::Level;
 use tracing_subscriber::filter::Targets;
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 
-use crate::args::Common;
+use crate::args::CommonArgs;
 use crate::output::console;
 
-/// Says what to log, as in other programs of Rust: `debug`, or `raft_once=debug`.
-const VARIABLE: &str = "RUST_LOG";
+/// The log filter, as in other Rust programs: `debug` or `raft_once=debug`.
+const LOG_FILTER_ENV: &str = "RUST_LOG";
 
-/// The standard error. Lines quote what servers and commands have said: what would turn a line round
-/// is spelled out.
-struct PlainLines;
+/// Writes to standard error, escaping control and bidirectional characters, because log lines quote
+/// the output of servers and commands.
+struct EscapingWriter;
 
-impl Write for PlainLines {
-    /// `bytes` are whole lines.
+impl Write for EscapingWriter {
+    /// Writes `bytes`, which must consist of whole lines.
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let text = String::from_utf8_lossy(bytes);
         let lines: String = text
             .lines()
-            .map(|line| console::plain(line) + "\n")
+            .map(|line| console::escape(line) + "\n")
             .collect();
-        // After an error the caller would panic, for example when the terminal was closed.
+        // Ignore errors, such as a closed terminal, because the caller would panic on them.
         let _ = stderr().write_all(lines.as_bytes());
         Ok(bytes.len())
     }
@@ -36,48 +36,52 @@ impl Write for PlainLines {
     }
 }
 
-/// What `RUST_LOG` asks for. It may be meant for the command, which may know more forms.
-fn asked(common: &Common) -> Option<Targets> {
-    let text = std::env::var(VARIABLE).ok()?;
+/// Parses `RUST_LOG`, skipping unsupported directives: they may be meant for the command, which may
+/// accept a richer syntax.
+fn filter_from_env(common: &CommonArgs) -> Option<Targets> {
+    let text = std::env::var(LOG_FILTER_ENV).ok()?;
     let parts = text.split(',').filter(|part| !part.is_empty());
-    let (known, unknown): (Vec<&str>, Vec<&str>) =
+    let (supported, unsupported): (Vec<&str>, Vec<&str>) =
         parts.partition(|part| part.parse::<Targets>().is_ok());
-    if !unknown.is_empty() {
-        let unknown = unknown.join(",");
+    if !unsupported.is_empty() {
+        let unsupported = unsupported.join(",");
         console::note(
             common.json,
-            &format!("this part of {VARIABLE} is ignored here: {unknown}"),
+            &format!("this part of {LOG_FILTER_ENV} is ignored here: {unsupported}"),
         );
     }
-    if known.is_empty() {
+    if supported.is_empty() {
         return None;
     }
-    known.join(",").parse().ok()
+    supported.join(",").parse().ok()
 }
 
-/// Logs what `-v` or `RUST_LOG` asks for, or else all from `usual` on.
-pub(super) fn start(common: &Common, usual: Option<Level>) {
-    let ours = |level: Level| {
-        // The log always names the operator of a change, and each new leader.
-        let always = level.max(Level::INFO);
+/// Installs the logger. The level comes from `-v`, then `RUST_LOG`, then `default_level`.
+pub(super) fn init(common: &CommonArgs, default_level: Option<Level>) {
+    let crate_filter = |level: Level| {
+        // Always log audit events and leader changes.
+        let audit_level = level.max(Level::INFO);
         let targets = Targets::new().with_targets([("raft_once", level), ("once", level)]);
-        targets.with_targets([(HISTORY, always), (LEADER_CHANGES, always)])
+        targets.with_targets([
+            (AUDIT_TARGET, audit_level),
+            (LEADER_CHANGES_TARGET, audit_level),
+        ])
     };
     let targets = match common.verbose {
-        0 => match asked(common).or(usual.map(ours)) {
+        0 => match filter_from_env(common).or(default_level.map(crate_filter)) {
             Some(targets) => targets,
             None => return,
         },
-        1 => ours(Level::INFO),
-        2 => ours(Level::DEBUG),
-        _ => ours(Level::TRACE),
+        1 => crate_filter(Level::INFO),
+        2 => crate_filter(Level::DEBUG),
+        _ => crate_filter(Level::TRACE),
     };
-    let lines = tracing_subscriber::fmt::layer()
-        .with_writer(|| PlainLines)
+    let layer = tracing_subscriber::fmt::layer()
+        .with_writer(|| EscapingWriter)
         .with_ansi(false);
-    // There is none yet: nobody else would set one.
+    // This cannot fail, because nothing else installs a subscriber.
     let _ = tracing_subscriber::registry()
-        .with(lines)
+        .with(layer)
         .with(targets)
         .try_init();
 }

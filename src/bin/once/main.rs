@@ -1,4 +1,7 @@
-//! The command `once`: see docs/once.md.
+//! The `once` command: parses the arguments and dispatches to a subcommand. See docs/once.md.
+//!
+//! Without a ticket it runs the cluster's state machine on local storage, so both modes follow the
+//! same rules.
 
 // Steps of a test may take over the name of the step before.
 #![cfg_attr(not(test), warn(clippy::shadow_unrelated))]
@@ -26,55 +29,58 @@ use clap::{ArgMatches, Command, CommandFactory, Parser};
 use tokio::runtime::{Builder, Runtime};
 use tracing::Level;
 
-use args::{Common, Koncli, KoncliVerb, OnceArgs, ResourceArgs, Verb};
-use error::{ExitResult, Problem, USAGE};
+use args::{CommonArgs, KoncliArgs, KoncliCommand, OnceArgs, OnceCommand, ResourceArgs};
+use error::{CliError, ExitResult, USAGE};
 use store::TaskStore;
 
-/// Under this name it behaves as the scripts of that tool expect.
+/// When the program is invoked under this name, it emulates koncli's command line.
 const KONCLI: &str = "koncli";
 
-/// Runs the command that the arguments of this process ask for.
+/// Runs the subcommand given in this process's arguments, and returns the exit code.
 fn main() -> ExitCode {
     let args: Vec<OsString> = std::env::args_os().collect();
     let name = args.first().and_then(|name| Path::new(name).file_name());
-    let (done, json) = if name.is_some_and(|name| name == KONCLI) {
-        match parse::<Koncli>(&args) {
+    let (result, json) = if name.is_some_and(|name| name == KONCLI) {
+        match parse::<KoncliArgs>(&args) {
             Ok((koncli, matches)) => {
-                let ResourceArgs::Once(verb) = &koncli.resource;
-                args::ignored::report_koncli(&koncli.common, verb, &matches);
-                (runtime(false, koncli_run(&koncli)), koncli.common.json)
+                let ResourceArgs::Once(command) = &koncli.resource;
+                args::ignored::report_koncli(&koncli.common, command, &matches);
+                (
+                    block_on(false, dispatch_koncli(&koncli)),
+                    koncli.common.json,
+                )
             }
-            Err(error) => return refuse(&error),
+            Err(error) => return report_parse_error(&error),
         }
     } else {
         match parse::<OnceArgs>(&args) {
             Ok((once, matches)) => {
                 args::ignored::report(&once, &matches);
-                (start(&once), once.common.json)
+                (dispatch(&once), once.common.json)
             }
             Err(error) => {
-                let refused = refuse(&error);
-                if error.use_stderr() && lacks_dashes(&args) {
+                let exit_code = report_parse_error(&error);
+                if error.use_stderr() && lacks_command_separator(&args) {
                     output::console::note(
                         false,
                         "put `--` before the command: once run NAME -- COMMAND",
                     );
                 }
-                return refused;
+                return exit_code;
             }
         }
     };
-    match done {
+    match result {
         Ok(code) => code.into(),
-        Err(problem) => {
-            output::console::problem(json, &problem);
-            problem.code.into()
+        Err(error) => {
+            output::console::error(json, &error);
+            error.code.into()
         }
     }
 }
 
-/// Reads the command line and the variables. Empty variables count as missing: Compose and Kubernetes
-/// write them.
+/// Parses the arguments and the environment. Empty environment variables count as unset, because
+/// Compose and Kubernetes often produce them.
 fn parse<T: Parser>(args: &[OsString]) -> Result<(T, ArgMatches), clap::Error> {
     fn without_empty(command: Command) -> Command {
         let command = command.mut_args(|arg| {
@@ -93,14 +99,15 @@ fn parse<T: Parser>(args: &[OsString]) -> Result<(T, ArgMatches), clap::Error> {
     Ok((parsed, matches))
 }
 
-/// `once run NAME COMMAND`, or `once lock NAME COMMAND`, as other tools take it.
-fn lacks_dashes(args: &[OsString]) -> bool {
+/// Detects `once run NAME COMMAND` or `once lock NAME COMMAND` without `--`, which other tools
+/// accept.
+fn lacks_command_separator(args: &[OsString]) -> bool {
     args.iter().any(|arg| arg == "run" || arg == "lock") && !args.iter().any(|arg| arg == "--")
 }
 
-/// Help is no error.
-fn refuse(error: &clap::Error) -> ExitCode {
-    // Nobody else could be told that this did not work.
+/// Prints a clap error and returns its exit code. Help and version output count as success.
+fn report_parse_error(error: &clap::Error) -> ExitCode {
+    // There is nowhere left to report a failure to print.
     let _ = error.print();
     if error.use_stderr() {
         USAGE.into()
@@ -109,108 +116,111 @@ fn refuse(error: &clap::Error) -> ExitCode {
     }
 }
 
-fn start(once: &OnceArgs) -> ExitResult {
+fn dispatch(once: &OnceArgs) -> ExitResult {
     let common = &once.common;
-    let usual = matches!(once.verb, Verb::Serve(_)).then_some(Level::WARN);
-    log::start(common, usual);
+    let default_level = matches!(once.verb, OnceCommand::Serve(_)).then_some(Level::WARN);
+    log::init(common, default_level);
     match &once.verb {
-        Verb::Serve(args) => runtime(true, commands::serve::serve(args, common)),
-        Verb::Ticket(args) => commands::tickets::ticket(args, common),
-        Verb::Secret(args) => commands::serve::new_secret(args),
-        Verb::Page(args) => commands::api_port::page(args, common),
-        Verb::Kubeconfig(args) => commands::api_port::kubeconfig(args, common),
-        Verb::ApiService(args) => commands::serve::api_service(args, common),
-        Verb::Completions { shell } => {
+        OnceCommand::Serve(args) => block_on(true, commands::serve::serve(args, common)),
+        OnceCommand::Ticket(args) => commands::tickets::ticket(args, common),
+        OnceCommand::Secret(args) => commands::serve::new_secret(args),
+        OnceCommand::Page(args) => commands::api_port::page(args, common),
+        OnceCommand::Kubeconfig(args) => commands::api_port::kubeconfig(args, common),
+        OnceCommand::ApiService(args) => commands::serve::api_service(args, common),
+        OnceCommand::Completions { shell } => {
             let mut bytes = Vec::new();
             clap_complete::generate(*shell, &mut OnceArgs::command(), "once", &mut bytes);
             output::console::print(&String::from_utf8_lossy(&bytes))
         }
-        Verb::Man { folder } => man(folder),
-        Verb::Run(args) => runtime(false, commands::run::run(args, common)),
-        Verb::Lock(args) => runtime(false, commands::lock::lock(args, common)),
-        Verb::Apply(args) => runtime(false, commands::tasks::apply(common, args)),
-        Verb::Jobs(args) => runtime(false, commands::jobs::jobs(common, &args.verb)),
-        Verb::Backup(args) => runtime(false, commands::backup::backup(args, common)),
-        Verb::Restore(args) => runtime(false, commands::backup::restore(args, common)),
-        verb => runtime(false, on_tasks(verb, common)),
+        OnceCommand::Man { folder: dir } => write_man_pages(dir),
+        OnceCommand::Run(args) => block_on(false, commands::run::run(args, common)),
+        OnceCommand::Lock(args) => block_on(false, commands::lock::lock(args, common)),
+        OnceCommand::Apply(args) => block_on(false, commands::tasks::apply(common, args)),
+        OnceCommand::Jobs(args) => block_on(false, commands::jobs::jobs(common, &args.verb)),
+        OnceCommand::Backup(args) => block_on(false, commands::backup::backup(args, common)),
+        OnceCommand::Restore(args) => block_on(false, commands::backup::restore(args, common)),
+        command => block_on(false, dispatch_with_store(command, common)),
     }
 }
 
-/// What is not ended when the work is: threads that wait for a lock, which end with the process.
-fn runtime(is_server: bool, work: impl Future<Output = ExitResult>) -> ExitResult {
+/// Runs `work` on a new runtime. Blocking threads that still wait for a file lock are abandoned and
+/// exit with the process.
+fn block_on(is_server: bool, work: impl Future<Output = ExitResult>) -> ExitResult {
     let mut builder = if is_server {
         Builder::new_multi_thread()
     } else {
         Builder::new_current_thread()
     };
     let runtime: Runtime = builder.enable_all().build()?;
-    let done = runtime.block_on(work);
+    let result = runtime.block_on(work);
     runtime.shutdown_background();
-    done
+    result
 }
 
-async fn on_tasks(verb: &Verb, common: &Common) -> ExitResult {
+async fn dispatch_with_store(command: &OnceCommand, common: &CommonArgs) -> ExitResult {
     let store = TaskStore::open(common).await?;
-    let done = match verb {
-        Verb::Claim(args) => commands::tasks::claim(&store, common, args).await,
-        Verb::Finish(args) => commands::tasks::finish(&store, common, args).await,
-        Verb::Check(args) => commands::tasks::check(&store, common, args).await,
-        Verb::Create(args) => commands::tasks::create(&store, common, args).await,
-        Verb::List(args) => commands::tasks::list(&store, common, args).await,
-        Verb::Get(args) => commands::tasks::get(&store, common, args).await,
-        Verb::Wait(args) => commands::tasks::wait(&store, common, args).await,
-        Verb::Delete(args) => commands::repair::delete_all(&store, common, args).await,
-        Verb::Reset(args) => commands::repair::reset(&store, common, args).await,
-        Verb::Resolve(args) => commands::repair::resolve(&store, common, args).await,
-        Verb::Watch(args) => commands::tasks::watch(&store, common, args).await,
-        Verb::Cell(args) => commands::cell::cell(&store, common, args).await,
-        Verb::Locks => commands::lock::locks(&store, common).await,
-        Verb::History => commands::tasks::history(&store, common).await,
-        Verb::Status => commands::members::status(&store, common).await,
-        Verb::Members(args) => commands::members::members(&store, common, args).await,
-        Verb::Upgrade(args) => commands::upgrade::upgrade(&store, common, args).await,
-        Verb::Cells(args) => commands::cells::cells(&store, common, args).await,
-        Verb::Tickets(args) => commands::tickets::tickets(&store, common, args).await,
-        Verb::Run(_)
-        | Verb::Lock(_)
-        | Verb::Apply(_)
-        | Verb::Jobs(_)
-        | Verb::Serve(_)
-        | Verb::Page(_)
-        | Verb::Kubeconfig(_)
-        | Verb::ApiService(_)
-        | Verb::Ticket(_)
-        | Verb::Secret(_)
-        | Verb::Backup(_)
-        | Verb::Restore(_)
-        | Verb::Completions { .. }
-        | Verb::Man { .. } => Err(Problem::usage("this verb needs no tasks")),
+    let result = match command {
+        OnceCommand::Claim(args) => commands::tasks::claim(&store, common, args).await,
+        OnceCommand::Finish(args) => commands::tasks::finish(&store, common, args).await,
+        OnceCommand::Check(args) => commands::tasks::check(&store, common, args).await,
+        OnceCommand::Create(args) => commands::tasks::create(&store, common, args).await,
+        OnceCommand::List(args) => commands::tasks::list(&store, common, args).await,
+        OnceCommand::Get(args) => commands::tasks::get(&store, common, args).await,
+        OnceCommand::Wait(args) => commands::tasks::wait(&store, common, args).await,
+        OnceCommand::Delete(args) => commands::repair::delete_all(&store, common, args).await,
+        OnceCommand::Reset(args) => commands::repair::reset(&store, common, args).await,
+        OnceCommand::Resolve(args) => commands::repair::resolve(&store, common, args).await,
+        OnceCommand::Watch(args) => commands::tasks::watch(&store, common, args).await,
+        OnceCommand::Cell(args) => commands::cell::cell(&store, common, args).await,
+        OnceCommand::Locks => commands::lock::locks(&store, common).await,
+        OnceCommand::History => commands::tasks::history(&store, common).await,
+        OnceCommand::Status => commands::members::status(&store, common).await,
+        OnceCommand::Members(args) => commands::members::members(&store, common, args).await,
+        OnceCommand::Upgrade(args) => commands::upgrade::upgrade(&store, common, args).await,
+        OnceCommand::Cells(args) => commands::cells::cells(&store, common, args).await,
+        OnceCommand::Tickets(args) => commands::tickets::tickets(&store, common, args).await,
+        OnceCommand::Run(_)
+        | OnceCommand::Lock(_)
+        | OnceCommand::Apply(_)
+        | OnceCommand::Jobs(_)
+        | OnceCommand::Serve(_)
+        | OnceCommand::Page(_)
+        | OnceCommand::Kubeconfig(_)
+        | OnceCommand::ApiService(_)
+        | OnceCommand::Ticket(_)
+        | OnceCommand::Secret(_)
+        | OnceCommand::Backup(_)
+        | OnceCommand::Restore(_)
+        | OnceCommand::Completions { .. }
+        | OnceCommand::Man { .. } => Err(CliError::usage("this verb needs no tasks")),
     };
-    let done = done.map_err(|problem| store.explain(problem));
+    let result = result.map_err(|error| store.explain(error));
     store.close().await;
-    done
+    result
 }
 
-async fn koncli_run(koncli: &Koncli) -> ExitResult {
-    let (common, ResourceArgs::Once(verb)) = (&koncli.common, &koncli.resource);
-    log::start(common, None);
+async fn dispatch_koncli(koncli: &KoncliArgs) -> ExitResult {
+    let (common, ResourceArgs::Once(command)) = (&koncli.common, &koncli.resource);
+    log::init(common, None);
     let store = TaskStore::open(common).await?;
-    let done = match verb {
-        // Its scripts look at the text, and some end at the first exit code that is not 0.
-        KoncliVerb::Check(args) => commands::tasks::koncli_check(&store, common, &args.name).await,
-        KoncliVerb::Create(args) => commands::tasks::create(&store, common, args).await,
-        KoncliVerb::List(args) => commands::tasks::list(&store, common, args).await,
-        KoncliVerb::Delete(args) => {
+    let result = match command {
+        // koncli scripts parse the text, and some abort on any nonzero exit code.
+        KoncliCommand::Check(args) => {
+            commands::tasks::koncli_check(&store, common, &args.name).await
+        }
+        KoncliCommand::Create(args) => commands::tasks::create(&store, common, args).await,
+        KoncliCommand::List(args) => commands::tasks::list(&store, common, args).await,
+        KoncliCommand::Delete(args) => {
             commands::repair::koncli_delete(&store, common, &args.name).await
         }
     };
     store.close().await;
-    done
+    result
 }
 
-fn man(folder: &Path) -> ExitResult {
-    let written = clap_mangen::generate_to(OnceArgs::command(), folder);
-    written.map_err(|error| Problem::io("cannot write manual pages to", folder, &error))?;
+fn write_man_pages(dir: &Path) -> ExitResult {
+    let written = clap_mangen::generate_to(OnceArgs::command(), dir);
+    written.map_err(|error| CliError::io("cannot write manual pages to", dir, &error))?;
     Ok(0)
 }
 
@@ -219,15 +229,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_command_lines_are_sound() {
+    fn clap_definitions_are_valid() {
         OnceArgs::command().debug_assert();
-        Koncli::command().debug_assert();
+        KoncliArgs::command().debug_assert();
     }
 
     #[test]
-    fn every_verb_has_help() {
-        for verb in OnceArgs::command().get_subcommands() {
-            assert!(verb.get_about().is_some(), "{}", verb.get_name());
+    fn every_subcommand_has_help() {
+        for command in OnceArgs::command().get_subcommands() {
+            assert!(command.get_about().is_some(), "{}", command.get_name());
         }
     }
 }

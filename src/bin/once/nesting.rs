@@ -1,40 +1,43 @@
-//! A `once` inside the command of another one. It must not wait for what the outer one holds: both
-//! would wait for ever. Nor may it leave the outer one's cluster unnoticed.
+//! Detects a `once` that is nested in the command of another one.
+//!
+//! It must not wait for a task or lock that an outer `once` holds, which would deadlock. It also
+//! must not silently fall back from the outer cluster to local state.
 
 use raft_once::internal::job::OUTER_CLUSTER;
 
 use crate::output::console;
 
-/// What all `once` around a command hold: the ids, with spaces between.
-const VARIABLE: &str = "ONCE_INSIDE";
+/// Holds the space-separated IDs of the tasks and locks that outer `once` processes hold.
+const INSIDE_ENV: &str = "ONCE_INSIDE";
 
-/// More are not told: the innermost ones stay.
-const HOLDS_MAX: usize = 32;
+/// Only this many of the innermost IDs are passed on.
+const NESTING_MAX: usize = 32;
 
-/// The id of a task that runs, or of a lock that is held. `about` names it, and when it began.
-pub(super) fn id(about: &str) -> String {
-    blake3::hash(about.as_bytes()).to_hex()[..16].into()
+/// Returns the ID of a running task or a held lock. `description` must identify it and its
+/// acquisition.
+pub(super) fn id(description: &str) -> String {
+    blake3::hash(description.as_bytes()).to_hex()[..16].into()
 }
 
-/// Whether this process runs inside the command that holds this.
-pub(super) fn is_inside(id: &str) -> bool {
-    outer().split(' ').any(|outer| outer == id)
+/// Returns whether an outer `once` holds the task or lock with this ID.
+pub(super) fn is_held_by_outer(id: &str) -> bool {
+    outer_ids().split(' ').any(|outer| outer == id)
 }
 
-/// What the command is told that runs while this is held.
-pub(super) fn variable(id: &str) -> (&'static str, String) {
-    let outer = outer();
-    let mut all: Vec<&str> = outer.split_whitespace().chain([id]).collect();
-    all.drain(..all.len().saturating_sub(HOLDS_MAX));
-    (VARIABLE, all.join(" "))
+/// Returns the environment variable for a command that runs while `id` is held.
+pub(super) fn env_var(id: &str) -> (&'static str, String) {
+    let outer = outer_ids();
+    let mut ids: Vec<&str> = outer.split_whitespace().chain([id]).collect();
+    ids.drain(..ids.len().saturating_sub(NESTING_MAX));
+    (INSIDE_ENV, ids.join(" "))
 }
 
-fn outer() -> String {
-    std::env::var(VARIABLE).unwrap_or_default()
+fn outer_ids() -> String {
+    std::env::var(INSIDE_ENV).unwrap_or_default()
 }
 
-/// Warns a `once` without a ticket if what started it uses a cluster.
-pub(super) fn warn_if_cluster_is_left(json: bool) {
+/// Warns if the outer `once` or job uses a cluster. Called when this process has no ticket.
+pub(super) fn warn_if_outer_uses_cluster(json: bool) {
     if std::env::var_os(OUTER_CLUSTER).is_some_and(|value| !value.is_empty()) {
         let text = format!(
             "this nested `once` has no ticket, so it uses only this machine and not the outer \

@@ -1,12 +1,12 @@
-//! Steps of a task that only the command takes: for `once run`, for manifests and for `kubectl`.
+//! Task operations that only the CLI needs: for `once run`, manifests and `kubectl`.
 
 use std::time::{Duration, SystemTime};
 
 use raft_once::internal::state_machine::task::{
     AttemptResult, REASON_BYTES_MAX, TaskMetadata, TaskRefusal, TaskSpec, TaskStep,
 };
-use raft_once::internal::task::TaskLink;
-use raft_once::internal::task::steps::Steps;
+use raft_once::internal::task::TaskService;
+use raft_once::internal::task::steps::TaskClient;
 use raft_once::task::{ClaimId, Outcome, Status, TaskError};
 use raft_once::{Network, UpgradeError, Version};
 use tokio::time::sleep;
@@ -21,7 +21,7 @@ const LEVEL_POLL_INTERVAL: Duration = Duration::from_millis(100);
 pub(super) const TTL_NEEDS_UPGRADE: &str =
     "changing a TTL needs feature level 3: upgrade all voters, then run `once upgrade --finalize`";
 
-pub(super) fn new_id() -> ClaimId {
+pub(super) fn new_claim_id() -> ClaimId {
     ClaimId(rand::random())
 }
 
@@ -57,8 +57,8 @@ pub(super) async fn can_change_ttl(network: &Network) -> Result<bool, TaskError>
     Ok(false)
 }
 
-pub(super) async fn create<L: TaskLink>(
-    task: &Steps<L>,
+pub(super) async fn create<L: TaskService>(
+    task: &TaskClient<L>,
     spec: TaskSpec,
     metadata: TaskMetadata,
 ) -> Result<Status, L::Error> {
@@ -70,50 +70,52 @@ pub(super) async fn create<L: TaskLink>(
     task.create(step).await
 }
 
-/// Gives a task the TTL, labels and annotations of `desired`. Returns `None` if it has changed since
-/// `current` was read. In a cluster, check [`can_change_ttl`] before changing the TTL.
-pub(super) async fn update<L: TaskLink>(
-    task: &Steps<L>,
+/// Gives a task the TTL, labels and annotations of `desired`. Returns `None` if it has changed
+/// since `current` was read. In a cluster, check [`can_change_ttl`] before changing the TTL.
+pub(super) async fn update<L: TaskService>(
+    task: &TaskClient<L>,
     current: &Status,
     desired: &Status,
 ) -> Result<Option<Status>, L::Error> {
     let metadata = desired.metadata.clone();
     let checked = metadata.check();
-    checked.map_err(|why| TaskError::Invalid(why.into()))?;
+    checked.map_err(|reason| TaskError::Invalid(reason.into()))?;
     let step = if desired.ttl == current.ttl {
         TaskStep::SetMetadata(metadata)
     } else {
         TaskStep::Update(desired.ttl.map(|ttl| ttl.as_millis() as u64), metadata)
     };
-    let answer = task.commit(new_id(), current.version, step).await?;
-    match (answer.refused, answer.task) {
-        (None, Some(row)) => Ok(Some(task.status_now(row))),
+    let reply = task.commit(new_claim_id(), current.version, step).await?;
+    match (reply.refusal, reply.task) {
+        (None, Some(row)) => Ok(Some(task.status_after_commit(row))),
         (Some(TaskRefusal::Changed), _) => Ok(None),
         _ => Err(TaskError::Missing.into()),
     }
 }
 
-/// Deletes the task unless it has changed since version `seen`. Returns whether it is deleted.
-pub(super) async fn delete_at<L: TaskLink>(
-    task: &Steps<L>,
-    seen: Version,
+/// Deletes the task unless it has changed since `expected_version`. Returns whether it was deleted.
+pub(super) async fn delete_if_unchanged<L: TaskService>(
+    task: &TaskClient<L>,
+    expected_version: Version,
 ) -> Result<bool, L::Error> {
-    let answer = task.commit(new_id(), seen, TaskStep::Delete).await?;
-    Ok(answer.refused.is_none())
+    let reply = task
+        .commit(new_claim_id(), expected_version, TaskStep::Delete)
+        .await?;
+    Ok(reply.refusal.is_none())
 }
 
-/// Gives back a claim under which nothing was started. Returns whether the task is as if nobody
-/// had claimed it. A network that an old release can still go back to has recorded `outcome`.
-pub(super) async fn release<L: TaskLink>(
-    task: &Steps<L>,
+/// Releases a claim whose command never started. Returns whether the task is claimable again. A
+/// cluster that can still roll back to an old release records `outcome` instead.
+pub(super) async fn release<L: TaskService>(
+    task: &TaskClient<L>,
     claim: ClaimId,
     outcome: Outcome,
 ) -> Result<bool, L::Error> {
-    let step = TaskStep::Release(outcome.shortened(REASON_BYTES_MAX));
-    let answer = task.commit(claim, Version::ZERO, step).await?;
-    let last = answer.task.and_then(|row| row.base.attempt);
-    let end = last
+    let step = TaskStep::Release(outcome.truncated(REASON_BYTES_MAX));
+    let reply = task.commit(claim, Version::ZERO, step).await?;
+    let last_attempt = reply.task.and_then(|row| row.base.attempt);
+    let end = last_attempt
         .filter(|last| last.claim == claim)
-        .and_then(|of_claim| of_claim.end);
-    Ok(!end.is_some_and(|end| matches!(end.how, AttemptResult::Ended(_))))
+        .and_then(|attempt| attempt.end);
+    Ok(!end.is_some_and(|end| matches!(end.result, AttemptResult::Ended(_))))
 }

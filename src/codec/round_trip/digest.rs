@@ -30,11 +30,11 @@ impl Hasher for OrderedDigest {
     }
 
     fn write(&mut self, bytes: &[u8]) {
-        let (words, rest) = bytes.as_chunks();
+        let (words, tail) = bytes.as_chunks();
         for word in words {
             self.write_u64(u64::from_le_bytes(*word));
         }
-        for byte in rest {
+        for byte in tail {
             self.write_u8(*byte);
         }
     }

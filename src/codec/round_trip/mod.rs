@@ -14,8 +14,8 @@
 //! 3. If the two sides use different names or types, the replay proves nothing. The value is
 //!    accepted only if it serializes to the same tokens in some order.
 //!
-//! Tuple fields have no names, so step 2 cannot see one that is only written being read as a neighbor
-//! of the same type that is only read.
+//! Tuple fields have no names, so step 2 cannot see one that is only written being read as a
+//! neighbor of the same type that is only read.
 //!
 //! [`SerdeToken`]: tokens::SerdeToken
 
@@ -38,31 +38,34 @@ pub(super) fn verify<T: Serialize + DeserializeOwned>(
     value: &T,
     decoded: &T,
 ) -> Result<(), Mismatch> {
-    let written: OrderedDigest = tokenize(value)?;
-    if tokenize(decoded) == Ok(written) {
+    let original_digest: OrderedDigest = tokenize(value)?;
+    if tokenize(decoded) == Ok(original_digest) {
         return Ok(());
     }
     let trace: Trace = tokenize(value)?;
     match replay::check::<T>(&trace) {
         Err(mismatch) if !mismatch.is_conclusive() => {
-            let read = tokenize(decoded).and_then(|reread| digest::unordered(&reread));
-            if read == Ok(digest::unordered(&trace)?) {
+            let decoded_digest =
+                tokenize(decoded).and_then(|decoded_trace| digest::unordered(&decoded_trace));
+            if decoded_digest == Ok(digest::unordered(&trace)?) {
                 Ok(())
             } else {
                 Err(mismatch)
             }
         }
-        verdict => verdict,
+        result => result,
     }
 }
 
-/// Checks the same for a self-describing format.
+/// Checks that `decoded`, which was read from the self-describing encoding of `value`, has the same
+/// meaning.
 ///
-/// Names cannot be confused there, but shapes can: `Some(None)` is written like `None`, and an
-/// untagged variant like any other that accepts its contents. So both values must serialize to the
-/// same tokens, in some order. Nested untagged variants with identical contents escape this check.
+/// Names cannot be confused in that format, but shapes can: `Some(None)` is written like `None`,
+/// and an untagged variant like any other that accepts its contents. Both values must therefore
+/// serialize to the same tokens, in some order. Nested untagged variants with identical contents
+/// escape this check.
 pub(super) fn verify_named<T: Serialize>(value: &T, decoded: &T) -> Result<(), Mismatch> {
-    let unordered = |of: &T| digest::unordered(&tokenize_named(of)?);
+    let unordered = |item: &T| digest::unordered(&tokenize_named(item)?);
     let is_same = discriminant(value) == discriminant(decoded)
         && (tokenize_named::<OrderedDigest>(value)? == tokenize_named(decoded)?
             || unordered(value)? == unordered(decoded)?);

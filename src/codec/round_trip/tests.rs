@@ -97,7 +97,10 @@ fn small(rng: &mut StdRng) -> u8 {
     rng.random_range(0..3)
 }
 
-fn several<T, C: FromIterator<T>>(rng: &mut StdRng, item: impl Fn(&mut StdRng) -> T) -> C {
+fn random_collection<T, C: FromIterator<T>>(
+    rng: &mut StdRng,
+    item: impl Fn(&mut StdRng) -> T,
+) -> C {
     (0..rng.random_range(0..4)).map(|_| item(rng)).collect()
 }
 
@@ -107,8 +110,8 @@ fn shape(rng: &mut StdRng, depth: u32) -> Shape {
     match rng.random_range(0..if depth == 0 { 9 } else { 21 }) {
         0 => Shape::Unit,
         1 => Shape::Scalars(small(rng), rng.random(), rng.random(), rng.random()),
-        2 => Shape::Text(several(rng, |rng| char::from(small(rng)))),
-        3 => Shape::Set(several(rng, |rng| match small(rng) {
+        2 => Shape::Text(random_collection(rng, |rng| char::from(small(rng)))),
+        3 => Shape::Set(random_collection(rng, |rng| match small(rng) {
             0 => (small(rng), Renamed::Left),
             _ => (small(rng), Renamed::Right),
         })),
@@ -121,7 +124,7 @@ fn shape(rng: &mut StdRng, depth: u32) -> Shape {
             let variants = [Gapped::Before, Gapped::Gap, Gapped::After, Gapped::Last];
             Shape::Gapped(variants[rng.random_range(0..4)])
         }
-        7 => Shape::Ranges(several(rng, |rng| {
+        7 => Shape::Ranges(random_collection(rng, |rng| {
             let min = small(rng);
             Range { min, max: 5 - min }
         })),
@@ -130,8 +133,8 @@ fn shape(rng: &mut StdRng, depth: u32) -> Shape {
             written: small(rng),
         },
         9..12 => Shape::Optional(optional(rng).map(|_| nested(rng).into())),
-        12..15 => Shape::List(several(rng, nested)),
-        15..18 => Shape::Map(several(rng, |rng| (small(rng), nested(rng)))),
+        12..15 => Shape::List(random_collection(rng, nested)),
+        15..18 => Shape::Map(random_collection(rng, |rng| (small(rng), nested(rng)))),
         _ => Shape::Struct {
             cache: 0,
             computed: 0,
@@ -142,18 +145,18 @@ fn shape(rng: &mut StdRng, depth: u32) -> Shape {
 }
 
 #[test]
-fn value_is_accepted_exactly_if_it_survives() {
+fn value_is_accepted_iff_round_trip_is_exact() {
     let mut survived = 0;
     let mut misread = 0;
     for seed in 0..SEEDS {
         let value = shape(&mut StdRng::seed_from_u64(seed), 3);
         let decoded = decode_value::<Shape>(&encode_value(&value, VALUE_BYTES_CAP).unwrap());
         let survives = decoded.as_ref() == Ok(&value);
-        let verdict = encode_positional(&value, VALUE_BYTES_CAP).map(|(bytes, _)| bytes);
+        let result = encode_positional(&value, VALUE_BYTES_CAP).map(|(bytes, _)| bytes);
         assert_eq!(
-            verdict.is_ok(),
+            result.is_ok(),
             survives,
-            "seed {seed}: {value:?} is read as {decoded:?}: {verdict:?}"
+            "seed {seed}: {value:?} is read as {decoded:?}: {result:?}"
         );
         survived += u64::from(survives);
         misread += u64::from(!survives && decoded.is_ok());

@@ -110,7 +110,7 @@ impl Trace {
     }
 }
 
-/// The unread rest of a [`Trace`].
+/// The unread remainder of a [`Trace`].
 pub(super) struct TraceCursor<'a> {
     tokens: &'a [SerdeToken],
     bytes: &'a [u8],

@@ -1,12 +1,14 @@
-//! Client: what a handle asks for, on any node: propose, read, watch.
+//! The client that every node's handles use to propose, read and watch. It finds the leader,
+//! retries with exponential backoff and hedges requests to unresponsive voters. Retries are safe
+//! because commands are idempotent.
 //!
 //! ```text
-//! Once, OnceMap, Tasks, Jobs -> [Client] -> the server of this node, if it is a voter
-//!                                        -> a voter, over a link, if it is an observer
-//! follower.rs -> views.rs -> view.rs: what this node knows of each place with a handle
+//! Once, OnceMap, Tasks, Jobs -> Client -> the local server, on a voter
+//!                                      -> a remote voter, on an observer
+//! Subscriber -> Views -> View: the cached state of each key that has a handle
 //! ```
 //!
-//! Start reading at [`Client::ask`].
+//! Start reading at `Client::request`.
 
 mod own_writes;
 mod pending_loads;
@@ -35,35 +37,38 @@ pub(crate) use response::{
 };
 pub(crate) use type_conflicts::{TypeCheck, TypeChecks};
 pub(crate) use view::View;
-pub(crate) use views::{Interest, LEASE_UNWATCHABLE};
+pub(crate) use views::{LEASE_UNWATCHABLE, ViewGuard};
 
-use pending_loads::DiskLooks;
-use subscriber::Follower;
+use pending_loads::PendingLoads;
+use subscriber::Subscriber;
 use view::ViewContext;
 use views::Views;
 
 use crate::engine::peer::{
-    Denied, FrameStream, Links, Permission, responds, until_sure, until_voter_linked,
+    Denied, FrameStream, Links, Permission, is_responsive, wait_for_voter_link,
+    wait_until_network_confirmed,
 };
 use crate::engine::protocol::{
-    AsOf, Ask, HOPS_MAX, MembersAsk, PlaceState, Request, Response, StateQuery,
+    AsOf, HOPS_MAX, KeyState, MembersRequest, Request, RequestBody, Response, StateQuery,
 };
 use crate::engine::raft::{Payload, StreamKind};
-use crate::engine::server::{ATTEMPT, BackupPages, RequestQueue, Server, check_ask, check_place};
-use crate::engine::state_machine::{CellName, Command, Op, Place, level};
+use crate::engine::server::{
+    ATTEMPT_TIMEOUT, BackupPages, RequestQueue, Server, authorize_key, authorize_request,
+};
+use crate::engine::state_machine::{CellName, Command, Op, WatchKey, level};
 use crate::executor::{boxed_in_runtime, in_runtime};
 use crate::id::{GroupId, NodeId};
-use crate::metrics::Counts;
+use crate::metrics::NodeMetrics;
 use crate::sync::lock;
 
-/// The pause before all voters are asked again, unless a link comes up. It doubles each time.
-const AGAIN_AFTER: Duration = Duration::from_millis(20);
-const AGAIN_AFTER_MAX: Duration = Duration::from_millis(160);
+/// The initial backoff between rounds over all voters. It doubles each round, and a new connection
+/// cuts it short.
+const RETRY_BACKOFF: Duration = Duration::from_millis(20);
+const RETRY_BACKOFF_MAX: Duration = Duration::from_millis(160);
 
-/// How long to wait for one voter before a ping shows whether it is there.
-const PING_AFTER: Duration = Duration::from_millis(150);
+/// How long to wait for a response before pinging the voter to check that it is alive.
+const PING_DELAY: Duration = Duration::from_millis(150);
 
-/// How long the answer to this ping may take.
 const PING_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// The timeout of a request's first attempt. It doubles after each attempt that runs into it, so
@@ -76,70 +81,71 @@ const REFUSAL_BACKOFF: Duration = Duration::from_secs(1);
 pub struct Client {
     links: Arc<Links>,
     requests: Arc<RequestQueue>,
-    /// A voter's own.
+    /// The local server, if this node is a voter.
     server: Option<Arc<Server>>,
     views: Arc<Views>,
-    /// The leader that this node has heard of last.
+    /// The last known leader.
     leader: Mutex<Option<NodeId>>,
     last_refusal: Mutex<Option<String>>,
     can_write: watch::Receiver<bool>,
-    pub(crate) counts: Arc<Counts>,
+    pub(crate) metrics: Arc<NodeMetrics>,
     pub(crate) type_checks: TypeChecks,
 }
 
 impl Client {
-    /// The client of a node. The future keeps its views up to date, for as long as the node lives.
+    /// Creates a node's client, and the task that keeps its views up to date for the lifetime of
+    /// the node.
     pub(crate) fn new(
         links: Arc<Links>,
         server: Option<Arc<Server>>,
-        counts: Arc<Counts>,
+        metrics: Arc<NodeMetrics>,
     ) -> (Arc<Self>, impl Future<Output = ()> + Send) {
-        let (told, is_connected) = watch::channel(false);
-        let (known, can_write) = watch::channel(false);
+        let (is_connected_tx, is_connected) = watch::channel(false);
+        let (can_write_tx, can_write) = watch::channel(false);
         let requests = server.as_ref().map(|server| server.requests().clone());
         let client = Arc::new(Self {
             requests: requests.unwrap_or_else(|| RequestQueue::new(links.clone())),
             views: Views::new(ViewContext {
                 server: server.clone(),
-                down: links.down().clone(),
-                follower: Notify::new(),
-                disk: DiskLooks::default(),
+                shutdown: links.shutdown_token().clone(),
+                wake_subscriber: Notify::new(),
+                pending_loads: PendingLoads::default(),
             }),
             links,
             server,
             leader: Mutex::default(),
             last_refusal: Mutex::default(),
             can_write,
-            counts,
+            metrics,
             type_checks: TypeChecks::default(),
         });
-        let follower = Follower {
+        let subscriber = Subscriber {
             client: client.clone(),
-            is_connected: told,
+            is_connected: is_connected_tx,
         };
-        let probing = probe::keep(client.clone(), is_connected, known);
+        let probing = probe::run_write_probe(client.clone(), is_connected, can_write_tx);
         (client, async {
-            tokio::join!(follower.run(), probing);
+            tokio::join!(subscriber.run(), probing);
         })
     }
 
-    /// Follows a place until the interest is dropped. `name`: that of a cell.
-    pub(crate) fn open(&self, place: Place, name: Option<CellName>) -> Interest {
+    /// Subscribes to `key` until the returned guard is dropped. `name` is set for cells.
+    pub(crate) fn subscribe(&self, key: WatchKey, name: Option<CellName>) -> ViewGuard {
         let scope = self.links.access().scope();
-        let denied = scope.and_then(|scope| check_place(&place, scope).err());
+        let denied = scope.and_then(|scope| authorize_key(&key, scope).err());
         if let Some(denied) = denied {
-            tracing::warn!(group = ?place.group, "this node cannot follow a group: {denied}");
+            tracing::warn!(group = ?key.group, "this node cannot follow a group: {denied}");
         }
-        self.views.open(place, name, denied)
+        self.views.open(key, name, denied)
     }
 
-    pub(crate) fn for_each_view(&self, look: impl FnMut(&View)) {
-        self.views.for_each(look);
+    pub(crate) fn for_each_view(&self, visit: impl FnMut(&View)) {
+        self.views.for_each(visit);
     }
 
     /// Records what a write has returned about a cell or a whole map.
-    pub(crate) fn remember_write(&self, place: Place, state: PlaceState) {
-        self.views.remember_write(place, state);
+    pub(crate) fn remember_write(&self, key: WatchKey, state: KeyState) {
+        self.views.remember_write(key, state);
     }
 
     /// Commits a command.
@@ -148,142 +154,157 @@ impl Client {
         group: GroupId,
         op: Op,
         deadline: Instant,
-    ) -> Result<Response, NoAnswer> {
-        self.counts.proposals.one();
+    ) -> Result<Response, RequestError> {
+        self.metrics.proposals.increment();
         let mut command = Command { group, op };
-        if level::of(&command) > level::FIRST {
-            // The leader may be a voter that does not know the new form.
-            command = level::known_form(command, self.oldest_voter());
+        if level::required_for(&command) > level::INITIAL {
+            // Downgrade the command, because the leader may run an older release.
+            command = level::downgrade(command, self.min_voter_level());
         }
         tracing::debug!(?group, %command, "proposed");
         let bytes = command.encode();
-        // The short way of most writes: this voter leads, or reaches the leader, and need not look at
-        // them.
+        // The fast path for slot writes, which the leader need not inspect. It applies if this
+        // voter is the leader or can reach it.
         let is_plain = matches!(command.op, Op::Set { .. } | Op::Touch { .. });
-        let short_way = async {
+        let fast_path = async {
             let server = self.server.as_ref().filter(|_| is_plain)?;
-            match server.write_here(Payload(bytes.clone())).await {
-                Some(answer) => Some(answer),
-                None => Box::pin(server.write_at_leader(&bytes, deadline)).await,
+            match server.try_write_locally(Payload(bytes.clone())).await {
+                Some(response) => Some(response),
+                None => Box::pin(server.try_forward_write(&bytes, deadline)).await,
             }
         };
-        let answer = in_runtime(pin!(async { timeout_at(deadline, short_way).await })).await;
-        let answer = match answer {
-            Ok(Some(answer)) => Ok(answer),
-            Ok(None) => self.ask(Ask::Commit(bytes), deadline).await,
-            Err(_) => Err(NoAnswer::Offline),
+        let response = in_runtime(pin!(async { timeout_at(deadline, fast_path).await })).await;
+        let response = match response {
+            Ok(Some(response)) => Ok(response),
+            Ok(None) => self.request(RequestBody::Commit(bytes), deadline).await,
+            Err(_) => Err(RequestError::Offline),
         };
-        match &answer {
-            Ok(answer) => {
-                self.counts.proposals_committed.one();
-                if let Response::Committed { reply, leader } = answer {
+        match &response {
+            Ok(response) => {
+                self.metrics.proposals_committed.increment();
+                if let Response::Committed { reply, leader } = response {
                     let version = reply.version;
                     tracing::debug!(?group, %version, %command, %leader, "committed");
                 }
             }
-            Err(_) => self.counts.proposals_unconfirmed.one(),
+            Err(_) => self.metrics.proposals_unconfirmed.increment(),
         }
-        answer
+        response
     }
 
-    /// The level of the oldest release among the voters that this node is linked to.
-    pub(crate) fn oldest_voter(&self) -> u32 {
+    /// Returns the lowest feature level among the connected voters.
+    pub(crate) fn min_voter_level(&self) -> u32 {
         let voters = self.links.linked_voters().into_iter();
         let levels = voters.filter_map(|voter| Some(self.links.peer(voter)?.level));
         levels.min().unwrap_or(level::LEVEL)
     }
 
-    /// Whether this node has the secret, and not only a ticket.
+    /// Returns whether this node has the cluster secret rather than only a ticket.
     pub(crate) fn has_secret(&self) -> bool {
         self.links.access().secret().is_some()
     }
 
-    /// Reads the state, as new as `as_of` says.
+    /// Reads the state with the consistency that `as_of` requires.
     pub async fn read(
         &self,
         as_of: AsOf,
         query: StateQuery,
         deadline: Instant,
-    ) -> Result<Response, NoAnswer> {
-        self.ask(Ask::Read { as_of, query }, deadline).await
-    }
-
-    /// Asks until a voter has answered or time is up.
-    pub async fn ask(&self, ask: Ask, deadline: Instant) -> Result<Response, NoAnswer> {
-        if let Some(scope) = self.links.access().scope() {
-            // The voters say what else is wrong with it.
-            let command = ask.check().unwrap_or(None);
-            check_ask(&ask, command.as_ref(), scope).map_err(NoAnswer::Denied)?;
-        }
-        let answer = async { timeout_at(deadline, self.ask_in_turn(&ask, deadline)).await };
-        boxed_in_runtime(answer)
+    ) -> Result<Response, RequestError> {
+        self.request(RequestBody::Read { as_of, query }, deadline)
             .await
-            .unwrap_or(Err(NoAnswer::Offline))
     }
 
-    /// Asks one voter after the other, again and again: the next one also if this one is silent. A
-    /// command is the same each time, and is taken once.
-    async fn ask_in_turn(&self, ask: &Ask, deadline: Instant) -> Result<Response, NoAnswer> {
-        let (mut asked, mut waits_for) = (FuturesUnordered::new(), BTreeSet::new());
-        let mut pause = AGAIN_AFTER;
+    /// Sends a request, retrying until a voter serves it or the deadline passes.
+    pub async fn request(
+        &self,
+        request: RequestBody,
+        deadline: Instant,
+    ) -> Result<Response, RequestError> {
+        if let Some(scope) = self.links.access().scope() {
+            // Only authorize here. The voters report validation errors.
+            let command = request.validate().unwrap_or(None);
+            authorize_request(&request, command.as_ref(), scope).map_err(RequestError::Denied)?;
+        }
+        let response =
+            async { timeout_at(deadline, self.request_with_retry(&request, deadline)).await };
+        boxed_in_runtime(response)
+            .await
+            .unwrap_or(Err(RequestError::Offline))
+    }
+
+    /// Tries the voters in rounds. If one is unresponsive, the request is hedged to the next while
+    /// the first stays in flight. Every attempt carries the same command, which takes effect at
+    /// most once.
+    async fn request_with_retry(
+        &self,
+        body: &RequestBody,
+        deadline: Instant,
+    ) -> Result<Response, RequestError> {
+        let (mut in_flight, mut pending_voters) = (FuturesUnordered::new(), BTreeSet::new());
+        let mut backoff = RETRY_BACKOFF;
         let mut attempt_timeout =
-            FIRST_ATTEMPT_TIMEOUT + (u32::from(HOPS_MAX) + 2) * ask.transfer_time();
-        let mut turns = self.voters_to_ask(ask).await?.into_iter();
+            FIRST_ATTEMPT_TIMEOUT + (u32::from(HOPS_MAX) + 2) * body.transfer_time();
+        let mut round = self.candidate_voters(body).await?.into_iter();
         loop {
-            let next = turns.find(|voter| waits_for.insert(*voter));
-            asked.extend(next.map(|voter| async move {
+            let next = round.find(|voter| pending_voters.insert(*voter));
+            in_flight.extend(next.map(|voter| async move {
                 let deadline = deadline.min(Instant::now() + attempt_timeout);
-                let answer = self.ask_voter(voter, ask, deadline).await;
+                let response = self.send_to_voter(voter, body, deadline).await;
                 let expired = (Instant::now() >= deadline).then_some(attempt_timeout);
-                (voter, answer, expired)
+                (voter, response, expired)
             }));
-            let until_next = async {
+            let next_attempt_due = async {
                 match next {
-                    Some(voter) => self.until_silent(voter, ask).await,
-                    // For this the leader dials voters. If those links ended the pause, two
-                    // operators would make each other ask without rest.
-                    None if matches!(ask, Ask::Members(MembersAsk::Set(_))) => sleep(pause).await,
+                    Some(voter) => self.wait_for_hedge(voter, body).await,
+                    // This request makes the leader dial voters. If those connections cut the
+                    // backoff short, two concurrent changes would keep each other retrying in a
+                    // busy loop.
+                    None if matches!(body, RequestBody::Members(MembersRequest::Set(_))) => {
+                        sleep(backoff).await
+                    }
                     None => {
                         let mut links = self.links.changes();
-                        let _ = timeout(pause, links.changed()).await;
+                        let _ = timeout(backoff, links.changed()).await;
                     }
                 }
             };
-            let answer = tokio::select! {
-                Some((voter, answer, expired)) = asked.next() => {
-                    waits_for.remove(&voter);
+            let response = tokio::select! {
+                Some((voter, response, expired)) = in_flight.next() => {
+                    pending_voters.remove(&voter);
                     attempt_timeout = attempt_timeout.max(2 * expired.unwrap_or_default());
-                    answer
+                    response
                 }
-                () = until_next => {
+                () = next_attempt_due => {
                     if next.is_none() {
-                        pause = (2 * pause).min(AGAIN_AFTER_MAX);
-                        turns = self.voters_to_ask(ask).await?.into_iter();
+                        backoff = (2 * backoff).min(RETRY_BACKOFF_MAX);
+                        round = self.candidate_voters(body).await?.into_iter();
                     }
                     continue;
                 }
             };
-            match answer {
-                Response::Elsewhere { leader } => *lock(&self.leader) = leader,
-                Response::Unclear => {
-                    pause = AGAIN_AFTER;
-                    // An election has ended. The next voter in line may be the dead leader.
-                    if self.forwards_to_leader(ask) {
-                        turns = Vec::new().into_iter();
+            match response {
+                Response::Redirect { leader } => *lock(&self.leader) = leader,
+                Response::Indeterminate => {
+                    backoff = RETRY_BACKOFF;
+                    // The leader may have changed. End this round, whose next voter may be the dead
+                    // leader.
+                    if self.forwards_to_leader(body) {
+                        round = Vec::new().into_iter();
                     }
                 }
                 Response::Refused { reason } => {
-                    self.back_off_after_refusal(ask, reason).await;
-                    return Err(NoAnswer::Offline);
+                    self.back_off_after_refusal(body, reason).await;
+                    return Err(RequestError::Offline);
                 }
-                answer => {
-                    if let Response::Committed { leader, .. } = &answer {
+                response => {
+                    if let Response::Committed { leader, .. } = &response {
                         *lock(&self.leader) = Some(*leader);
                     }
                     if self.server.is_none() {
-                        until_sure(&self.links).await;
+                        wait_until_network_confirmed(&self.links).await;
                     }
-                    return Ok(answer);
+                    return Ok(response);
                 }
             }
         }
@@ -291,9 +312,9 @@ impl Client {
 
     /// Reports a refusal, then waits. The public errors can only express it as `Offline`, which
     /// callers retry without a backoff of their own because it normally takes the write timeout.
-    async fn back_off_after_refusal(&self, ask: &Ask, reason: String) {
+    async fn back_off_after_refusal(&self, body: &RequestBody, reason: String) {
         // A leader of an older release refuses newer requests, and their senders have a fallback.
-        if ask.level() > level::FIRST {
+        if body.min_level() > level::INITIAL {
             tracing::debug!(reason, "a voter refused a request of a newer release");
             return;
         }
@@ -309,64 +330,75 @@ impl Client {
         lock(&self.last_refusal).clone()
     }
 
-    /// Returns whether this node is a voter that can take `ask` to the leader itself. That excludes
-    /// reads: they use its own state, which may lag, for example while its disk hangs.
-    fn forwards_to_leader(&self, ask: &Ask) -> bool {
-        let has_leader = |server: &Arc<Server>| server.touch().borrow().leader.is_some();
-        !matches!(ask, Ask::Read { .. }) && self.server.as_ref().is_some_and(has_leader)
+    /// Returns whether this node is a voter that can take `body` to the leader itself. That
+    /// excludes reads: they use its own state, which may lag, for example while its disk is
+    /// stalled.
+    fn forwards_to_leader(&self, body: &RequestBody) -> bool {
+        let has_leader = |server: &Arc<Server>| server.leader_contact().borrow().leader.is_some();
+        !matches!(body, RequestBody::Read { .. }) && self.server.as_ref().is_some_and(has_leader)
     }
 
-    /// This voter itself, then the leader, then the others.
-    async fn voters_to_ask(&self, ask: &Ask) -> Result<Vec<NodeId>, NoAnswer> {
-        let me = self.links.me();
-        if self.forwards_to_leader(ask) {
-            return Ok(vec![me]);
+    /// Returns the voters to try in one round: the local one, then the leader, then the others.
+    async fn candidate_voters(&self, body: &RequestBody) -> Result<Vec<NodeId>, RequestError> {
+        let local_id = self.links.local_id();
+        if self.forwards_to_leader(body) {
+            return Ok(vec![local_id]);
         }
         if self.server.is_none() {
-            until_voter_linked(&self.links).await;
-            // The voters may belong to several networks by mistake. Then nothing is changed, and no
-            // answer counts.
-            if matches!(ask, Ask::Commit(_) | Ask::Members(_)) {
-                until_sure(&self.links).await;
+            wait_for_voter_link(&self.links).await;
+            // Split-brain guard: the voters may belong to separate clusters by mistake. Send no
+            // write, and trust no response, until the cluster is confirmed.
+            if matches!(body, RequestBody::Commit(_) | RequestBody::Members(_)) {
+                wait_until_network_confirmed(&self.links).await;
             }
         }
         let mut voters = self.links.linked_voters();
-        if ask.level() > level::FIRST && !voters.is_empty() {
+        if body.min_level() > level::INITIAL && !voters.is_empty() {
             let level = |voter| self.links.peer(voter).map_or(0, |peer| peer.level);
-            voters.retain(|voter| level(*voter) >= ask.level());
+            voters.retain(|voter| level(*voter) >= body.min_level());
             if voters.is_empty() {
-                tracing::debug!(?ask, "the voters run an older release");
-                return Err(NoAnswer::Offline);
+                tracing::debug!(?body, "the voters run an older release");
+                return Err(RequestError::Offline);
             }
         }
         let leader = *lock(&self.leader);
         voters.sort_by_key(|voter| Some(*voter) != leader);
         if self.server.is_some() {
-            voters.insert(0, me);
+            voters.insert(0, local_id);
         }
         Ok(voters)
     }
 
-    /// Resolves when another voter is to be asked, too. A killed voter is noticed late. But one
-    /// that has much to do would get even more: all voters send a command to the same leader.
-    async fn until_silent(&self, voter: NodeId, ask: &Ask) {
-        if voter != self.links.me() {
-            sleep(PING_AFTER + ask.transfer_time()).await;
-            let answers = timeout(PING_TIMEOUT, responds(&self.links, voter)).await;
-            if !matches!(answers, Ok(true)) {
+    /// Waits until the request should be hedged to another voter. A failed ping hedges early,
+    /// because QUIC is slow to detect a killed voter. A voter that is merely busy gets longer,
+    /// because hedging would only add load on the same leader.
+    async fn wait_for_hedge(&self, voter: NodeId, body: &RequestBody) {
+        if voter != self.links.local_id() {
+            sleep(PING_DELAY + body.transfer_time()).await;
+            let ping = timeout(PING_TIMEOUT, is_responsive(&self.links, voter)).await;
+            if !matches!(ping, Ok(true)) {
                 return;
             }
         }
-        sleep(ATTEMPT).await;
+        sleep(ATTEMPT_TIMEOUT).await;
     }
 
-    async fn ask_voter(&self, voter: NodeId, ask: &Ask, deadline: Instant) -> Response {
-        if let Some(server) = self.server.as_ref().filter(|_| voter == self.links.me()) {
-            return server.ask(ask.clone(), deadline).await;
+    async fn send_to_voter(
+        &self,
+        voter: NodeId,
+        body: &RequestBody,
+        deadline: Instant,
+    ) -> Response {
+        if let Some(server) = self
+            .server
+            .as_ref()
+            .filter(|_| voter == self.links.local_id())
+        {
+            return server.handle(body.clone(), deadline).await;
         }
-        let request = Request::new(ask.clone(), HOPS_MAX, deadline);
-        let answer = timeout_at(deadline, self.requests.ask(voter, &request)).await;
-        answer.unwrap_or(Response::Unclear)
+        let request = Request::new(body.clone(), HOPS_MAX, deadline);
+        let response = timeout_at(deadline, self.requests.send(voter, &request)).await;
+        response.unwrap_or(Response::Indeterminate)
     }
 
     /// Returns whether this node is a voter that keeps up with the log.
@@ -380,22 +412,25 @@ impl Client {
 
     /// Returns this node's server, if it is a voter.
     #[cfg(feature = "cli")]
-    pub fn own_server(&self) -> Option<&Arc<Server>> {
+    pub fn local_server(&self) -> Option<&Arc<Server>> {
         self.server.as_ref()
     }
 
-    /// The data of this node, if it is a voter.
-    pub(crate) async fn own_backup(&self) -> Option<BackupPages> {
+    /// Starts a backup of the local state, if this node is a voter.
+    pub(crate) async fn local_backup(&self) -> Option<BackupPages> {
         self.server.as_ref()?.backup().await
     }
 
-    /// A stream on which a voter sends a backup. `None` if no voter does now. The first one
-    /// is any: it may accept the stream, and then have no backup to send.
+    /// Opens a backup stream to a random voter. Returns `None` if no voter accepts one now. A voter
+    /// may accept the stream and still have no backup to send.
     pub(crate) async fn open_backup(&self) -> Result<Option<FrameStream>, Denied> {
         if let Some(scope) = self.links.access().scope() {
             scope.allows_everywhere(Permission::Admin)?;
         }
-        if timeout(ATTEMPT, until_sure(&self.links)).await.is_err() {
+        if timeout(ATTEMPT_TIMEOUT, wait_until_network_confirmed(&self.links))
+            .await
+            .is_err()
+        {
             return Ok(None);
         }
         let mut voters = self.links.linked_voters();
@@ -403,50 +438,51 @@ impl Client {
         for voter in voters {
             let open = async {
                 let mut stream = self.links.open(voter).await.ok()?;
-                let asked = stream.send(StreamKind::Backup.encode()).await;
-                asked.ok().map(|()| stream)
+                let sent = stream.send(StreamKind::Backup.encode()).await;
+                sent.ok().map(|()| stream)
             };
-            if let Ok(Some(stream)) = timeout(ATTEMPT, open).await {
+            if let Ok(Some(stream)) = timeout(ATTEMPT_TIMEOUT, open).await {
                 return Ok(Some(stream));
             }
         }
         Ok(None)
     }
 
-    /// Whether a write would finish now.
+    /// Subscribes to whether a write can currently commit.
     pub(crate) fn can_write(&self) -> watch::Receiver<bool> {
         self.can_write.clone()
     }
 
-    /// The leader that this observer has heard of last. A voter knows better itself.
-    pub(crate) fn known_leader(&self) -> Option<NodeId> {
+    /// Returns the last leader that this observer knows of. Returns `None` on a voter, whose Raft
+    /// status is more accurate.
+    pub(crate) fn last_known_leader(&self) -> Option<NodeId> {
         lock(&self.leader).filter(|_| self.server.is_none())
     }
 }
 
-/// Why a question has no answer.
+/// The reason why a request got no response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum NoAnswer {
-    /// No voter confirmed it in time. A command may be committed later all the same.
+pub enum RequestError {
+    /// No voter confirmed the request in time. A command may still commit later.
     Offline,
-    /// The ticket of this node does not allow it. Nothing was sent.
+    /// This node's ticket does not permit the request. Nothing was sent.
     Denied(Denied),
-    /// This node was shut down. Only those who ask the client notice it.
+    /// This node has been shut down. The client's callers detect this, not the client itself.
     NetworkDown,
 }
 
-/// Makes a public error, which has variants of the same names, from a [`NoAnswer`].
-macro_rules! from_no_answer {
+/// Implements `From<RequestError>` for a public error type that has variants of the same names.
+macro_rules! impl_from_request_error {
     ($error:ty) => {
-        impl From<$crate::engine::client::NoAnswer> for $error {
-            fn from(why: $crate::engine::client::NoAnswer) -> Self {
-                match why {
-                    $crate::engine::client::NoAnswer::Offline => Self::Offline,
-                    $crate::engine::client::NoAnswer::Denied(denied) => Self::Denied(denied),
-                    $crate::engine::client::NoAnswer::NetworkDown => Self::NetworkDown,
+        impl From<$crate::engine::client::RequestError> for $error {
+            fn from(error: $crate::engine::client::RequestError) -> Self {
+                match error {
+                    $crate::engine::client::RequestError::Offline => Self::Offline,
+                    $crate::engine::client::RequestError::Denied(denied) => Self::Denied(denied),
+                    $crate::engine::client::RequestError::NetworkDown => Self::NetworkDown,
                 }
             }
         }
     };
 }
-pub(crate) use from_no_answer;
+pub(crate) use impl_from_request_error;

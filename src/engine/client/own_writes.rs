@@ -6,32 +6,32 @@
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, VecDeque};
 
-use crate::engine::protocol::PlaceState;
-use crate::engine::state_machine::Place;
+use crate::engine::protocol::KeyState;
+use crate::engine::state_machine::WatchKey;
 
 const ENTRIES_MAX: usize = 8_192;
 const VALUE_BYTES_MAX: usize = 16 * 1024 * 1024;
 
 #[derive(Default)]
 pub(super) struct OwnWrites {
-    states: BTreeMap<Place, PlaceState>,
+    states: BTreeMap<WatchKey, KeyState>,
     /// The keys of `states`, oldest first.
-    order: VecDeque<Place>,
+    order: VecDeque<WatchKey>,
     value_bytes: usize,
 }
 
-fn value_bytes(state: &PlaceState) -> usize {
+fn value_bytes(state: &KeyState) -> usize {
     let record = state.record.as_ref();
     record.map_or(0, |record| record.proposal.value.len())
 }
 
 impl OwnWrites {
-    pub(super) fn get(&self, place: &Place) -> Option<&PlaceState> {
-        self.states.get(place)
+    pub(super) fn get(&self, key: &WatchKey) -> Option<&KeyState> {
+        self.states.get(key)
     }
 
-    pub(super) fn insert(&mut self, place: Place, state: PlaceState) {
-        match self.states.entry(place) {
+    pub(super) fn insert(&mut self, key: WatchKey, state: KeyState) {
+        match self.states.entry(key) {
             // The record cannot differ: every reply about a cell has it, and none about a map does.
             Entry::Occupied(mut cached) => {
                 cached.get_mut().version = state.version.max(cached.get().version);
@@ -68,13 +68,13 @@ mod tests {
             };
             let version = Version::new(1);
             let record = Some(Arc::new(Record { proposal, version }));
-            let place = |n: usize| Place::of_group(GroupId::of_once(n.to_le_bytes(), "u8"));
+            let key = |n: usize| WatchKey::for_group(GroupId::of_once(n.to_le_bytes(), "u8"));
             let mut writes = OwnWrites::default();
             for n in 0..=kept {
                 let record = record.clone();
-                writes.insert(place(n), PlaceState { version, record });
+                writes.insert(key(n), KeyState { version, record });
             }
-            assert!(writes.get(&place(0)).is_none() && writes.get(&place(1)).is_some());
+            assert!(writes.get(&key(0)).is_none() && writes.get(&key(1)).is_some());
             assert_eq!(writes.value_bytes, kept * bytes);
         }
     }

@@ -1,5 +1,5 @@
-//! First looks at places whose rows only the disk has. Another thread reads them, so that a disk that
-//! hangs does not stop the program.
+//! Coordinates waiting for views whose initial state must be loaded from disk. The load runs on
+//! another thread, so that a stalled disk cannot hang the application.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Condvar, Mutex};
@@ -9,55 +9,57 @@ use tokio::sync::Notify;
 
 use crate::sync::lock;
 
-/// How long a call that is not `async` waits for the disk. After that it knows nothing yet.
-const PATIENCE: Duration = Duration::from_secs(1);
+/// How long a synchronous call waits for a load. After that it proceeds as if the key were empty.
+const LOAD_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// What all views of a node share.
+/// Wakes the synchronous and asynchronous waiters of all of a node's views.
 #[derive(Default)]
-pub(super) struct DiskLooks {
-    /// Somebody has waited in vain, and no look has ended since. Nobody else has to find that out.
-    hangs: AtomicBool,
+pub(super) struct PendingLoads {
+    /// Set when a wait has timed out and no load has finished since. Later callers then skip the
+    /// wait.
+    is_stalled: AtomicBool,
     lock: Mutex<()>,
-    ended: Condvar,
-    told: Notify,
+    condvar: Condvar,
+    notify: Notify,
 }
 
-impl DiskLooks {
-    /// Blocks the thread for as long as this look goes on, but not for long.
-    pub(super) fn wait(&self, goes_on: &AtomicBool) {
-        if self.hangs.load(Ordering::Relaxed) {
+impl PendingLoads {
+    /// Blocks the thread until `is_loading` is cleared, for up to `LOAD_TIMEOUT`.
+    pub(super) fn wait_blocking(&self, is_loading: &AtomicBool) {
+        if self.is_stalled.load(Ordering::Relaxed) {
             return;
         }
-        let goes_on = |(): &mut ()| goes_on.load(Ordering::Acquire);
-        let waited = (self.ended).wait_timeout_while(lock(&self.lock), PATIENCE, goes_on);
+        let is_loading = |(): &mut ()| is_loading.load(Ordering::Acquire);
+        let waited = (self.condvar).wait_timeout_while(lock(&self.lock), LOAD_TIMEOUT, is_loading);
         if waited.is_ok_and(|(_, result)| result.timed_out()) {
-            self.hangs.store(true, Ordering::Relaxed);
+            self.is_stalled.store(true, Ordering::Relaxed);
         }
     }
 
-    /// Resolves when this look has ended.
-    pub(super) async fn until_ended(&self, goes_on: &AtomicBool) {
+    /// Waits until `is_loading` is cleared.
+    pub(super) async fn wait(&self, is_loading: &AtomicBool) {
         loop {
-            let told = self.told.notified();
-            if !goes_on.load(Ordering::Acquire) {
+            let notified = self.notify.notified();
+            if !is_loading.load(Ordering::Acquire) {
                 return;
             }
-            told.await;
+            notified.await;
         }
     }
 
     #[cfg(test)]
     pub(super) fn has_timed_out(&self) -> bool {
-        self.hangs.load(Ordering::Relaxed)
+        self.is_stalled.load(Ordering::Relaxed)
     }
 
-    pub(super) fn end(&self, goes_on: &AtomicBool) {
+    pub(super) fn finish(&self, is_loading: &AtomicBool) {
+        // Clear the flag under the lock, so that a blocking waiter cannot miss the notification.
         let guard = lock(&self.lock);
-        goes_on.store(false, Ordering::Release);
+        is_loading.store(false, Ordering::Release);
         drop(guard);
-        self.hangs.store(false, Ordering::Relaxed);
-        self.ended.notify_all();
-        self.told.notify_waiters();
+        self.is_stalled.store(false, Ordering::Relaxed);
+        self.condvar.notify_all();
+        self.notify.notify_waiters();
     }
 }
 
@@ -66,22 +68,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_thread_finds_out_that_the_disk_hangs_and_the_next_ones_go_on() {
-        let (looks, first, second) = Default::default();
-        let (looks, first, second): (DiskLooks, AtomicBool, AtomicBool) = (looks, first, second);
+    fn only_first_caller_waits_for_stalled_disk() {
+        let (loads, first, second) = Default::default();
+        let (loads, first, second): (PendingLoads, AtomicBool, AtomicBool) = (loads, first, second);
         first.store(true, Ordering::Relaxed);
         second.store(true, Ordering::Relaxed);
-        looks.wait(&first);
-        assert!(looks.hangs.load(Ordering::Relaxed));
-        (0..1_000).for_each(|_| looks.wait(&first));
-        looks.end(&first);
-        assert!(!looks.hangs.load(Ordering::Relaxed));
+        loads.wait_blocking(&first);
+        assert!(loads.is_stalled.load(Ordering::Relaxed));
+        (0..1_000).for_each(|_| loads.wait_blocking(&first));
+        loads.finish(&first);
+        assert!(!loads.is_stalled.load(Ordering::Relaxed));
         std::thread::scope(|scope| {
-            let waiting = scope.spawn(|| looks.wait(&second));
-            looks.end(&second);
+            let waiting = scope.spawn(|| loads.wait_blocking(&second));
+            loads.finish(&second);
             waiting.join().unwrap();
         });
-        assert!(!looks.hangs.load(Ordering::Relaxed));
-        futures::executor::block_on(looks.until_ended(&second));
+        assert!(!loads.is_stalled.load(Ordering::Relaxed));
+        futures::executor::block_on(loads.wait(&second));
     }
 }

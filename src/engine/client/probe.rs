@@ -1,5 +1,5 @@
-//! Whether a write would finish now, also if the voter that this node follows does not hear the
-//! leader itself: other voters forward writes.
+//! Tracks whether a write can currently commit. If the subscribed voter has no leader, this node
+//! probes with ReadIndex requests, because other voters may still forward writes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,23 +8,24 @@ use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
 use super::Client;
-use crate::engine::protocol::Ask;
+use crate::engine::protocol::RequestBody;
 use crate::engine::server::QUORUM_TIMEOUT;
 
-/// The pause before the first probe. It doubles while nobody answers.
-const PROBE_AFTER: Duration = Duration::from_millis(500);
-const PROBE_AFTER_MAX: Duration = Duration::from_secs(8);
+/// The delay before the first probe. It doubles while probes fail.
+const PROBE_BACKOFF: Duration = Duration::from_millis(500);
+const PROBE_BACKOFF_MAX: Duration = Duration::from_secs(8);
 
-/// Keeps `can_write` up to date for as long as the node lives.
-pub(super) async fn keep(
+/// Updates `can_write` for the lifetime of the node.
+pub(super) async fn run_write_probe(
     client: Arc<Client>,
     mut is_connected: watch::Receiver<bool>,
     can_write: watch::Sender<bool>,
 ) {
-    let tell = |can| can_write.send_if_modified(|known| std::mem::replace(known, can) != can);
+    let publish =
+        |value| can_write.send_if_modified(|current| std::mem::replace(current, value) != value);
     loop {
         if *is_connected.borrow_and_update() {
-            tell(true);
+            publish(true);
             if is_connected
                 .wait_for(|is_connected| !*is_connected)
                 .await
@@ -32,22 +33,22 @@ pub(super) async fn keep(
             {
                 return;
             }
-            tell(false);
+            publish(false);
         }
-        let mut pause = PROBE_AFTER;
-        // The news are not worse than the probes: they come at once.
-        while timeout(pause, is_connected.wait_for(|is_connected| *is_connected))
+        let mut backoff = PROBE_BACKOFF;
+        // Stop probing as soon as the watch stream reports a leader again.
+        while timeout(backoff, is_connected.wait_for(|is_connected| *is_connected))
             .await
             .is_err()
         {
-            // A read index goes the way of a write, and a majority confirms it.
-            let answer = client
-                .ask(Ask::ReadIndex, Instant::now() + QUORUM_TIMEOUT)
+            // A ReadIndex takes the same route as a write and also needs a quorum.
+            let response = client
+                .request(RequestBody::ReadIndex, Instant::now() + QUORUM_TIMEOUT)
                 .await;
-            tell(answer.is_ok());
-            pause = match answer {
-                Ok(_) => PROBE_AFTER,
-                Err(_) => (2 * pause).min(PROBE_AFTER_MAX),
+            publish(response.is_ok());
+            backoff = match response {
+                Ok(_) => PROBE_BACKOFF,
+                Err(_) => (2 * backoff).min(PROBE_BACKOFF_MAX),
             };
         }
         if is_connected.has_changed().is_err() {

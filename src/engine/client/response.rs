@@ -1,16 +1,16 @@
 //! Typed responses: each request's result, extracted from the wire enum [`Response`].
 //!
 //! A caller names the type that it expects. Any other variant can only come from a faulty voter and
-//! confirms nothing, so it is reported like a timeout: as [`NoAnswer::Offline`].
+//! confirms nothing, so it is reported like a timeout: as [`RequestError::Offline`].
 
-use super::NoAnswer;
+use super::RequestError;
 #[cfg(feature = "jobs")]
-use crate::engine::protocol::JobsAnswer;
+use crate::engine::protocol::JobsResponse;
 use crate::engine::protocol::{
-    LeasesAnswer, Levels, MemberStatus, PlaceState, Response, TasksAnswer,
+    KeyState, LeasesResponse, Levels, MemberStatus, Response, TasksResponse,
 };
 use crate::engine::raft::MembersRefused;
-use crate::engine::state_machine::lease::{LeaseName, LeaseRow, LeaseStanding};
+use crate::engine::state_machine::lease::{LeaseName, LeaseRow, LeaseState};
 use crate::engine::state_machine::task::TaskReply;
 use crate::engine::state_machine::{Decided, NamedCell, Range, Reply};
 use crate::id::{NodeId, Version};
@@ -18,12 +18,12 @@ use crate::id::{NodeId, Version};
 /// The response to one kind of request.
 pub(crate) trait FromResponse: Sized {
     /// Extracts this type, or fails with `Offline` if the response belongs to another request.
-    fn from_response(response: Response) -> Result<Self, NoAnswer>;
+    fn from_response(response: Response) -> Result<Self, RequestError>;
 }
 
 /// Accepts every response, for callers to which an unexpected one is not an error.
 impl FromResponse for Response {
-    fn from_response(response: Response) -> Result<Self, NoAnswer> {
+    fn from_response(response: Response) -> Result<Self, RequestError> {
         Ok(response)
     }
 }
@@ -60,7 +60,7 @@ pub(crate) struct MembersResponse(pub(crate) Result<Vec<MemberStatus>, MembersRe
 /// The result of an attempt to acquire a lease.
 pub(crate) enum AcquireResponse {
     /// The state of the lease, as of a version of its namespace.
-    Processed(Version, LeaseStanding),
+    Processed(Version, LeaseState),
     /// The leader has expired the session.
     SessionExpired,
 }
@@ -90,10 +90,10 @@ pub(crate) enum JobStepResponse {
 macro_rules! impl_from_response {
     ($($target:ty { $($pattern:pat => $value:expr),+ $(,)? })+) => {$(
         impl FromResponse for $target {
-            fn from_response(response: Response) -> Result<Self, NoAnswer> {
+            fn from_response(response: Response) -> Result<Self, RequestError> {
                 match response {
                     $($pattern => Ok($value),)+
-                    _ => Err(NoAnswer::Offline),
+                    _ => Err(RequestError::Offline),
                 }
             }
         }
@@ -103,7 +103,7 @@ macro_rules! impl_from_response {
 impl_from_response! {
     CommitResponse { Response::Committed { reply, leader } => Self { reply, leader } }
     ReadIndexResponse { Response::ReadIndex(index) => Self(index) }
-    PlaceState { Response::Place(state) => state }
+    KeyState { Response::Key(state) => state }
     SlotsResponse { Response::Page { slots, next } => Self { slots, next } }
     CountResponse { Response::Count(count) => Self(count) }
     CellsResponse { Response::Cells { cells, next } => Self { cells, next } }
@@ -112,26 +112,26 @@ impl_from_response! {
         Response::Members(members) => Self(Ok(members)),
         Response::MembersRefused(refused) => Self(Err(refused)),
     }
-    TasksAnswer { Response::Tasks(response) => response }
+    TasksResponse { Response::Tasks(response) => response }
     TaskReply { Response::Committed { reply: Reply { task: Some(reply), .. }, .. } => *reply }
-    LeasesAnswer { Response::Leases(response) => response }
+    LeasesResponse { Response::Leases(response) => response }
     AcquireResponse {
-        Response::Leases(LeasesAnswer::Asked { version, standing }) =>
+        Response::Leases(LeasesResponse::Acquire { version, state: standing }) =>
             Self::Processed(version, standing),
-        Response::Leases(LeasesAnswer::Renewed(_)) => Self::SessionExpired,
+        Response::Leases(LeasesResponse::Renewed(_)) => Self::SessionExpired,
     }
-    RenewResponse { Response::Leases(LeasesAnswer::Renewed(is_alive)) => Self(is_alive) }
+    RenewResponse { Response::Leases(LeasesResponse::Renewed(is_alive)) => Self(is_alive) }
     LeasePageResponse {
-        Response::Leases(LeasesAnswer::Page { version, leases, next }) =>
+        Response::Leases(LeasesResponse::Page { version, leases, next }) =>
             Self { version, leases, next }
     }
 }
 
 #[cfg(feature = "jobs")]
 impl_from_response! {
-    JobsAnswer { Response::Jobs(response) => response }
+    JobsResponse { Response::Jobs(response) => response }
     JobStepResponse {
         Response::Committed { reply, .. } => Self::Committed(reply),
-        Response::Jobs(JobsAnswer::NotYet { wait_ms }) => Self::NotYet { wait_ms },
+        Response::Jobs(JobsResponse::RetryAfter { wait_ms }) => Self::NotYet { wait_ms },
     }
 }

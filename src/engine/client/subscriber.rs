@@ -1,5 +1,6 @@
-//! Keeps the views of this node up to date. A voter follows its own log; any other node, and a
-//! voter that does not reach the leader, keeps one stream to one voter.
+//! Keeps this node's views up to date. A voter subscribes to its own server. An observer, or a
+//! voter that cannot reach the leader, keeps one watch stream to one voter and fails over to the
+//! next.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,67 +10,73 @@ use tokio::time::Instant;
 
 use super::{Client, type_conflicts};
 use crate::codec::AtMost;
-use crate::engine::peer::{FrameStream, knows_members, until_sure, until_voter_linked};
-use crate::engine::protocol::{Follow, News, PLACES_A_FRAME};
+use crate::engine::peer::{
+    FrameStream, knows_members, wait_for_voter_link, wait_until_network_confirmed,
+};
+use crate::engine::protocol::{FRAME_KEYS_MAX, WatchRequest, WatchUpdate};
 use crate::engine::raft::StreamKind;
-use crate::engine::server::FollowerSession;
-use crate::engine::state_machine::Place;
+use crate::engine::server::WatchSession;
+use crate::engine::state_machine::WatchKey;
 use crate::id::NodeId;
 use crate::sync::lock;
 
-/// How long to wait before the voters are tried again when none of them is connected.
-const AGAIN_AFTER: Duration = Duration::from_millis(50);
+/// The backoff before all voters are tried again.
+const RECONNECT_BACKOFF: Duration = Duration::from_millis(50);
 
-/// A voter that hears no leader is left for another one after so long. Elections are shorter.
-const LEAVE_AFTER: Duration = Duration::from_millis(1_000);
+/// How long to stay with a voter that has no leader. It is longer than a normal election.
+const FAILOVER_TIMEOUT: Duration = Duration::from_millis(1_000);
 
-/// How long to wait between two lists of places to follow. A handle that is dropped meanwhile costs
-/// the voters nothing.
-const FOLLOW_PAUSE: Duration = Duration::from_millis(5);
+/// The minimum interval between subscription changes. A handle that is opened and dropped within it
+/// costs the voters nothing.
+const SUBSCRIBE_INTERVAL: Duration = Duration::from_millis(5);
 
-/// How long to wait before places are followed again that found no room. The voter does not say
-/// when there is room.
-const RETRY_AFTER: Duration = Duration::from_millis(5_000);
+/// The backoff before resubscribing to keys that the limits rejected. The voter does not report
+/// free capacity.
+const RESUBSCRIBE_BACKOFF: Duration = Duration::from_millis(5_000);
 
-pub(super) struct Follower {
+pub(super) struct Subscriber {
     pub(super) client: Arc<Client>,
-    /// The voter that this node follows has a leader and reaches a majority.
+    /// Whether the current source has a leader and reaches a quorum.
     pub(super) is_connected: watch::Sender<bool>,
 }
 
-/// Where the news come from.
+/// The source of watch updates.
 enum Source {
-    Here(FollowerSession),
-    At(FrameStream),
+    Local(WatchSession),
+    Remote(FrameStream),
 }
 
 impl Source {
-    async fn next(&mut self) -> Option<News> {
+    async fn next(&mut self) -> Option<WatchUpdate> {
         match self {
-            Self::Here(session) => session.next().await,
-            Self::At(stream) => {
+            Self::Local(session) => session.next().await,
+            Self::Remote(stream) => {
                 let frame = stream.recv().await.ok()??;
-                News::decode(&frame).ok()
+                WatchUpdate::decode(&frame).ok()
             }
         }
     }
 
-    async fn follow(&mut self, added: Vec<Place>, removed: Vec<Place>) -> Option<()> {
+    async fn update_subscriptions(
+        &mut self,
+        added: Vec<WatchKey>,
+        removed: Vec<WatchKey>,
+    ) -> Option<()> {
         match self {
-            Self::Here(session) => {
+            Self::Local(session) => {
                 session.remove(removed);
                 session.add(added);
             }
-            Self::At(stream) => {
+            Self::Remote(stream) => {
                 let pages =
-                    |places: Vec<Place>, frame: fn(AtMost<Place, PLACES_A_FRAME>) -> Follow| {
-                        let pages = places.chunks(PLACES_A_FRAME);
+                    |keys: Vec<WatchKey>, frame: fn(AtMost<WatchKey, FRAME_KEYS_MAX>) -> WatchRequest| {
+                        let pages = keys.chunks(FRAME_KEYS_MAX);
                         pages
                             .map(|page| frame(AtMost::new(page.to_vec())))
                             .collect::<Vec<_>>()
                     };
-                let frames = pages(removed, Follow::Remove).into_iter();
-                for frame in frames.chain(pages(added, Follow::Add)) {
+                let frames = pages(removed, WatchRequest::Remove).into_iter();
+                for frame in frames.chain(pages(added, WatchRequest::Add)) {
                     stream.send(frame.encode()).await.ok()?;
                 }
             }
@@ -78,127 +85,133 @@ impl Source {
     }
 }
 
-impl Follower {
-    /// Runs for as long as the node does.
+impl Subscriber {
+    /// Subscribes to one source after another for the lifetime of the node.
     pub(super) async fn run(self) {
         loop {
             if let Some(server) = &self.client.server {
-                self.follow(Source::Here(FollowerSession::new(server.clone(), None)))
+                self.subscribe(Source::Local(WatchSession::new(server.clone(), None)))
                     .await;
                 tracing::debug!(
                     "this voter hears no leader or is behind: another one tells what changes"
                 );
             } else {
-                until_voter_linked(&self.client.links).await;
+                wait_for_voter_link(&self.client.links).await;
             }
             for voter in self.voters() {
                 if let Ok(mut stream) = self.client.links.open(voter).await
                     && stream.send(StreamKind::Watch.encode()).await.is_ok()
                 {
                     tracing::debug!(%voter, "follows at another voter");
-                    self.follow(Source::At(stream)).await;
+                    self.subscribe(Source::Remote(stream)).await;
                 }
             }
             let mut links = self.client.links.changes();
             // A new link may lead to a voter that is connected to a majority.
-            let _ = tokio::time::timeout(AGAIN_AFTER, links.changed()).await;
+            let _ = tokio::time::timeout(RECONNECT_BACKOFF, links.changed()).await;
         }
     }
 
-    /// The linked voters, in an order that differs from node to node.
+    /// Returns the connected voters in an order that differs per node, which spreads the load.
     fn voters(&self) -> Vec<NodeId> {
         let mut voters = self.client.links.linked_voters();
-        let me = self.client.links.me().as_u64();
-        voters.sort_by_key(|voter| (voter.as_u64() ^ me).wrapping_mul(0x9e37_79b9_7f4a_7c15));
+        let local_id = self.client.links.local_id().as_u64();
+        voters.sort_by_key(|voter| (voter.as_u64() ^ local_id).wrapping_mul(0x9e37_79b9_7f4a_7c15));
         voters
     }
 
-    /// Follows at one source until it ends, or hears no leader for long.
-    async fn follow(&self, mut source: Source) {
-        let all = self.client.views.all();
-        type_conflicts::look(&self.client, &all);
-        if source.follow(all, Vec::new()).await.is_some() {
-            self.take_news(&mut source).await;
+    /// Subscribes to one source until it ends or stays without a leader for too long.
+    async fn subscribe(&self, mut source: Source) {
+        let keys = self.client.views.reset_subscriptions();
+        type_conflicts::check_empty_cells(&self.client, &keys);
+        if source
+            .update_subscriptions(keys, Vec::new())
+            .await
+            .is_some()
+        {
+            self.receive_updates(&mut source).await;
         }
-        if let Source::At(..) = source {
-            self.client.views.all_offline();
+        if let Source::Remote(..) = source {
+            self.client.views.set_all_offline();
             self.is_connected.send_replace(false);
         }
     }
 
-    async fn take_news(&self, source: &mut Source) -> Option<()> {
-        let (mut leave_at, mut is_full, mut retry_at) = (None, false, None);
-        let mut follow_at = Instant::now();
-        let is_here = matches!(source, Source::Here(..));
-        let is_back = self.server_is_back(!is_here);
-        tokio::pin!(is_back);
+    async fn receive_updates(&self, source: &mut Source) -> Option<()> {
+        let (mut failover_at, mut has_warned, mut retry_at) = (None, false, None);
+        let mut next_change_at = Instant::now();
+        let is_local = matches!(source, Source::Local(..));
+        let local_recovered = self.wait_for_local_server(!is_local);
+        tokio::pin!(local_recovered);
         loop {
-            let until = async |at: Option<Instant>| match at {
+            let wait_for = async |at: Option<Instant>| match at {
                 Some(at) => tokio::time::sleep_until(at).await,
                 None => std::future::pending().await,
             };
             tokio::select! {
-                news = source.next() => {
-                    let news = news?;
-                    // A voter knows the members from its own log.
+                update = source.next() => {
+                    let update = update?;
+                    // A voter learns the membership from its own log instead.
                     if self.client.server.is_none() {
-                        self.take_members(&news).await?;
+                        self.apply_members(&update).await?;
                     }
-                    if !news.is_connected {
-                        self.client.views.all_offline();
+                    if !update.is_connected {
+                        self.client.views.set_all_offline();
                     }
-                    let is_connected = news.is_connected && news.leader.is_some();
+                    let is_connected = update.is_connected && update.leader.is_some();
                     self.is_connected.send_replace(is_connected);
-                    // This voter hears from its leader, even if it reaches nobody else.
-                    let stays = is_connected || (is_here && news.leader.is_some());
-                    let leaves_at = leave_at.unwrap_or_else(|| Instant::now() + LEAVE_AFTER);
-                    leave_at = (!stays).then_some(leaves_at);
-                    if news.refused > 0 {
-                        retry_at = retry_at.or(Some(Instant::now() + RETRY_AFTER));
+                    // A local source is usable as long as it reaches the leader, even without a
+                    // quorum.
+                    let is_usable = is_connected || (is_local && update.leader.is_some());
+                    let deadline = failover_at.unwrap_or_else(|| Instant::now() + FAILOVER_TIMEOUT);
+                    failover_at = (!is_usable).then_some(deadline);
+                    if update.refused > 0 {
+                        retry_at = retry_at.or(Some(Instant::now() + RESUBSCRIBE_BACKOFF));
                     }
-                    if news.refused > 0 && !is_full {
-                        is_full = true;
+                    if update.refused > 0 && !has_warned {
+                        has_warned = true;
                         tracing::warn!(
                             "the voter lets this node follow no more cells: drop some handles, or \
                              raise `subscriptions_per_observer_max` and `subscriptions_max` on all \
                              voters"
                         );
                     }
-                    *lock(&self.client.leader) = news.leader;
-                    self.client.views.take_in(&news);
+                    *lock(&self.client.leader) = update.leader;
+                    self.client.views.apply_update(&update);
                 }
-                () = self.client.views.changed_after(follow_at) => {
+                () = self.client.views.wait_for_changes(next_change_at) => {
                     let (added, removed) = self.client.views.take_changes();
-                    type_conflicts::look(&self.client, &added);
-                    source.follow(added, removed).await?;
-                    follow_at = Instant::now() + FOLLOW_PAUSE;
+                    type_conflicts::check_empty_cells(&self.client, &added);
+                    source.update_subscriptions(added, removed).await?;
+                    next_change_at = Instant::now() + SUBSCRIBE_INTERVAL;
                 }
-                () = until(retry_at) => {
-                    source.follow(self.client.views.offline(), Vec::new()).await?;
+                () = wait_for(retry_at) => {
+                    source.update_subscriptions(self.client.views.offline_keys(), Vec::new()).await?;
                     retry_at = None;
                 }
-                () = &mut is_back => return None,
-                () = until(leave_at) => return None,
+                () = &mut local_recovered => return None,
+                () = wait_for(failover_at) => return None,
             }
         }
     }
 
-    /// Takes in who the members are, and waits until this node may believe the rest. `None`: the voter
-    /// is about to start, and does not know the members itself.
-    async fn take_members(&self, news: &News) -> Option<()> {
-        if !news.voters.is_empty() {
-            self.client.links.set_members(&news.voters, &[]);
+    /// Records the voters in `update`, then waits for the split-brain guard. Returns `None` if the
+    /// source is still starting and does not know the membership.
+    async fn apply_members(&self, update: &WatchUpdate) -> Option<()> {
+        if !update.voters.is_empty() {
+            self.client.links.set_members(&update.voters, &[]);
         } else if !knows_members(&self.client.links) {
             return None;
         }
-        until_sure(&self.client.links).await;
+        wait_until_network_confirmed(&self.client.links).await;
         Some(())
     }
 
-    /// Resolves when this voter, which follows elsewhere, knows as much itself.
-    async fn server_is_back(&self, follows_elsewhere: bool) {
-        match self.client.server.as_ref().filter(|_| follows_elsewhere) {
-            Some(server) => server.until_up_to_date().await,
+    /// Waits until the local server has caught up again. Never returns on an observer or for a
+    /// local source.
+    async fn wait_for_local_server(&self, is_remote: bool) {
+        match self.client.server.as_ref().filter(|_| is_remote) {
+            Some(server) => server.wait_until_caught_up().await,
             None => std::future::pending().await,
         }
     }

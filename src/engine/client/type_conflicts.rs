@@ -1,9 +1,9 @@
-//! Detects a store ID that is used with two type names. Each name is a separate cell or map, which is
-//! rarely intended: usually the type was renamed or moved.
+//! Detects a store ID that is used with two type names. Each name is a separate cell or map, which
+//! is rarely intended: usually the type was renamed or moved.
 //!
-//! A cell is checked when it stays empty and when this node decides it, against the names that voters
-//! record for cells. Voters record none for maps, so a map's first writer stores its type name in a
-//! slot of an internal map, and later writers compare theirs.
+//! A cell is checked when it stays empty and when this node decides it, against the names that
+//! voters record for cells. Voters record none for maps, so a map's first writer stores its type
+//! name in a slot of an internal map, and later writers compare theirs.
 //!
 //! All of this runs in the background at a bounded rate, so that it never slows a write.
 
@@ -17,9 +17,9 @@ use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
 use super::{Client, View};
-use crate::engine::protocol::{AsOf, Ask, Response, StateQuery};
+use crate::engine::protocol::{AsOf, RequestBody, Response, StateQuery};
 use crate::engine::server::QUORUM_TIMEOUT;
-use crate::engine::state_machine::{CellName, Command, Op, Place, Proposal};
+use crate::engine::state_machine::{CellName, Command, Op, Proposal, WatchKey};
 use crate::id::{GroupId, StoreId, Version};
 use crate::sync::lock;
 
@@ -31,45 +31,46 @@ const QUEUED_MAX: usize = 256;
 /// How many maps a node remembers having checked.
 const MAPS_MAX: usize = 4_096;
 
-/// Most cells are decided or dropped by then, and nothing needs to be asked for them.
-const LOOK_AFTER: Duration = Duration::from_millis(1_000);
+/// The delay before an empty cell is checked. Most cells are decided or dropped by then and need no
+/// request.
+const EMPTY_CELL_CHECK_DELAY: Duration = Duration::from_millis(1_000);
 
-/// Looks in the background for each of these cells that this node follows now, and warns in the log
-/// and in the status. A cell that is decided has the type that was meant.
-pub(super) fn look(client: &Arc<Client>, followed: &[Place]) {
-    let views = followed.iter().filter_map(|place| client.views.get(place));
-    let cells = views.filter(|view| view.name.is_some() && view.types_found.get().is_none());
+/// Schedules a background check of these newly subscribed cells, which warns in the log and in the
+/// status. Decided cells are skipped, because their type name is evidently the intended one.
+pub(super) fn check_empty_cells(client: &Arc<Client>, keys: &[WatchKey]) {
+    let views = keys.iter().filter_map(|key| client.views.get(key));
+    let cells = views.filter(|view| view.name.is_some() && view.other_types.get().is_none());
     let cells: Vec<Weak<View>> = cells.map(|view| Arc::downgrade(&view)).collect();
     if cells.is_empty() {
         return;
     }
-    let client_ = client.clone();
+    let task_client = client.clone();
     client.links.spawn(async move {
-        sleep(LOOK_AFTER).await;
+        sleep(EMPTY_CELL_CHECK_DELAY).await;
         for view in cells {
             if let Some(view) = view.upgrade() {
-                ask(&client_, &view).await;
+                check_empty_cell(&task_client, &view).await;
             }
         }
     });
 }
 
-async fn ask(client: &Client, view: &View) {
+async fn check_empty_cell(client: &Client, view: &View) {
     let Some(name) = view.name.as_ref().filter(|_| view.record().is_none()) else {
         return;
     };
-    let (any, query) = (
+    let (as_of, query) = (
         AsOf::AtLeast(Version::ZERO),
         StateQuery::OtherTypes(name.clone()),
     );
-    let answer = client
-        .read(any, query, Instant::now() + QUORUM_TIMEOUT)
+    let response = client
+        .read(as_of, query, Instant::now() + QUORUM_TIMEOUT)
         .await;
-    let Ok(Response::OtherTypes(types)) = answer else {
+    let Ok(Response::OtherTypes(types)) = response else {
         return;
     };
     // Another check may have finished meanwhile.
-    if view.types_found.set(types).is_ok() && view.record().is_none() {
+    if view.other_types.set(types).is_ok() && view.record().is_none() {
         warn_about_cell(name, view.other_types());
     }
 }
@@ -105,12 +106,12 @@ struct TypeCheckQueue {
 }
 
 impl TypeChecks {
-    /// Queues the check that `make` returns, unless the queue is full or `group` is a map that has been
-    /// checked. Returns a worker for the caller to spawn if none is running.
+    /// Queues the check that `make` returns, unless the queue is full or `group` is a map that has
+    /// been checked. Returns a worker for the caller to spawn if none is running.
     pub(crate) fn push<F: FnOnce() -> TypeCheck>(
         client: &Arc<Client>,
         group: GroupId,
-        shuts_down: &CancellationToken,
+        shutdown: &CancellationToken,
         make: F,
     ) -> Option<BoxFuture<'static, ()>> {
         let mut queue = lock(&client.type_checks.0);
@@ -122,7 +123,7 @@ impl TypeChecks {
         }
         queue.checks.push_back(make());
         let has_worker = std::mem::replace(&mut queue.has_worker, true);
-        (!has_worker).then(|| run_checks(client.clone(), shuts_down.clone()).boxed())
+        (!has_worker).then(|| run_checks(client.clone(), shutdown.clone()).boxed())
     }
 
     fn next_batch(&self) -> Vec<TypeCheck> {
@@ -134,16 +135,16 @@ impl TypeChecks {
 }
 
 /// Ends when the queue is empty, or with one last batch after a shutdown has begun.
-async fn run_checks(client: Arc<Client>, shuts_down: CancellationToken) {
+async fn run_checks(client: Arc<Client>, shutdown: CancellationToken) {
     loop {
-        let is_last = shuts_down.is_cancelled();
+        let is_last = shutdown.is_cancelled();
         let batch = client.type_checks.next_batch();
         let is_idle = batch.is_empty();
         join_all(batch.into_iter().map(|check| run_check(&client, check))).await;
         if is_last || is_idle {
             return;
         }
-        shuts_down.run_until_cancelled(sleep(BATCH_INTERVAL)).await;
+        shutdown.run_until_cancelled(sleep(BATCH_INTERVAL)).await;
     }
 }
 
@@ -156,14 +157,14 @@ async fn run_check(client: &Client, check: TypeCheck) {
             let Ok(Response::OtherTypes(types)) = response else {
                 return;
             };
-            let view = client.views.get(&Place::of_group(name.group()));
+            let view = client.views.get(&WatchKey::for_group(name.group()));
             if view.as_ref().is_none_or(|view| view.other_types() != types) {
                 warn_about_cell(&name, &types);
             }
-            view.inspect(|view| _ = view.types_found.set(types));
+            view.inspect(|view| _ = view.other_types.set(types));
         }
         TypeCheck::Map(store_id, proposal) => {
-            let own = proposal.value.clone();
+            let type_name = proposal.value.clone();
             let op = Op::Set {
                 slot: store_id.as_ref().to_vec(),
                 proposal,
@@ -171,13 +172,18 @@ async fn run_check(client: &Client, check: TypeCheck) {
             };
             // Sent as a plain request, so that it does not count among the program's proposals.
             let group = GroupId::map_types();
-            let response = client.ask(Ask::Commit(Command { group, op }.encode()), deadline);
+            let response = client.request(
+                RequestBody::Commit(Command { group, op }.encode()),
+                deadline,
+            );
             if let Ok(Response::Committed { reply, .. }) = response.await
-                && let Some(first) = reply.record.filter(|first| first.proposal.value != own)
+                && let Some(first) = reply
+                    .record
+                    .filter(|first| first.proposal.value != type_name)
             {
                 tracing::warn!(
                     store_id = store_id.to_string(),
-                    type_name = &*String::from_utf8_lossy(&own),
+                    type_name = &*String::from_utf8_lossy(&type_name),
                     decided_as = ?String::from_utf8_lossy(&first.proposal.value),
                     "this store id was first written under another type name, so this is another \
                      map; to use that one, give its name to OnceConfig::type_name"

@@ -1,4 +1,4 @@
-//! What this node knows of one place, and those who wait for more.
+//! This node's cached state of one watch key, with notifications for those who wait on it.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Once, OnceLock, Weak};
@@ -6,44 +6,47 @@ use std::sync::{Arc, Once, OnceLock, Weak};
 use tokio::sync::{Mutex, Notify, watch};
 use tokio_util::sync::CancellationToken;
 
-use super::pending_loads::DiskLooks;
+use super::pending_loads::PendingLoads;
 use crate::engine::peer::Denied;
-use crate::engine::protocol::PlaceState;
+use crate::engine::protocol::KeyState;
 use crate::engine::server::Server;
-use crate::engine::state_machine::{CellName, Place, Record};
+use crate::engine::state_machine::{CellName, Record, WatchKey};
 use crate::id::Version;
 
-/// What all views of a node share.
+/// State shared by all views of a node.
 #[derive(Default)]
 pub(crate) struct ViewContext {
-    /// A voter's own: what it knows of a place is read at the first look.
+    /// The local server, if this node is a voter. A view loads its initial state from it.
     pub(super) server: Option<Arc<Server>>,
-    /// Fires when the node is shut down.
-    pub(super) down: CancellationToken,
-    /// Wakes the follower of this node.
-    pub(super) follower: Notify,
-    pub(super) disk: DiskLooks,
+    /// Canceled when the node shuts down.
+    pub(super) shutdown: CancellationToken,
+    /// Wakes this node's `Subscriber`.
+    pub(super) wake_subscriber: Notify,
+    pub(super) pending_loads: PendingLoads,
 }
 
-/// Invariant: `record` is set once, from a committed record; `version` only grows.
+/// The cached state of one key.
+///
+/// Invariant: `record` is set once, from a committed record, and `version` only grows.
 pub struct View {
-    pub(crate) place: Place,
-    /// What the cell is called, for operators. `None`: the name is too long to be kept, or the place
-    /// is no cell.
+    pub(crate) key: WatchKey,
+    /// The cell's name, for operators. `None` if the key is not a cell or the name is too long to
+    /// store.
     pub(crate) name: Option<CellName>,
     context: Arc<ViewContext>,
     this: Weak<Self>,
-    first_look: Once,
-    /// The first look goes on: another thread waits for the disk.
-    reads_disk: AtomicBool,
+    initial_load: Once,
+    /// Whether another thread is still loading the initial state from disk.
+    is_loading: AtomicBool,
     record: OnceLock<Arc<Record>>,
     version: watch::Sender<Version>,
     online: watch::Sender<bool>,
-    /// Under which other type names cells of the same store id were decided, if that was asked.
-    pub(super) types_found: OnceLock<Vec<String>>,
-    /// Somebody has waited for news of the place.
-    is_wanted: AtomicBool,
-    /// Why nothing is ever heard of the place: the ticket of this node does not allow it.
+    /// The other type names under which cells with the same store ID were decided, once checked.
+    pub(super) other_types: OnceLock<Vec<String>>,
+    /// Whether a caller has waited for updates of this key.
+    is_awaited: AtomicBool,
+    /// Set if this node's ticket does not permit watching the key, in which case no update ever
+    /// arrives.
     pub(crate) denied: Option<Denied>,
     /// Held by the one caller on this node that may run an initializer for this slot.
     pub(crate) initializing: Mutex<()>,
@@ -53,23 +56,23 @@ pub struct View {
 
 impl View {
     pub(crate) fn new(
-        place: Place,
+        key: WatchKey,
         name: Option<CellName>,
         denied: Option<Denied>,
         context: Arc<ViewContext>,
     ) -> Arc<Self> {
         Arc::new_cyclic(|this| Self {
             this: this.clone(),
-            place,
+            key,
             name,
             context,
-            first_look: Once::new(),
-            reads_disk: AtomicBool::new(false),
+            initial_load: Once::new(),
+            is_loading: AtomicBool::new(false),
             record: OnceLock::new(),
             version: watch::Sender::new(Version::ZERO),
             online: watch::Sender::new(false),
-            types_found: OnceLock::new(),
-            is_wanted: AtomicBool::new(false),
+            other_types: OnceLock::new(),
+            is_awaited: AtomicBool::new(false),
             denied,
             initializing: Mutex::new(()),
             contending: Mutex::new(()),
@@ -78,33 +81,34 @@ impl View {
 
     /// Loads this voter's state on first use, because many handles are never read. Blocks the
     /// thread for up to a second if the state is only on disk and the view is not online.
-    pub(crate) fn look(&self) {
-        self.first_look.call_once(|| self.begin_look());
+    pub(crate) fn load_blocking(&self) {
+        self.initial_load.call_once(|| self.start_load());
         // An online view has already received everything that the disk could add.
-        if self.reads_disk.load(Ordering::Acquire) && !self.is_online() {
-            self.context.disk.wait(&self.reads_disk);
+        if self.is_loading.load(Ordering::Acquire) && !self.is_online() {
+            self.context.pending_loads.wait_blocking(&self.is_loading);
         }
     }
 
-    /// The same, and blocks no thread. Callers that can wait call it first.
-    pub(crate) async fn looked(&self) {
-        self.first_look.call_once(|| self.begin_look());
-        self.context.disk.until_ended(&self.reads_disk).await;
+    /// Loads this voter's state on first use without blocking the thread. Async callers use it
+    /// before the synchronous accessors.
+    pub(crate) async fn load(&self) {
+        self.initial_load.call_once(|| self.start_load());
+        self.context.pending_loads.wait(&self.is_loading).await;
     }
 
-    fn begin_look(&self) {
+    fn start_load(&self) {
         let Some(server) = &self.context.server else {
             return;
         };
-        match server.standing_in_memory(&self.place) {
-            Ok(Some(standing)) => self.observe(&standing),
+        match server.key_state_in_memory(&self.key) {
+            Ok(Some(state)) => self.observe(&state),
             Ok(None) => {
-                self.reads_disk.store(true, Ordering::Release);
-                let look = DiskLook(self.this.clone());
-                let (place, reader) = (self.place.clone(), server.clone());
+                self.is_loading.store(true, Ordering::Release);
+                let load = LoadGuard(self.this.clone());
+                let (key, reader) = (self.key.clone(), server.clone());
                 server
                     .blocking
-                    .spawn(move || look.take_in(reader.standing(&place).ok()));
+                    .spawn(move || load.complete(reader.key_state_blocking(&key).ok()));
             }
             // A voter that cannot read its state is about to stop.
             Err(_) => {}
@@ -113,67 +117,69 @@ impl View {
 
     pub(crate) fn record(&self) -> Option<&Arc<Record>> {
         if self.record.get().is_none() {
-            self.look();
+            self.load_blocking();
         }
         self.record.get()
     }
 
     /// Waits until the record is known.
-    pub async fn decided(&self) -> &Arc<Record> {
-        self.looked().await;
-        // Subscribed before looking, so that nothing falls in between.
+    pub async fn wait_for_record(&self) -> &Arc<Record> {
+        self.load().await;
+        // Subscribe before checking, so that no update is missed in between.
         let mut versions = self.versions();
         loop {
             if let Some(record) = self.record() {
                 return record;
             }
-            // It cannot fail: this view is the sender.
+            // This cannot fail, because the view owns the sender.
             let _ = versions.changed().await;
         }
     }
 
-    /// Never older than the record that is known.
+    /// Returns the version, which is never older than the cached record. May block like
+    /// `load_blocking`.
     pub(crate) fn version(&self) -> Version {
-        self.look();
-        self.known_version()
+        self.load_blocking();
+        self.cached_version()
     }
 
     /// Returns the highest version observed so far, without waiting for the disk. It is never below
     /// a version that a handle has returned.
-    pub(crate) fn known_version(&self) -> Version {
-        self.first_look.call_once(|| self.begin_look());
-        let told = *self.version.borrow();
+    pub(crate) fn cached_version(&self) -> Version {
+        self.initial_load.call_once(|| self.start_load());
+        let published = *self.version.borrow();
         let decided = self.record.get().map(|record| record.version);
-        told.max(decided.unwrap_or(Version::ZERO))
+        published.max(decided.unwrap_or(Version::ZERO))
     }
 
-    /// Somebody waits for news of the place: this node follows it from now on.
-    pub(crate) fn want(&self) {
-        if !self.is_wanted.swap(true, Ordering::Relaxed) {
-            self.context.follower.notify_one();
+    /// Marks the key as awaited, which makes this node subscribe to it without delay.
+    pub(crate) fn mark_awaited(&self) {
+        if !self.is_awaited.swap(true, Ordering::Relaxed) {
+            self.context.wake_subscriber.notify_one();
         }
     }
 
-    pub(super) fn is_wanted(&self) -> bool {
-        self.is_wanted.load(Ordering::Relaxed)
+    pub(super) fn is_awaited(&self) -> bool {
+        self.is_awaited.load(Ordering::Relaxed)
     }
 
-    /// Returns whether this node follows the place only once it is wanted. Otherwise every observer
-    /// that holds or awaits one lease would get a message for each change in the namespace.
-    pub(super) fn is_followed_on_demand(&self) -> bool {
-        self.place.group.is_leases() && self.context.server.is_none()
+    /// Returns whether this node subscribes to the key only once it is awaited. Otherwise every
+    /// observer that holds or awaits one lease would get a message for each change in the
+    /// namespace.
+    pub(super) fn is_subscribed_on_demand(&self) -> bool {
+        self.key.group.is_leases() && self.context.server.is_none()
     }
 
     /// Subscribes to the version without waiting for the disk, so the first change may be an old
     /// commit.
     pub(crate) fn versions(&self) -> watch::Receiver<Version> {
-        self.want();
-        self.first_look.call_once(|| self.begin_look());
+        self.mark_awaited();
+        self.initial_load.call_once(|| self.start_load());
         self.version.subscribe()
     }
 
     pub(crate) fn online(&self) -> watch::Receiver<bool> {
-        self.want();
+        self.mark_awaited();
         self.online.subscribe()
     }
 
@@ -181,54 +187,54 @@ impl View {
         *self.online.borrow()
     }
 
-    /// The other type names under which cells of the same store id were decided.
+    /// Returns the other type names under which cells with the same store ID were decided.
     pub(crate) fn other_types(&self) -> &[String] {
-        self.types_found.get().map_or(&[], Vec::as_slice)
+        self.other_types.get().map_or(&[], Vec::as_slice)
     }
 
-    /// Fires when the node is shut down.
-    pub(crate) fn down(&self) -> &CancellationToken {
-        &self.context.down
+    /// Returns the token that is canceled when the node shuts down.
+    pub(crate) fn shutdown_token(&self) -> &CancellationToken {
+        &self.context.shutdown
     }
 
-    /// Takes in something that was committed. The record comes before the version: a handle that is
+    /// Merges committed state into the view. The record is set before the version, so that a handle
     /// woken by the version finds the value.
-    pub(crate) fn observe(&self, standing: &PlaceState) {
-        let news = standing.record.clone();
-        let is_news = news.is_some_and(|record| self.record.set(record).is_ok());
+    pub(crate) fn observe(&self, state: &KeyState) {
+        let incoming = state.record.clone();
+        let is_new_record = incoming.is_some_and(|record| self.record.set(record).is_ok());
         let decided = self
             .record
             .get()
             .map_or(Version::ZERO, |record| record.version);
-        let version = standing.version.max(decided);
-        self.version.send_if_modified(|known| {
-            let grows = *known < version;
-            *known = version.max(*known);
-            grows || is_news
+        let version = state.version.max(decided);
+        self.version.send_if_modified(|current| {
+            let has_advanced = *current < version;
+            *current = version.max(*current);
+            has_advanced || is_new_record
         });
     }
 
     pub(crate) fn set_online(&self, online: bool) {
         self.online
-            .send_if_modified(|known| std::mem::replace(known, online) != online);
+            .send_if_modified(|current| std::mem::replace(current, online) != online);
     }
 }
 
-/// A look that waits for the disk. It also ends if its thread never comes to it.
-struct DiskLook(Weak<View>);
+/// A load from disk in progress. Dropping it finishes the load, even if its closure never ran.
+struct LoadGuard(Weak<View>);
 
-impl DiskLook {
-    fn take_in(&self, standing: Option<PlaceState>) {
-        if let (Some(view), Some(standing)) = (self.0.upgrade(), standing) {
-            view.observe(&standing);
+impl LoadGuard {
+    fn complete(&self, state: Option<KeyState>) {
+        if let (Some(view), Some(state)) = (self.0.upgrade(), state) {
+            view.observe(&state);
         }
     }
 }
 
-impl Drop for DiskLook {
+impl Drop for LoadGuard {
     fn drop(&mut self) {
         if let Some(view) = self.0.upgrade() {
-            view.context.disk.end(&view.reads_disk);
+            view.context.pending_loads.finish(&view.is_loading);
         }
     }
 }
@@ -236,7 +242,7 @@ impl Drop for DiskLook {
 impl std::fmt::Debug for View {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("View")
-            .field("place", &self.place)
+            .field("place", &self.key)
             .field("version", &self.version())
             .field("decided", &self.record.get().is_some())
             .field("online", &self.is_online())
@@ -255,11 +261,11 @@ mod tests {
     use crate::id::{GroupId, NodeId, ProposalId};
 
     fn view() -> Arc<View> {
-        let place = Place::new(GroupId::from_bytes([1; 32]), SlotKey::new());
-        View::new(place, None, None, Arc::default())
+        let key = WatchKey::new(GroupId::from_bytes([1; 32]), SlotKey::new());
+        View::new(key, None, None, Arc::default())
     }
 
-    fn standing(version: u64, record: Option<u64>) -> PlaceState {
+    fn key_state(version: u64, record: Option<u64>) -> KeyState {
         let proposal = Proposal {
             id: ProposalId::new([1; 16], NodeId::from_u64(1), [0; 16], &[7]),
             value: Arc::from([7]),
@@ -269,27 +275,27 @@ mod tests {
             let (proposal, version) = (proposal, Version::new(version));
             Arc::new(Record { proposal, version })
         });
-        PlaceState {
+        KeyState {
             version: Version::new(version),
             record,
         }
     }
 
     #[test]
-    fn a_record_wakes_those_who_wait_also_if_its_version_is_old() {
+    fn record_wakes_waiters_even_if_its_version_is_old() {
         let view = view();
-        let mut decided = pin!(view.decided());
-        view.observe(&standing(9, None));
+        let mut decided = pin!(view.wait_for_record());
+        view.observe(&key_state(9, None));
         assert!(decided.as_mut().now_or_never().is_none());
-        view.observe(&standing(4, Some(4)));
+        view.observe(&key_state(4, Some(4)));
         assert_eq!(decided.now_or_never(), view.record());
     }
 
     /// Returns whether `read` blocks while the first load from disk never completes.
     fn blocks(view: &View, read: impl FnOnce(&View)) -> bool {
-        view.reads_disk.store(true, Ordering::Release);
+        view.is_loading.store(true, Ordering::Release);
         read(view);
-        view.context.disk.has_timed_out()
+        view.context.pending_loads.has_timed_out()
     }
 
     #[test]
@@ -305,14 +311,14 @@ mod tests {
     #[test]
     fn accessors_for_async_callers_never_wait_for_the_disk() {
         assert!(!blocks(&view(), |view| _ = view.versions()));
-        assert!(!blocks(&view(), |view| _ = view.known_version()));
+        assert!(!blocks(&view(), |view| _ = view.cached_version()));
     }
 
     #[test]
-    fn a_version_never_goes_back() {
+    fn version_never_decreases() {
         let view = view();
-        view.observe(&standing(9, None));
-        view.observe(&standing(4, Some(4)));
+        view.observe(&key_state(9, None));
+        view.observe(&key_state(4, Some(4)));
         assert_eq!(view.version(), Version::new(9));
         assert_eq!(view.record().unwrap().version, Version::new(4));
     }

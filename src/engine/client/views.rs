@@ -1,4 +1,5 @@
-//! The places that this node's program has handles on.
+//! The reference-counted table of views for which this node has handles, and the subscription
+//! changes that the `Subscriber` has yet to send.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
@@ -9,85 +10,85 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 use super::own_writes::OwnWrites;
 use super::view::{View, ViewContext};
 use crate::engine::peer::Denied;
-use crate::engine::protocol::{News, PlaceState};
-use crate::engine::state_machine::{CellName, Place};
+use crate::engine::protocol::{KeyState, WatchUpdate};
+use crate::engine::state_machine::{CellName, WatchKey};
 use crate::id::Version;
 use crate::sync::lock;
 
-/// How long a handle lives before this node follows its place, unless somebody waits for news of
-/// it. Most claims are over by then, and cost the voters no more than a write.
-const FOLLOW_AFTER: Duration = Duration::from_millis(100);
+/// How long a handle must live before this node subscribes to its key, unless the key is awaited.
+/// Most claims finish sooner and cost the voters only a write.
+const SUBSCRIBE_DELAY: Duration = Duration::from_millis(100);
 
-/// The version of a single lease's view once a voter has shown that it cannot report changes of that
-/// lease. Releases before 0.1.2 accept the subscription, take the lease for an empty slot of version
-/// zero, and never send an update.
+/// The version of a single lease's view once a voter has shown that it cannot report changes of
+/// that lease. Releases before 0.1.2 accept the subscription, take the lease for an empty slot of
+/// version zero, and never send an update.
 pub(crate) const LEASE_UNWATCHABLE: Version = Version::new(u64::MAX);
 
 pub(super) struct Views {
-    known: Mutex<ViewTable>,
-    /// Its `follower` is woken also before [`ViewTable::looks_at`].
+    table: Mutex<ViewTable>,
+    /// Its `wake_subscriber` can wake the subscriber before `ViewTable::wake_at`.
     context: Arc<ViewContext>,
 }
 
 #[derive(Default)]
 struct ViewTable {
-    views: BTreeMap<Place, HeldView>,
-    /// Places that are not followed yet, and since when there are handles on them.
-    added: BTreeMap<Place, Instant>,
-    /// Places that are still followed, without a handle.
-    removed: BTreeSet<Place>,
-    /// When the follower looks for changes by itself. `None`: it waits to be woken.
-    looks_at: Option<Instant>,
+    views: BTreeMap<WatchKey, ViewEntry>,
+    /// Keys that are not subscribed yet, with the time at which their first handle was opened.
+    added: BTreeMap<WatchKey, Instant>,
+    /// Keys that are still subscribed but have no handle.
+    removed: BTreeSet<WatchKey>,
+    /// When the subscriber next checks for changes on its own. `None` if it waits to be woken.
+    wake_at: Option<Instant>,
     own_writes: OwnWrites,
 }
 
 impl ViewTable {
-    /// When the follower shall follow a place that has had handles since then. `None`: not until it
-    /// is wanted.
-    fn follow_at(&self, place: &Place, since: Instant) -> Option<Instant> {
-        let held = self.views.get(place);
-        if held.is_some_and(|held| held.view.is_wanted()) {
-            Some(since)
-        } else if held.is_some_and(|held| held.view.is_followed_on_demand()) {
+    /// Returns when to subscribe to a key whose first handle was opened at `opened_at`, or `None`
+    /// if not until it is awaited.
+    fn subscribe_at(&self, key: &WatchKey, opened_at: Instant) -> Option<Instant> {
+        let entry = self.views.get(key);
+        if entry.is_some_and(|entry| entry.view.is_awaited()) {
+            Some(opened_at)
+        } else if entry.is_some_and(|entry| entry.view.is_subscribed_on_demand()) {
             None
         } else {
-            Some(since + FOLLOW_AFTER)
+            Some(opened_at + SUBSCRIBE_DELAY)
         }
     }
 
-    /// When there is a change for the follower.
+    /// Returns when the next subscription change is due.
     fn changes_at(&self) -> Option<Instant> {
         if !self.removed.is_empty() {
             return Some(Instant::now());
         }
         let added = self.added.iter();
         added
-            .filter_map(|(place, at)| self.follow_at(place, *at))
+            .filter_map(|(key, at)| self.subscribe_at(key, *at))
             .min()
     }
 }
 
-struct HeldView {
+struct ViewEntry {
     view: Arc<View>,
-    interests: usize,
+    ref_count: usize,
 }
 
-/// While it is held, this node follows the place.
-pub(crate) struct Interest {
+/// Keeps a view alive and its key subscribed until it is dropped.
+pub(crate) struct ViewGuard {
     views: Weak<Views>,
     view: Arc<View>,
 }
 
-impl Interest {
+impl ViewGuard {
     pub(crate) fn view(&self) -> &Arc<View> {
         &self.view
     }
 }
 
-impl Drop for Interest {
+impl Drop for ViewGuard {
     fn drop(&mut self) {
         if let Some(views) = self.views.upgrade() {
-            views.leave(&self.view.place);
+            views.release(&self.view.key);
         }
     }
 }
@@ -95,168 +96,174 @@ impl Drop for Interest {
 impl Views {
     pub(super) fn new(context: ViewContext) -> Arc<Self> {
         Arc::new(Self {
-            known: Mutex::default(),
+            table: Mutex::default(),
             context: Arc::new(context),
         })
     }
 
-    /// No code that can panic runs under this lock, and every change under it is whole.
-    fn known(&self) -> MutexGuard<'_, ViewTable> {
-        lock(&self.known)
+    /// Locks the table. No code that can panic runs under this lock, and every change leaves the
+    /// table consistent.
+    fn table(&self) -> MutexGuard<'_, ViewTable> {
+        lock(&self.table)
     }
 
-    /// `denied`: why nothing is ever heard of the place.
+    /// Returns a guard for the view of `key`, creating the view if necessary. `denied` is set if
+    /// this node's ticket does not permit watching it.
     pub(super) fn open(
         self: &Arc<Self>,
-        place: Place,
+        key: WatchKey,
         name: Option<CellName>,
         denied: Option<Denied>,
-    ) -> Interest {
-        let mut known = self.known();
+    ) -> ViewGuard {
+        let mut table = self.table();
         let ViewTable {
             views,
             added,
             own_writes,
             ..
-        } = &mut *known;
-        let held = views.entry(place.clone()).or_insert_with(|| {
-            added.insert(place.clone(), Instant::now());
-            let view = View::new(place, name, denied, self.context.clone());
-            if let Some(written) = own_writes.get(&view.place) {
+        } = &mut *table;
+        let entry = views.entry(key.clone()).or_insert_with(|| {
+            added.insert(key.clone(), Instant::now());
+            let view = View::new(key, name, denied, self.context.clone());
+            if let Some(written) = own_writes.get(&view.key) {
                 view.observe(written);
             }
-            HeldView { view, interests: 0 }
+            ViewEntry { view, ref_count: 0 }
         });
-        held.interests += 1;
-        let view = held.view.clone();
-        // Else the follower looks soon enough.
-        let must_wake = known.looks_at.is_none();
-        drop(known);
+        entry.ref_count += 1;
+        let view = entry.view.clone();
+        // Otherwise the subscriber wakes up soon enough on its own.
+        let must_wake = table.wake_at.is_none();
+        drop(table);
         if must_wake {
-            self.context.follower.notify_one();
+            self.context.wake_subscriber.notify_one();
         }
-        Interest {
+        ViewGuard {
             views: Arc::downgrade(self),
             view,
         }
     }
 
     /// Makes the result of a write visible through every handle, including those opened later.
-    pub(super) fn remember_write(&self, place: Place, state: PlaceState) {
-        let mut known = self.known();
-        let view = known.views.get(&place).map(|held| held.view.clone());
-        known.own_writes.insert(place, state.clone());
-        drop(known);
+    pub(super) fn remember_write(&self, key: WatchKey, state: KeyState) {
+        let mut table = self.table();
+        let view = table.views.get(&key).map(|entry| entry.view.clone());
+        table.own_writes.insert(key, state.clone());
+        drop(table);
         view.inspect(|view| view.observe(&state));
     }
 
-    fn leave(&self, place: &Place) {
-        let mut known = self.known();
-        if let Some(held) = known.views.get_mut(place) {
-            held.interests -= 1;
-            if held.interests > 0 {
+    fn release(&self, key: &WatchKey) {
+        let mut table = self.table();
+        if let Some(entry) = table.views.get_mut(key) {
+            entry.ref_count -= 1;
+            if entry.ref_count > 0 {
                 return;
             }
-            known.views.remove(place);
-            if known.added.remove(place).is_none() {
-                known.removed.insert(place.clone());
-                drop(known);
-                self.context.follower.notify_one();
+            table.views.remove(key);
+            if table.added.remove(key).is_none() {
+                table.removed.insert(key.clone());
+                drop(table);
+                self.context.wake_subscriber.notify_one();
             }
         }
     }
 
-    /// Resolves when there are places to follow or to leave, but not before `at`.
-    pub(super) async fn changed_after(&self, at: Instant) {
+    /// Waits until a subscription change is due, but at least until `at`.
+    pub(super) async fn wait_for_changes(&self, at: Instant) {
         if Instant::now() < at {
             sleep_until(at).await;
         }
         loop {
             let changes_at = {
-                let mut known = self.known();
-                known.looks_at = known.changes_at();
-                known.looks_at
+                let mut table = self.table();
+                table.wake_at = table.changes_at();
+                table.wake_at
             };
             match changes_at {
                 Some(due) if due <= Instant::now() => return,
-                // Earlier if somebody waits for news of a place.
-                Some(due) => drop(timeout_at(due, self.context.follower.notified()).await),
-                None => self.context.follower.notified().await,
+                // A key that becomes awaited ends the wait early.
+                Some(due) => drop(timeout_at(due, self.context.wake_subscriber.notified()).await),
+                None => self.context.wake_subscriber.notified().await,
             }
         }
     }
 
-    /// The places to follow, and those to leave.
-    pub(super) fn take_changes(&self) -> (Vec<Place>, Vec<Place>) {
-        let mut known = self.known();
-        let (now, added) = (Instant::now(), std::mem::take(&mut known.added));
-        let (due, young): (BTreeMap<_, _>, _) = added
-            .into_iter()
-            .partition(|(place, since)| known.follow_at(place, *since).is_some_and(|at| at <= now));
-        known.added = young;
-        let removed = std::mem::take(&mut known.removed);
+    /// Removes and returns the keys that are due to be subscribed, and those to unsubscribe.
+    pub(super) fn take_changes(&self) -> (Vec<WatchKey>, Vec<WatchKey>) {
+        let mut table = self.table();
+        let (now, added) = (Instant::now(), std::mem::take(&mut table.added));
+        let (due, not_due): (BTreeMap<_, _>, _) =
+            added.into_iter().partition(|(key, opened_at)| {
+                table
+                    .subscribe_at(key, *opened_at)
+                    .is_some_and(|at| at <= now)
+            });
+        table.added = not_due;
+        let removed = std::mem::take(&mut table.removed);
         (due.into_keys().collect(), removed.into_iter().collect())
     }
 
-    /// All places to follow, for a follower that begins anew.
-    pub(super) fn all(&self) -> Vec<Place> {
-        let mut known = self.known();
-        let mut unwanted = std::mem::take(&mut known.added);
-        unwanted.retain(|place, since| known.follow_at(place, *since).is_none());
-        known.added = unwanted;
-        known.removed.clear();
-        let places = known.views.keys();
-        places
-            .filter(|place| !known.added.contains_key(place))
+    /// Returns all keys to subscribe to at a new source, and clears the pending changes that this
+    /// covers.
+    pub(super) fn reset_subscriptions(&self) -> Vec<WatchKey> {
+        let mut table = self.table();
+        let mut on_demand = std::mem::take(&mut table.added);
+        on_demand.retain(|key, opened_at| table.subscribe_at(key, *opened_at).is_none());
+        table.added = on_demand;
+        table.removed.clear();
+        let keys = table.views.keys();
+        keys.filter(|key| !table.added.contains_key(key))
             .cloned()
             .collect()
     }
 
-    pub(super) fn get(&self, place: &Place) -> Option<Arc<View>> {
-        let known = self.known();
-        known.views.get(place).map(|held| held.view.clone())
+    pub(super) fn get(&self, key: &WatchKey) -> Option<Arc<View>> {
+        let table = self.table();
+        table.views.get(key).map(|entry| entry.view.clone())
     }
 
-    pub(super) fn for_each(&self, mut look: impl FnMut(&View)) {
-        // Handles may be opened and dropped while `look` runs.
+    pub(super) fn for_each(&self, mut visit: impl FnMut(&View)) {
+        // Copy the views first, because `visit` may open or drop handles.
         let views: Vec<_> = self
-            .known()
+            .table()
             .views
             .values()
-            .map(|held| held.view.clone())
+            .map(|entry| entry.view.clone())
             .collect();
-        views.iter().for_each(|view| look(view));
+        views.iter().for_each(|view| visit(view));
     }
 
-    /// The places that found no room at the voter, and some of which it has not spoken yet.
-    pub(super) fn offline(&self) -> Vec<Place> {
-        let known = self.known();
-        let views = known.views.iter();
-        // Those that are still to be followed are followed later, or never.
-        let offline = views.filter(|(place, held)| {
-            let view = &held.view;
-            !view.is_online() && view.denied.is_none() && !known.added.contains_key(place)
+    /// Returns the subscribed keys that are not online: those that the voter rejected, and those
+    /// that it has not confirmed yet.
+    pub(super) fn offline_keys(&self) -> Vec<WatchKey> {
+        let table = self.table();
+        let views = table.views.iter();
+        // Keys in `added` are subscribed through the normal path, if at all.
+        let offline = views.filter(|(key, entry)| {
+            let view = &entry.view;
+            !view.is_online() && view.denied.is_none() && !table.added.contains_key(key)
         });
-        offline.map(|(place, _)| place.clone()).collect()
+        offline.map(|(key, _)| key.clone()).collect()
     }
 
-    pub(super) fn all_offline(&self) {
+    pub(super) fn set_all_offline(&self) {
         self.for_each(|view| view.set_online(false));
     }
 
-    pub(super) fn take_in(&self, news: &News) {
-        for news_of in news.places.iter() {
-            let Some(view) = self.get(&news_of.place) else {
+    pub(super) fn apply_update(&self, update: &WatchUpdate) {
+        for key_update in update.keys.iter() {
+            let Some(view) = self.get(&key_update.key) else {
                 continue;
             };
-            view.observe(&news_of.standing);
-            if news_of.standing.version == Version::ZERO && view.place.lease_name().is_some() {
-                view.observe(&PlaceState {
+            view.observe(&key_update.state);
+            if key_update.state.version == Version::ZERO && view.key.lease_name().is_some() {
+                view.observe(&KeyState {
                     version: LEASE_UNWATCHABLE,
                     record: None,
                 });
             }
-            if news_of.is_current && news.is_connected {
+            if key_update.is_current && update.is_connected {
                 view.set_online(true);
             }
         }
@@ -268,42 +275,42 @@ mod tests {
     use super::*;
     use crate::id::GroupId;
 
-    fn place(n: u8) -> Place {
-        Place::of_group(GroupId::from_bytes([n; 32]))
+    fn key(n: u8) -> WatchKey {
+        WatchKey::for_group(GroupId::from_bytes([n; 32]))
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_place_is_followed_once_it_is_wanted_or_old_enough() {
+    async fn key_is_subscribed_once_awaited_or_old_enough() {
         let views = Views::new(ViewContext::default());
-        let begun = Instant::now();
-        drop(views.open(place(1), None, None));
-        let _old = views.open(place(2), None, None);
-        let wanted = views.open(place(3), None, None);
-        wanted.view().want();
+        let started_at = Instant::now();
+        drop(views.open(key(1), None, None));
+        let _old = views.open(key(2), None, None);
+        let awaited = views.open(key(3), None, None);
+        awaited.view().mark_awaited();
 
-        views.changed_after(begun).await;
-        assert_eq!(views.take_changes(), (vec![place(3)], vec![]));
-        assert!(begun.elapsed() < FOLLOW_AFTER);
+        views.wait_for_changes(started_at).await;
+        assert_eq!(views.take_changes(), (vec![key(3)], vec![]));
+        assert!(started_at.elapsed() < SUBSCRIBE_DELAY);
 
-        views.changed_after(begun).await;
-        assert_eq!(views.take_changes(), (vec![place(2)], vec![]));
-        assert!(begun.elapsed() >= FOLLOW_AFTER);
+        views.wait_for_changes(started_at).await;
+        assert_eq!(views.take_changes(), (vec![key(2)], vec![]));
+        assert!(started_at.elapsed() >= SUBSCRIBE_DELAY);
 
-        drop(wanted);
-        views.changed_after(begun).await;
-        assert_eq!(views.take_changes(), (vec![], vec![place(3)]));
+        drop(awaited);
+        views.wait_for_changes(started_at).await;
+        assert_eq!(views.take_changes(), (vec![], vec![key(3)]));
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_place_that_is_wanted_later_wakes_the_follower() {
+    async fn key_awaited_later_wakes_the_subscriber() {
         let views = Views::new(ViewContext::default());
-        let begun = Instant::now();
-        let held = views.open(place(1), None, None);
-        let want = async {
-            tokio::time::sleep(FOLLOW_AFTER / 2).await;
-            held.view().want();
+        let started_at = Instant::now();
+        let guard = views.open(key(1), None, None);
+        let await_later = async {
+            tokio::time::sleep(SUBSCRIBE_DELAY / 2).await;
+            guard.view().mark_awaited();
         };
-        tokio::join!(views.changed_after(begun), want);
-        assert!(begun.elapsed() < FOLLOW_AFTER);
+        tokio::join!(views.wait_for_changes(started_at), await_later);
+        assert!(started_at.elapsed() < SUBSCRIBE_DELAY);
     }
 }

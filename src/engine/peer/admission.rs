@@ -1,4 +1,8 @@
-//! Admission over a connection, both sides.
+//! Runs the admission handshake (see `hello`) on a connection, as dialer or acceptor.
+//!
+//! A connection becomes a link only after mutual authentication and after the peer has passed the
+//! checks for a rolled-back disk, a duplicate process and a different cluster. Handshakes are
+//! bounded in number and duration, so unauthenticated peers cannot exhaust this node.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -6,129 +10,134 @@ use std::time::Duration;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
-use super::auth::proof::{AdmissionKeys, Binding};
+use super::auth::proof::{AdmissionKeys, ChannelBinding};
 use super::auth::scope::TicketScope;
 use super::auth::ticket::Ticket;
-use super::contacts::{Contact, Trouble};
+use super::contacts::{Contact, LinkError};
 use super::identity::Member;
-use super::limits::{REQUESTS_OF_OBSERVER_MAX, REQUESTS_OF_PROGRAMS_MAX, budget};
+use super::limits::{OBSERVER_CLIENT_REQUESTS_MAX, VOTER_CLIENT_REQUESTS_MAX, budget};
 use super::link::handshake::{
-    About, HELLO_BYTES_MAX, Hello, Welcome, answer_from_bytes, answer_to_bytes,
+    HELLO_BYTES_MAX, Hello, PeerInfo, Welcome, decode_response, encode_response,
 };
 use super::link::registry::Links;
-use super::link::stream::SyncedRecords;
+use super::link::stream::SyncTracker;
 use super::link::{Link, Peer, code};
 use super::refusal::Refusal;
 use super::{VoterStore, serve};
 use crate::engine::transport::{Connection, NO_ADDRESS, PeerKey, TransportError};
 use crate::id::{NetworkId, NodeId};
 
-/// How long admission may take, from the first byte to the last.
-const ADMISSION: Duration = Duration::from_millis(3_000);
+/// Time limit for the whole handshake.
+const ADMISSION_TIMEOUT: Duration = Duration::from_millis(3_000);
 
-/// How long a refused peer is given to read why.
-const FAREWELL: Duration = Duration::from_millis(500);
+/// How long a refused connection stays open so that the peer can read the reason.
+const REFUSAL_LINGER_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// How long a linked process may take to show that it lives. A restarted voter waits this long.
+/// How long an existing link may take to answer a ping when another process presents the same voter
+/// ID. This delays the admission of a restarted voter.
 const DUPLICATE_PING_TIMEOUT: Duration = Duration::from_millis(700);
 
 /// Accepts connections until the transport closes.
-pub(super) async fn accept_all(links: Arc<Links>) {
+pub(super) async fn run_acceptor(links: Arc<Links>) {
     while let Some(connection) = links.config.transport.accept().await {
-        // TLS has proved the key: strangers cannot use up the places of voters.
+        // TLS has already authenticated the key. Voters have their own pool of slots, which
+        // unauthenticated peers cannot exhaust.
         let is_voter = links.contacts.is_voter_key(connection.remote_key());
-        let place = links.places[usize::from(is_voter)].take();
-        let accepting = links.clone();
+        let slot = links.admission_slots[usize::from(is_voter)].acquire();
+        let task_links = links.clone();
         links.spawn(async move {
             let admission = async {
-                let refused = match timeout(ADMISSION, accept(&accepting, &connection)).await {
-                    Ok(Ok(())) => return true,
-                    Ok(Err(error)) => error.to_string(),
-                    Err(_) => "admission took too long".into(),
-                };
+                let reason =
+                    match timeout(ADMISSION_TIMEOUT, accept(&task_links, &connection)).await {
+                        Ok(Ok(())) => return true,
+                        Ok(Err(error)) => error.to_string(),
+                        Err(_) => "admission took too long".into(),
+                    };
                 let (key, addr) = (connection.remote_key(), connection.remote_addr());
-                tracing::debug!(?key, ?addr, %refused, "not admitted");
-                // What was sent must arrive before the connection goes.
-                let _ = timeout(FAREWELL, connection.closed()).await;
+                tracing::debug!(?key, ?addr, %reason, "not admitted");
+                // Closing immediately could discard the refusal before the peer has read it.
+                let _ = timeout(REFUSAL_LINGER_TIMEOUT, connection.closed()).await;
                 false
             };
-            if place.hold(admission).await != Some(true) {
+            if slot.run_until_evicted(admission).await != Some(true) {
                 connection.close(code::REFUSED, "not admitted");
             }
         });
     }
 }
 
-/// The acceptor's side.
-async fn accept(links: &Arc<Links>, connection: &Arc<dyn Connection>) -> Result<(), Trouble> {
-    let binding = Binding {
-        exported: connection.binding()?,
+/// Runs the acceptor's side of the handshake.
+async fn accept(links: &Arc<Links>, connection: &Arc<dyn Connection>) -> Result<(), LinkError> {
+    let binding = ChannelBinding {
+        exported: connection.channel_binding()?,
         dialer: connection.remote_key().0,
         acceptor: links.config.transport.local_key().0,
     };
     let mut incoming = connection.incoming().await?;
     let (hello, _) = incoming.read(HELLO_BYTES_MAX, None).await?;
-    let answer = welcome(links, connection, &hello, &binding).await;
-    if let Err(refusal) = &answer {
-        count(links, refusal);
+    let response = handle_hello(links, connection, &hello, &binding).await;
+    if let Err(refusal) = &response {
+        record_refusal(links, refusal);
     }
-    incoming.reply(answer_to_bytes(&answer)).await?;
-    Ok(answer.map(drop)?)
+    incoming.reply(encode_response(&response)).await?;
+    Ok(response.map(drop)?)
 }
 
-/// What the dialer says, and the keys that it has proved to hold.
-fn admitted(
+/// Verifies the hello against each accepted secret. Returns it with the keys that matched.
+fn authenticate(
     links: &Links,
     hello: &[u8],
-    binding: &Binding,
+    binding: &ChannelBinding,
 ) -> Result<(Hello, AdmissionKeys), Refusal> {
     for keys in &links.keys {
-        match Hello::admit(hello, keys, binding) {
+        match Hello::authenticate(hello, keys, binding) {
             Err(Refusal::WrongSecret) => {}
-            admitted => return admitted,
+            result => return result,
         }
     }
     Err(Refusal::WrongSecret)
 }
 
-async fn welcome(
+/// Authenticates and validates the dialer, registers the link, and builds the response.
+async fn handle_hello(
     links: &Arc<Links>,
     connection: &Arc<dyn Connection>,
     hello: &[u8],
-    binding: &Binding,
+    binding: &ChannelBinding,
 ) -> Result<Welcome, Refusal> {
-    let (hello, keys) = admitted(links, hello, binding)?;
-    // Nobody links an observer.
+    let (hello, keys) = authenticate(links, hello, binding)?;
+    // Only voters accept connections.
     if !links.is_voter() {
         return Err(Refusal::NotAVoter);
     }
-    if let Some(voter) = &hello.about.voter
+    // Knowing the secret is not enough to be a voter: the TLS key must match the claimed name.
+    if let Some(voter) = &hello.info.voter
         && !links
-            .keys_of(&voter.name)
+            .voter_keys(&voter.name)
             .contains(&connection.remote_key())
     {
         return Err(Refusal::NotAVoter);
     }
-    let scope = hello.scope()?.filter(|_| hello.about.voter.is_none());
+    let scope = hello.scope()?.filter(|_| hello.info.voter.is_none());
     if let Some(scope) = &scope {
         check_ticket(links, scope)?;
     }
-    if hello.about.voter.is_none()
+    if hello.info.voter.is_none()
         && let Some(refusal) = links.split_brain.refuses_observers(&links.outages)
     {
         return Err(refusal);
     }
-    let about = links.about();
-    let (kind, told) = (hello.kind, about.network);
-    let mut peer = judge(links, hello.about, connection.remote_key()).await?;
+    let local_info = links.local_info();
+    let (kind, advertised_network) = (hello.kind, local_info.network);
+    let mut peer = validate_peer(links, hello.info, connection.remote_key()).await?;
     peer.scope = scope;
-    let welcome = Welcome::new(&keys, kind, binding, about).ok_or(Refusal::NotReady)?;
+    let welcome = Welcome::new(&keys, kind, binding, local_info).ok_or(Refusal::NotReady)?;
     let dialer = peer.id;
-    link_up(links, peer, connection, dialer, told)?;
+    establish_link(links, peer, connection, dialer, advertised_network)?;
     Ok(welcome)
 }
 
-/// Whether this voter accepts a ticket with this scope now.
+/// Checks that the ticket has neither expired nor been revoked.
 fn check_ticket(links: &Links, scope: &TicketScope) -> Result<(), Refusal> {
     if scope.time_left(links.config.clock.now_ms()) == Some(Duration::ZERO) {
         return Err(Refusal::Expired);
@@ -142,122 +151,133 @@ fn check_ticket(links: &Links, scope: &TicketScope) -> Result<(), Refusal> {
     }
 }
 
-/// Whether this voter accepts a ticket that a client shows without a link.
-pub(crate) fn check_shown_ticket(links: &Links, ticket: &Ticket) -> Result<(), Refusal> {
+/// Authenticates a ticket that a client presents without establishing a link.
+pub(crate) fn check_presented_ticket(links: &Links, ticket: &Ticket) -> Result<(), Refusal> {
     let handler = links.handler().ok_or(Refusal::NotReady)?;
     let scope = ticket.scope();
     let encoded = scope.encode();
     let mut keys = links.keys.iter();
-    if !keys.any(|keys| keys.has_made(&encoded, &ticket.key)) {
+    if !keys.any(|keys| keys.verify_ticket_key(&encoded, &ticket.key)) {
         return Err(Refusal::WrongSecret);
     }
     check_ticket(links, scope)?;
-    handler.ticket_used(scope);
+    handler.on_ticket_used(scope);
     Ok(())
 }
 
-/// The dialer's side.
-pub(super) async fn dial(links: &Arc<Links>, at: &Contact) -> Result<(), Trouble> {
-    let silent = || Trouble::Silent {
-        addr: at.addr.clone(),
+/// Dials each address of `contact` in turn until one completes the handshake.
+pub(super) async fn dial(links: &Arc<Links>, contact: &Contact) -> Result<(), LinkError> {
+    let unresponsive = || LinkError::Unresponsive {
+        addr: contact.addr.clone(),
     };
-    let (mut addresses, unresolved) = links.contacts.resolver.resolve(&at.addr).await;
-    // A voter's name may resolve only inside its own network.
+    let (mut addresses, resolve_error) = links.contacts.resolver.resolve(&contact.addr).await;
+    // A voter's host name may resolve only inside its private network. The relay can still reach it
+    // by key.
     if addresses.is_empty() && links.config.transport.has_relay() {
         addresses.push(NO_ADDRESS);
     }
-    let mut last = silent();
+    let mut last_error = unresponsive();
     for address in addresses {
-        let connection = match links.config.transport.dial(at.key, address).await {
+        let connection = match links.config.transport.dial(contact.key, address).await {
             Ok(connection) => connection,
             Err(error) => {
-                last = match error {
-                    TransportError::TimedOut => silent(),
-                    TransportError::Handshake { .. } => Trouble::OtherKey {
-                        addr: at.addr.clone(),
+                last_error = match error {
+                    TransportError::TimedOut => unresponsive(),
+                    TransportError::Handshake { .. } => LinkError::KeyMismatch {
+                        addr: contact.addr.clone(),
                     },
                     error => error.into(),
                 };
                 continue;
             }
         };
-        last = match timeout(ADMISSION, ask(links, &connection)).await {
+        last_error = match timeout(ADMISSION_TIMEOUT, send_hello(links, &connection)).await {
             Ok(Ok(())) => return Ok(()),
-            Ok(Err(trouble)) => trouble,
-            Err(_) => silent(),
+            Ok(Err(error)) => error,
+            Err(_) => unresponsive(),
         };
-        // The other side may have taken this link for a good one: it learns why it is not.
-        let code = match last {
-            Trouble::Refused(Refusal::NotReady) => code::JOINED,
+        // The acceptor may already have registered the link, so tell it why the link is closing.
+        let code = match last_error {
+            LinkError::Refused(Refusal::NotReady) => code::JOINED,
             _ => code::REFUSED,
         };
-        connection.close(code, &last.to_string());
+        connection.close(code, &last_error.to_string());
     }
-    Err(match (unresolved, last) {
-        (Some(reason), Trouble::Silent { addr }) => Trouble::Resolve { addr, reason },
-        (_, last) => last,
+    Err(match (resolve_error, last_error) {
+        (Some(reason), LinkError::Unresponsive { addr }) => LinkError::Resolve { addr, reason },
+        (_, last_error) => last_error,
     })
 }
 
-async fn ask(links: &Arc<Links>, connection: &Arc<dyn Connection>) -> Result<(), Trouble> {
-    let binding = Binding {
-        exported: connection.binding()?,
+/// Runs the dialer's side of the handshake.
+async fn send_hello(links: &Arc<Links>, connection: &Arc<dyn Connection>) -> Result<(), LinkError> {
+    let binding = ChannelBinding {
+        exported: connection.channel_binding()?,
         dialer: links.config.transport.local_key().0,
         acceptor: connection.remote_key().0,
     };
-    let about = links.about();
-    let told = about.network;
+    let local_info = links.local_info();
+    let advertised_network = local_info.network;
     let keys = links.keys.first().ok_or(Refusal::NotAVoter)?;
-    let hello = Hello::new(keys, &binding, about).ok_or(Refusal::NotAVoter)?;
-    let answer = connection
+    let hello = Hello::new(keys, &binding, local_info).ok_or(Refusal::NotAVoter)?;
+    let response = connection
         .request(hello.to_bytes(), HELLO_BYTES_MAX)
         .await?;
-    let answer = answer_from_bytes(&answer);
-    let answer = answer.map_err(|error| Refusal::Malformed(error.to_string()))?;
-    if let Err(Refusal::Restored { had, .. }) = answer {
-        // Only this voter knows what it has: another link may have overtaken its hello.
+    let response = decode_response(&response);
+    let response = response.map_err(|error| Refusal::Malformed(error.to_string()))?;
+    if let Err(Refusal::RolledBack { expected: had, .. }) = response {
+        // This may be a false alarm: a frame on another link can overtake the hello and report a
+        // higher record number. Only the local log can confirm a rollback.
         if links.store().is_some_and(|store| store.synced() >= had) {
             return Err(Refusal::NotReady.into());
         }
-        links.split_brain.has_old_disk.cancel();
+        links.split_brain.rollback_detected.cancel();
     }
-    let welcome = answer?;
+    let welcome = response?;
     welcome.check(keys, hello.kind, &binding)?;
-    let voter = welcome.about.voter.as_ref();
+    let voter = welcome.info.voter.as_ref();
     let synced = voter.map_or(0, |voter| voter.synced);
-    let peer = judge(links, welcome.about, connection.remote_key()).await?;
-    let (id, store) = (peer.id, store_for(links, &peer, told));
-    link_up(links, peer, connection, links.me(), told)?;
-    // Only the dialer notes this at once, since the peer has admitted it already. The other side
-    // learns it from the first frame. A disk that was put back from a copy is refused, and must not
-    // note anything: each note is a record, so the disk would seem to be newer after a while.
+    let peer = validate_peer(links, welcome.info, connection.remote_key()).await?;
+    let (id, store) = (peer.id, store_for(links, &peer, advertised_network));
+    establish_link(
+        links,
+        peer,
+        connection,
+        links.local_id(),
+        advertised_network,
+    )?;
+    // Only the dialer records the peer's number during the handshake, because the peer has already
+    // admitted it. The acceptor learns the number from the first frame. A rolled-back voter must
+    // record nothing: each update appends a log record, which would eventually make its disk look
+    // current.
     if let Some(store) = store {
-        store.note_peer(id, synced);
+        store.record_peer_synced(id, synced);
     }
     Ok(())
 }
 
-/// Whether this node and the one that says this may be linked.
-async fn judge(links: &Arc<Links>, about: About, key: PeerKey) -> Result<Peer, Refusal> {
-    let start = about.start;
+/// Rejects a voter whose disk was rolled back or whose ID is in use by another live process.
+async fn validate_peer(links: &Arc<Links>, info: PeerInfo, key: PeerKey) -> Result<Peer, Refusal> {
+    let incarnation = info.incarnation;
     let mut peer = Peer {
         id: NodeId::of_key(&key.0),
-        start,
-        network: about.network,
-        level: about.level,
+        incarnation,
+        network: info.network,
+        level: info.level,
         voter: None,
         scope: None,
     };
-    if let Some(voter) = about.voter {
-        let had = links.store().map_or(0, |store| store.peer_synced(voter.id));
-        // The same process may have told a newer number on the link that this one replaces. A
-        // machine that was put back with its memory loses that link first.
-        let is_linked = |link: Arc<Link>| link.peer.start == start;
-        if voter.synced < had && !links.link(voter.id).is_some_and(is_linked) {
-            let has = voter.synced;
-            return Err(Refusal::Restored { has, had });
+    if let Some(voter) = info.voter {
+        let expected = links.store().map_or(0, |store| store.peer_synced(voter.id));
+        // The same process may have reported a higher number on the link that this one replaces,
+        // which is no rollback. A VM restored from a memory snapshot also keeps its incarnation,
+        // but loses that link first.
+        let is_same_process = |link: Arc<Link>| link.peer.incarnation == incarnation;
+        if voter.synced < expected && !links.link(voter.id).is_some_and(is_same_process) {
+            let actual = voter.synced;
+            return Err(Refusal::RolledBack { actual, expected });
         }
-        if voter.id == links.me() || lives_elsewhere(links, voter.id, start).await {
+        if voter.id == links.local_id() || has_live_duplicate(links, voter.id, incarnation).await {
             return Err(Refusal::Duplicate);
         }
         peer.id = voter.id;
@@ -271,86 +291,99 @@ async fn judge(links: &Arc<Links>, about: About, key: PeerKey) -> Result<Peer, R
     Ok(peer)
 }
 
-/// Whether another process with this voter id is linked and answers. If it does not, it has died,
-/// and its link gives way.
-async fn lives_elsewhere(links: &Links, voter: NodeId, start: u64) -> bool {
-    let Some(old) = links.link(voter).filter(|old| old.peer.start != start) else {
+/// Returns whether a different process with this voter ID is linked and answers a ping. One that
+/// does not answer is presumed dead, and its link is replaced.
+async fn has_live_duplicate(links: &Links, voter: NodeId, incarnation: u64) -> bool {
+    let Some(old) = links
+        .link(voter)
+        .filter(|old| old.peer.incarnation != incarnation)
+    else {
         return false;
     };
     timeout(DUPLICATE_PING_TIMEOUT, old.ping()).await == Ok(true)
 }
 
-/// The store that remembers how many records this peer has synced. `None` for an observer, which
-/// has no log and could send any number. Also `None` while this voter waits for its first start:
-/// then it cannot judge others.
-fn store_for(links: &Links, peer: &Peer, told: Option<NetworkId>) -> Option<Arc<dyn VoterStore>> {
-    links.store().filter(|_| peer.is_voter() && told.is_some())
+/// Returns the store that tracks this peer's synced record number. `None` if the peer is an
+/// observer, which has no log and could send any number, or if this voter has not bootstrapped and
+/// therefore cannot validate others.
+fn store_for(
+    links: &Links,
+    peer: &Peer,
+    advertised_network: Option<NetworkId>,
+) -> Option<Arc<dyn VoterStore>> {
+    links
+        .store()
+        .filter(|_| peer.is_voter() && advertised_network.is_some())
 }
 
-/// Makes the connection the link to its peer, and serves what the peer asks on it.
-fn link_up(
+/// Registers the connection as the link to its peer and spawns the tasks that serve it.
+fn establish_link(
     links: &Arc<Links>,
     peer: Peer,
     connection: &Arc<dyn Connection>,
     dialer: NodeId,
-    told: Option<NetworkId>,
+    advertised_network: Option<NetworkId>,
 ) -> Result<(), Refusal> {
-    let store = store_for(links, &peer, told);
+    let store = store_for(links, &peer, advertised_network);
     let link = Arc::new(Link {
-        synced: Arc::new(SyncedRecords::new(store, peer.id)),
-        budget: budget(peer.is_voter(), &links.of_observers),
+        synced: Arc::new(SyncTracker::new(store, peer.id)),
+        budget: budget(peer.is_voter(), &links.observer_pool),
         peer: Arc::new(peer),
         connection: connection.clone(),
         dialer,
-        told,
-        requests: Semaphore::new(if links.is_voter() {
-            REQUESTS_OF_PROGRAMS_MAX
+        advertised_network,
+        client_permits: Semaphore::new(if links.is_voter() {
+            VOTER_CLIENT_REQUESTS_MAX
         } else {
-            REQUESTS_OF_OBSERVER_MAX
+            OBSERVER_CLIENT_REQUESTS_MAX
         }),
     });
     if let Err(refusal) = links.add(&link) {
-        // This voter may not reach the other one, and must know it soon: see `one_network.rs`.
-        if let (Refusal::OtherNetwork { .. }, Some(name)) = (&refusal, link.peer.name())
+        // Record the mismatch on the accepting side too. This voter may be unable to dial the peer,
+        // yet must detect a split brain promptly.
+        if let (Refusal::NetworkMismatch { .. }, Some(name)) = (&refusal, link.peer.name())
             && links.peer_named(name).is_none()
         {
-            links.outages.note(name, refusal.clone().into());
+            links.outages.record(name, refusal.clone().into());
         }
         return Err(refusal);
     }
     if links.is_voter() && link.peer.is_voter() {
-        links.spawn(serve::tell_synced(link.clone()));
+        links.spawn(serve::run_sync_reports(link.clone()));
     }
     if let Some(scope) = &link.peer.scope {
-        links.spawn(serve::end_with_ticket(
+        links.spawn(serve::close_on_ticket_expiry(
             links.clone(),
             link.clone(),
             scope.clone(),
         ));
         if let Some(handler) = links.handler() {
-            // It may have been revoked after it was checked, and before the link was known.
+            // Check again: a revocation between the first check and the registration would have
+            // missed this link.
             if handler.is_revoked(scope.ticket_name()) {
                 link.connection
                     .close(code::REFUSED, "the ticket was revoked");
             }
-            handler.ticket_used(scope);
+            handler.on_ticket_used(scope);
         }
     }
     links.spawn(serve::run(links.clone(), link));
     Ok(())
 }
 
-fn count(links: &Links, refusal: &Refusal) {
-    let counts = &links.config.counts;
-    let counted = match refusal {
-        Refusal::WrongSecret | Refusal::Expired | Refusal::Revoked { .. } => &counts.refused_secret,
+fn record_refusal(links: &Links, refusal: &Refusal) {
+    let metrics = &links.config.metrics;
+    let counter = match refusal {
+        Refusal::WrongSecret | Refusal::Expired | Refusal::Revoked { .. } => {
+            &metrics.refused_secret
+        }
         Refusal::UnknownVersion { .. }
         | Refusal::Malformed(_)
         | Refusal::NotAVoter
-        | Refusal::OtherNetwork { .. } => &counts.refused_incompatible,
-        Refusal::Restored { .. } | Refusal::Duplicate => &counts.refused_old_disk,
-        Refusal::Crowded { .. } => &counts.refused_observer_links,
-        Refusal::NotReady => &counts.refused_not_ready,
+        | Refusal::NetworkMismatch { .. } => &metrics.refused_incompatible,
+        Refusal::RolledBack { .. } | Refusal::Duplicate => &metrics.refused_old_disk,
+        Refusal::TooManyObservers { .. } => &metrics.refused_observer_links,
+        Refusal::NotReady => &metrics.refused_not_ready,
     };
-    counted.one();
+    counter.increment();
 }

@@ -1,49 +1,55 @@
-//! Which voters do not reach each other.
+//! Collects each voter's view of its connectivity, to diagnose partial partitions.
 
 use std::time::Duration;
 
 use futures::future::join_all;
 use tokio::time::timeout;
 
-use super::bootstrap::ask;
-use super::bootstrap::messages::{FirstStartAnswer, Question, unreached};
+use super::bootstrap::messages::{BootstrapRequest, BootstrapResponse, unreachable_voters};
+use super::bootstrap::send_request;
 use super::link::registry::Links;
 
-/// One voter does not reach another one.
+/// A report that one voter cannot reach another.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct BrokenLink {
-    /// The name of the voter that says so.
+    /// The name of the reporting voter.
     pub from: String,
-    /// The name of the voter that it does not reach.
+    /// The name of the unreachable voter.
     pub to: String,
-    /// Why, in words.
+    /// A human-readable reason.
     pub reason: String,
 }
 
-/// The first level whose voters know the question.
-const LEVEL: u32 = 2;
+/// The feature level from which voters understand `BootstrapRequest::Unreachable`.
+const REQUIRED_LEVEL: u32 = 2;
 
 /// A killed voter stays linked for a while, and must not delay the report.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// What the linked voters say, and this node, if it votes.
+/// Collects the broken links reported by every linked voter, and by this node if it is a voter.
 pub(crate) async fn broken_links(links: &Links) -> Vec<BrokenLink> {
-    let own = links.own_member().map(|own| (own.name, unreached(links)));
+    let local = links
+        .local_member()
+        .map(|local| (local.name, unreachable_voters(links)));
     let peers = links.peers().into_iter();
-    let asked = peers.filter(|peer| peer.level >= LEVEL).filter_map(|peer| {
-        let name = peer.name()?.to_owned();
-        let answer = ask(links, peer.id, Question::Unreached);
-        Some(async move {
-            match timeout(RESPONSE_TIMEOUT, answer).await.ok()? {
-                Some(FirstStartAnswer::Unreached(unreached)) => Some((name, unreached.into_vec())),
-                _ => None,
-            }
-        })
-    });
-    let told = join_all(asked).await.into_iter().flatten().chain(own);
-    let broken = told.flat_map(|(from, unreached)| {
-        unreached.into_iter().map(move |(to, reason)| BrokenLink {
+    let requests = peers
+        .filter(|peer| peer.level >= REQUIRED_LEVEL)
+        .filter_map(|peer| {
+            let name = peer.name()?.to_owned();
+            let response = send_request(links, peer.id, BootstrapRequest::Unreachable);
+            Some(async move {
+                match timeout(RESPONSE_TIMEOUT, response).await.ok()? {
+                    Some(BootstrapResponse::Unreachable(unreachable)) => {
+                        Some((name, unreachable.into_vec()))
+                    }
+                    _ => None,
+                }
+            })
+        });
+    let reports = join_all(requests).await.into_iter().flatten().chain(local);
+    let broken = reports.flat_map(|(from, unreachable)| {
+        unreachable.into_iter().map(move |(to, reason)| BrokenLink {
             from: from.clone(),
             to,
             reason,

@@ -1,4 +1,7 @@
-//! Where the voters are, as far as this node knows, and why it does not reach them.
+//! The address book of voters, and the errors that dialing them can produce.
+//!
+//! It merges the configured voter list with the cluster's current membership, so a voter may have
+//! several candidate addresses and keys.
 
 use std::collections::BTreeMap;
 
@@ -10,18 +13,18 @@ use super::resolver::Resolver;
 use crate::codec::{Decode, Encode};
 use crate::engine::transport::{Closed, PeerKey, TransportError};
 
-/// Where a voter may be found.
+/// An address and key at which a voter may be reachable.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct Contact {
     pub(crate) name: String,
-    /// `host:port`. A host name is resolved at each try.
+    /// `host:port`. A host name is resolved on every attempt.
     pub(crate) addr: String,
-    /// By which a link to the voter is known to end there.
+    /// The TLS public key that authenticates the voter.
     pub(crate) key: PeerKey,
 }
 
 impl Contact {
-    fn of(member: &Member) -> Self {
+    fn from_member(member: &Member) -> Self {
         Self {
             name: member.name.clone(),
             addr: member.addr.clone(),
@@ -32,19 +35,20 @@ impl Contact {
 
 /// Why there is no link to a voter.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum Trouble {
+pub(crate) enum LinkError {
     #[error("{addr} does not resolve: {reason}")]
     Resolve { addr: String, reason: String },
     #[error("the DNS lookup of {addr} is still pending")]
     LookupPending { addr: String },
     #[error("no answer from {addr}: the node is down or busy, or this UDP port is closed")]
-    Silent { addr: String },
-    /// Voters' keys come from the secret and the names: another key is another secret.
+    Unresponsive { addr: String },
+    /// Voter keys are derived from the secret and the names, so a different key usually means a
+    /// different secret.
     #[error(
-        "the node at {addr} does not hold this voter's key; give all nodes the same secret and network \
-         name, or an observer a new ticket. Or another voter is there by mistake"
+        "the node at {addr} does not hold this voter's key; give all nodes the same secret and \
+         network name, or an observer a new ticket. Or another voter is there by mistake"
     )]
-    OtherKey { addr: String },
+    KeyMismatch { addr: String },
     #[error("refused: {0}")]
     Refused(#[from] Refusal),
     #[error(transparent)]
@@ -53,12 +57,12 @@ pub(crate) enum Trouble {
     Lost(#[from] Closed),
 }
 
-/// The voters by name, each with the places where it may be: first the newest that it told itself.
+/// Each voter's candidate contacts by name. The one from the current membership comes first.
 type ContactTable = BTreeMap<String, Vec<Contact>>;
 
-impl Trouble {
-    /// A refusal that stays until a person changes something.
-    pub(super) fn lasting_refusal(&self) -> Option<&Refusal> {
+impl LinkError {
+    /// Returns the refusal if only an operator can resolve it.
+    pub(super) fn permanent_refusal(&self) -> Option<&Refusal> {
         match self {
             Self::Refused(refusal) if !refusal.is_transient() => Some(refusal),
             _ => None,
@@ -67,78 +71,86 @@ impl Trouble {
 }
 
 pub(super) struct Contacts {
-    /// The list that this node was started with.
-    listed: Vec<Contact>,
-    /// As the network names them. Empty until this node has heard of them.
+    /// The voter list that this node was started with.
+    configured: Vec<Contact>,
+    /// The voters of the current membership. Empty until this node has learned it.
     pub(super) members: watch::Sender<Vec<Contact>>,
-    pub(super) places: watch::Sender<ContactTable>,
+    /// Everything to dial: the configured voters plus all current members.
+    pub(super) table: watch::Sender<ContactTable>,
     pub(super) resolver: Resolver,
 }
 
 impl Contacts {
-    pub(super) fn new(listed: Vec<Contact>) -> Self {
+    pub(super) fn new(configured: Vec<Contact>) -> Self {
         Self {
-            places: watch::Sender::new(places(&listed, Vec::new())),
-            listed,
+            table: watch::Sender::new(build_table(&configured, Vec::new())),
+            configured,
             members: watch::Sender::default(),
             resolver: Resolver::default(),
         }
     }
 
-    /// The names in the list that this node was started with, in order.
-    pub(super) fn listed(&self) -> Vec<String> {
-        let mut names: Vec<_> = self.listed.iter().map(|voter| voter.name.clone()).collect();
+    /// Returns the names of the configured voters, sorted.
+    pub(super) fn configured_names(&self) -> Vec<String> {
+        let mut names: Vec<_> = self
+            .configured
+            .iter()
+            .map(|voter| voter.name.clone())
+            .collect();
         names.sort_unstable();
-        // While the secret changes, a voter is there with each of its keys.
+        // During secret rotation a voter appears once per key.
         names.dedup();
         names
     }
 
-    /// The voters as the network names them, or the list that this node was started with.
+    /// Returns the voters of the current membership, or the configured voters until it is known.
     pub(super) fn voters(&self) -> Vec<Contact> {
         let voters = self.members.borrow();
         if voters.is_empty() {
-            self.listed.clone()
+            self.configured.clone()
         } else {
             voters.clone()
         }
     }
 
-    /// Looks for these members, too, and no longer for those before them.
-    pub(super) fn set_members(&self, voters: &[Member], others: &[Member]) {
-        let mut members: Vec<_> = voters.iter().map(Contact::of).collect();
-        members.sort_unstable_by(|one, other| one.name.cmp(&other.name));
+    /// Replaces the known membership. The configured voters remain in the table.
+    pub(super) fn set_members(&self, voters: &[Member], non_voters: &[Member]) {
+        let mut members: Vec<_> = voters.iter().map(Contact::from_member).collect();
+        members.sort_unstable_by(|a, b| a.name.cmp(&b.name));
         self.members.send_replace(members.clone());
-        members.extend(others.iter().map(Contact::of));
-        let new = places(&self.listed, members);
-        self.places
-            .send_if_modified(|known| std::mem::replace(known, new.clone()) != new);
+        members.extend(non_voters.iter().map(Contact::from_member));
+        let table = build_table(&self.configured, members);
+        self.table
+            .send_if_modified(|current| std::mem::replace(current, table.clone()) != table);
     }
 
-    pub(super) fn places_of(&self, name: &str) -> Vec<Contact> {
-        self.places.borrow().get(name).cloned().unwrap_or_default()
+    pub(super) fn candidates(&self, name: &str) -> Vec<Contact> {
+        self.table.borrow().get(name).cloned().unwrap_or_default()
     }
 
     /// Returns the DNS lookup that keeps this node from dialing a voter, if any.
-    pub(super) fn stalled_lookup(&self, name: &str) -> Option<Trouble> {
-        let mut addrs = self.places_of(name).into_iter().map(|place| place.addr);
+    pub(super) fn stalled_lookup(&self, name: &str) -> Option<LinkError> {
+        let mut addrs = self
+            .candidates(name)
+            .into_iter()
+            .map(|contact| contact.addr);
         let addr = addrs.find(|addr| self.resolver.is_stalled(addr))?;
-        Some(Trouble::LookupPending { addr })
+        Some(LinkError::LookupPending { addr })
     }
 
     pub(super) fn is_voter_key(&self, key: PeerKey) -> bool {
-        let places = self.places.borrow();
-        places.values().flatten().any(|place| place.key == key)
+        let table = self.table.borrow();
+        table.values().flatten().any(|contact| contact.key == key)
     }
 }
 
-fn places(listed: &[Contact], members: Vec<Contact>) -> ContactTable {
-    let mut places = ContactTable::new();
-    for contact in members.into_iter().chain(listed.iter().cloned()) {
-        let known = places.entry(contact.name.clone()).or_default();
-        if !known.contains(&contact) {
-            known.push(contact);
+fn build_table(configured: &[Contact], members: Vec<Contact>) -> ContactTable {
+    let mut table = ContactTable::new();
+    for contact in members.into_iter().chain(configured.iter().cloned()) {
+        let candidates = table.entry(contact.name.clone()).or_default();
+        if !candidates.contains(&contact) {
+            candidates.push(contact);
         }
     }
-    places
+    table
 }

@@ -1,4 +1,4 @@
-//! Keeps a link to each voter up.
+//! Maintains a link to every voter, redialing with jittered exponential backoff.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -8,149 +8,157 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::admission;
-use super::contacts::{Contact, Trouble};
+use super::contacts::{Contact, LinkError};
 use super::link::registry::Links;
 use super::refusal::Refusal;
 use crate::id::NodeId;
 
-/// Pauses between attempts to link a voter, in milliseconds: the first, and the longest of a voter
-/// and of an observer. Each is twice the one before, and at least as long as the attempt.
-/// There may be thousands of observers: a voter that is too busy to answer must get less to do.
-const REDIAL_MS: u64 = 20;
-const VOTER_REDIAL_MS_MAX: u64 = 500;
-const OBSERVER_REDIAL_MS_MAX: u64 = 4_000;
+/// The initial redial backoff, followed by its caps for voters and observers. The backoff doubles
+/// after each failure and, up to the cap, is at least as long as the failed attempt. Observers back
+/// off further because thousands of them could otherwise keep a busy voter overloaded.
+const REDIAL_BACKOFF_MS: u64 = 20;
+const VOTER_BACKOFF_MS_MAX: u64 = 500;
+const OBSERVER_BACKOFF_MS_MAX: u64 = 4_000;
 
-/// The same after a refusal that will not go away by itself.
-const REDIAL_REFUSED_MS: u64 = 2_500;
+/// The redial backoff after a permanent refusal.
+const REFUSED_BACKOFF_MS: u64 = 2_500;
 
-/// How long an observer waits before it dials one more voter. One link is enough to begin with, and
-/// a crowd of observers that start at once must not make three handshakes each.
-const DIAL_ANOTHER_AFTER: Duration = Duration::from_millis(250);
+/// How long an observer waits before dialing the next voter. One link is enough to start, and
+/// staggering keeps a burst of observers from making three handshakes each.
+const DIAL_STAGGER_DELAY: Duration = Duration::from_millis(250);
 
-/// Of two voters that lost their link, one lets the other dial first.
-const GIVE_WAY: Duration = Duration::from_millis(50);
+/// When two voters lose their link, the one with the greater name waits this long so that the other
+/// dials first.
+const TIE_BREAK_DELAY: Duration = Duration::from_millis(50);
 
 /// How long [`link_voter`] waits for a dial.
-const DIAL_WAIT: Duration = Duration::from_millis(500);
+const DIAL_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Dials every voter that this node knows of, now or later: a voter all at once, an observer one
-/// after the other, in random order.
-pub(super) async fn dial_all(links: Arc<Links>) {
-    let mut places = links.contacts.places.subscribe();
+/// Spawns a redial loop for each voter as it becomes known, in random order. A voter starts them
+/// all immediately; an observer staggers them.
+pub(super) async fn run_dialer(links: Arc<Links>) {
+    let mut contacts_rx = links.contacts.table.subscribe();
     let mut dialed = BTreeSet::from([links.identity().borrow().name.clone()]);
     loop {
-        let mut known: Vec<_> = places.borrow_and_update().keys().cloned().collect();
-        known.retain(|name| dialed.insert(name.clone()));
-        known.sort_by_cached_key(|_| links.random());
-        for name in known {
-            links.spawn(keep_linked(links.clone(), name));
+        let mut new_voters: Vec<_> = contacts_rx.borrow_and_update().keys().cloned().collect();
+        new_voters.retain(|name| dialed.insert(name.clone()));
+        new_voters.sort_by_cached_key(|_| links.random());
+        for name in new_voters {
+            links.spawn(run_redial_loop(links.clone(), name));
             if !links.is_voter() {
-                pause_before_next_dial().await;
+                wait_for_next_dial().await;
             }
         }
-        if places.changed().await.is_err() {
+        if contacts_rx.changed().await.is_err() {
             return;
         }
     }
 }
 
-/// An observer waits before it dials one more voter. A short process has ended by then.
-async fn pause_before_next_dial() {
+/// Delays an observer's next dial long enough for a short-lived process to exit first.
+async fn wait_for_next_dial() {
     loop {
-        let began = Instant::now();
-        sleep(DIAL_ANOTHER_AFTER).await;
-        // If this took much longer, this machine is busy, and the process had no time to end.
-        if began.elapsed() < 2 * DIAL_ANOTHER_AFTER {
+        let started_at = Instant::now();
+        sleep(DIAL_STAGGER_DELAY).await;
+        // A late wakeup means that the machine is overloaded and the process has had no time to
+        // finish, so wait again.
+        if started_at.elapsed() < 2 * DIAL_STAGGER_DELAY {
             return;
         }
     }
 }
 
-/// Tries once to link a voter at an address that this node may not know yet. A dial that takes
-/// longer than the caller waits goes on, so that the next call finds a distant voter linked.
-pub(crate) async fn link_voter(links: &Arc<Links>, name: &str, addr: &str) -> Result<(), Trouble> {
-    let mut last = Refusal::NotAVoter.into();
-    for key in links.keys_of(name) {
+/// Makes one attempt to link a voter at an address that may not be in the contact table yet. The
+/// dial continues in the background after `DIAL_TIMEOUT`, so a later call finds a distant voter
+/// linked.
+pub(crate) async fn link_voter(
+    links: &Arc<Links>,
+    name: &str,
+    addr: &str,
+) -> Result<(), LinkError> {
+    let mut last_error = Refusal::NotAVoter.into();
+    for key in links.voter_keys(name) {
         let (name, addr) = (name.to_owned(), addr.to_owned());
-        let silent = Trouble::Silent { addr: addr.clone() };
+        let unresponsive = LinkError::Unresponsive { addr: addr.clone() };
         let (contact, dialer) = (Contact { name, addr, key }, links.clone());
-        let (done, dialed) = oneshot::channel();
-        links.spawn(async move { drop(done.send(admission::dial(&dialer, &contact).await)) });
-        last = match timeout(DIAL_WAIT, dialed).await {
+        let (tx, rx) = oneshot::channel();
+        links.spawn(async move { drop(tx.send(admission::dial(&dialer, &contact).await)) });
+        last_error = match timeout(DIAL_TIMEOUT, rx).await {
             Ok(Ok(Ok(()))) => return Ok(()),
-            Ok(Ok(Err(trouble))) => trouble,
-            Ok(Err(_)) | Err(_) => silent,
+            Ok(Ok(Err(error))) => error,
+            Ok(Err(_)) | Err(_) => unresponsive,
         };
     }
-    Err(last)
+    Err(last_error)
 }
 
-/// Resolves when a voter is linked. Until then, an observer has nobody to ask.
-pub(crate) async fn until_voter_linked(links: &Links) {
+/// Waits until at least one voter is linked. An observer cannot send requests before that.
+pub(crate) async fn wait_for_voter_link(links: &Links) {
     let mut changes = links.changes();
     while links.linked_voters().is_empty() && changes.changed().await.is_ok() {}
 }
 
-/// Resolves when another voter has said that the disk of this one was put back from a copy.
-pub(crate) async fn until_called_old(links: &Links) {
-    links.split_brain.has_old_disk.cancelled().await;
+/// Waits until another voter reports that this voter's disk was rolled back.
+pub(crate) async fn wait_for_rollback_detection(links: &Links) {
+    links.split_brain.rollback_detected.cancelled().await;
 }
 
-/// Whether a linked node answers now.
-pub(crate) async fn responds(links: &Links, node: NodeId) -> bool {
+/// Returns whether the node is linked and answers a ping.
+pub(crate) async fn is_responsive(links: &Links, node: NodeId) -> bool {
     let Some(link) = links.link(node) else {
         return false;
     };
     link.ping().await
 }
 
-async fn keep_linked(links: Arc<Links>, name: String) {
+/// Keeps the voter called `name` linked, redialing whenever the link is lost.
+async fn run_redial_loop(links: Arc<Links>, name: String) {
     let (mut changes, mut identity) = (links.changes(), links.identity());
-    let gives_way = links.is_voter() && links.identity().borrow().name > name;
-    let mut pause_ms = REDIAL_MS;
-    let pause_ms_max = if links.is_voter() {
-        VOTER_REDIAL_MS_MAX
+    let dials_second = links.is_voter() && links.identity().borrow().name > name;
+    let mut backoff_ms = REDIAL_BACKOFF_MS;
+    let backoff_ms_max = if links.is_voter() {
+        VOTER_BACKOFF_MS_MAX
     } else {
-        OBSERVER_REDIAL_MS_MAX
+        OBSERVER_BACKOFF_MS_MAX
     };
     loop {
         changes.mark_unchanged();
         identity.mark_unchanged();
         if links.peer_named(&name).is_some() {
-            pause_ms = REDIAL_MS;
-            // It fails only when nobody holds the links any more.
+            backoff_ms = REDIAL_BACKOFF_MS;
+            // This fails only after `Links` has been dropped.
             if changes.changed().await.is_err() {
                 return;
             }
-            if gives_way && links.peer_named(&name).is_none() {
-                sleep(GIVE_WAY).await;
+            if dials_second && links.peer_named(&name).is_none() {
+                sleep(TIE_BREAK_DELAY).await;
             }
             continue;
         }
-        let mut needs_a_person = false;
-        let began = Instant::now();
-        // A voter that is no member any more has no place.
-        for place in links.contacts.places_of(&name) {
-            match admission::dial(&links, &place).await {
+        let mut is_permanent = false;
+        let started_at = Instant::now();
+        // A voter that is neither a member nor configured has no candidates, so nothing is dialed.
+        for contact in links.contacts.candidates(&name) {
+            match admission::dial(&links, &contact).await {
                 Ok(()) => break,
-                Err(trouble) => {
-                    needs_a_person = trouble.lasting_refusal().is_some();
-                    links.outages.note(&name, trouble);
+                Err(error) => {
+                    is_permanent = error.permanent_refusal().is_some();
+                    links.outages.record(&name, error);
                 }
             }
         }
-        let took_ms = began.elapsed().as_millis() as u64;
-        pause_ms = pause_ms.max(took_ms).min(pause_ms_max);
-        let pause = links.pause(if needs_a_person {
-            REDIAL_REFUSED_MS
+        let elapsed_ms = started_at.elapsed().as_millis() as u64;
+        backoff_ms = backoff_ms.max(elapsed_ms).min(backoff_ms_max);
+        let backoff = links.jittered(if is_permanent {
+            REFUSED_BACKOFF_MS
         } else {
-            pause_ms
+            backoff_ms
         });
-        pause_ms *= 2;
-        // A link that the voter makes meanwhile ends the pause, and so does another identity.
+        backoff_ms *= 2;
+        // Cut the backoff short if the voter dials this node or the local identity changes.
         let linked =
             async { while links.peer_named(&name).is_none() && changes.changed().await.is_ok() {} };
-        let _ = timeout(pause, async {
+        let _ = timeout(backoff, async {
             tokio::select! {
                 () = linked => {}
                 _ = identity.changed() => {}

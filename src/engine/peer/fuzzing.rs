@@ -1,49 +1,50 @@
-//! What a fuzzer does with the frames of admission and of a first start, with what a voter keeps
-//! about itself, and with the texts that people hand on.
+//! Fuzz targets for handshake frames, bootstrap messages, saved identities, tickets, secrets and
+//! voter lists.
 
-use super::auth::proof::{AdmissionKeys, AdmissionKind, Binding, ConnectionSide};
+use super::auth::proof::{AdmissionKeys, AdmissionKind, ChannelBinding, ConnectionSide};
 use super::auth::secret::Secret;
 use super::auth::ticket::{self, Ticket};
-use super::bootstrap::messages::{FirstStartAnswer, Question};
+use super::bootstrap::messages::{BootstrapRequest, BootstrapResponse};
 use super::identity::Identity;
-use super::link::handshake::{HELLO_VERSION, Hello, Welcome, answer_from_bytes, answer_to_bytes};
+use super::link::handshake::{HELLO_VERSION, Hello, Welcome, decode_response, encode_response};
 use super::refusal::Refusal;
 use super::voter_list::VoterList;
 use crate::id::NodeId;
 
-/// The two sides of one connection on which frames are tried.
-fn scene() -> (AdmissionKeys, Binding) {
+/// Returns the keys and channel binding of the connection under test.
+fn fixture() -> (AdmissionKeys, ChannelBinding) {
     let secret = Secret::try_from("correct horse battery").expect("21 bytes");
-    let binding = Binding {
+    let binding = ChannelBinding {
         exported: [1; 32],
         dialer: [2; 32],
         acceptor: [3; 32],
     };
-    (AdmissionKeys::of_secret(&secret, "n"), binding)
+    (AdmissionKeys::from_secret(&secret, "n"), binding)
 }
 
-/// The first byte says which frame it is, and whether a good proof is put in front of it.
+/// Fuzzes the handshake. The first byte selects the frame type and whether a valid proof is
+/// prepended.
 pub(crate) fn admission(bytes: &[u8]) {
-    let Some((&what, bytes)) = bytes.split_first() else {
+    let Some((&selector, bytes)) = bytes.split_first() else {
         return;
     };
-    let (keys, binding) = scene();
-    let kind = AdmissionKind::from_u8(1 + what / 4 % 2).expect("two kinds");
+    let (keys, binding) = fixture();
+    let kind = AdmissionKind::from_u8(1 + selector / 4 % 2).expect("two kinds");
     let prove = |role| {
         keys.prove(kind, role, &binding)
             .expect("it has the secret")
             .0
     };
-    match what % 4 {
-        0 => hello(bytes, &keys, &binding),
-        1 => hello(
+    match selector % 4 {
+        0 => check_hello(bytes, &keys, &binding),
+        1 => check_hello(
             &[&[kind.as_u8()], &prove(ConnectionSide::Dialer)[..], bytes].concat(),
             &keys,
             &binding,
         ),
-        2 => welcome(bytes, &keys, &binding),
-        // Behind the kind of the answer and the version.
-        _ => welcome(
+        2 => check_welcome(bytes, &keys, &binding),
+        // The proof follows the response tag and the version.
+        _ => check_welcome(
             &[
                 &[0, HELLO_VERSION],
                 &prove(ConnectionSide::Acceptor)[..],
@@ -56,86 +57,87 @@ pub(crate) fn admission(bytes: &[u8]) {
     }
 }
 
-fn hello(bytes: &[u8], keys: &AdmissionKeys, binding: &Binding) {
-    match Hello::admit(bytes, keys, binding) {
+fn check_hello(bytes: &[u8], keys: &AdmissionKeys, binding: &ChannelBinding) {
+    match Hello::authenticate(bytes, keys, binding) {
         Ok((hello, _)) => {
             let _ = hello.scope();
             assert_eq!(
                 hello.kind == AdmissionKind::Voter,
-                hello.about.voter.is_some()
+                hello.info.voter.is_some()
             );
-            let again = Hello::admit(&hello.to_bytes(), keys, binding);
-            assert_eq!(again.expect("it was admitted before").0.about, hello.about);
+            let decoded = Hello::authenticate(&hello.to_bytes(), keys, binding);
+            assert_eq!(decoded.expect("it was admitted before").0.info, hello.info);
         }
-        Err(refusal) => said(&refusal),
+        Err(refusal) => assert_has_message(&refusal),
     }
 }
 
-fn welcome(bytes: &[u8], keys: &AdmissionKeys, binding: &Binding) {
-    match answer_from_bytes(bytes) {
-        Ok(answer) => {
-            if let Err(refusal) = &answer {
-                said(refusal);
+fn check_welcome(bytes: &[u8], keys: &AdmissionKeys, binding: &ChannelBinding) {
+    match decode_response(bytes) {
+        Ok(response) => {
+            if let Err(refusal) = &response {
+                assert_has_message(refusal);
             }
             let checks = |welcome: &Welcome| {
                 [AdmissionKind::Voter, AdmissionKind::Observer]
                     .map(|kind| welcome.check(keys, kind, binding).is_ok())
             };
             assert!(
-                !answer
+                !response
                     .as_ref()
                     .is_ok_and(|welcome| checks(welcome) == [true; 2])
             );
-            let again = answer_from_bytes(&answer_to_bytes(&answer)).expect("it was one before");
+            let decoded = decode_response(&encode_response(&response)).expect("it was one before");
             assert_eq!(
-                again.map(|welcome| welcome.about),
-                answer.map(|welcome| welcome.about)
+                decoded.map(|welcome| welcome.info),
+                response.map(|welcome| welcome.info)
             );
         }
         Err(error) => assert!(!error.to_string().is_empty()),
     }
 }
 
-fn said(refusal: &Refusal) {
+fn assert_has_message(refusal: &Refusal) {
     assert!(!refusal.to_string().is_empty());
 }
 
-/// A frame of a first start; or the identity of a voter, to whom a proposal is made.
+/// Decodes the input as a bootstrap message and as a saved identity, then exercises the proposal
+/// rules.
 pub(crate) fn identity(bytes: &[u8]) {
-    let _ = FirstStartAnswer::decode(bytes);
-    if let Ok(Question::Propose { proposal, over }) = Question::decode(bytes) {
+    let _ = BootstrapResponse::decode(bytes);
+    if let Ok(BootstrapRequest::Propose { proposal, previous }) = BootstrapRequest::decode(bytes) {
         let id = proposal
             .members
             .first()
             .map_or(NodeId::from_u64(1), |member| member.id);
         let mut identity = Identity::with_id("n", "a", id);
-        let is_sound = proposal.is_sound();
-        let accepted = identity.accept(proposal.clone(), over).is_ok();
-        assert_eq!(accepted, is_sound && over.is_none());
-        assert_eq!(identity.begin(proposal.network), accepted);
+        let is_valid = proposal.is_valid();
+        let accepted = identity.accept(proposal.clone(), previous).is_ok();
+        assert_eq!(accepted, is_valid && previous.is_none());
+        assert_eq!(identity.commit(proposal.network), accepted);
     }
     if let Ok(mut identity) = Identity::decode(bytes) {
         assert_eq!(Identity::decode(&identity.encode()).as_ref(), Ok(&identity));
-        let peers = identity.proposals.clone();
-        for proposal in peers {
+        let proposals = identity.proposals.clone();
+        for proposal in proposals {
             for member in &proposal.members {
-                identity.hear(member.id, proposal.network);
+                identity.observe_joined_peer(member.id, proposal.network);
             }
             let _ = identity.accept(proposal, None);
         }
     }
 }
 
-/// The first byte says what kind of text it is.
+/// Fuzzes the text formats. The first byte selects the format.
 pub(crate) fn ticket(bytes: &[u8]) {
-    let Some((&what, bytes)) = bytes.split_first() else {
+    let Some((&selector, bytes)) = bytes.split_first() else {
         return;
     };
     let text = String::from_utf8_lossy(bytes);
-    match what % 5 {
-        0 => ticket_of(&text),
-        // Anybody can compute a checksum.
-        1 => ticket_of(&ticket::sealed(bytes.to_vec())),
+    match selector % 5 {
+        0 => check_ticket(&text),
+        // An attacker can compute a valid checksum, so fuzz behind it too.
+        1 => check_ticket(&ticket::to_text(bytes.to_vec())),
         2 => {
             if let Ok(secret) = text.parse::<Secret>() {
                 assert_eq!(secret.to_hex().parse::<Secret>().as_ref(), Ok(&secret));
@@ -152,7 +154,7 @@ pub(crate) fn ticket(bytes: &[u8]) {
                 Some(bytes)
             );
         }
-        // Lines of names and addresses.
+        // One `name address` pair per line.
         _ => {
             let pairs = text
                 .lines()
@@ -161,7 +163,7 @@ pub(crate) fn ticket(bytes: &[u8]) {
             match VoterList::new(pairs.collect()) {
                 Ok(voter_list) => {
                     let voters = voter_list.voters();
-                    assert!(voters.is_sorted_by(|one, next| one.name < next.name));
+                    assert!(voters.is_sorted_by(|a, b| a.name < b.name));
                     assert!(matches!(voters.len(), 1 | 3 | 5));
                 }
                 Err(error) => assert!(!error.to_string().is_empty()),
@@ -170,7 +172,7 @@ pub(crate) fn ticket(bytes: &[u8]) {
     }
 }
 
-fn ticket_of(text: &str) {
+fn check_ticket(text: &str) {
     match text.parse::<Ticket>() {
         Ok(ticket) => {
             assert_eq!(ticket.to_string().parse().as_ref(), Ok(&ticket));
@@ -185,7 +187,7 @@ fn ticket_of(text: &str) {
 pub(crate) mod samples {
     use super::super::auth::scope::TicketScope;
     use super::super::identity::{Member, NetworkProposal};
-    use super::super::link::handshake::{About, AboutVoter};
+    use super::super::link::handshake::{PeerInfo, VoterInfo};
     use super::super::tests::contacts;
     use super::*;
     use crate::id::NetworkId;
@@ -204,31 +206,34 @@ pub(crate) mod samples {
         }
     }
 
-    /// Good bytes, each with the name of its target.
+    /// Returns valid seed inputs, each with the name of its fuzz target.
     pub(crate) fn all() -> Vec<(&'static str, Vec<u8>)> {
-        let (keys, binding) = scene();
-        let voter = AboutVoter {
+        let (keys, binding) = fixture();
+        let voter = VoterInfo {
             id: NodeId::from_u64(6),
             name: "b".into(),
             addr: "h:1".into(),
             synced: 300,
         };
-        let about = |voter| About {
+        let info = |voter| PeerInfo {
             network: Some(NetworkId([7; 16])),
-            start: 5,
+            incarnation: 5,
             level: 1,
             voter,
         };
-        let hello = Hello::new(&keys, &binding, about(Some(voter.clone()))).unwrap();
+        let hello = Hello::new(&keys, &binding, info(Some(voter.clone()))).unwrap();
         let welcome =
-            Welcome::new(&keys, AdmissionKind::Observer, &binding, about(Some(voter))).unwrap();
-        let observer = Hello::new(&keys, &binding, about(None)).unwrap();
-        let (welcome, hello) = (answer_to_bytes(&Ok(welcome)), hello.to_bytes());
-        let refused = answer_to_bytes(&Err(Refusal::Restored { has: 1, had: 2 }));
+            Welcome::new(&keys, AdmissionKind::Observer, &binding, info(Some(voter))).unwrap();
+        let observer = Hello::new(&keys, &binding, info(None)).unwrap();
+        let (welcome, hello) = (encode_response(&Ok(welcome)), hello.to_bytes());
+        let refused = encode_response(&Err(Refusal::RolledBack {
+            actual: 1,
+            expected: 2,
+        }));
         let mut identity = Identity::with_id("n", "a", NodeId::from_u64(1));
         identity.accept(proposal(), None).unwrap();
-        let (proposal, over) = (proposal(), None);
-        let propose = Question::Propose { proposal, over };
+        let (proposal, previous) = (proposal(), None);
+        let propose = BootstrapRequest::Propose { proposal, previous };
         let secret = Secret::try_from("correct horse battery").unwrap();
         let ticket = Ticket::new("n", &secret, TicketScope::run(), contacts("abc"));
         vec![

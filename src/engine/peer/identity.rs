@@ -1,5 +1,7 @@
-//! Who a voter is. Its name is given at each start; its id belongs to its data directory, so that
-//! a disk that was lost is never taken for the one that voted.
+//! A voter's durable identity, and the acceptor rules for bootstrap proposals.
+//!
+//! The name is configuration, but the ID is generated with the data directory. A voter that loses
+//! its disk therefore gets a new ID and is never mistaken for the one that voted.
 
 use super::voter_list::VOTERS_MAX;
 use crate::codec::{Decode, Encode, versioned};
@@ -8,70 +10,71 @@ use crate::id::{NetworkId, NodeId};
 
 const IDENTITY_VERSION: u8 = 1;
 
-/// Accepted proposals that are remembered. More than one is left only where two disks claimed one
-/// name at the same time.
+/// The most accepted proposals that a voter keeps. It keeps more than one only if two disks claimed
+/// the same name concurrently.
 const PROPOSALS_MAX: usize = 4;
 
-/// A voter as the membership names it.
+/// A voter as recorded in the membership.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct Member {
     pub(crate) id: NodeId,
     pub(crate) name: String,
-    /// `host:port`, as the voter itself says where others reach it.
+    /// The `host:port` that the voter advertises.
     pub(crate) addr: String,
     pub(crate) key: PeerKey,
 }
 
-/// A network that the first voter by name wants to begin with these disks.
+/// A proposal to found a cluster with exactly these disks.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct NetworkProposal {
     pub(crate) network: NetworkId,
-    /// In order of name; the first one proposes.
+    /// Sorted by name. The first member is the proposer.
     pub(crate) members: Vec<Member>,
 }
 
 impl NetworkProposal {
-    pub(super) fn names(&self, id: NodeId) -> bool {
+    pub(super) fn includes(&self, id: NodeId) -> bool {
         self.members.iter().any(|member| member.id == id)
     }
 
-    pub(super) fn is_sound(&self) -> bool {
+    pub(super) fn is_valid(&self) -> bool {
         (1..=VOTERS_MAX).contains(&self.members.len())
     }
 }
 
-/// Why a voter does not accept a proposal.
+/// Why a voter rejects a proposal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode, thiserror::Error)]
-pub(crate) enum Disagreement {
-    /// Something has changed, or the proposal makes no sense. The proposer may ask again.
+pub(crate) enum ProposalRejection {
+    /// The voter's state has changed, or the request is invalid. The proposer may retry.
     #[error("has not agreed yet")]
-    NotNow,
+    Retry,
+    /// The voter accepted an earlier proposal that may have succeeded.
     #[error(
         "has agreed to begin a network with other disks, and this network may exist; if those \
          disks are gone, empty its data directory"
     )]
-    Bound,
+    AlreadyPromised,
 }
 
-/// What a voter keeps in its data directory about itself. An observer has one in memory.
+/// A node's identity. A voter persists it in its data directory; an observer keeps it in memory.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct Identity {
     pub(crate) network_name: String,
-    /// Empty: an observer.
+    /// Empty for an observer.
     pub(crate) name: String,
     pub(crate) id: NodeId,
-    /// The network that this voter takes part in. Once known, it never changes.
+    /// The cluster that this voter has joined. Once set, it never changes.
     pub(crate) network: Option<NetworkId>,
-    /// What this voter accepted at a first start. The last one counts.
+    /// The bootstrap proposals that this voter accepted. The last one is current.
     pub(crate) proposals: Vec<NetworkProposal>,
-    /// The network has removed this voter id for good.
+    /// Whether the cluster has permanently removed this voter ID.
     pub(crate) is_removed: bool,
 }
 
 versioned!(IDENTITY_VERSION: Identity);
 
 impl Identity {
-    /// The identity of a new data directory.
+    /// Creates the identity for a new data directory.
     pub(crate) fn new(network_name: &str, name: &str, random: [u8; 8]) -> Self {
         Self::with_id(network_name, name, NodeId::from_random(random))
     }
@@ -87,34 +90,35 @@ impl Identity {
         }
     }
 
-    /// The proposal that counts.
+    /// Returns the current proposal.
     pub(super) fn proposal(&self) -> Option<&NetworkProposal> {
         self.proposals.last()
     }
 
-    fn holds(&self) -> Option<NetworkId> {
+    fn proposed_network(&self) -> Option<NetworkId> {
         self.proposal().map(|proposal| proposal.network)
     }
 
-    /// Accepts a proposal if the one that counts is still `over`, which the proposer saw before it
-    /// proposed: so all voters accept proposals in one order.
+    /// Accepts `proposal` if the current one is still `previous`, which the proposer read
+    /// beforehand. This compare-and-swap makes all voters accept proposals in the same order.
     ///
-    /// What was accepted before may have begun, unknown to this voter. So a majority of its disks
-    /// must be asked this time, too: they can accept only if they have not begun it, and never
-    /// will.
+    /// An earlier proposal may have succeeded without this voter's knowledge, so the new one must
+    /// include a quorum of its members. Those can accept only if they have not joined the earlier
+    /// cluster and never will.
     pub(super) fn accept(
         &mut self,
         proposal: NetworkProposal,
-        over: Option<NetworkId>,
-    ) -> Result<(), Disagreement> {
-        if self.network.is_some() || !proposal.is_sound() || !proposal.names(self.id) {
-            return Err(Disagreement::NotNow);
+        previous: Option<NetworkId>,
+    ) -> Result<(), ProposalRejection> {
+        if self.network.is_some() || !proposal.is_valid() || !proposal.includes(self.id) {
+            return Err(ProposalRejection::Retry);
         }
-        if self.holds() == Some(proposal.network) {
+        // A retry whose first response was lost.
+        if self.proposed_network() == Some(proposal.network) {
             return Ok(());
         }
-        if self.holds() != over {
-            return Err(Disagreement::NotNow);
+        if self.proposed_network() != previous {
+            return Err(ProposalRejection::Retry);
         }
         // A new proposal replaces the older proposals of the same proposer.
         let proposer = proposal.members[0].id;
@@ -123,33 +127,34 @@ impl Identity {
             .iter()
             .filter(|old| old.members[0].id != proposer);
         let kept: Vec<_> = others.cloned().collect();
-        let includes = |old: &NetworkProposal| {
-            let asked = old
+        let includes_quorum_of = |old: &NetworkProposal| {
+            let common = old
                 .members
                 .iter()
-                .filter(|member| proposal.names(member.id));
-            asked.count() > old.members.len() / 2
+                .filter(|member| proposal.includes(member.id));
+            common.count() > old.members.len() / 2
         };
-        if kept.len() == PROPOSALS_MAX || !kept.iter().all(includes) {
-            return Err(Disagreement::Bound);
+        if kept.len() == PROPOSALS_MAX || !kept.iter().all(includes_quorum_of) {
+            return Err(ProposalRejection::AlreadyPromised);
         }
         self.proposals = kept;
         self.proposals.push(proposal);
         Ok(())
     }
 
-    /// All have accepted this proposal. False if this voter has accepted another one since.
-    pub(super) fn begin(&mut self, network: NetworkId) -> bool {
-        if self.network.is_none() && self.holds() == Some(network) {
+    /// Joins `network` after every member has accepted its proposal. Returns `false` if this voter
+    /// has accepted another proposal since.
+    pub(super) fn commit(&mut self, network: NetworkId) -> bool {
+        if self.network.is_none() && self.proposed_network() == Some(network) {
             self.join(network);
         }
         self.network == Some(network)
     }
 
-    /// A peer takes part in this network. That may show that the network has begun which this
-    /// voter agreed to, or that another one never will: without that peer, not all have accepted
-    /// it.
-    pub(super) fn hear(&mut self, peer: NodeId, network: NetworkId) {
+    /// Learns that `peer` has joined `network`. If this voter accepted that cluster's proposal, it
+    /// joins too. A different proposal that includes `peer` can no longer be unanimous and is
+    /// discarded.
+    pub(super) fn observe_joined_peer(&mut self, peer: NodeId, network: NetworkId) {
         if self.network.is_some() {
             return;
         }
@@ -157,14 +162,14 @@ impl Identity {
             if proposal.network == network {
                 return self.join(network);
             }
-            if !proposal.names(peer) {
+            if !proposal.includes(peer) {
                 return;
             }
             self.proposals.pop();
         }
     }
 
-    /// Takes part in a network from now on. Of the proposals that one is kept which began it.
+    /// Joins `network`, keeping only the proposal that founded it.
     pub(super) fn join(&mut self, network: NetworkId) {
         self.network = Some(network);
         self.proposals
@@ -180,7 +185,7 @@ mod tests {
         NetworkId([n; 16])
     }
 
-    /// By disks with these ids; the first proposes.
+    /// Returns a proposal for the disks with these IDs. The first is the proposer.
     fn proposal(n: u8, ids: [u64; 3]) -> NetworkProposal {
         let member = |id| Member {
             id: NodeId::from_u64(id),
@@ -198,9 +203,9 @@ mod tests {
         Identity::with_id("orders", "b", NodeId::from_u64(id))
     }
 
-    /// A fixture kept for ever: data directories outlive builds.
+    /// Golden bytes: data directories outlive releases.
     #[test]
-    fn the_bytes_of_an_identity_never_change() {
+    fn identity_encoding_is_stable() {
         let mut identity = identity(7);
         assert_eq!(identity.accept(proposal(1, [5, 6, 7]), None), Ok(()));
         identity.is_removed = true;
@@ -211,63 +216,63 @@ mod tests {
         assert!(Identity::decode(&bytes[1..]).is_err());
     }
 
-    const NOT_NOW: Result<(), Disagreement> = Err(Disagreement::NotNow);
-    const BOUND: Result<(), Disagreement> = Err(Disagreement::Bound);
+    const RETRY: Result<(), ProposalRejection> = Err(ProposalRejection::Retry);
+    const ALREADY_PROMISED: Result<(), ProposalRejection> = Err(ProposalRejection::AlreadyPromised);
 
     #[test]
-    fn a_proposal_is_accepted_only_over_the_one_that_the_proposer_saw() {
+    fn proposal_is_accepted_only_if_previous_matches() {
         let mut voter = identity(7);
         assert_eq!(
             voter.accept(proposal(1, [1, 7, 8]), Some(network(9))),
-            NOT_NOW
+            RETRY
         );
         assert_eq!(voter.accept(proposal(1, [1, 7, 8]), None), Ok(()));
-        // Again: its answer was lost.
+        // A retry after a lost response.
         assert_eq!(voter.accept(proposal(1, [1, 7, 8]), None), Ok(()));
-        assert_eq!(voter.accept(proposal(2, [2, 7, 8]), None), NOT_NOW);
+        assert_eq!(voter.accept(proposal(2, [2, 7, 8]), None), RETRY);
         assert_eq!(
             voter.accept(proposal(2, [2, 7, 8]), Some(network(1))),
             Ok(())
         );
-        assert!(!voter.begin(network(1)));
-        assert!(voter.begin(network(2)));
+        assert!(!voter.commit(network(1)));
+        assert!(voter.commit(network(2)));
         assert_eq!(
             voter.accept(proposal(3, [3, 7, 8]), Some(network(2))),
-            NOT_NOW
+            RETRY
         );
         assert_eq!(voter.proposals, [proposal(2, [2, 7, 8])]);
     }
 
     #[test]
-    fn a_proposal_for_other_disks_is_refused() {
+    fn proposal_for_other_disks_is_rejected() {
         let mut voter = identity(7);
-        assert_eq!(voter.accept(proposal(1, [1, 2, 3]), None), NOT_NOW);
-        let nobody = NetworkProposal {
+        assert_eq!(voter.accept(proposal(1, [1, 2, 3]), None), RETRY);
+        let empty = NetworkProposal {
             network: network(1),
             members: Vec::new(),
         };
-        assert_eq!(voter.accept(nobody, None), NOT_NOW);
+        assert_eq!(voter.accept(empty, None), RETRY);
     }
 
-    /// The disks 1 and 8 may have begun: a majority of the first proposal.
+    /// Disks 1 and 8, a quorum of the first proposal, may have formed a cluster.
     #[test]
-    fn a_voter_is_bound_while_it_cannot_know_that_others_did_not_begin() {
+    fn proposal_is_rejected_while_earlier_one_may_have_succeeded() {
         let mut voter = identity(7);
         assert_eq!(voter.accept(proposal(1, [1, 7, 8]), None), Ok(()));
         assert_eq!(
             voter.accept(proposal(2, [2, 7, 9]), Some(network(1))),
-            BOUND
+            ALREADY_PROMISED
         );
         assert_eq!(
             voter.accept(proposal(2, [2, 7, 8]), Some(network(1))),
             Ok(())
         );
-        // Not even over the second one.
+        // The first proposal still binds the voter after it has accepted the second.
         assert_eq!(
             voter.accept(proposal(3, [2, 7, 9]), Some(network(2))),
-            BOUND
+            ALREADY_PROMISED
         );
-        // The disk 1 itself says that it did not.
+        // By proposing again, disk 1 shows that its first proposal failed.
         assert_eq!(
             voter.accept(proposal(4, [1, 7, 8]), Some(network(2))),
             Ok(())
@@ -275,34 +280,40 @@ mod tests {
     }
 
     #[test]
-    fn a_void_proposal_gives_way_to_the_one_before() {
+    fn failed_proposal_falls_back_to_earlier_one() {
         let mut voter = identity(7);
         assert_eq!(voter.accept(proposal(1, [1, 7, 8]), None), Ok(()));
         assert_eq!(
             voter.accept(proposal(2, [2, 7, 8]), Some(network(1))),
             Ok(())
         );
-        // The disk 1 is none of the second proposal: it says nothing about that.
-        voter.hear(NodeId::from_u64(1), network(1));
+        // Disk 1 is not in the second proposal, so it cannot rule that proposal out.
+        voter.observe_joined_peer(NodeId::from_u64(1), network(1));
         assert_eq!((voter.network, voter.proposals.len()), (None, 2));
-        voter.hear(NodeId::from_u64(8), network(1));
+        voter.observe_joined_peer(NodeId::from_u64(8), network(1));
         assert_eq!(voter.network, Some(network(1)));
         assert_eq!(voter.proposals, [proposal(1, [1, 7, 8])]);
     }
 
     #[test]
-    fn few_proposals_are_kept_and_one_of_each_proposer() {
+    fn kept_proposals_are_bounded_and_one_per_proposer() {
         let mut voter = identity(7);
-        let mut over = None;
+        let mut previous = None;
         for n in 1..=9 {
-            assert_eq!(voter.accept(proposal(n, [1, 7, 8]), over), Ok(()));
-            over = Some(network(n));
+            assert_eq!(voter.accept(proposal(n, [1, 7, 8]), previous), Ok(()));
+            previous = Some(network(n));
         }
         assert_eq!(voter.proposals.len(), 1);
         for n in 10..10 + PROPOSALS_MAX as u8 - 1 {
-            assert_eq!(voter.accept(proposal(n, [n.into(), 7, 8]), over), Ok(()));
-            over = Some(network(n));
+            assert_eq!(
+                voter.accept(proposal(n, [n.into(), 7, 8]), previous),
+                Ok(())
+            );
+            previous = Some(network(n));
         }
-        assert_eq!(voter.accept(proposal(99, [99, 7, 8]), over), BOUND);
+        assert_eq!(
+            voter.accept(proposal(99, [99, 7, 8]), previous),
+            ALREADY_PROMISED
+        );
     }
 }

@@ -1,37 +1,40 @@
-//! What the peers of this node may make it hold.
+//! Flow-control and memory limits, which bound the resources that peers can consume on this node.
 
 use std::sync::Arc;
 
 use crate::engine::transport::{Allowance, Budget, Pool};
 
-/// Of a voter: requests open at once, bytes on the way, bytes of requests being put together.
+/// The concurrent streams and receive window granted to a voter.
 const VOTER_ALLOWANCE: Allowance = Allowance {
     streams_max: 256,
     receive_window_bytes: 8 * 1024 * 1024,
 };
-/// How many of the requests that are open at once may be those of programs.
-pub(super) const REQUESTS_OF_PROGRAMS_MAX: usize = 128;
+/// How many of a voter's streams may carry client requests. The rest are reserved for Raft.
+pub(super) const VOTER_CLIENT_REQUESTS_MAX: usize = 128;
+/// Memory for a voter's partially received requests.
 const VOTER_BYTES_MAX: usize = 64 * 1024 * 1024;
 
-/// Of an observer: requests open at once, bytes on the way.
+/// The concurrent streams granted to an observer.
 pub(super) const OBSERVER_STREAMS_MAX: u32 = 64;
-/// How many of these its programs may have, so that there is room for pings and the watch stream.
-pub(super) const REQUESTS_OF_OBSERVER_MAX: usize = 48;
+/// How many of an observer's streams may carry client requests. The rest are reserved for pings and
+/// the watch stream.
+pub(super) const OBSERVER_CLIENT_REQUESTS_MAX: usize = 48;
 const OBSERVER_ALLOWANCE: Allowance = Allowance {
     streams_max: OBSERVER_STREAMS_MAX,
     receive_window_bytes: 1024 * 1024,
 };
 
-/// How many operators may be linked when `observer_links_max` is reached.
-pub(super) const OPERATORS_MAX: usize = 16;
+/// Extra links for admin tickets beyond `observer_links_max`.
+pub(super) const OPERATOR_LINKS_MAX: usize = 16;
 
-/// Bytes of requests, until they are answered, and of answers, until they are sent: what each
-/// observer may always have, what one may have beyond it, and what all may have beyond it.
+/// The memory that each observer is guaranteed for requests in progress and unsent responses.
 pub(super) const OBSERVER_SHARE_BYTES: usize = 256 * 1024;
+/// How much one observer may borrow from the shared pool beyond its share.
 pub(super) const OBSERVER_BYTES_MAX: usize = 64 * 1024 * 1024;
-pub(super) const OBSERVERS_BYTES_MAX: usize = 256 * 1024 * 1024;
+/// The size of the pool that all observers share.
+pub(super) const OBSERVER_POOL_BYTES_MAX: usize = 256 * 1024 * 1024;
 
-/// The longest answer of an observer, which has little to say.
+/// The largest response accepted from an observer, which has no reason to send a large one.
 pub(super) const OBSERVER_REPLY_BYTES_MAX: usize = 4 * 1024;
 
 pub(super) fn allowance(is_voter: bool) -> Allowance {
@@ -42,12 +45,12 @@ pub(super) fn allowance(is_voter: bool) -> Allowance {
     }
 }
 
-/// The budget of a new link.
-pub(super) fn budget(is_voter: bool, of_observers: &Arc<Pool>) -> Arc<Budget> {
+/// Creates the memory budget for a new link.
+pub(super) fn budget(is_voter: bool, observer_pool: &Arc<Pool>) -> Arc<Budget> {
     if is_voter {
-        Budget::alone(VOTER_BYTES_MAX)
+        Budget::fixed(VOTER_BYTES_MAX)
     } else {
-        let shared = of_observers.clone();
-        Budget::sharing(OBSERVER_SHARE_BYTES, OBSERVER_BYTES_MAX, shared)
+        let pool = observer_pool.clone();
+        Budget::with_burst(OBSERVER_SHARE_BYTES, OBSERVER_BYTES_MAX, pool)
     }
 }

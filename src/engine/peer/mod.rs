@@ -1,12 +1,12 @@
-//! Who may be on the network, how they prove it, who each of them is, and the links between them.
+//! The peer layer: authentication, node identity, bootstrap, and the links between nodes.
 //!
 //! ```text
-//! start -> dial.rs, admit.rs -> Links -> call, open -> the peer's serve.rs -> its Handler
-//! first_start::run: until this voter takes part in a network
+//! start -> dial, admit -> Links -> call, open -> the peer's serve -> its Handler
+//! bootstrap::run: waits until this voter has joined a cluster
 //! ```
 //!
-//! A link belongs to the ids that both ends told when it was made: requests reach exactly the disk
-//! that they are meant for. Start reading at [`Links`].
+//! A link is bound to the IDs that both ends presented in the handshake, so a request reaches
+//! exactly the disk that it was addressed to. Start reading at `Links`.
 
 mod admission;
 mod auth;
@@ -40,11 +40,13 @@ pub use auth::ticket::{Ticket, TicketError};
 pub use broken_links::BrokenLink;
 pub use voter_list::VoterListError;
 
-pub(crate) use admission::check_shown_ticket;
+pub(crate) use admission::check_presented_ticket;
 pub(crate) use auth::access::Access;
 pub(crate) use broken_links::broken_links;
 pub(crate) use contacts::Contact;
-pub(crate) use dial::{link_voter, responds, until_called_old, until_voter_linked};
+pub(crate) use dial::{
+    is_responsive, link_voter, wait_for_rollback_detection, wait_for_voter_link,
+};
 pub(crate) use identity::{Identity, Member};
 pub(crate) use link::registry::Links;
 pub(crate) use link::stream::{FrameReceiver, FrameSender, FrameStream};
@@ -52,35 +54,35 @@ pub(crate) use link::{CallError, Peer};
 pub(crate) use lookup::lookup;
 pub(crate) use refusal::Refusal;
 pub(crate) use split_brain::{
-    close_to_observers, knows_members, until_astray, until_linked_or_refused, until_no_others,
-    until_others, until_sure,
+    knows_members, set_closed_to_observers, wait_for_link_or_refusal, wait_for_network_mismatch,
+    wait_for_split_brain, wait_for_split_brain_resolution, wait_until_network_confirmed,
 };
 
 use crate::clock::Clock;
 use crate::engine::transport::Transport;
 use crate::id::{NetworkId, NodeId};
 use crate::limits::Limits;
-use crate::metrics::Counts;
+use crate::metrics::NodeMetrics;
 
-/// How fast a link is taken to be at least: 2 Mbit/s.
-const LINK_BYTES_A_MS: u64 = 256;
+/// The minimum bandwidth assumed for a link: 2 Mbit/s.
+const LINK_BYTES_PER_MS: u64 = 256;
 
-/// The time that so many bytes may need on one link.
+/// Returns how long `bytes` take to transfer at the minimum assumed bandwidth.
 pub(crate) fn transfer_time(bytes: usize) -> Duration {
-    Duration::from_millis(bytes as u64 / LINK_BYTES_A_MS)
+    Duration::from_millis(bytes as u64 / LINK_BYTES_PER_MS)
 }
 
-/// What this module keeps on the disk of a voter.
+/// The durable state that this layer needs on a voter.
 pub(crate) trait VoterStore: Send + Sync + 'static {
-    /// The number of the last synced record in this voter's log. It never goes back.
+    /// Returns the number of the last fsynced record in this voter's log. It never decreases.
     fn synced(&self) -> u64;
-    /// The highest such number that this peer has told.
+    /// Returns the highest synced record number that `peer` has reported.
     fn peer_synced(&self, peer: NodeId) -> u64;
-    /// To be remembered on disk with this voter's next synced write.
-    fn note_peer(&self, peer: NodeId, synced: u64);
-    /// Durable when it returns.
+    /// Records a peer's synced record number. It becomes durable with this voter's next fsync.
+    fn record_peer_synced(&self, peer: NodeId, synced: u64);
+    /// Saves the identity, blocking until it is durable.
     fn save_identity(&self, identity: &Identity) -> io::Result<()>;
-    /// There is a vote or an entry in this voter's log.
+    /// Returns whether this voter's log holds a vote or an entry.
     fn has_log(&self) -> bool;
 }
 
@@ -91,70 +93,79 @@ pub(crate) struct MembershipPosition {
     pub(crate) index: u64,
 }
 
-/// Who answers other nodes of this network.
+/// Serves requests and streams from other nodes of the cluster.
 pub(crate) trait Handler: Send + Sync + 'static {
-    fn answer(self: Arc<Self>, from: Arc<Peer>, frame: Vec<u8>) -> BoxFuture<'static, Vec<u8>>;
+    fn handle_request(
+        self: Arc<Self>,
+        from: Arc<Peer>,
+        frame: Vec<u8>,
+    ) -> BoxFuture<'static, Vec<u8>>;
 
-    /// Serves a long stream until it returns.
-    fn stream(self: Arc<Self>, from: Arc<Peer>, stream: FrameStream) -> BoxFuture<'static, ()>;
+    /// Serves a long-lived stream, which ends when the future completes.
+    fn handle_stream(
+        self: Arc<Self>,
+        from: Arc<Peer>,
+        handle_stream: FrameStream,
+    ) -> BoxFuture<'static, ()>;
 
-    /// Whether this voter is a member in spite of an entry that has removed it: its term and index.
+    /// Returns whether this voter is a member despite the removal entry with this term and index.
     fn is_member_since(&self, at: MembershipPosition) -> bool;
 
-    /// Whether an operator has revoked the ticket of this name.
+    /// Returns whether the named ticket has been revoked.
     fn is_revoked(&self, ticket: &str) -> bool;
 
-    /// A ticket with this scope was accepted.
-    fn ticket_used(self: Arc<Self>, scope: &TicketScope);
+    /// Called when a ticket with this scope has been accepted.
+    fn on_ticket_used(self: Arc<Self>, scope: &TicketScope);
 
-    /// All links of this voter are about to close, and come back at once. Hands over what needs
-    /// them. `false`: this is no good moment.
-    fn make_way(self: Arc<Self>) -> BoxFuture<'static, bool> {
+    /// Prepares for all links to close briefly, transferring leadership if necessary. Returns
+    /// `false` if the rebind should be postponed.
+    fn prepare_rebind(self: Arc<Self>) -> BoxFuture<'static, bool> {
         Box::pin(std::future::ready(true))
     }
 }
 
-/// What makes a node a voter.
-pub(crate) struct VoterSetup {
+/// The configuration that only voters have.
+pub(crate) struct VoterConfig {
     pub(crate) identity: Identity,
-    /// Where others reach it, as its own list says.
+    /// The advertised address, taken from the configured voter list.
     pub(crate) addr: String,
     pub(crate) store: Arc<dyn VoterStore>,
 }
 
 pub(crate) struct Config {
-    /// The name of the network.
+    /// The cluster name.
     pub(crate) network: String,
-    /// The network that a ticket is for.
+    /// The cluster ID, if this node's ticket names one.
     pub(crate) network_id: Option<NetworkId>,
     pub(crate) access: Access,
-    /// Missing: an observer.
-    pub(crate) voter: Option<VoterSetup>,
-    /// Where to look first: the list of voters that this node was started with, itself included.
+    /// `None` for an observer.
+    pub(crate) voter: Option<VoterConfig>,
+    /// The configured voters, including this node if it is one.
     pub(crate) voters: Vec<Contact>,
     pub(crate) transport: Arc<dyn Transport>,
-    /// The newest level that this build understands. The peers are told.
+    /// The highest feature level that this build supports, as advertised to peers.
     pub(crate) level: u32,
     pub(crate) limits: Limits,
-    pub(crate) counts: Arc<Counts>,
-    /// It says when tickets expire.
+    pub(crate) metrics: Arc<NodeMetrics>,
+    /// The wall clock, used for ticket expiry.
     pub(crate) clock: Clock,
-    /// The source of all that is random on the links.
-    pub(crate) random: [u8; 32],
+    /// The seed for all randomness in this layer.
+    pub(crate) rng_seed: [u8; 32],
 }
 
-/// Begins to accept and to dial, on the runtime of the caller.
+/// Starts accepting and dialing on the current runtime.
 pub(crate) fn start(config: Config) -> Arc<Links> {
     let links = Arc::new(Links::new(config));
-    links.spawn(admission::accept_all(links.clone()));
-    links.spawn(dial::dial_all(links.clone()));
+    links.spawn(admission::run_acceptor(links.clone()));
+    links.spawn(dial::run_dialer(links.clone()));
     if links.is_voter() {
-        links.spawn(link::rebind::keep(links.clone()));
+        links.spawn(link::rebind::run_rebind_loop(links.clone()));
     }
-    // A runtime drops its tasks when it ends. Then nobody works for the handles any more.
-    let down = links.down().clone().drop_guard();
+    // A runtime drops its tasks when it shuts down. This guard then cancels the token, so handles
+    // that outlive the runtime see the shutdown.
+    let guard = links.shutdown_token().clone().drop_guard();
     links.spawn(async move {
-        let _down = down;
+        let _guard = guard;
         std::future::pending::<()>().await;
     });
     links

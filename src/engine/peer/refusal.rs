@@ -1,75 +1,75 @@
-//! Why a link is refused, and what to do about it.
+//! The reasons for refusing a link, each with advice for the operator.
 
 use crate::codec::{Decode, Encode};
 use crate::id::NetworkId;
 
 /// Why a node is not admitted.
 ///
-/// A peer that proved nothing hears only [`Refusal::WrongSecret`]. On the wire: variants are
-/// only ever appended, so that other versions can read the refusal that concerns them.
+/// An unauthenticated peer only ever receives `WrongSecret`. This is a wire format: only append
+/// variants, so that other releases can decode the refusals that concern them.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode, thiserror::Error)]
 pub(crate) enum Refusal {
-    /// The proof is not that of this network's secret.
+    /// The proof does not match this cluster's secret.
     #[error(
         "the secret or the name of the network differs; \
          give all nodes the same ones, or an observer a new ticket"
     )]
     WrongSecret,
-    /// The refused node speaks a format that the other one does not know. Or it is a voter below
-    /// the level of its network.
+    /// The refused node uses an unknown handshake version, or is a voter below the cluster's
+    /// feature level.
     #[error(
-        "the two nodes run releases that do not work together ({found} and {known}); run the newer \
-         release on both"
+        "the two nodes run releases that do not work together ({found} and {supported}); run the \
+         newer release on both"
     )]
-    UnknownVersion { found: u8, known: u8 },
-    /// The frame is proven, but makes no sense.
+    UnknownVersion { found: u8, supported: u8 },
+    /// The frame is authenticated but cannot be decoded.
     #[error("the two nodes do not understand each other ({0}); run the newer release on both")]
     Malformed(String),
-    /// It proved the secret as a voter, but its TLS key is not that of the name it gives.
+    /// The node authenticated as a voter, but its TLS key does not match the name that it claims.
     #[error(
         "the refused node has the name of a voter, but another key; start it under its own \
          name, or as an observer"
     )]
     NotAVoter,
-    /// Two networks have the same name and secret.
+    /// Two different clusters have the same name and secret.
     #[error(
         "the two nodes belong to different networks ({theirs} and {ours}); if one of them is old, \
          empty its data directory, or give an observer a new ticket"
     )]
-    OtherNetwork { theirs: NetworkId, ours: NetworkId },
-    /// Its disk forgot what it has told the refusing node: votes may be among that.
+    NetworkMismatch { theirs: NetworkId, ours: NetworkId },
+    /// The voter's log is shorter than it previously reported, so it may have forgotten a vote.
     #[error(
-        "the disk of the refused voter is an old copy (it ends at record {has}, not {had}); \
-         empty its data directory, start it, and run `once members replace`"
+        "the disk of the refused voter is an old copy (it ends at record {actual}, not \
+         {expected}); empty its data directory, start it, and run `once members replace`"
     )]
-    Restored { has: u64, had: u64 },
-    /// Another process has the same voter id.
+    RolledBack { actual: u64, expected: u64 },
+    /// Another live process has the same voter ID.
     #[error(
         "another process runs with a copy of the same data; stop one of them and empty its data \
          directory"
     )]
     Duplicate,
-    /// The refusing node has as many links as it allows.
+    /// The refusing voter has reached its limit of observer links.
     #[error(
         "the voter has {links_max} observers, its limit; let fewer observers run, or raise \
          observer_links_max"
     )]
-    Crowded { links_max: u32 },
-    /// The refusing node cannot judge at the moment.
+    TooManyObservers { links_max: u32 },
+    /// One of the nodes is temporarily unable to complete admission.
     #[error("one of the two nodes is not ready yet; the other one tries again by itself")]
     NotReady,
-    /// The ticket of an observer is too old.
+    /// The observer's ticket has expired.
     #[error("the ticket has expired; make a new one with `once ticket`")]
     Expired,
-    /// An operator has revoked the ticket of an observer.
+    /// An operator has revoked the observer's ticket.
     #[error("the ticket {name} was revoked; make one with another name")]
     Revoked { name: String },
 }
 
 impl Refusal {
-    /// Whether the same two nodes may agree later with no change to either.
+    /// Returns whether a retry may succeed without operator action.
     pub(crate) const fn is_transient(&self) -> bool {
-        matches!(self, Self::Crowded { .. } | Self::NotReady)
+        matches!(self, Self::TooManyObservers { .. } | Self::NotReady)
     }
 }
 
@@ -78,12 +78,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_refusal_says_what_to_do() {
+    fn every_refusal_includes_advice() {
         let (theirs, ours) = (NetworkId([1; 16]), NetworkId([2; 16]));
         for (refusal, remedy, is_transient) in [
             (Refusal::WrongSecret, "give all nodes the same", false),
             (
-                Refusal::UnknownVersion { found: 2, known: 1 },
+                Refusal::UnknownVersion {
+                    found: 2,
+                    supported: 1,
+                },
                 "run the newer release",
                 false,
             ),
@@ -94,18 +97,21 @@ mod tests {
             ),
             (Refusal::NotAVoter, "start it under its own name", false),
             (
-                Refusal::OtherNetwork { theirs, ours },
+                Refusal::NetworkMismatch { theirs, ours },
                 "empty its data directory",
                 false,
             ),
             (
-                Refusal::Restored { has: 1, had: 2 },
+                Refusal::RolledBack {
+                    actual: 1,
+                    expected: 2,
+                },
                 "empty its data directory",
                 false,
             ),
             (Refusal::Duplicate, "stop one of them", false),
             (
-                Refusal::Crowded { links_max: 9 },
+                Refusal::TooManyObservers { links_max: 9 },
                 "let fewer observers run",
                 true,
             ),

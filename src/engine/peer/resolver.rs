@@ -12,10 +12,11 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::sync::lock;
 
-/// A lookup that takes longer is reported as pending, and the previous result is used if there is one.
-const SLOW_LOOKUP: Duration = Duration::from_millis(250);
+/// A lookup that takes longer is reported as pending, and the cached result is used if there is
+/// one.
+const SLOW_LOOKUP_TIMEOUT: Duration = Duration::from_millis(250);
 
-/// More addresses than any list of voters has, old ones included.
+/// The cache size, which exceeds any voter list including its former addresses.
 const ADDRESSES_MAX: usize = 64;
 
 type LookupFn = fn(&str) -> BoxFuture<'static, io::Result<Vec<SocketAddr>>>;
@@ -68,7 +69,7 @@ impl Resolver {
             return (cached, Some("the DNS lookup is still pending".into()));
         };
         let (cached, error) = match result {
-            Ok(found) => (found, None),
+            Ok(resolved) => (resolved, None),
             Err(error) => (cached, Some(error)),
         };
         if let Some(resolution) = lock(&self.addresses).get_mut(addr) {
@@ -88,7 +89,7 @@ impl Resolver {
             let result =
                 (self.lookup)(addr).map(|result| result.map_err(|error| error.to_string()));
             PendingLookup {
-                slow_at: Instant::now() + SLOW_LOOKUP,
+                slow_at: Instant::now() + SLOW_LOOKUP_TIMEOUT,
                 result: result.boxed().shared(),
             }
         });
@@ -99,7 +100,8 @@ impl Resolver {
     pub(super) fn is_stalled(&self, addr: &str) -> bool {
         lock(&self.addresses).get(addr).is_some_and(|resolution| {
             let pending = resolution.pending.as_ref();
-            resolution.cached.is_empty() && pending.is_some_and(|it| it.slow_at <= Instant::now())
+            resolution.cached.is_empty()
+                && pending.is_some_and(|lookup| lookup.slow_at <= Instant::now())
         })
     }
 }
@@ -119,7 +121,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn last_address_counts_while_the_resolver_fails() {
+    async fn cached_address_is_used_while_resolver_fails() {
         static LOOKUPS: AtomicU16 = AtomicU16::new(0);
         let resolver = Resolver::new(|_| match LOOKUPS.fetch_add(1, Ordering::Relaxed) {
             1 => async { Ok(at_port(1)) }.boxed(),
@@ -132,23 +134,27 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn slow_lookup_is_reported_shared_by_retries_and_bypassed_with_the_last_address() {
+    async fn slow_lookup_is_reported_shared_and_bypassed_by_cache() {
         static LOOKUPS: AtomicU16 = AtomicU16::new(0);
         const LATENCY: Duration = Duration::from_secs(10);
-        // Each result tells which lookup it came from.
+        // The port identifies the lookup that produced a result.
         let resolver = Resolver::new(|_| {
             let number = LOOKUPS.fetch_add(1, Ordering::Relaxed) + 1;
             sleep(LATENCY).map(move |()| Ok(at_port(number))).boxed()
         });
         for _ in 0..3 {
-            assert!(timeout(SLOW_LOOKUP, resolver.resolve(NAME)).await.is_err());
+            assert!(
+                timeout(SLOW_LOOKUP_TIMEOUT, resolver.resolve(NAME))
+                    .await
+                    .is_err()
+            );
             assert!(resolver.is_stalled(NAME));
         }
         assert_eq!(resolver.resolve(NAME).await, (at_port(1), None));
 
         let start = Instant::now();
-        let (found, reason) = resolver.resolve(NAME).await;
-        assert!(found == at_port(1) && reason.is_some() && start.elapsed() < LATENCY);
+        let (addresses, reason) = resolver.resolve(NAME).await;
+        assert!(addresses == at_port(1) && reason.is_some() && start.elapsed() < LATENCY);
         assert!(!resolver.is_stalled(NAME));
         sleep(LATENCY).await;
         assert_eq!(resolver.resolve(NAME).await, (at_port(2), None));

@@ -1,4 +1,4 @@
-//! What a linked node asks: read within its limits, and handed to who answers it.
+//! Serves a link: reads each incoming request within the peer's limits and dispatches it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,153 +8,154 @@ use tokio_util::sync::CancellationToken;
 
 use super::auth::scope::TicketScope;
 use super::bootstrap::messages;
-use super::contacts::Trouble;
+use super::contacts::LinkError;
 use super::link::registry::Links;
 use super::link::stream::FrameStream;
-use super::link::{END_BYTES_MAX, Link, code, kind};
+use super::link::{Link, TRAILER_BYTES_MAX, code, kind};
 use crate::codec::FRAME_BYTES_MAX;
 use crate::engine::transport::{Incoming, TransportError};
 
-/// How long a peer may take to send a request that it has begun, and to take in an answer.
-const READ_MAX: Duration = Duration::from_millis(10_000);
-const REPLY_MAX: Duration = Duration::from_millis(10_000);
+/// How long a peer may take to finish sending a request, and to receive a reply.
+const READ_TIMEOUT: Duration = Duration::from_millis(10_000);
+const REPLY_TIMEOUT: Duration = Duration::from_millis(10_000);
 
-/// How late this voter may notice that a ticket has expired.
-const EXPIRY_CHECK_MAX: Duration = Duration::from_secs(60);
+/// The longest time between checks of a ticket's expiry.
+const EXPIRY_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 
-/// How late a peer may learn that the log of this voter has grown.
-const TELL_EVERY: Duration = Duration::from_millis(1_000);
+/// How often an otherwise idle link reports that this voter's log has grown.
+const SYNC_REPORT_INTERVAL: Duration = Duration::from_millis(1_000);
 
 /// Serves the peer until the connection ends.
 pub(super) async fn run(links: Arc<Links>, link: Arc<Link>) {
-    let gone = CancellationToken::new();
+    let cancel = CancellationToken::new();
     while let Ok(incoming) = link.connection.incoming().await {
-        let (links_, link, gone) = (links.clone(), link.clone(), gone.clone());
+        let (task_links, link, cancel) = (links.clone(), link.clone(), cancel.clone());
         links.spawn(async move {
-            let answering = answer(&links_, &link, incoming);
-            if let Some(Err(error)) = gone.run_until_cancelled(answering).await {
-                count(&links_, &error);
+            let serving = handle_incoming(&task_links, &link, incoming);
+            if let Some(Err(error)) = cancel.run_until_cancelled(serving).await {
+                record_error(&task_links, &error);
                 tracing::debug!(peer = %link.peer, %error, "not answered");
             }
         });
     }
     if !link.peer.is_voter() {
-        // What an observer asked for ends with its link, or by linking anew it could have any
-        // number of requests under way. The requests of voters are few and come to an end.
-        gone.cancel();
+        // Cancel an observer's requests with its link, or it could accumulate unlimited requests by
+        // reconnecting. A voter's requests are few and always complete.
+        cancel.cancel();
     }
     let closed = link.connection.closed().await;
     if !links.remove(&link) {
         return;
     }
-    let is_well = matches!(
+    let is_graceful = matches!(
         closed.code,
         Some(code::SHUTDOWN | code::REPLACED | code::JOINED)
     );
     match link.peer.name() {
         Some(name) => {
-            if !is_well {
+            if !is_graceful {
                 tracing::warn!(voter = name, %closed, "lost the link to a voter");
             }
-            links.outages.note(name, Trouble::Lost(closed));
+            links.outages.record(name, LinkError::Lost(closed));
         }
         None => tracing::debug!(peer = %link.peer, %closed, "link lost"),
     }
 }
 
-/// Tells a peer how far the log of this voter is, also if there is nothing else to say. Followers
-/// rarely talk to each other. One that knows no better would vote with a disk that was put back
-/// from a copy.
-pub(super) async fn tell_synced(link: Arc<Link>) {
-    let tell = async {
+/// Pings the peer whenever this voter's log has grown and no other frame has reported it. Followers
+/// rarely talk to each other, and one with a stale number would form a quorum with a rolled-back
+/// disk.
+pub(super) async fn run_sync_reports(link: Arc<Link>) {
+    let report = async {
         loop {
-            tokio::time::sleep(TELL_EVERY).await;
-            if link.synced.has_news() {
-                // A link that does not answer is closed by the transport.
-                let _ = timeout(READ_MAX, link.ask(kind::PING, Vec::new())).await;
+            tokio::time::sleep(SYNC_REPORT_INTERVAL).await;
+            if link.synced.has_unreported() {
+                // The transport closes an unresponsive link, so the result can be ignored.
+                let _ = timeout(READ_TIMEOUT, link.request(kind::PING, Vec::new())).await;
             }
         }
     };
     tokio::select! {
         _ = link.connection.closed() => {}
-        () = tell => {}
+        () = report => {}
     }
 }
 
 /// Closes the link of an observer when its ticket expires.
-pub(super) async fn end_with_ticket(links: Arc<Links>, link: Arc<Link>, scope: TicketScope) {
-    let expires = async {
-        // The wall clock may be set meanwhile.
-        while let Some(left) = scope.time_left(links.config.clock.now_ms()) {
-            if left.is_zero() {
+pub(super) async fn close_on_ticket_expiry(links: Arc<Links>, link: Arc<Link>, scope: TicketScope) {
+    let expiry = async {
+        // Sleep in bounded steps, because the wall clock may be adjusted.
+        while let Some(remaining) = scope.time_left(links.config.clock.now_ms()) {
+            if remaining.is_zero() {
                 return;
             }
-            tokio::time::sleep(left.min(EXPIRY_CHECK_MAX)).await;
+            tokio::time::sleep(remaining.min(EXPIRY_CHECK_INTERVAL)).await;
         }
         std::future::pending::<()>().await;
     };
     tokio::select! {
         _ = link.connection.closed() => {}
-        () = expires => link.connection.close(code::REFUSED, "the ticket has expired"),
+        () = expiry => link.connection.close(code::REFUSED, "the ticket has expired"),
     }
 }
 
-async fn answer(
+async fn handle_incoming(
     links: &Arc<Links>,
     link: &Link,
     mut incoming: Incoming,
 ) -> Result<(), TransportError> {
-    let read = incoming.read(FRAME_BYTES_MAX + END_BYTES_MAX, Some(&link.budget));
-    let read = timeout(READ_MAX, read).await;
+    let read = incoming.read(FRAME_BYTES_MAX + TRAILER_BYTES_MAX, Some(&link.budget));
+    let read = timeout(READ_TIMEOUT, read).await;
     let (mut frame, charge) = read.unwrap_or(Err(TransportError::TimedOut))?;
     let Some(kind @ kind::REQUEST..=kind::PING) = frame.pop() else {
-        // Such a frame does not tell how far the peer's log is synced.
+        // Reject the frame before reading its trailer, which is not a synced record number.
         return Err(TransportError::Malformed("a frame of an unknown kind"));
     };
-    link.synced.hear(&mut frame)?;
-    // Proposals of a voter that wait here must not stand in the way of its Raft messages, by which
-    // they are committed.
+    link.synced.strip_trailer(&mut frame)?;
+    // Release a voter's budget early. Otherwise its pending proposals could block the Raft messages
+    // needed to commit them.
     let is_voter = link.peer.is_voter();
     let charge = charge.filter(|_| !is_voter);
     let mut reply = match kind {
         kind::PING => Vec::new(),
-        kind::QUESTION => messages::answer(links, &link.peer, &frame),
+        kind::BOOTSTRAP => messages::handle_request(links, &link.peer, &frame),
         // A request or a stream.
         _ => {
-            // Nobody is there yet, or the two are not in one network: the peer hears a reset.
-            let is_within_network = link.is_within_network(links.is_voter());
-            let handler = links.handler().filter(|_| is_within_network);
+            // Reset the stream if no handler is installed yet or either end has not joined the
+            // cluster.
+            let are_both_joined = link.are_both_joined(links.is_voter());
+            let handler = links.handler().filter(|_| are_both_joined);
             let handler = handler.ok_or(TransportError::Reset)?;
             if kind == kind::STREAM {
                 let stream = incoming.into_stream()?;
                 let stream = FrameStream::new(stream, link.synced.clone(), link.budget.clone());
-                handler.stream(link.peer.clone(), stream).await;
+                handler.handle_stream(link.peer.clone(), stream).await;
                 return Ok(());
             }
-            handler.answer(link.peer.clone(), frame).await
+            handler.handle_request(link.peer.clone(), frame).await
         }
     };
     drop(charge);
-    link.synced.tell(&mut reply);
+    link.synced.append_trailer(&mut reply);
     let bytes = reply.len();
-    let charged = || {
+    let charge_reply = || {
         link.budget
-            .take(bytes)
+            .try_acquire(bytes)
             .ok_or(TransportError::OverBudget { bytes })
     };
-    let reply_charge = (!is_voter).then(charged).transpose()?;
-    let sent = timeout(REPLY_MAX, incoming.reply(reply)).await;
+    let reply_charge = (!is_voter).then(charge_reply).transpose()?;
+    let sent = timeout(REPLY_TIMEOUT, incoming.reply(reply)).await;
     drop(reply_charge);
     sent.unwrap_or(Err(TransportError::TimedOut))
 }
 
-fn count(links: &Links, error: &TransportError) {
-    let counts = &links.config.counts;
+fn record_error(links: &Links, error: &TransportError) {
+    let metrics = &links.config.metrics;
     match error {
         TransportError::OverBudget { .. } | TransportError::FrameTooLarge { .. } => {
-            counts.refused_bytes.one();
+            metrics.refused_bytes.increment();
         }
-        TransportError::Malformed(_) => counts.refused_malformed.one(),
+        TransportError::Malformed(_) => metrics.refused_malformed.increment(),
         _ => {}
     }
 }

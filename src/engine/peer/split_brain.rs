@@ -1,9 +1,11 @@
-//! What happens when voters of one list belong to different networks. Each was started alone by
-//! mistake, say, or a backup was restored on each machine. All of them would decide everything anew.
+//! Split-brain detection: voters of one list that belong to different clusters.
+//!
+//! This happens if each voter was bootstrapped alone by mistake, or if a backup was restored on
+//! every machine. Each cluster would then decide every cell independently. Two guards prevent that:
 //!
 //! ```text
-//! a voter that is alone in its network -> does not lead (node/alone.rs), and takes no observers
-//! an observer that has met one network -> uses it only if it knows that there is no other one
+//! a voter that is its cluster's only member -> does not lead and refuses observers
+//! an observer that has reached a cluster    -> uses it only after checking for others
 //! ```
 
 use std::collections::BTreeSet;
@@ -14,123 +16,130 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
-use super::bootstrap::{ONE_NETWORK, Waiting};
-use super::contacts::Trouble;
-use super::dial::until_voter_linked;
+use super::bootstrap::{SPLIT_BRAIN_ADVICE, WaitReason};
+use super::contacts::LinkError;
+use super::dial::wait_for_voter_link;
 use super::link::registry::Links;
 use super::refusal::Refusal;
 
-/// How long the other voters of its list may take to answer an observer that has met a network of
-/// one voter. A handshake may take as long.
-const OTHERS_WITHIN: Duration = Duration::from_secs(3);
+/// How long an observer that has reached a single-voter cluster waits for the other configured
+/// voters. It matches the handshake timeout.
+const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Whether this voter takes no observers, since it does not know yet whether it may lead. They would
-/// keep its network.
-pub(crate) fn close_to_observers(links: &Links, is_closed: bool) {
+/// Sets whether this voter refuses observers because it does not yet know if it may lead. An
+/// admitted observer would stay with this cluster permanently.
+pub(crate) fn set_closed_to_observers(links: &Links, is_closed: bool) {
     let closed = &links.split_brain.is_closed_to_observers;
     closed.store(is_closed, Ordering::SeqCst);
 }
 
-/// Resolves when a voter is linked, or when a majority of the voters refuses this node and only a
-/// person can end that. Returns why they refuse.
-pub(crate) async fn until_linked_or_refused(links: &Links) -> Option<String> {
-    let majority = links.listed().len() / 2 + 1;
+/// Waits until a voter is linked, returning `None`, or until a quorum of the configured voters
+/// permanently refuses this node, returning the reason.
+pub(crate) async fn wait_for_link_or_refusal(links: &Links) -> Option<String> {
+    let quorum = links.configured_names().len() / 2 + 1;
     let refusal = tokio::select! {
-        () = until_voter_linked(links) => None,
-        refusal = links.outages.until_refused(majority) => refusal,
+        () = wait_for_voter_link(links) => None,
+        refusal = links.outages.wait_for_refusals(quorum) => refusal,
     }?;
-    let several = || several(links.outages.of_other_networks());
+    let split_brain = || split_brain_message(links.outages.foreign_voters());
     Some(match refusal {
-        Trouble::Refused(Refusal::OtherNetwork { .. }) => astray(links).unwrap_or_else(several),
-        Trouble::OtherKey { addr } => format!(
+        LinkError::Refused(Refusal::NetworkMismatch { .. }) => {
+            network_mismatch(links).unwrap_or_else(split_brain)
+        }
+        LinkError::KeyMismatch { addr } => format!(
             "the voter at {addr} belongs to another cluster, or has a new secret: get a new ticket"
         ),
-        Trouble::Refused(refusal) => refusal.to_string(),
-        trouble => trouble.to_string(),
+        LinkError::Refused(refusal) => refusal.to_string(),
+        error => error.to_string(),
     })
 }
 
-/// The voters in the list of this node that belong to another network.
-fn others(links: &Links) -> Vec<String> {
-    let mut others = links.outages.of_other_networks();
-    let listed = links.listed();
-    others.retain(|name| listed.contains(name));
-    others
+/// Returns the configured voters that belong to another cluster.
+fn foreign_voters(links: &Links) -> Vec<String> {
+    let mut names = links.outages.foreign_voters();
+    let configured = links.configured_names();
+    names.retain(|name| configured.contains(name));
+    names
 }
 
-/// Resolves when voters in the list of this voter belong to another network. Returns their names.
-pub(crate) async fn until_others(links: &Links) -> Vec<String> {
+/// Waits until a configured voter is found in another cluster, and returns all such voters.
+pub(crate) async fn wait_for_split_brain(links: &Links) -> Vec<String> {
     let mut outages = links.outages.by_voter.subscribe();
     loop {
-        let others = others(links);
-        if !others.is_empty() || outages.changed().await.is_err() {
-            return others;
+        let foreign = foreign_voters(links);
+        if !foreign.is_empty() || outages.changed().await.is_err() {
+            return foreign;
         }
     }
 }
 
-/// Resolves when all these voters have come over: they have an empty disk now, for example. One that
-/// is down may still have its data. Until then `waiting` names them.
-pub(crate) async fn until_no_others(links: &Links, waiting: &watch::Sender<Waiting>) {
+/// Waits until every voter of another cluster has linked to this one, for example after its disk
+/// was emptied. One that is merely down still counts, because it may have its data. Publishes the
+/// remaining voters on `wait_tx`.
+pub(crate) async fn wait_for_split_brain_resolution(
+    links: &Links,
+    wait_tx: &watch::Sender<WaitReason>,
+) {
     let mut outages = links.outages.by_voter.subscribe();
     loop {
-        let others = others(links);
-        if others.is_empty() {
+        let foreign = foreign_voters(links);
+        if foreign.is_empty() {
             return;
         }
-        waiting.send_replace(Waiting::OtherNetwork(others));
-        // It fails only when nobody holds the links any more.
+        wait_tx.send_replace(WaitReason::SplitBrain(foreign));
+        // This fails only after `Links` has been dropped.
         let _ = outages.changed().await;
     }
 }
 
-/// Whether the network has told this node who its members are.
+/// Returns whether this node has learned the cluster's membership.
 pub(crate) fn knows_members(links: &Links) -> bool {
     !links.contacts.members.borrow().is_empty()
 }
 
-/// Resolves when an observer may use the network that it has met: at once if this network has
-/// several voters, since they have agreed on it. A single voter may be one of several that began
-/// alone. So the others get time to answer, and one that is down hinders nobody for longer.
+/// Split-brain guard for observers. Several voters prove a joint bootstrap. A single voter may be
+/// one of several that bootstrapped separately, so the other configured voters get
+/// `DISCOVERY_TIMEOUT` to respond.
 ///
 /// # Cancel safety
 ///
-/// Cancel safe. The time goes on when a caller gives up.
-pub(crate) async fn until_sure(links: &Links) {
-    let is_sure = &links.split_brain.is_one_network;
-    is_sure.get_or_init(|| others_answer(links)).await;
+/// Cancel safe. The timeout keeps running if a caller gives up.
+pub(crate) async fn wait_until_network_confirmed(links: &Links) {
+    let confirmed = &links.split_brain.network_confirmed;
+    confirmed.get_or_init(|| confirm_network(links)).await;
 }
 
-async fn others_answer(links: &Links) {
-    until_voter_linked(links).await;
+async fn confirm_network(links: &Links) {
+    wait_for_voter_link(links).await;
     let (mut changes, mut members) = (links.changes(), links.contacts.members.subscribe());
-    // The cell begins this anew for the next caller. If the time began anew, too, impatient callers
-    // would hold up all who wait behind them.
-    let since = links
+    // If a caller is canceled, the cell reruns this function for the next one. Keep the original
+    // start time, or callers with short timeouts would delay everyone queued behind them.
+    let started_at = links
         .split_brain
-        .awaits_others_since
+        .discovery_started_at
         .get_or_init(Instant::now);
-    let mut late = pin!(sleep_until(*since + OTHERS_WITHIN));
-    let listed = links.listed();
+    let mut deadline = pin!(sleep_until(*started_at + DISCOVERY_TIMEOUT));
+    let configured = links.configured_names();
     loop {
         changes.mark_unchanged();
-        let is_alone = members.borrow_and_update().len() < 2 && links.linked_voters().len() < 2;
-        let has_answered = |name: &String| links.peer_named(name).is_some();
-        let is_late = late.is_elapsed() && others(links).is_empty();
-        if !is_alone || listed.iter().all(has_answered) || is_late {
+        let is_single_voter =
+            members.borrow_and_update().len() < 2 && links.linked_voters().len() < 2;
+        let is_linked = |name: &String| links.peer_named(name).is_some();
+        let timed_out = deadline.is_elapsed() && foreign_voters(links).is_empty();
+        if !is_single_voter || configured.iter().all(is_linked) || timed_out {
             return;
         }
         tokio::select! {
             _ = changes.changed() => {}
             _ = members.changed() => {}
-            () = &mut late, if !late.is_elapsed() => {}
+            () = &mut deadline, if !deadline.is_elapsed() => {}
         }
     }
 }
 
-/// Resolves when this observer can do nothing more: its voters belong to several networks, or to
-/// another one than it has met. Returns why.
-pub(crate) async fn until_astray(links: &Links) -> String {
+/// Waits until this observer cannot continue because its voters belong to several clusters, or to a
+/// different one than it joined. Returns the reason.
+pub(crate) async fn wait_for_network_mismatch(links: &Links) -> String {
     let (mut outages, mut members) = (
         links.outages.by_voter.subscribe(),
         links.contacts.members.subscribe(),
@@ -138,8 +147,8 @@ pub(crate) async fn until_astray(links: &Links) -> String {
     loop {
         outages.mark_unchanged();
         members.mark_unchanged();
-        if let Some(why) = astray(links) {
-            return why;
+        if let Some(reason) = network_mismatch(links) {
+            return reason;
         }
         tokio::select! {
             _ = outages.changed() => {}
@@ -148,29 +157,30 @@ pub(crate) async fn until_astray(links: &Links) -> String {
     }
 }
 
-fn astray(links: &Links) -> Option<String> {
-    // Without a network, it may still find one.
+fn network_mismatch(links: &Links) -> Option<String> {
+    // An observer without a cluster may still find one.
     links.identity().borrow().network?;
-    let gone = links.outages.of_other_networks();
+    let moved = links.outages.foreign_voters();
     let voters = links.voters().into_iter().map(|voter| voter.name);
     let voters: BTreeSet<String> = voters.collect();
-    if gone.iter().filter(|name| voters.contains(*name)).count() > voters.len() / 2 {
+    if moved.iter().filter(|name| voters.contains(*name)).count() > voters.len() / 2 {
         return Some(format!(
             "the network was restored or begun anew: {} belong to another one now. Start this \
              program again; if it says the same then, give it a new ticket",
-            gone.join(", ")
+            moved.join(", ")
         ));
     }
-    let others = others(links);
-    let is_alone = links.contacts.members.borrow().len() == 1;
-    (is_alone && !others.is_empty()).then(|| several(voters.into_iter().chain(others)))
+    let foreign = foreign_voters(links);
+    let is_single_voter = links.contacts.members.borrow().len() == 1;
+    (is_single_voter && !foreign.is_empty())
+        .then(|| split_brain_message(voters.into_iter().chain(foreign)))
 }
 
-fn several(voters: impl IntoIterator<Item = String>) -> String {
+fn split_brain_message(voters: impl IntoIterator<Item = String>) -> String {
     let voters: BTreeSet<String> = voters.into_iter().collect();
     let voters: Vec<String> = voters.into_iter().collect();
     format!(
-        "the voters {} belong to different networks, so nothing is done: {ONE_NETWORK}",
+        "the voters {} belong to different networks, so nothing is done: {SPLIT_BRAIN_ADVICE}",
         voters.join(", ")
     )
 }

@@ -1,18 +1,18 @@
-//! The list of voters that a node is started with.
+//! Validation of the voter list that a node is configured with.
 
 use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, SocketAddrV6};
 
-/// The longest name of a voter or a network, in bytes.
+/// The longest voter or cluster name, in bytes.
 pub(crate) const NAME_BYTES_MAX: usize = 64;
 
-/// The longest host name that the domain name system knows, in bytes.
+/// The longest host name that DNS allows, in bytes.
 const HOST_BYTES_MAX: usize = 253;
 
-/// The most voters of one network.
+/// The most voters in a cluster.
 pub(crate) const VOTERS_MAX: usize = 5;
 
-/// Why a list of voters, or the name of a network, cannot be used.
+/// Why a voter list or a network name is invalid.
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum VoterListError {
@@ -21,8 +21,8 @@ pub enum VoterListError {
     Empty,
     /// The list has two or four voters.
     #[error(
-        "a list of {voters} voters tolerates no more failures than one of {}, and every write waits \
-         for one more disk; name 1, 3 or 5 voters",
+        "a list of {voters} voters tolerates no more failures than one of {}, and every write \
+         waits for one more disk; name 1, 3 or 5 voters",
         voters - 1
     )]
     Even {
@@ -31,8 +31,8 @@ pub enum VoterListError {
     },
     /// The list has more than five voters.
     #[error(
-        "a list of {voters} voters is too large: every write would wait for the disks of {} voters; \
-         name 1, 3 or 5 voters and let the other nodes be observers",
+        "a list of {voters} voters is too large: every write would wait for the disks of {} \
+         voters; name 1, 3 or 5 voters and let the other nodes be observers",
         voters / 2 + 1
     )]
     TooLarge {
@@ -73,10 +73,10 @@ pub enum VoterListError {
         name: String,
         /// Its address.
         address: String,
-        /// What is wrong with it.
+        /// What is wrong with the address.
         reason: &'static str,
     },
-    /// The name of the network is empty or too long.
+    /// The network name is empty or too long.
     #[error("the network name {name:?} must have 1 to {bytes_max} bytes")]
     NetworkName {
         /// The name.
@@ -88,7 +88,6 @@ pub enum VoterListError {
 
 debug_is_display!(VoterListError);
 
-/// Checks the name of a network.
 pub(crate) fn check_network_name(name: &str) -> Result<(), VoterListError> {
     if (1..=NAME_BYTES_MAX).contains(&name.len()) {
         return Ok(());
@@ -99,15 +98,15 @@ pub(crate) fn check_network_name(name: &str) -> Result<(), VoterListError> {
     })
 }
 
-/// A voter as a list names it.
+/// One entry of a voter list.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct ListedVoter {
     pub(crate) name: String,
-    /// `host:port`. A host name is resolved at each connect.
+    /// `host:port`. A host name is resolved on every dial.
     pub(crate) addr: String,
 }
 
-/// A list of voters, as it is given at a start.
+/// A validated voter list.
 ///
 /// Invariant: 1, 3 or 5 voters, sorted by name, with distinct names and addresses.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -116,7 +115,7 @@ pub(crate) struct VoterList {
 }
 
 impl VoterList {
-    /// The list of these (name, address) pairs. Their order does not matter.
+    /// Validates these (name, address) pairs, which may be in any order.
     pub(crate) fn new(voters: Vec<(String, String)>) -> Result<Self, VoterListError> {
         let count = voters.len();
         match count {
@@ -128,21 +127,21 @@ impl VoterList {
         let voters = voters.into_iter();
         let voters = voters.map(|(name, addr)| ListedVoter { name, addr });
         let mut voters: Vec<_> = voters.collect();
-        let mut places = Vec::new();
-        for (at, voter) in voters.iter().enumerate() {
+        let mut addrs = Vec::new();
+        for (index, voter) in voters.iter().enumerate() {
             check_voter_name(&voter.name)?;
-            let place = place_of(voter)?;
-            for (other, other_place) in voters[..at].iter().zip(&places) {
-                check_distinct(other, voter, *other_place == place)?;
+            let addr = canonical_addr(voter)?;
+            for (other, other_addr) in voters[..index].iter().zip(&addrs) {
+                check_distinct(other, voter, *other_addr == addr)?;
             }
-            places.push(place);
+            addrs.push(addr);
         }
-        voters.sort_by(|one, other| one.name.cmp(&other.name));
+        voters.sort_by(|a, b| a.name.cmp(&b.name));
         Ok(Self { voters })
     }
 
-    /// Voter `name` bound this address: it replaces port 0, which nobody could dial.
-    pub(crate) fn bound(&mut self, name: &str, addr: std::net::SocketAddr) {
+    /// Replaces port 0, which cannot be dialed, with the address that voter `name` actually bound.
+    pub(crate) fn set_bound_addr(&mut self, name: &str, addr: std::net::SocketAddr) {
         if let Some(voter) = self.voters.iter_mut().find(|voter| voter.name == name)
             && voter.addr.ends_with(":0")
         {
@@ -154,18 +153,16 @@ impl VoterList {
         self.voters.iter().find(|voter| voter.name == name)
     }
 
-    /// The voters, sorted by name.
+    /// Returns the voters, sorted by name.
     pub(crate) fn voters(&self) -> &[ListedVoter] {
         &self.voters
     }
 
-    /// The names of the voters in alphabetical order.
     pub(crate) fn names(&self) -> BTreeSet<&str> {
         self.voters.iter().map(|voter| &*voter.name).collect()
     }
 }
 
-/// Checks the name of a voter.
 pub(crate) fn check_voter_name(name: &str) -> Result<(), VoterListError> {
     if name.is_empty() {
         return Err(VoterListError::EmptyName);
@@ -182,13 +179,13 @@ pub(crate) fn check_voter_name(name: &str) -> Result<(), VoterListError> {
 fn check_distinct(
     first: &ListedVoter,
     second: &ListedVoter,
-    same_place: bool,
+    same_addr: bool,
 ) -> Result<(), VoterListError> {
     if first.name == second.name {
         let name = first.name.clone();
         return Err(VoterListError::SameName { name });
     }
-    if same_place {
+    if same_addr {
         return Err(VoterListError::SameAddress {
             first: first.name.clone(),
             second: second.name.clone(),
@@ -198,17 +195,17 @@ fn check_distinct(
     Ok(())
 }
 
-/// The voter's address in one spelling: lower case, the shortest form of an IPv6 address, no
-/// leading zeros in the port.
-fn place_of(voter: &ListedVoter) -> Result<(String, u16), VoterListError> {
-    place(&voter.addr).map_err(|reason| VoterListError::Address {
+/// Returns the voter's address in canonical form: lowercase, the shortest IPv6 notation, and a
+/// numeric port.
+fn canonical_addr(voter: &ListedVoter) -> Result<(String, u16), VoterListError> {
+    parse_addr(&voter.addr).map_err(|reason| VoterListError::Address {
         name: voter.name.clone(),
         address: voter.addr.clone(),
         reason,
     })
 }
 
-fn place(addr: &str) -> Result<(String, u16), &'static str> {
+fn parse_addr(addr: &str) -> Result<(String, u16), &'static str> {
     let (host, port) = addr.rsplit_once(':').ok_or("has no port")?;
     if port.is_empty() {
         return Err("has no port");
@@ -216,7 +213,7 @@ fn place(addr: &str) -> Result<(String, u16), &'static str> {
     if host.is_empty() {
         return Err("has no host");
     }
-    // `parse` alone would take "+80".
+    // `parse` alone would accept "+80".
     let is_number = port.bytes().all(|b| b.is_ascii_digit());
     let port = port.parse::<u16>().ok().filter(|_| is_number);
     let port = port.ok_or("has a port that is not a number from 0 to 65535")?;
@@ -233,22 +230,22 @@ fn place(addr: &str) -> Result<(String, u16), &'static str> {
     Ok((host.to_ascii_lowercase(), port))
 }
 
-/// Syntax only: a host name is resolved at each connect, not here.
+/// Checks syntax only. Host names are resolved when dialing.
 fn check_host(host: &str) -> Result<(), &'static str> {
     if host.len() > HOST_BYTES_MAX {
         return Err("has a host name longer than 253 bytes");
     }
-    let known = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'_' | b'.');
-    if !host.bytes().all(known) {
+    let is_allowed = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'_' | b'.');
+    if !host.bytes().all(is_allowed) {
         return Err("has a character that no host name has");
     }
     let labels = host.strip_suffix('.').unwrap_or(host);
     if labels.split('.').any(str::is_empty) {
         return Err("has a host name with an empty part");
     }
-    // No top-level domain is a number: a host that ends in one is meant to be an IPv4 address.
-    let last = labels.rsplit('.').next().unwrap_or(labels);
-    if last.bytes().all(|b| b.is_ascii_digit()) && host.parse::<Ipv4Addr>().is_err() {
+    // No top-level domain is numeric, so a host that ends in a number must be an IPv4 address.
+    let last_label = labels.rsplit('.').next().unwrap_or(labels);
+    if last_label.bytes().all(|b| b.is_ascii_digit()) && host.parse::<Ipv4Addr>().is_err() {
         return Err("is not an IPv4 address");
     }
     Ok(())

@@ -1,4 +1,4 @@
-//! What nodes ask the leader about jobs.
+//! Wire messages for job queries.
 
 use std::sync::Arc;
 
@@ -7,103 +7,105 @@ use crate::engine::state_machine::job::{
     self, Action, ExecutionRow, JobId, JobRow, JobStep, OutputRow, QueuedNotification,
     SPEC_BYTES_MAX, Slot,
 };
-use crate::engine::state_machine::task::{ClaimId, HistoryRow, check_who};
+use crate::engine::state_machine::task::{ClaimId, HistoryRow, check_actor};
 use crate::id::{GroupId, Version};
 
-/// What the leader is asked about the jobs of a namespace, beside steps to commit.
+/// A query to the leader about the jobs of a namespace. Job commands are sent as commits instead.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub enum JobsQuery {
-    /// How does this job stand? A silent worker is expired first, where another may go on.
-    Look { job: JobId },
-    /// The jobs from this one on.
+    /// Gets a job, after ending the attempts of unresponsive workers.
+    Get { job: JobId },
+    /// Lists jobs, starting at `from`.
     Page { from: JobId },
-    /// The worker with this claim is at work.
+    /// A heartbeat of the worker that holds `claim`.
     Renew {
         job: JobId,
         slot: Slot,
         claim: ClaimId,
     },
-    /// What have operators done?
+    /// Lists the audit history of operator actions.
     History,
-    /// This worker is there, and runs these programs. What time is it?
-    Attend {
+    /// A worker's heartbeat, with the programs that it can run. The response is the cluster time.
+    WorkerHeartbeat {
         worker: String,
         programs: Vec<String>,
     },
-    /// How does the job with this name stand?
-    LookUp { name: String },
-    /// The executions of a job that were claimed before a version, latest first.
+    /// Gets a job by name.
+    GetByName { name: String },
+    /// Lists the executions of a job that were claimed before a version, latest first.
     Executions { job: JobId, before: Version },
-    /// How does the job stand that was created by this command?
-    LookUpMade { by: ClaimId },
-    /// What belongs to a job beside its row?
-    More { job: JobId },
+    /// Gets the job that the command with this ID created.
+    GetByCreation { by: ClaimId },
+    /// Gets the parts of a job that are stored outside its row.
+    Details { job: JobId },
     /// Lists the undelivered failure notifications of the jobs `from` to `to`. Feature level 3.
     Notifications { from: JobId, to: JobId },
 }
 
-/// A job, and for how long the leader has not heard from its workers.
+/// A job with the liveness of its workers.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-pub struct JobSeen {
+pub struct ObservedJob {
     pub(crate) job: Arc<JobRow>,
-    /// Of each execution that runs.
-    pub(crate) silent_ms: Vec<(Slot, u64)>,
+    /// The time since the last heartbeat of each running execution.
+    pub(crate) heartbeat_ages_ms: Vec<(Slot, u64)>,
 }
 
-/// What the leader knows beside the jobs of a namespace: its workers, and the time.
+/// The live workers of a namespace, and the cluster time.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
 pub struct JobWorkers {
-    /// `false`: the leader is new, or was without a majority a moment ago. Then some workers may
-    /// not have reported yet.
-    pub(crate) are_known: bool,
+    /// `false` shortly after an election or an outage, when some workers may not have reported yet.
+    pub(crate) is_complete: bool,
     pub(crate) count: u32,
-    /// What their commands may be; see [`JobRules::programs_allowed`](crate::JobRules).
+    /// The programs that they allow: see `JobRules::programs_allowed`.
     pub(crate) programs: Vec<String>,
-    /// In milliseconds since 1970.
+    /// Milliseconds since the Unix epoch.
     pub(crate) now_ms: u64,
 }
 
 impl JobWorkers {
-    /// The most programs that are told of one worker, and of all.
+    /// The maximum number of programs reported, both per worker and in total.
     pub(crate) const PROGRAMS_MAX: usize = 64;
 
-    /// In place of a program: all of them.
+    /// A wildcard that matches every program.
     #[cfg(any(test, feature = "jobs"))]
     pub(crate) const ALL_PROGRAMS: &str = "*";
 
-    /// What a worker tells of the programs that it allows. Of a long list it tells "all". This only
-    /// decides whether a job shows that no worker runs it.
+    /// Returns the programs that a worker advertises. An overlong list becomes the wildcard, which
+    /// only affects whether a job is shown as having no worker.
     #[cfg(feature = "jobs")]
-    pub(crate) fn told(programs: Vec<String>) -> Vec<String> {
-        if Self::is_short(&programs) {
+    pub(crate) fn advertised_programs(programs: Vec<String>) -> Vec<String> {
+        if Self::is_within_limits(&programs) {
             programs
         } else {
             vec![Self::ALL_PROGRAMS.into()]
         }
     }
 
-    fn is_short(programs: &[String]) -> bool {
+    fn is_within_limits(programs: &[String]) -> bool {
         let bytes: usize = programs.iter().map(String::len).sum();
         programs.len() <= Self::PROGRAMS_MAX && bytes <= SPEC_BYTES_MAX
     }
 
-    /// Some worker runs a job with this program, or without one, as far as is known.
+    /// Returns whether some worker may be able to run a job with this program, or a job without
+    /// one. Returns `true` while the list of workers is incomplete.
     #[cfg(any(test, feature = "jobs"))]
     pub(crate) fn can_run(&self, program: Option<&str>) -> bool {
-        let runs = |known: &String| known == Self::ALL_PROGRAMS || Some(known.as_str()) == program;
-        let can = self.count > 0 && (program.is_none() || self.programs.iter().any(runs));
-        can || !self.are_known
+        let is_match =
+            |allowed: &String| allowed == Self::ALL_PROGRAMS || Some(allowed.as_str()) == program;
+        let has_worker =
+            self.count > 0 && (program.is_none() || self.programs.iter().any(is_match));
+        has_worker || !self.is_complete
     }
 }
 
-/// What belongs to a job beside its row.
+/// The parts of a job that are stored outside its row.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
-pub struct JobMore {
-    /// What is done when it fails.
+pub struct JobDetails {
+    /// The job's own failure action.
     pub(crate) on_failure: Option<Action>,
-    /// The same for all jobs of the namespace that have nothing of their own.
-    pub(crate) of_all: Option<Action>,
-    /// What its executions have said that have succeeded.
+    /// The namespace's failure action, for jobs without their own.
+    pub(crate) default_on_failure: Option<Action>,
+    /// The output of successful executions.
     pub(crate) outputs: Vec<OutputRow>,
 }
 
@@ -113,52 +115,52 @@ pub struct NotificationPage {
     pub(crate) queued: Vec<QueuedNotification>,
     /// The first job of the next page.
     pub(crate) next: Option<JobId>,
-    /// The leader's time, in milliseconds since 1970.
+    /// The cluster time, in milliseconds since the Unix epoch.
     pub(crate) now_ms: u64,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-pub enum JobsAnswer {
-    Seen {
-        /// As of which version.
+pub enum JobsResponse {
+    Job {
+        /// The namespace version that the response reflects.
         version: Version,
-        seen: Option<Box<JobSeen>>,
+        observed: Option<Box<ObservedJob>>,
         workers: JobWorkers,
     },
     Page {
         version: Version,
-        jobs: Vec<JobSeen>,
+        jobs: Vec<ObservedJob>,
         workers: JobWorkers,
-        /// Where to go on, if there are more.
+        /// The first job of the next page, if there is one.
         next: Option<JobId>,
     },
-    /// Whether the slot is still run under this claim.
+    /// Whether the claim still holds the slot.
     Renewed(bool),
-    /// A claim comes too soon after an attempt that failed.
-    NotYet {
+    /// The claim came too early. Retry after `wait_ms`.
+    RetryAfter {
         wait_ms: u64,
     },
-    /// The jobs that have changed after a version.
+    /// The jobs that changed after a version.
     Changes(job::ChangedJobs),
     History(Vec<HistoryRow>),
     Executions(Vec<ExecutionRow>),
-    /// The leader's, in milliseconds since 1970.
+    /// The cluster time, in milliseconds since the Unix epoch.
     Time(u64),
-    More(Box<JobMore>),
+    Details(Box<JobDetails>),
     /// `None`: the cluster's feature level has no queue.
     Notifications(Option<NotificationPage>),
 }
 
 impl JobsQuery {
-    /// Why no honest node asks it of this group.
-    pub(crate) fn check(&self, group: GroupId) -> Result<(), &'static str> {
+    /// Rejects a query that a well-behaved node would never send for this group.
+    pub(crate) fn validate(&self, group: GroupId) -> Result<(), &'static str> {
         if !group.is_jobs() {
             return Err("there are no jobs in this group");
         }
         match self {
-            Self::Attend { worker, programs } => {
-                if JobWorkers::is_short(programs) {
-                    check_who(worker)
+            Self::WorkerHeartbeat { worker, programs } => {
+                if JobWorkers::is_within_limits(programs) {
+                    check_actor(worker)
                 } else {
                     Err("a worker tells 64 programs at most, of 8 KiB together")
                 }
@@ -168,8 +170,8 @@ impl JobsQuery {
     }
 }
 
-/// Why no honest node proposes this step: only a leader says who is silent.
-pub(super) fn check_proposed(command: &job::JobCommand) -> Result<(), &'static str> {
+/// Validates a job command from another node. Only the leader may expire or abandon an attempt.
+pub(super) fn validate_proposal(command: &job::JobCommand) -> Result<(), &'static str> {
     match command.step {
         JobStep::Expire { .. } | JobStep::Abandon { .. } => Err("only a leader judges jobs"),
         _ => command.check(),
@@ -180,9 +182,9 @@ pub(super) fn check_proposed(command: &job::JobCommand) -> Result<(), &'static s
 mod tests {
     use super::*;
 
-    fn attend(worker: &str, programs: Vec<String>) -> Result<(), &'static str> {
+    fn validate_heartbeat(worker: &str, programs: Vec<String>) -> Result<(), &'static str> {
         let worker = worker.into();
-        JobsQuery::Attend { worker, programs }.check(GroupId::of_jobs("shop"))
+        JobsQuery::WorkerHeartbeat { worker, programs }.validate(GroupId::of_jobs("shop"))
     }
 
     fn programs(count: usize, bytes: usize) -> Vec<String> {
@@ -190,36 +192,50 @@ mod tests {
     }
 
     #[test]
-    fn a_query_needs_a_group_of_jobs() {
-        assert!(JobsQuery::History.check(GroupId::of_jobs("shop")).is_ok());
-        assert!(JobsQuery::History.check(GroupId::of_tasks("shop")).is_err());
+    fn query_requires_job_group() {
+        assert!(
+            JobsQuery::History
+                .validate(GroupId::of_jobs("shop"))
+                .is_ok()
+        );
+        assert!(
+            JobsQuery::History
+                .validate(GroupId::of_tasks("shop"))
+                .is_err()
+        );
     }
 
     #[test]
-    fn a_worker_needs_a_valid_name_and_a_short_list_of_programs() {
-        assert!(attend("host", programs(JobWorkers::PROGRAMS_MAX, 1)).is_ok());
-        assert!(attend("host", programs(JobWorkers::PROGRAMS_MAX + 1, 1)).is_err());
-        assert!(attend("host", programs(1, SPEC_BYTES_MAX)).is_ok());
-        assert!(attend("host", programs(1, SPEC_BYTES_MAX + 1)).is_err());
-        assert!(attend("host\n", Vec::new()).is_err());
+    fn worker_requires_valid_name_and_bounded_program_list() {
+        assert!(validate_heartbeat("host", programs(JobWorkers::PROGRAMS_MAX, 1)).is_ok());
+        assert!(validate_heartbeat("host", programs(JobWorkers::PROGRAMS_MAX + 1, 1)).is_err());
+        assert!(validate_heartbeat("host", programs(1, SPEC_BYTES_MAX)).is_ok());
+        assert!(validate_heartbeat("host", programs(1, SPEC_BYTES_MAX + 1)).is_err());
+        assert!(validate_heartbeat("host\n", Vec::new()).is_err());
     }
 
     #[cfg(feature = "jobs")]
     #[test]
-    fn a_worker_with_a_long_list_tells_that_it_runs_all_programs() {
-        assert_eq!(JobWorkers::told(programs(2, 1)), programs(2, 1));
+    fn overlong_program_list_is_advertised_as_wildcard() {
+        assert_eq!(
+            JobWorkers::advertised_programs(programs(2, 1)),
+            programs(2, 1)
+        );
         let long = programs(JobWorkers::PROGRAMS_MAX + 1, 1);
-        assert_eq!(JobWorkers::told(long), [JobWorkers::ALL_PROGRAMS]);
+        assert_eq!(
+            JobWorkers::advertised_programs(long),
+            [JobWorkers::ALL_PROGRAMS]
+        );
     }
 
     #[test]
-    fn a_step_that_judges_is_refused_from_other_nodes() {
+    fn expiry_steps_from_other_nodes_are_rejected() {
         let check = |by: &str, step| {
-            check_proposed(&job::JobCommand {
+            validate_proposal(&job::JobCommand {
                 job: JobId::NONE,
                 id: ClaimId([1; 16]),
                 by: by.into(),
-                seen: Version::ZERO,
+                read_version: Version::ZERO,
                 at_ms: 0,
                 step,
             })

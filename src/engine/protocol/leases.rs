@@ -1,31 +1,32 @@
-//! What nodes ask about leases.
+//! Wire messages for lease queries.
 
 use crate::codec::{Decode, Encode};
-use crate::engine::state_machine::lease::{LeaseName, LeaseRow, LeaseStanding, SessionId};
+use crate::engine::state_machine::lease::{LeaseName, LeaseRow, LeaseState, SessionId};
 use crate::id::Version;
 
-/// What the leader is asked about the leases of a namespace, beside steps to commit.
+/// A query to the leader about the leases of a namespace. Lease commands are sent as commits
+/// instead.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub enum LeasesQuery {
-    /// The session is alive.
+    /// A session heartbeat.
     Renew(SessionId),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-pub enum LeasesAnswer {
-    /// What became of a lease that was asked for.
-    Asked {
-        /// As of which version of the namespace.
+pub enum LeasesResponse {
+    /// The result of an attempt to acquire a lease.
+    Acquire {
+        /// The namespace version that the response reflects.
         version: Version,
-        standing: LeaseStanding,
+        state: LeaseState,
     },
     /// Whether the session still holds its leases.
     Renewed(bool),
-    /// The leases that are held.
+    /// A page of the leases that are currently held.
     Page {
         version: Version,
         leases: Vec<(LeaseName, LeaseRow)>,
-        /// Where to go on, if there may be more.
+        /// The start of the next page, if there may be one.
         next: Option<LeaseName>,
     },
 }

@@ -1,4 +1,4 @@
-//! What operators ask about the members, and what the leader answers.
+//! Wire messages for membership and feature level requests.
 
 use std::fmt;
 
@@ -6,24 +6,24 @@ use crate::codec::{AtMost, Decode, Encode};
 use crate::engine::peer::voter_list::{VOTERS_MAX, VoterList};
 use crate::id::NodeId;
 
-/// What operators ask of the leader.
+/// An operator's request to the leader.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-pub enum MembersAsk {
-    /// Who are the members?
+pub enum MembersRequest {
+    /// Lists the members.
     List,
-    /// These are the voters from now on, by name and address.
+    /// Changes the voter set to these names and addresses.
     Set(AtMost<(String, String), VOTERS_MAX>),
-    /// The disk of this voter is lost: the one that waits under its name takes its place.
+    /// Replaces a voter that lost its disk with the unjoined voter of the same name.
     Replace(String),
-    /// Which levels do the members understand? Voters of level 1 do not know this question, nor the
-    /// next one.
+    /// Lists the feature level that each member supports. Requires feature level 2.
     Levels,
-    /// Raise the level of the network as far as all members understand it.
+    /// Raises the cluster's feature level to the highest that all members support. Requires feature
+    /// level 2.
     RaiseLevel,
 }
 
-/// For the log of what operators have asked for.
-impl fmt::Display for MembersAsk {
+/// Formats the request for the audit log.
+impl fmt::Display for MembersRequest {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::List => f.write_str("list the members"),
@@ -42,8 +42,8 @@ impl fmt::Display for MembersAsk {
     }
 }
 
-impl MembersAsk {
-    pub(crate) fn check(&self) -> Result<(), &'static str> {
+impl MembersRequest {
+    pub(crate) fn validate(&self) -> Result<(), &'static str> {
         match self {
             Self::Set(voters) => VoterList::new(voters.iter().cloned().collect())
                 .map(drop)
@@ -57,45 +57,46 @@ impl MembersAsk {
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct Levels {
     pub(crate) network: u32,
-    /// By name; `None` for a member that is not linked to the leader.
+    /// Each member's name and level, which is `None` if the member is not connected to the leader.
     pub(crate) members: Vec<(String, Option<u32>)>,
 }
 
 impl Levels {
-    /// What all members understand. `None` while one of them is not linked.
+    /// Returns the highest level that all members support, or `None` if one of them is not
+    /// connected.
     pub(crate) fn common(&self) -> Option<u32> {
         let levels: Option<Vec<u32>> = self.members.iter().map(|(_, level)| *level).collect();
         levels?.into_iter().min()
     }
 }
 
-/// What a member does in its network.
+/// The role of a member in its cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 #[non_exhaustive]
 pub enum MemberRole {
-    /// The voter that leads.
+    /// The Raft leader.
     Leader,
-    /// Any other voter.
+    /// A voter other than the leader.
     Voter,
-    /// It gets the log, to become a voter once it has caught up.
+    /// A member that replicates the log and becomes a voter once it has caught up.
     Learner,
-    /// It runs with an empty disk and waits to be made a member.
+    /// A voter that was started with an empty disk and has not been added to the cluster yet.
     Guest,
 }
 
-/// A member, or a voter that waits to be one, as the leader sees it. See
+/// The leader's view of a member, or of a voter that is waiting to become one. See
 /// [`Network::members`](crate::Network::members).
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 #[non_exhaustive]
 pub struct MemberStatus {
-    /// Its name.
+    /// The member's name.
     pub name: String,
-    /// The id of its data directory.
+    /// The node ID, which identifies the member's data directory.
     pub node_id: NodeId,
-    /// The address at which others look for it.
+    /// The address at which other nodes connect to the member.
     pub addr: String,
-    /// What it does.
+    /// The member's role.
     pub role: MemberRole,
-    /// Why it takes no part, in words. `None`: it is up.
+    /// A human-readable reason why the member is unavailable, or `None` if it is up.
     pub error: Option<String>,
 }

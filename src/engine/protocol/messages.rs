@@ -1,78 +1,81 @@
-//! What nodes ask voters, and what voters answer.
+//! The client protocol: requests to voters, their responses, and the frames of watch streams.
+//!
+//! The order of variants and fields is the released wire format and must not change.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::jobs::{self, JobsAnswer, JobsQuery};
-use super::leases::{LeasesAnswer, LeasesQuery};
-use super::members::{Levels, MemberStatus, MembersAsk};
-use super::tasks::{self, TasksAnswer, TasksQuery};
+use super::jobs::{self, JobsQuery, JobsResponse};
+use super::leases::{LeasesQuery, LeasesResponse};
+use super::members::{Levels, MemberStatus, MembersRequest};
+use super::tasks::{self, TasksQuery, TasksResponse};
 use crate::codec::{AtMost, Decode, Encode, versioned};
 use crate::engine::peer::voter_list::VOTERS_MAX;
 use crate::engine::peer::{Member, transfer_time};
 use crate::engine::raft::MembersRefused;
 use crate::engine::state_machine::{
-    CellName, Command, Decided, NamedCell, Op, Place, Range, Record, Reply, level,
+    CellName, Command, Decided, NamedCell, Op, Range, Record, Reply, WatchKey, level,
 };
 use crate::engine::storage::ENTRY_BYTES_MAX;
 use crate::id::{GroupId, NodeId, Version};
 
-/// The first byte of all of them: what it is about, and its format.
+/// The first byte of every message in this module. It identifies the protocol and its version.
 pub(crate) const FRAME: u8 = 2;
 
-/// How often a request may be forwarded: to a voter that sees the leader, and to the leader.
+/// How often a request may be forwarded: once to a voter that can reach the leader, and once to the
+/// leader.
 pub(crate) const HOPS_MAX: u8 = 2;
 
-/// Places in one frame of a watch stream, at most.
-pub(crate) const PLACES_A_FRAME: usize = 256;
+/// The maximum number of keys in one frame of a watch stream.
+pub(crate) const FRAME_KEYS_MAX: usize = 256;
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct Request {
-    pub(crate) ask: Ask,
+    pub(crate) body: RequestBody,
     pub(crate) hops_left: u8,
-    /// For how long the asker waits.
-    pub(crate) within_ms: u64,
-    /// The name of the ticket of the observer that asked first, if a voter forwards this.
+    /// How long the sender waits for the response.
+    pub(crate) timeout_ms: u64,
+    /// In a forwarded request, the ticket name of the observer that sent the original.
     pub(crate) ticket: Option<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-pub enum Ask {
-    /// Commit this encoded command. The leader does.
+pub enum RequestBody {
+    /// Commits an encoded command. Handled by the leader.
     Commit(Arc<[u8]>),
-    /// Up to which index must a voter have applied the log for a linearizable read? The leader
-    /// answers.
+    /// Gets the index that a voter must apply before it serves a linearizable read. Handled by the
+    /// leader.
     ReadIndex,
-    /// About tasks. The leader answers: it knows which executors are silent.
+    /// A task query. Handled by the leader, which tracks executor liveness.
     Tasks { group: GroupId, query: TasksQuery },
-    /// About jobs. The leader answers.
+    /// A job query. Handled by the leader.
     Jobs { group: GroupId, query: JobsQuery },
-    /// What does the state say? Any voter answers.
+    /// Reads the replicated state. Handled by any voter.
     Read { as_of: AsOf, query: StateQuery },
-    /// About the members. The leader answers.
-    Members(MembersAsk),
-    /// What time is it? Any voter answers.
+    /// A membership request. Handled by the leader.
+    Members(MembersRequest),
+    /// Reads the receiver's wall clock. Handled by any voter.
     Clock,
-    /// About leases. The leader answers: it knows which sessions are silent.
+    /// A lease query. Handled by the leader, which tracks session liveness.
     Leases { group: GroupId, query: LeasesQuery },
 }
 
 impl Request {
-    pub(crate) fn new(ask: Ask, hops_left: u8, deadline: Instant) -> Self {
-        let within = deadline.saturating_duration_since(Instant::now());
+    pub(crate) fn new(body: RequestBody, hops_left: u8, deadline: Instant) -> Self {
+        let remaining = deadline.saturating_duration_since(Instant::now());
         Self {
-            ask,
+            body,
             hops_left,
-            within_ms: within.as_millis().try_into().unwrap_or(u64::MAX),
+            timeout_ms: remaining.as_millis().try_into().unwrap_or(u64::MAX),
             ticket: None,
         }
     }
 }
 
-impl Ask {
-    /// The time that it may need on one link because of its size.
+impl RequestBody {
+    /// Returns the extra time to allow per hop for the request's size.
     pub(crate) fn transfer_time(&self) -> Duration {
         match self {
             Self::Commit(command) => transfer_time(command.len()),
@@ -80,130 +83,132 @@ impl Ask {
         }
     }
 
-    /// The lowest level of a voter that knows this question.
-    pub(crate) fn level(&self) -> u32 {
+    /// Returns the lowest feature level at which a voter understands this request.
+    pub(crate) fn min_level(&self) -> u32 {
         match self {
-            Self::Members(MembersAsk::Levels | MembersAsk::RaiseLevel)
+            Self::Members(MembersRequest::Levels | MembersRequest::RaiseLevel)
             | Self::Jobs {
-                query: JobsQuery::More { .. },
+                query: JobsQuery::Details { .. },
                 ..
             } => 2,
-            _ => level::FIRST,
+            _ => level::INITIAL,
         }
     }
 
-    /// The command in it, or why no honest node asks this.
-    pub(crate) fn check(&self) -> Result<Option<Command>, &'static str> {
+    /// Rejects a request that a well-behaved node would never send. For a commit, returns the
+    /// decoded command.
+    pub(crate) fn validate(&self) -> Result<Option<Command>, &'static str> {
         match self {
-            // The log would refuse it, and this voter would stop.
+            // The log would reject the entry, which would stop this voter.
             Self::Commit(bytes) if bytes.len() > ENTRY_BYTES_MAX => {
                 return Err("the command is too large");
             }
             Self::Commit(bytes) => {
                 let command = Command::decode(bytes).map_err(|_| "the command is malformed")?;
                 match &command.op {
-                    Op::Task(step) => tasks::check_proposed(step),
-                    Op::JobStep(step) => jobs::check_proposed(step),
+                    Op::Task(step) => tasks::validate_proposal(step),
+                    Op::JobStep(step) => jobs::validate_proposal(step),
                     Op::Level(_) => Err("only a leader raises the level"),
                     _ => command.check(),
                 }?;
                 return Ok(Some(command));
             }
-            Self::Tasks { group, query } => query.check(*group),
-            Self::Jobs { group, query } => query.check(*group),
+            Self::Tasks { group, query } => query.validate(*group),
+            Self::Jobs { group, query } => query.validate(*group),
             Self::Leases { group, .. } if !group.is_leases() => {
                 Err("there are no leases in this group")
             }
-            Self::Members(ask) => ask.check(),
+            Self::Members(request) => request.validate(),
             Self::ReadIndex | Self::Read { .. } | Self::Clock | Self::Leases { .. } => Ok(()),
         }?;
         Ok(None)
     }
 }
 
-/// How new an answer must be.
+/// The consistency that a read requires.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub enum AsOf {
-    /// Whatever was committed before the request is in it.
+    /// Linearizable: the read reflects everything committed before the request.
     Now,
-    /// The log is applied up to this index, at least.
+    /// The read reflects the log at least up to this index.
     AtLeast(Version),
 }
 
-/// What the state may be asked.
+/// A read of the replicated state.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub enum StateQuery {
-    /// The version of a place, and the record if the place is decided.
-    Place(Place),
-    /// The first slots of a map in a range, by key.
+    /// Gets the version of a key, and its record if it is decided.
+    Key(WatchKey),
+    /// Lists the first slots of a map in a range, in key order.
     Page { group: GroupId, range: Range },
-    /// The first slots in a range that were decided after a version, in the order of decision.
+    /// Lists the first slots in a range that were decided after a version, in decision order.
     Changes {
         group: GroupId,
         after: Version,
         range: Range,
     },
-    /// How many slots of a map are decided.
+    /// Counts the decided slots of a map.
     Count(GroupId),
-    /// The other type names under which cells of the same store id were decided.
+    /// Lists the other type names under which cells with the same store ID were decided.
     OtherTypes(CellName),
-    /// The tasks that have changed after a version.
+    /// Lists the tasks that changed after a version.
     TaskChanges { group: GroupId, after: Version },
-    /// The jobs that have changed after a version.
+    /// Lists the jobs that changed after a version.
     JobChanges { group: GroupId, after: Version },
-    /// The decided cells with names, from a store id on.
+    /// Lists the decided cells that have names, starting at a store ID.
     Cells { from: Vec<u8> },
-    /// The leases that are held, from a name on.
+    /// Lists the held leases, starting at a name.
     Leases { group: GroupId, from: String },
-    /// A task, as the state has it.
+    /// Gets a task as stored, without liveness information.
     Task { group: GroupId, name: String },
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub enum Response {
-    /// Committed and applied by this leader.
+    /// The command was committed and applied by `leader`.
     Committed {
         reply: Reply,
         leader: NodeId,
     },
     ReadIndex(Version),
-    Place(PlaceState),
+    Key(KeyState),
     Page {
         slots: Vec<Decided>,
-        /// What to ask for next, if there may be more.
+        /// The range of the next page, if there may be one.
         next: Option<Range>,
     },
     Changes {
         slots: Vec<Decided>,
-        /// These are all up to here.
+        /// The version up to which `slots` is complete.
         upto: Version,
     },
     Count(u64),
     OtherTypes(Vec<String>),
-    Tasks(TasksAnswer),
-    Jobs(JobsAnswer),
+    Tasks(TasksResponse),
+    Jobs(JobsResponse),
     Members(Vec<MemberStatus>),
-    /// Milliseconds since 1970.
+    /// Milliseconds since the Unix epoch.
     Clock(u64),
     Cells {
         cells: Vec<NamedCell>,
         next: Option<Vec<u8>>,
     },
-    /// The leader leaves the voters as they are.
+    /// The leader rejected a membership change.
     MembersRefused(MembersRefused),
-    /// Nothing was done here. This voter leads, as far as is known.
-    Elsewhere {
+    /// The request was not executed. Retry at another voter, preferably `leader`.
+    Redirect {
         leader: Option<NodeId>,
     },
-    /// The command may be committed now or later: ask again with the same command.
-    Unclear,
-    /// No voter will do this, however often it is asked.
+    /// The command may have committed, or may commit later. Retry with the same command.
+    Indeterminate,
+    /// The request was rejected permanently, so retrying cannot help.
     Refused {
         reason: String,
     },
-    Leases(LeasesAnswer),
+    Leases(LeasesResponse),
     Levels(Levels),
-    /// Committed, and the record is what the command has offered. Only on a stream of requests.
+    /// A compact `Committed` for a proposal that won, which omits the record. Sent only on request
+    /// streams.
     Won {
         version: Version,
         leader: NodeId,
@@ -217,43 +222,43 @@ impl Response {
     }
 }
 
-/// What is known of a place: a record is final, a version may grow.
+/// The state of a watch key. A record is final; the version only grows.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
-pub struct PlaceState {
+pub struct KeyState {
     pub(crate) version: Version,
     pub record: Option<Arc<Record>>,
 }
 
-/// From a node that follows places, on its watch stream.
+/// A frame from the subscriber on a watch stream.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-pub(crate) enum Follow {
-    /// Tell me how these stand now, and whenever that changes.
-    Add(AtMost<Place, PLACES_A_FRAME>),
-    Remove(AtMost<Place, PLACES_A_FRAME>),
+pub(crate) enum WatchRequest {
+    /// Subscribes to these keys: the voter sends their current state and every later change.
+    Add(AtMost<WatchKey, FRAME_KEYS_MAX>),
+    Remove(AtMost<WatchKey, FRAME_KEYS_MAX>),
 }
 
-/// From a voter to a node that follows places there.
+/// A frame from the voter on a watch stream.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-pub(crate) struct News {
+pub(crate) struct WatchUpdate {
     pub(crate) leader: Option<NodeId>,
-    /// The voter reaches a majority. If it does not, other voters may know more.
+    /// Whether the voter can reach a quorum. If not, other voters may have newer state.
     pub(crate) is_connected: bool,
-    /// So many of the places that were added find no room at this voter.
+    /// How many added keys were rejected because of the subscription limits.
     pub(crate) refused: u64,
-    /// The voters, if they have changed since the last news.
+    /// The voters if they changed since the last update, otherwise empty.
     pub(crate) voters: AtMost<Member, VOTERS_MAX>,
-    pub(crate) places: AtMost<PlaceNews, PLACES_A_FRAME>,
+    pub(crate) keys: AtMost<KeyUpdate, FRAME_KEYS_MAX>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-pub(crate) struct PlaceNews {
-    pub(crate) place: Place,
-    pub(crate) standing: PlaceState,
-    /// Whatever was committed before the place was added is in the standing.
+pub(crate) struct KeyUpdate {
+    pub(crate) key: WatchKey,
+    pub(crate) state: KeyState,
+    /// Whether `state` reflects everything committed before the key was added.
     pub(crate) is_current: bool,
 }
 
-versioned!(FRAME: Request, Response, Follow, News);
+versioned!(FRAME: Request, Response, WatchRequest, WatchUpdate);
 
 #[cfg(test)]
 mod tests {
@@ -263,16 +268,16 @@ mod tests {
     use crate::engine::state_machine::task::ClaimId;
 
     #[test]
-    fn questions_that_no_honest_node_asks_are_refused() {
-        let commit = |group, op| Ask::Commit(Command { group, op }.encode());
-        let zeros = |bytes| Ask::Commit(vec![0; bytes].into());
+    fn invalid_requests_are_rejected() {
+        let commit = |group, op| RequestBody::Commit(Command { group, op }.encode());
+        let zeros = |bytes| RequestBody::Commit(vec![0; bytes].into());
         let raise = Op::Level(level::Raise(level::LEVEL));
         let slot = Slot::Now(Version::ZERO);
         let expire = Op::JobStep(JobCommand {
-            job: JobId::of(Version::new(1)),
+            job: JobId::from_version(Version::new(1)),
             id: ClaimId([1; 16]),
             by: "host".into(),
-            seen: Version::ZERO,
+            read_version: Version::ZERO,
             at_ms: 0,
             step: JobStep::Expire { slot },
         });
@@ -282,8 +287,8 @@ mod tests {
             random: [1; 16],
         });
         let group = GroupId::of_jobs("jobs");
-        let nobody = Ask::Members(MembersAsk::Set(AtMost::new(Vec::new())));
-        for (ask, reason) in [
+        let no_voters = RequestBody::Members(MembersRequest::Set(AtMost::new(Vec::new())));
+        for (body, reason) in [
             (zeros(ENTRY_BYTES_MAX), "the command is malformed"),
             (zeros(ENTRY_BYTES_MAX + 1), "the command is too large"),
             (
@@ -292,27 +297,27 @@ mod tests {
             ),
             (commit(group, expire), "only a leader judges jobs"),
             (
-                Ask::Leases { group, query },
+                RequestBody::Leases { group, query },
                 "there are no leases in this group",
             ),
-            (nobody, "the list of voters makes no sense"),
+            (no_voters, "the list of voters makes no sense"),
         ] {
-            assert_eq!(ask.check(), Err(reason));
+            assert_eq!(body.validate(), Err(reason));
         }
     }
 
     #[test]
-    fn questions_that_came_after_the_first_release_need_a_higher_level() {
+    fn requests_added_after_first_release_need_higher_level() {
         let (group, job) = (GroupId::of_jobs("jobs"), JobId::NONE);
-        let jobs = |query| Ask::Jobs { group, query };
-        for (ask, is_new) in [
-            (Ask::Members(MembersAsk::List), false),
-            (Ask::Members(MembersAsk::Levels), true),
-            (Ask::Members(MembersAsk::RaiseLevel), true),
-            (jobs(JobsQuery::Look { job }), false),
-            (jobs(JobsQuery::More { job }), true),
+        let jobs = |query| RequestBody::Jobs { group, query };
+        for (body, is_new) in [
+            (RequestBody::Members(MembersRequest::List), false),
+            (RequestBody::Members(MembersRequest::Levels), true),
+            (RequestBody::Members(MembersRequest::RaiseLevel), true),
+            (jobs(JobsQuery::Get { job }), false),
+            (jobs(JobsQuery::Details { job }), true),
         ] {
-            assert_eq!(ask.level() > level::FIRST, is_new, "{ask:?}");
+            assert_eq!(body.min_level() > level::INITIAL, is_new, "{body:?}");
         }
     }
 }

@@ -10,11 +10,13 @@ mod tasks;
 
 pub use members::{MemberRole, MemberStatus};
 
-pub(crate) use jobs::{JobMore, JobSeen, JobWorkers, JobsAnswer, JobsQuery, NotificationPage};
-pub(crate) use leases::{LeasesAnswer, LeasesQuery};
-pub(crate) use members::{Levels, MembersAsk};
-pub use messages::{AsOf, Ask, Response, StateQuery};
-pub(crate) use messages::{
-    FRAME, Follow, HOPS_MAX, News, PLACES_A_FRAME, PlaceNews, PlaceState, Request,
+pub(crate) use jobs::{
+    JobDetails, JobWorkers, JobsQuery, JobsResponse, NotificationPage, ObservedJob,
 };
-pub use tasks::{Process, Seen, TasksAnswer, TasksQuery};
+pub(crate) use leases::{LeasesQuery, LeasesResponse};
+pub(crate) use members::{Levels, MembersRequest};
+pub use messages::{AsOf, RequestBody, Response, StateQuery};
+pub(crate) use messages::{
+    FRAME, FRAME_KEYS_MAX, HOPS_MAX, KeyState, KeyUpdate, Request, WatchRequest, WatchUpdate,
+};
+pub use tasks::{ObservedTask, Process, TasksQuery, TasksResponse};

@@ -1,4 +1,4 @@
-//! What nodes ask the leader about tasks.
+//! Wire messages for task queries.
 
 use crate::codec::{Decode, Encode};
 use crate::engine::state_machine::task::{
@@ -6,23 +6,21 @@ use crate::engine::state_machine::task::{
 };
 use crate::id::{GroupId, NodeId, Version};
 
-/// A page of tasks begins with a name of up to so many bytes, whether there can be such a task or
-/// not.
+/// The maximum length of a page cursor, which need not be a valid task name.
 const FROM_BYTES_MAX: usize = 1_024;
 
-/// What the leader is asked about the tasks of a namespace, beside steps to commit.
+/// A query to the leader about the tasks of a namespace. Task commands are sent as commits instead.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub enum TasksQuery {
-    /// How does this task stand? An ended task past its time to live is removed first, and a silent
-    /// executor expired.
-    Look { task: TaskName },
-    /// The tasks from this name on.
+    /// Gets a task, after removing it if its TTL has passed or expiring an unresponsive executor.
+    Get { task: TaskName },
+    /// Lists tasks, starting at `from`.
     Page { from: TaskName },
-    /// What have operators done?
+    /// Lists the audit history of operator actions.
     History,
-    /// The executor with this claim is at work.
+    /// A heartbeat of the executor that holds `claim`.
     Renew { task: TaskName, claim: ClaimId },
-    /// The same, and what runs there.
+    /// A heartbeat that also reports the executor's process.
     Report {
         task: TaskName,
         claim: ClaimId,
@@ -30,69 +28,70 @@ pub enum TasksQuery {
     },
 }
 
-/// A process on the machine of an executor, for people.
+/// The process that an executor runs, for display only.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct Process {
     pub pid: u32,
-    /// Its command line, or the begin of it.
+    /// The command line, possibly truncated.
     pub command: String,
 }
 
 impl Process {
-    /// The longest command line that is told, in bytes.
+    /// The maximum length of a reported command line, in bytes.
     pub const COMMAND_BYTES_MAX: usize = 256;
 }
 
-/// A task, and for how long the leader has not heard from its executor.
+/// A task with the liveness of its executor.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-pub struct Seen {
+pub struct ObservedTask {
     pub(crate) task: TaskRow,
-    pub(crate) silent_ms: u64,
-    /// What the executor has reported last, while the task runs.
+    pub(crate) heartbeat_age_ms: u64,
+    /// The process that the executor last reported, while the task is running.
     pub(crate) process: Option<Process>,
 }
 
-impl Seen {
-    /// As the log has it: the executor was heard of just now, or nothing says otherwise.
-    pub fn now(task: TaskRow) -> Self {
+impl ObservedTask {
+    /// Wraps a stored task without liveness information, as if its executor had just sent a
+    /// heartbeat.
+    pub fn from_row(task: TaskRow) -> Self {
         Self {
             task,
-            silent_ms: 0,
+            heartbeat_age_ms: 0,
             process: None,
         }
     }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-pub enum TasksAnswer {
-    Seen {
-        /// As of which version.
+pub enum TasksResponse {
+    Task {
+        /// The namespace version that the response reflects.
         version: Version,
-        seen: Option<Box<Seen>>,
+        observed: Option<Box<ObservedTask>>,
     },
     Page {
-        tasks: Vec<(TaskName, Seen)>,
-        /// Where to go on, if there are more.
+        tasks: Vec<(TaskName, ObservedTask)>,
+        /// The first task of the next page, if there is one.
         next: Option<TaskName>,
-        /// As of which version.
+        /// The namespace version that the response reflects.
         version: Version,
     },
     History {
         history: Vec<HistoryRow>,
-        /// The leader that says so.
+        /// The leader that served the query.
         leader: NodeId,
     },
     /// Whether the task still runs under this claim.
     Renewed(bool),
-    /// A claim comes too soon after an attempt that failed.
-    NotYet { wait_ms: u64 },
-    /// The tasks that have changed after a version.
+    /// The backoff after a failed attempt has not passed. Retry the claim after `wait_ms`.
+    RetryAfter { wait_ms: u64 },
+    /// The tasks that changed after a version.
     Changes(task::ChangedTasks),
 }
 
 impl TasksQuery {
-    /// Why no honest node asks it of this group.
-    pub(crate) fn check(&self, group: GroupId) -> Result<(), &'static str> {
+    /// Rejects a query that a well-behaved node would never send for this group.
+    pub(crate) fn validate(&self, group: GroupId) -> Result<(), &'static str> {
         if !group.is_tasks() {
             return Err("there are no tasks in this group");
         }
@@ -100,7 +99,7 @@ impl TasksQuery {
             Self::Report { process, .. } if process.command.len() > Process::COMMAND_BYTES_MAX => {
                 Err("a command line is told up to 256 bytes")
             }
-            Self::Look { task } | Self::Renew { task, .. } | Self::Report { task, .. } => {
+            Self::Get { task } | Self::Renew { task, .. } | Self::Report { task, .. } => {
                 check_name(task)
             }
             Self::Page { from } if from.len() > FROM_BYTES_MAX => Err("no name is so long"),
@@ -110,10 +109,10 @@ impl TasksQuery {
     }
 }
 
-/// Why no honest node proposes this step: only a leader says who is silent.
-pub(super) fn check_proposed(command: &task::TaskCommand) -> Result<(), &'static str> {
+/// Validates a task command from another node. Only the leader may expire an attempt or a task.
+pub(super) fn validate_proposal(command: &task::TaskCommand) -> Result<(), &'static str> {
     match command.step {
-        TaskStep::Expire | TaskStep::Judge => Err("only a leader judges tasks"),
+        TaskStep::Expire | TaskStep::RemoveIfExpired => Err("only a leader judges tasks"),
         _ => command.check(),
     }
 }
@@ -128,40 +127,40 @@ mod tests {
             task: task.into(),
             id: ClaimId([1; 16]),
             by: "host".into(),
-            seen: Version::ZERO,
+            read_version: Version::ZERO,
             at_ms: 0,
             step,
         }
     }
 
     #[test]
-    fn a_step_that_judges_is_refused_from_other_nodes() {
-        for judged in [TaskStep::Expire, TaskStep::Judge] {
-            assert!(check_proposed(&step("t", judged)).is_err());
+    fn expiry_steps_from_other_nodes_are_rejected() {
+        for leader_step in [TaskStep::Expire, TaskStep::RemoveIfExpired] {
+            assert!(validate_proposal(&step("t", leader_step)).is_err());
         }
-        for asked in [
+        for client_step in [
             TaskStep::Claim(TaskSpec::default()),
             TaskStep::Finish(Outcome::SUCCESS),
         ] {
-            assert!(check_proposed(&step("t", asked.clone())).is_ok());
-            assert!(check_proposed(&step("", asked)).is_err());
+            assert!(validate_proposal(&step("t", client_step.clone())).is_ok());
+            assert!(validate_proposal(&step("", client_step)).is_err());
         }
     }
 
     #[test]
-    fn a_query_needs_a_valid_name_and_a_group_of_tasks() {
+    fn query_requires_valid_name_and_task_group() {
         let group = GroupId::of_tasks("t");
-        let look = |task: &str| TasksQuery::Look { task: task.into() };
-        assert!(look("t").check(group).is_ok());
-        assert!(look("t\n").check(group).is_err());
-        assert!(look("t").check(GroupId::from_bytes([1; 32])).is_err());
+        let get = |task: &str| TasksQuery::Get { task: task.into() };
+        assert!(get("t").validate(group).is_ok());
+        assert!(get("t\n").validate(group).is_err());
+        assert!(get("t").validate(GroupId::from_bytes([1; 32])).is_err());
         let map = GroupId::of_map("t", "u64");
-        assert!(TasksQuery::History.check(map).is_err());
+        assert!(TasksQuery::History.validate(map).is_err());
     }
 
     #[test]
-    fn a_command_line_and_the_start_of_a_page_are_bounded() {
-        let is_ok = |query: TasksQuery| query.check(GroupId::of_tasks("t")).is_ok();
+    fn command_line_and_page_cursor_are_bounded() {
+        let is_ok = |query: TasksQuery| query.validate(GroupId::of_tasks("t")).is_ok();
         let report = |bytes| TasksQuery::Report {
             task: "t".into(),
             claim: ClaimId([1; 16]),

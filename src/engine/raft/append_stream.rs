@@ -1,4 +1,8 @@
-//! Log entries on their way to one follower: one long stream, with a few messages in flight.
+//! Pipelined AppendEntries: one long-lived stream per follower, with a bounded number of requests
+//! in flight.
+//!
+//! Invariant: openraft never sees a response that it could attribute to a later, unacknowledged
+//! request. Linearizable reads depend on this.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
@@ -10,51 +14,52 @@ use tokio::time::{Instant, sleep_until, timeout};
 
 use super::config::{APPENDS_IN_FLIGHT_MAX, COMMIT_NOTICE_DELAY, RPC_TIMEOUT};
 use super::messages::{Append, Appended};
-use super::replication_gate::Sending;
-use super::types::{LogId, Types, encode_entry, log_id, position, raft_vote, vote_of};
+use super::replication_gate::ReplicationGate;
+use super::types::{LogId, Types, encode_entry, from_raft_vote, log_id, position, to_raft_vote};
 use crate::engine::peer::{FrameStream, transfer_time};
 use crate::sync::lock;
 
-pub(super) type Answered = Result<StreamAppendResult<Types>, RPCError<Types>>;
+pub(super) type AppendResult = Result<StreamAppendResult<Types>, RPCError<Types>>;
 
-/// A stream to one follower that nothing is in flight on: the next entries go there, too.
-pub(super) type Idle = Arc<Mutex<Option<FrameStream>>>;
+/// Holds a follower's stream between uses, so that the next entries can reuse it.
+pub(super) type IdleStream = Arc<Mutex<Option<FrameStream>>>;
 
-/// Sends what openraft has for a follower, and hands over the answers in order.
+/// Sends openraft's requests to one follower and yields the responses in order.
 pub(super) struct AppendStream<S> {
     /// `None` once the stream has failed.
     stream: Option<FrameStream>,
     input: S,
-    /// There is nothing more to send.
-    has_ended: bool,
-    /// The messages that wait for their answers.
+    /// Whether `input` is exhausted.
+    is_input_exhausted: bool,
+    /// Requests that await a response, oldest first.
     in_flight: VecDeque<SentAppend>,
     notice: Option<CommitNotice>,
-    idle: Idle,
-    sending: Sending,
+    idle: IdleStream,
+    gate: ReplicationGate,
 }
 
-/// A message without entries. It only says how far the log is committed, and the next message says
-/// that, too.
+/// An AppendEntries request without entries. It only advances the commit index, so it is delayed in
+/// the hope that the next request supersedes it.
 struct CommitNotice {
     message: Vec<u8>,
     append: SentAppend,
-    /// When it is sent if there is no other message.
+    /// When to send the notice if no other request supersedes it.
     due: Instant,
 }
 
 struct SentAppend {
-    /// The log ids before the message and at its end.
+    /// The log ID that precedes the request. `last` is the one at which it ends.
     prev: Option<LogId>,
     last: Option<LogId>,
     bytes: usize,
-    /// It went out in place of a notice, which ended at `prev`.
+    /// Whether this request superseded a commit notice, which ended at `prev`.
     has_replaced_notice: bool,
 }
 
 impl SentAppend {
-    /// openraft would take an answer that ends at this entry for one to this message, too.
-    fn is_taken_for(&self, last: Option<LogId>) -> bool {
+    /// Returns whether openraft would treat a response that ends at `last` as acknowledging this
+    /// request too.
+    fn is_acknowledged_by(&self, last: Option<LogId>) -> bool {
         self.last == last || self.has_replaced_notice && self.prev == last
     }
 }
@@ -63,113 +68,123 @@ impl<S> AppendStream<S>
 where
     S: Stream<Item = AppendEntriesRequest<Types>> + Unpin,
 {
-    pub(super) fn new(stream: FrameStream, input: S, idle: Idle, sending: Sending) -> Self {
+    pub(super) fn new(
+        stream: FrameStream,
+        input: S,
+        idle: IdleStream,
+        gate: ReplicationGate,
+    ) -> Self {
         Self {
             stream: Some(stream),
             input,
-            has_ended: false,
+            is_input_exhausted: false,
             in_flight: VecDeque::new(),
             notice: None,
             idle,
-            sending,
+            gate,
         }
     }
 
-    /// The next answer, and the stream to go on with.
-    pub(super) async fn next(mut self) -> Option<(Answered, Self)> {
+    /// Drives the stream until the next response, and returns that response together with `self`,
+    /// as `stream::unfold` expects.
+    pub(super) async fn next(mut self) -> Option<(AppendResult, Self)> {
         loop {
             let stream = self.stream.as_mut()?;
-            let has_room = self.in_flight.len() < APPENDS_IN_FLIGHT_MAX;
+            let has_capacity = self.in_flight.len() < APPENDS_IN_FLIGHT_MAX;
             let due = self.notice.as_ref().map(|notice| notice.due);
-            if self.has_ended && self.in_flight.is_empty() && due.is_none() {
+            if self.is_input_exhausted && self.in_flight.is_empty() && due.is_none() {
                 let mut idle = lock(&self.idle);
                 *idle = self.stream.take();
                 return None;
             }
-            // They may all be on their way yet: a message counts as sent when QUIC has taken it.
-            let patience =
+            // Allow for the transfer of every request in flight: `send` returns as soon as QUIC has
+            // buffered the bytes.
+            let response_timeout =
                 RPC_TIMEOUT + transfer_time(self.in_flight.iter().map(|sent| sent.bytes).sum());
             tokio::select! {
                 biased;
-                frame = timeout(patience, stream.recv()), if !self.in_flight.is_empty() => {
-                    let answer = match frame {
+                frame = timeout(response_timeout, stream.recv()), if !self.in_flight.is_empty() => {
+                    let response = match frame {
                         Ok(Ok(Some(frame))) => Appended::decode(&frame).ok(),
                         _ => None,
                     };
-                    let Some(answer) = answer else {
-                        return Some(self.failed("the follower does not answer"));
+                    let Some(response) = response else {
+                        return Some(self.fail("the follower does not answer"));
                     };
-                    if let Some(answered) = self.answered(answer) {
-                        return Some((Ok(answered), self));
+                    if let Some(result) = self.on_response(response) {
+                        return Some((Ok(result), self));
                     }
                 }
-                request = self.input.next(), if has_room && !self.has_ended => {
+                request = self.input.next(), if has_capacity && !self.is_input_exhausted => {
                     let Some(request) = request else {
-                        self.has_ended = true;
-                        // It may be a heartbeat: these come alone.
+                        self.is_input_exhausted = true;
+                        // Send a pending notice immediately. It may be a heartbeat, which no other
+                        // request follows.
                         if let Some(notice) = &mut self.notice {
                             notice.due = Instant::now();
                         }
                         continue;
                     };
-                    if self.sending.is_silent() {
-                        return Some(self.failed("this leader is silent"));
+                    if self.gate.is_paused() {
+                        return Some(self.fail("this leader is silent"));
                     }
                     let prev = request.prev_log_id;
-                    let is_too_old = prev.map_or(0, |prev| prev.index()) < self.sending.from();
-                    // Heartbeats pass: they have no entries.
-                    if is_too_old && !request.entries.is_empty() {
-                        return Some(self.failed("the follower is so far behind that it gets the state"));
+                    let needs_snapshot = prev.map_or(0, |prev| prev.index()) < self.gate.min_index();
+                    // Heartbeats carry no entries and are always sent.
+                    if needs_snapshot && !request.entries.is_empty() {
+                        return Some(self.fail("the follower is so far behind that it gets the state"));
                     }
                     let last = request.entries.last().map(|entry| entry.log_id).or(prev);
-                    let message = message(&request).encode();
-                    let before = self.notice.take();
-                    let has_replaced_notice = before.is_some();
+                    let message = to_wire(&request).encode();
+                    let pending_notice = self.notice.take();
+                    let has_replaced_notice = pending_notice.is_some();
                     let append = SentAppend { prev, last, bytes: message.len(), has_replaced_notice };
-                    // While a notice waits, openraft gets no answer that ends at the same entry. So it
-                    // must not wait if that answer may be the one that commits the entry.
-                    let may_wait = request.leader_commit >= last
-                        || self.in_flight.back().is_none_or(|sent| !sent.is_taken_for(last));
-                    if request.entries.is_empty() && may_wait {
+                    // A pending notice withholds the response that ends at the same entry. Do not
+                    // delay the notice if that response may be the one that commits the entry.
+                    let may_delay = request.leader_commit >= last
+                        || self.in_flight.back().is_none_or(|sent| !sent.is_acknowledged_by(last));
+                    if request.entries.is_empty() && may_delay {
                         self.notice = Some(CommitNotice {
                             message,
                             append,
-                            due: before.map_or_else(
+                            due: pending_notice.map_or_else(
                                 || Instant::now() + COMMIT_NOTICE_DELAY,
-                                |earlier| earlier.due,
+                                |notice| notice.due,
                             ),
                         });
                         continue;
                     }
                     self.in_flight.push_back(append);
                     if stream.send(message).await.is_err() {
-                        return Some(self.failed("the link to the follower is lost"));
+                        return Some(self.fail("the link to the follower is lost"));
                     }
                 }
-                () = sleep_until(due.unwrap_or_else(Instant::now)), if has_room && due.is_some() => {
+                () = sleep_until(due.unwrap_or_else(Instant::now)), if has_capacity && due.is_some() => {
                     let Some(notice) = self.notice.take() else { continue };
                     self.in_flight.push_back(notice.append);
                     if stream.send(notice.message).await.is_err() {
-                        return Some(self.failed("the link to the follower is lost"));
+                        return Some(self.fail("the link to the follower is lost"));
                     }
                 }
             }
         }
     }
 
-    /// What openraft may be told of this answer.
+    /// Matches a response to the oldest request in flight. Returns `None` if it must be withheld
+    /// from openraft.
     ///
-    /// openraft takes an answer for that to every message with the same last log id, also to later
-    /// ones that are not answered yet. It would then count the follower as heard from since those
-    /// were sent, and a linearizable read could be stale. So the answer is kept back while the next
-    /// message ends at the same log id: the answer to that one says the same. For openraft, a notice
-    /// that waits or was replaced is a message that was sent.
-    fn answered(&mut self, answer: Appended) -> Option<StreamAppendResult<Types>> {
+    /// openraft applies a response to every request with the same last log ID, including later ones
+    /// that are still unacknowledged. It would then believe that the follower accepted this leader
+    /// after those were sent, and a linearizable read could be stale. The response is therefore
+    /// withheld while the next request ends at the same log ID; the response to that request
+    /// carries the same information. openraft regards a pending or superseded commit notice as
+    /// sent.
+    fn on_response(&mut self, appended: Appended) -> Option<StreamAppendResult<Types>> {
         let SentAppend { prev, last, .. } = self.in_flight.pop_front()?;
-        let response = match answer {
-            Appended::UpTo(upto) => AppendEntriesResponse::PartialSuccess(upto.map(log_id)),
+        let response = match appended {
+            Appended::UpTo(matched) => AppendEntriesResponse::PartialSuccess(matched.map(log_id)),
             Appended::Conflict => AppendEntriesResponse::Conflict,
-            Appended::HigherVote(vote) => AppendEntriesResponse::HigherVote(raft_vote(vote)),
+            Appended::HigherVote(vote) => AppendEntriesResponse::HigherVote(to_raft_vote(vote)),
         };
         let is_error = !matches!(response, AppendEntriesResponse::PartialSuccess(_));
         if is_error {
@@ -177,27 +192,27 @@ where
         } else {
             let notice = self.notice.as_ref().map(|notice| &notice.append);
             let next = self.in_flight.front().or(notice);
-            if next.is_some_and(|next| next.is_taken_for(last)) {
+            if next.is_some_and(|next| next.is_acknowledged_by(last)) {
                 return None;
             }
         }
         Some(response.into_stream_result(prev, last))
     }
 
-    fn failed(mut self, reason: &str) -> (Answered, Self) {
+    fn fail(mut self, reason: &str) -> (AppendResult, Self) {
         self.stream = None;
         let error = Unreachable::<Types>::from_string(reason.to_string());
         (Err(error.into()), self)
     }
 }
 
-fn message(request: &AppendEntriesRequest<Types>) -> Append {
+fn to_wire(request: &AppendEntriesRequest<Types>) -> Append {
     let entries = request.entries.iter().map(|entry| {
         let entry = encode_entry(entry);
         (entry.at, entry.payload)
     });
     Append {
-        vote: vote_of(&request.vote),
+        vote: from_raft_vote(&request.vote),
         prev: request.prev_log_id.as_ref().map(position),
         committed: request.leader_commit.as_ref().map(position),
         entries: entries.collect(),
@@ -222,11 +237,11 @@ mod tests {
         }
     }
 
-    /// Which answers openraft hears, if the follower has the log up to these entries.
-    fn heard<const N: usize>(
+    /// Returns which responses reach openraft if the follower acknowledges these indexes.
+    fn delivered<const N: usize>(
         in_flight: [SentAppend; N],
         notice: Option<SentAppend>,
-        answers: [u64; N],
+        acknowledged: [u64; N],
     ) -> [bool; N] {
         let notice = notice.map(|append| CommitNotice {
             message: Vec::new(),
@@ -236,31 +251,31 @@ mod tests {
         let mut stream = AppendStream {
             stream: None,
             input: futures::stream::empty::<AppendEntriesRequest<Types>>(),
-            has_ended: true,
+            is_input_exhausted: true,
             in_flight: in_flight.into(),
             notice,
-            idle: Idle::default(),
-            sending: Sending::default(),
+            idle: IdleStream::default(),
+            gate: ReplicationGate::default(),
         };
-        answers.map(|last| stream.answered(Appended::UpTo(Some(at(last)))).is_some())
+        acknowledged.map(|last| stream.on_response(Appended::UpTo(Some(at(last)))).is_some())
     }
 
     #[test]
-    fn an_answer_is_held_back_while_the_next_message_ends_at_the_same_entry() {
+    fn response_is_withheld_while_next_request_ends_at_same_entry() {
         let in_flight = [append(7, 7), append(7, 7)];
-        assert_eq!(heard(in_flight, None, [7, 7]), [false, true]);
-        assert_eq!(heard([append(6, 7)], Some(append(7, 7)), [7]), [false]);
+        assert_eq!(delivered(in_flight, None, [7, 7]), [false, true]);
+        assert_eq!(delivered([append(6, 7)], Some(append(7, 7)), [7]), [false]);
     }
 
     #[test]
-    fn an_answer_is_held_back_while_a_message_is_in_flight_that_has_replaced_a_notice() {
+    fn response_is_withheld_while_request_that_superseded_a_notice_is_in_flight() {
         for has_replaced_notice in [false, true] {
             let next = SentAppend {
                 has_replaced_notice,
                 ..append(7, 8)
             };
-            let heard = heard([append(6, 7), next], None, [7, 8]);
-            assert_eq!(heard, [!has_replaced_notice, true]);
+            let deliveries = delivered([append(6, 7), next], None, [7, 8]);
+            assert_eq!(deliveries, [!has_replaced_notice, true]);
         }
     }
 }

@@ -1,51 +1,56 @@
-//! Where work runs that may wait for the disk.
+//! Runs blocking disk work off the async threads, or inline in simulations.
 
 use std::io;
 
 use tokio::runtime::Handle;
 
-/// Handles on the threads of a node, or none: then the caller does the work itself.
+/// A handle to a node's blocking thread pools. Without pools, work runs inline on the caller's
+/// thread.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Blocking(Option<Threads>);
+pub(crate) struct BlockingPool(Option<Threads>);
 
 #[derive(Debug, Clone)]
 struct Threads {
-    any: Handle,
+    shared: Handle,
     writer: Handle,
 }
 
-impl Blocking {
-    /// The work runs on threads of these runtimes. `writer` has only one.
-    pub(crate) fn on(any: Handle, writer: Handle) -> Self {
-        Self(Some(Threads { any, writer }))
+impl BlockingPool {
+    /// Runs work on the blocking threads of these runtimes. `writer` must have exactly one such
+    /// thread.
+    pub(crate) fn new(shared: Handle, writer: Handle) -> Self {
+        Self(Some(Threads { shared, writer }))
     }
 
-    /// The caller does the work: for simulated time, in which no thread may wait for another.
+    /// Runs work on the caller's thread. Simulated time requires this, because no thread may wait
+    /// for another.
     pub(crate) fn inline() -> Self {
         Self(None)
     }
 
-    /// Nobody waits for this work. It is dropped if the runtime has ended.
+    /// Runs `work` in the background. It is dropped if the runtime has shut down.
     pub(crate) fn spawn(&self, work: impl FnOnce() + Send + 'static) {
         match &self.0 {
-            Some(threads) => drop(threads.any.spawn_blocking(work)),
+            Some(threads) => drop(threads.shared.spawn_blocking(work)),
             None => work(),
         }
     }
 
+    /// Runs `work` on the shared pool and returns its result.
+    ///
     /// # Errors
     ///
-    /// When the work panics or the runtime has ended.
+    /// Fails if `work` panics or the runtime has shut down.
     pub(crate) async fn run<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> io::Result<T> {
-        run_on(self.0.as_ref().map(|threads| &threads.any), work).await
+        run_on(self.0.as_ref().map(|threads| &threads.shared), work).await
     }
 
-    /// As [`run`](Self::run), for work that moves many rows of redb. It is always one thread:
-    /// glibc keeps for each thread the most memory that it ever needed, 20 MiB and more for this.
-    pub(crate) async fn write<T: Send + 'static>(
+    /// Runs `work` on the single writer thread. Use it for work that touches many redb rows: glibc
+    /// retains each thread's peak memory, which is 20 MiB or more for such work.
+    pub(crate) async fn run_on_writer<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> io::Result<T> {

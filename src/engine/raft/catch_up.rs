@@ -1,11 +1,13 @@
-//! A follower that is far behind gets rows of the leader's state, not log entries.
+//! Snapshot transfer (InstallSnapshot): a follower that is far behind receives rows of the leader's
+//! state instead of log entries. Transfers are resumable, and the follower installs all pages
+//! atomically.
 //!
 //! ```text
-//! leader                                   follower
-//! Wanted      ->   what its state lacks, or the next page of a transfer that broke off
-//! (all pages are written to the leader's disk, as fast as that is)
-//! Page ..     ->   put aside on its disk, in order; several are in flight (`pipeline.rs`)
-//! Install     ->   all pages become its state at once
+//! leader                 follower
+//! NextPage      ->  reports what it lacks, or where an interrupted transfer resumes
+//! (the leader spools all pages to its own disk)
+//! Page ...      ->  stages each page on disk, in order; several are in flight
+//! Install       ->  replaces its state with the staged pages
 //! ```
 
 mod pipeline;
@@ -20,74 +22,84 @@ use tokio::time::{Instant, sleep, timeout_at};
 use pipeline::{SpooledPages, TransferError, send_pages};
 
 use super::Raft;
-use super::blocking::Blocking;
+use super::blocking::BlockingPool;
 use super::config::PAGE_TIMEOUT_MS;
-use super::messages::{RaftRequest, RaftResponse, ask, unreachable};
+use super::messages::{RaftRequest, RaftResponse, send_request, unreachable};
 use super::types::{
-    Members, RaftVote, Snapshot, SnapshotData, SnapshotMeta, Types, log_id, position, raft_vote,
-    vote_of,
+    Members, RaftVote, Snapshot, SnapshotData, SnapshotMeta, Types, from_raft_vote, log_id,
+    position, to_raft_vote,
 };
 use crate::engine::peer::Links;
-use crate::engine::storage::{Log, SpoolError, StatePage, VoterState, WantedPage};
+use crate::engine::storage::{Log, PageRequest, SpoolError, StatePage, VoterState};
 use crate::id::NodeId;
 
-/// It counts from the last page, so that a large state may take its time.
-const ANSWER: Duration = Duration::from_millis(PAGE_TIMEOUT_MS);
+/// The timeout of each request, not of the whole transfer, so that a large state can take as long
+/// as it needs.
+const RESPONSE_TIMEOUT: Duration = Duration::from_millis(PAGE_TIMEOUT_MS);
 
 /// How long a page that has overtaken others waits for them before the follower discards it.
 const REORDER_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// After the disk had no room for a copy of the state. Only a person can make some.
-const FULL_PAUSE: Duration = Duration::from_secs(60);
+/// The backoff after the disk was too full to spool the state. It is long because an operator has
+/// to free space.
+const DISK_FULL_BACKOFF: Duration = Duration::from_secs(60);
 
-/// Sends a state to a follower, from where the follower stands. Returns the follower's vote.
-pub(super) async fn send(
+/// Sends a snapshot to a follower, skipping what the follower already has. Returns the follower's
+/// vote.
+pub(super) async fn send_snapshot(
     links: &Arc<Links>,
     to: NodeId,
     state: &VoterState,
-    blocking: &Blocking,
+    blocking: &BlockingPool,
     vote: RaftVote,
     snapshot: Snapshot,
 ) -> Result<RaftVote, StreamingError<Types>> {
-    let failed = |reason: &dyn std::fmt::Display| StreamingError::from(unreachable(reason));
+    let to_error = |reason: &dyn std::fmt::Display| StreamingError::from(unreachable(reason));
     let (SnapshotData::Rows(rows), Some(at)) = (snapshot.snapshot, snapshot.meta.last_log_id)
     else {
-        return Err(failed(&"there is no state to send"));
+        return Err(to_error(&"there is no state to send"));
     };
-    // Before the first answer there are no pages to lose.
-    let Some(wanted) = ask_wanted(links.clone(), to, RaftRequest::Wanted).await else {
-        return Err(failed(&TransferError::Unresponsive));
+    // Fail without retrying: no pages have been sent yet, so no progress is lost.
+    let Some(page_request) = exchange_page_request(links.clone(), to, RaftRequest::NextPage).await
+    else {
+        return Err(to_error(&TransferError::Unresponsive));
     };
-    state.keep_changes_since(position(&at));
-    let pages = SpooledPages::begin(state, blocking, rows, wanted);
-    let pages = pages.map_err(|error| failed(&error))?;
-    let request = |request| ask_wanted(links.clone(), to, request);
-    let on_progress = || state.keep_changes_since(position(&at));
+    state.retain_changes_since(position(&at));
+    let pages = SpooledPages::start(state, blocking, rows, page_request);
+    let pages = pages.map_err(|error| to_error(&error))?;
+    let request = |request| exchange_page_request(links.clone(), to, request);
+    let on_progress = || state.retain_changes_since(position(&at));
     if let Err(error) = send_pages(pages, request, on_progress).await {
         if let TransferError::Spool(SpoolError::Full { .. }) = error {
             tracing::error!(%to, %error, "a voter far behind cannot get the state");
-            sleep(FULL_PAUSE).await;
+            sleep(DISK_FULL_BACKOFF).await;
         }
-        return Err(failed(&error));
+        return Err(to_error(&error));
     }
     let install = RaftRequest::Install {
-        vote: vote_of(&vote),
+        vote: from_raft_vote(&vote),
         at: position(&at),
         membership: Members::from(&snapshot.meta.last_membership).encode(),
     };
-    match ask(links, to, &install, ANSWER)
+    match send_request(links, to, &install, RESPONSE_TIMEOUT)
         .await
-        .map_err(|error| failed(&error))?
+        .map_err(|error| to_error(&error))?
     {
-        RaftResponse::Installed { vote: theirs } => Ok(raft_vote(theirs)),
-        _ => Err(failed(&"the follower did not take the state over")),
+        RaftResponse::Installed {
+            vote: follower_vote,
+        } => Ok(to_raft_vote(follower_vote)),
+        _ => Err(to_error(&"the follower did not take the state over")),
     }
 }
 
 /// Sends a request to which the follower responds with the page that it wants next.
-async fn ask_wanted(links: Arc<Links>, to: NodeId, request: RaftRequest) -> Option<WantedPage> {
-    match ask(&links, to, &request, ANSWER).await {
-        Ok(RaftResponse::Wanted(wanted)) => Some(wanted),
+async fn exchange_page_request(
+    links: Arc<Links>,
+    to: NodeId,
+    request: RaftRequest,
+) -> Option<PageRequest> {
+    match send_request(&links, to, &request, RESPONSE_TIMEOUT).await {
+        Ok(RaftResponse::NextPage(page_request)) => Some(page_request),
         _ => None,
     }
 }
@@ -97,47 +109,53 @@ async fn ask_wanted(links: Arc<Links>, to: NodeId, request: RaftRequest) -> Opti
 pub(super) struct IncomingPages {
     /// Held while a page is stored or the pages are installed, because the leader may have given up
     /// on a request that is still running.
-    busy: Arc<Mutex<()>>,
+    transfer_lock: Arc<Mutex<()>>,
     /// Wakes the pages that wait for earlier ones.
     stored: Notify,
 }
 
-/// Stores a page after those before it, and returns what the follower wants then.
-async fn store_in_order(raft: &Raft, page: StatePage) -> Option<WantedPage> {
-    let incoming = &raft.catching_up;
+/// Stages a page once its predecessors have arrived, and returns the page that the follower needs
+/// next.
+async fn store_in_order(raft: &Raft, page: StatePage) -> Option<PageRequest> {
+    let incoming = &raft.incoming_pages;
     let page = Arc::new(page);
     let deadline = Instant::now() + REORDER_TIMEOUT;
     loop {
+        // Register for the notification before checking, so that a page stored in between is not
+        // missed.
         let stored = incoming.stored.notified();
-        let busy = incoming.busy.clone().lock_owned().await;
-        let (state, offered) = (raft.state.clone(), page.clone());
+        let guard = incoming.transfer_lock.clone().lock_owned().await;
+        let (state, incoming_page) = (raft.state.clone(), page.clone());
         let store = move || {
-            let _until_it_is_done = busy;
-            match state.wanted()? {
-                wanted if offered.is_ahead_of(&wanted) => Ok(wanted),
-                _ => state.put_page(&offered),
+            let _guard = guard;
+            match state.next_page_request()? {
+                page_request if incoming_page.is_ahead_of(&page_request) => Ok(page_request),
+                _ => state.stage_page(&incoming_page),
             }
         };
-        let wanted = raft.blocking.write(store).await.ok()?.ok()?;
-        if !page.is_ahead_of(&wanted) {
+        let page_request = raft.blocking.run_on_writer(store).await.ok()?.ok()?;
+        if !page.is_ahead_of(&page_request) {
             incoming.stored.notify_waiters();
-            return Some(wanted);
+            return Some(page_request);
         }
         if timeout_at(deadline, stored).await.is_err() {
-            return Some(wanted);
+            return Some(page_request);
         }
     }
 }
 
-/// The follower's side.
-pub(super) async fn answer(raft: &Raft, request: RaftRequest) -> RaftResponse {
+/// Handles a snapshot transfer request on the follower.
+pub(super) async fn handle_request(raft: &Raft, request: RaftRequest) -> RaftResponse {
     let state = raft.state.clone();
-    let busy = raft.catching_up.busy.clone();
-    let wanted = match request {
-        RaftRequest::Wanted => {
-            let _busy = busy.lock().await;
-            let wanted = raft.blocking.write(move || state.wanted()).await;
-            wanted.ok().and_then(Result::ok)
+    let transfer_lock = raft.incoming_pages.transfer_lock.clone();
+    let page_request = match request {
+        RaftRequest::NextPage => {
+            let _guard = transfer_lock.lock().await;
+            let page_request = raft
+                .blocking
+                .run_on_writer(move || state.next_page_request())
+                .await;
+            page_request.ok().and_then(Result::ok)
         }
         RaftRequest::Page(bytes) => {
             let Ok(page) = StatePage::decode(&bytes) else {
@@ -154,10 +172,15 @@ pub(super) async fn answer(raft: &Raft, request: RaftRequest) -> RaftResponse {
             let Ok(members) = Members::decode(&membership) else {
                 return RaftResponse::Unavailable;
             };
-            let catching_up = busy.lock_owned().await;
-            // openraft stops this voter if it cannot take the state over.
-            match raft.blocking.write(move || state.wanted()).await {
-                Ok(Ok(wanted)) if wanted.has_all_of(at) => {}
+            let guard = transfer_lock.lock_owned().await;
+            // Check that all pages are staged first, because openraft stops this voter if an
+            // installation fails.
+            match raft
+                .blocking
+                .run_on_writer(move || state.next_page_request())
+                .await
+            {
+                Ok(Ok(page_request)) if page_request.is_complete_for(at) => {}
                 _ => return RaftResponse::Unavailable,
             }
             let snapshot = Snapshot {
@@ -167,31 +190,32 @@ pub(super) async fn answer(raft: &Raft, request: RaftRequest) -> RaftResponse {
                 },
                 snapshot: SnapshotData::OnDisk,
             };
-            let core = raft.raft.clone();
+            let core = raft.core.clone();
             let install = async move {
-                let _until_it_is_done = catching_up;
-                core.install_full_snapshot(raft_vote(vote), snapshot).await
+                let _guard = guard;
+                core.install_full_snapshot(to_raft_vote(vote), snapshot)
+                    .await
             };
-            let installed = raft.runtime.spawn(raft.quiet.run(install)).await;
-            // If this follower has committed as much already, openraft answers before all of it is
-            // on this disk. But the leader counts on the disk.
+            let installed = raft.runtime.spawn(raft.log_filter.run(install)).await;
+            // If this follower has already committed that far, openraft responds before the entries
+            // are durable here. The leader relies on their durability, so wait for the fsync.
             return match installed {
-                Ok(Ok(answer)) if is_flushed(&raft.log).await => RaftResponse::Installed {
-                    vote: vote_of(&answer.vote),
+                Ok(Ok(response)) if flush_log(&raft.log).await => RaftResponse::Installed {
+                    vote: from_raft_vote(&response.vote),
                 },
                 _ => RaftResponse::Unavailable,
             };
         }
         _ => return RaftResponse::Unavailable,
     };
-    wanted.map_or(RaftResponse::Unavailable, RaftResponse::Wanted)
+    page_request.map_or(RaftResponse::Unavailable, RaftResponse::NextPage)
 }
 
-/// Waits until the log is on the disk. `false` if the disk has failed.
-async fn is_flushed(log: &Log) -> bool {
-    let (done, flushed) = oneshot::channel();
-    log.flush(|result| drop(done.send(result)));
-    matches!(flushed.await, Ok(Ok(())))
+/// Waits until the log is durable. Returns `false` if the disk has failed.
+async fn flush_log(log: &Log) -> bool {
+    let (tx, rx) = oneshot::channel();
+    log.flush(|result| drop(tx.send(result)));
+    matches!(rx.await, Ok(Ok(())))
 }
 
 #[cfg(test)]

@@ -1,54 +1,55 @@
-//! The timings and limits of consensus.
+//! Raft timeouts, batch sizes and log retention.
 
 use std::time::Duration;
 
 use openraft::{Config, SnapshotPolicy};
 
-/// The log entries that a voter keeps before its last snapshot, so that a follower that was away
-/// for a moment gets entries, not rows. A snapshot is due after as many new ones.
+/// How many log entries are retained behind the last snapshot, so that a briefly absent follower
+/// catches up from the log. It is also the number of new entries that triggers a snapshot.
 pub(crate) const LOG_ENTRIES_KEPT: u64 = 50_000;
 
-/// A snapshot is due after this many bytes of log, too.
+/// The log size that triggers a snapshot and compaction, regardless of the number of entries.
 pub(crate) const LOG_BYTES_KEPT: u64 = 64 * 1024 * 1024;
 
-/// A snapshot is also due after this time without writes, so that a restart has nothing to apply.
-pub(crate) const SNAPSHOT_AFTER_IDLE: Duration = Duration::from_secs(10);
+/// The idle time that triggers a snapshot, so that a restart has nothing to replay.
+pub(crate) const IDLE_SNAPSHOT_DELAY: Duration = Duration::from_secs(10);
 
-/// Entries in one message to a follower, at most.
-const ENTRIES_A_MESSAGE: u64 = 4_096;
+/// The maximum number of entries in one AppendEntries request.
+const MESSAGE_ENTRIES_MAX: u64 = 4_096;
 
-/// The bytes of entries in one message, unless a single one is larger.
+/// The maximum size of the entries in one AppendEntries request. A single entry may exceed it.
 pub(super) const MESSAGE_BYTES_MAX: usize = 1024 * 1024;
 
-/// A commit of the state takes no further command once it has so many bytes of them.
-pub(super) const APPLY_BYTES: usize = 4 * 1024 * 1024;
+/// An apply batch is committed once its commands reach this size.
+pub(super) const APPLY_BATCH_BYTES: usize = 4 * 1024 * 1024;
 
-/// A batch is applied on Raft's thread for so long. If it takes longer, redb reads the disk for it,
-/// and the rest goes to another thread: heartbeats must not wait.
-pub(super) const APPLY_HERE_MAX: Duration = Duration::from_millis(5);
+/// How long a batch may be applied on the Raft thread. A slower batch is waiting for disk reads, so
+/// its remainder moves to a blocking thread, where it cannot delay heartbeats.
+pub(super) const INLINE_APPLY_TIMEOUT: Duration = Duration::from_millis(5);
 
-/// Commands of openraft that wait for the state. With more, openraft would stop its heartbeats,
-/// too.
-const APPLIES_WAITING_MAX: u64 = 65_536;
+/// Capacity of openraft's channel to the state machine. When it is full, openraft also stops
+/// sending heartbeats.
+const QUEUED_APPLIES_MAX: u64 = 65_536;
 
-/// Ticks of openraft, one each 20 ms, that wait while a vote waits for the disk. openraft never
-/// goes on if there are more. So a disk may hang for five hours.
-const TICKS_WAITING_MAX: u64 = 1 << 20;
+/// Capacity of openraft's notification channel, which receives a tick every 20 ms while a vote
+/// waits for its fsync. openraft never recovers from an overflow. This size tolerates a disk stall
+/// of five hours.
+const QUEUED_TICKS_MAX: u64 = 1 << 20;
 
-/// Messages to one follower that wait for their answers at once. More only take memory: what comes
-/// meanwhile travels together in the next one.
+/// The pipeline depth per follower. A deeper pipeline only costs memory, because entries that
+/// arrive meanwhile are batched into the next request.
 pub(super) const APPENDS_IN_FLIGHT_MAX: usize = 3;
 
-/// How long the news that entries are committed waits for the next entries, to travel with them.
-/// Without more writes, the other voters apply an entry so much later. Nobody waits for that: a
-/// linearizable read brings the news with it.
+/// How long a commit notification is delayed so that it can piggyback on the next entries. Without
+/// further writes, followers apply an entry this much later. Linearizable reads are not delayed,
+/// because they carry the commit index themselves.
 pub(super) const COMMIT_NOTICE_DELAY: Duration = Duration::from_millis(2);
 
 /// How long another voter may take to respond. This only bounds the wait: a dead peer is detected
 /// sooner, by the election timer and by the link's idle timeout.
 pub(super) const RPC_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How long a follower that is far behind may take for one page of rows, in milliseconds.
+/// How long a follower may take to store one snapshot page, in milliseconds.
 pub(super) const PAGE_TIMEOUT_MS: u64 = 60_000;
 
 /// The round trip that the timers are scaled to unless the user gives a hint.
@@ -109,7 +110,7 @@ impl Timing {
         self.lease().max(RPC_TIMEOUT)
     }
 
-    pub(super) fn openraft(self) -> Config {
+    pub(super) fn to_openraft_config(self) -> Config {
         // openraft's election timeout also limits votes, reads and the age of the leader's quorum.
         let timeout_ms = self.rpc_timeout().as_millis() as u64;
         Config {
@@ -118,15 +119,15 @@ impl Timing {
             election_timeout_min: timeout_ms - 1,
             election_timeout_max: timeout_ms,
             enable_pre_vote: Some(true),
-            // A leader that restarts may have lost entries that it had not synced: it must not go
-            // on as if it had them.
+            // A restarted leader may have lost entries that it had not fsynced, so it must not
+            // resume its term.
             enable_leader_restore: Some(false),
             allow_log_reversion: Some(false),
-            max_payload_entries: ENTRIES_A_MESSAGE,
+            max_payload_entries: MESSAGE_ENTRIES_MAX,
             snapshot_policy: SnapshotPolicy::LogsSinceLast(LOG_ENTRIES_KEPT),
             max_in_snapshot_log_to_keep: LOG_ENTRIES_KEPT,
-            state_machine_channel_size: Some(APPLIES_WAITING_MAX),
-            notification_channel_size: Some(TICKS_WAITING_MAX),
+            state_machine_channel_size: Some(QUEUED_APPLIES_MAX),
+            notification_channel_size: Some(QUEUED_TICKS_MAX),
             purge_batch_size: 256,
             replication_lag_threshold: 2 * LOG_ENTRIES_KEPT,
             install_snapshot_timeout: PAGE_TIMEOUT_MS,
@@ -148,7 +149,7 @@ mod tests {
             Timing::for_round_trip_ms(150),
             Timing::for_round_trip_ms(2_500),
         ] {
-            assert!(timing.openraft().validate().is_ok(), "{timing:?}");
+            assert!(timing.to_openraft_config().validate().is_ok(), "{timing:?}");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! One call of openraft's core.
+//! Makes calls into openraft's core safe to cancel.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -9,8 +9,11 @@ use tokio::runtime::Handle;
 
 use super::OpenRaft;
 
-/// A call that finds the core ended waits for the core's task. If the first call that waits is
-/// dropped, openraft panics at all later ones. So a task finishes calls that are dropped then.
+/// A call into the core that is completed in the background if it is dropped after the core has
+/// stopped.
+///
+/// A call that finds the core stopped joins the core's task. If the first such call is dropped,
+/// openraft panics in all later ones.
 pub(super) struct CoreCall<T: Send + 'static> {
     call: Option<BoxFuture<'static, T>>,
     raft: OpenRaft,
@@ -38,19 +41,19 @@ impl<T: Send + 'static> Future for CoreCall<T> {
         let Some(call) = &mut self.call else {
             return Poll::Pending;
         };
-        let done = call.as_mut().poll(cx);
-        if done.is_ready() {
+        let poll = call.as_mut().poll(cx);
+        if poll.is_ready() {
             self.call = None;
         }
-        done
+        poll
     }
 }
 
 impl<T: Send + 'static> Drop for CoreCall<T> {
     fn drop(&mut self) {
-        let has_ended = || self.raft.metrics().borrow_watched().running_state.is_err();
+        let has_stopped = || self.raft.metrics().borrow_watched().running_state.is_err();
         if let Some(call) = self.call.take()
-            && has_ended()
+            && has_stopped()
         {
             self.runtime.spawn(async move { drop(call.await) });
         }

@@ -5,12 +5,12 @@
 //! failover needs the first to be short; slow links and disks need the others to be long. So
 //! openraft gets a long one, and this module keeps the follower's lease and election timer:
 //!
-//! * The lease is short, because heartbeats arrive at a fixed rate whatever their latency (see
-//!   [`heartbeat`](super::heartbeat)). It grows when a silent leader turns out to be alive.
-//! * Once a term has a candidate, everyone waits long enough for a slow election to finish, with
+//! - The lease is short, because heartbeats arrive at a fixed rate whatever their latency (see
+//!   `heartbeat.rs`). It grows when an unresponsive leader turns out to be alive.
+//! - Once a term has a candidate, every voter waits long enough for a slow election to finish, with
 //!   exponential backoff over successive terms.
-//! * Long waits make split votes expensive, so rivals are ordered during the pre-vote, and the
-//!   lesser one yields.
+//! - Long waits make split votes expensive, so rival candidates are ranked during the pre-vote, and
+//!   the lower-ranked one yields.
 //!
 //! None of this affects safety: it only delays, repeats or drops messages.
 
@@ -24,9 +24,9 @@ use tokio::time::{Instant, sleep_until};
 
 use super::config::Timing;
 use super::runtime::Runtime;
-use super::types::raft_vote;
+use super::types::to_raft_vote;
 use super::{OpenRaft, Raft};
-use crate::engine::peer::responds;
+use crate::engine::peer::is_responsive;
 use crate::engine::storage::{LogPosition, Vote};
 use crate::id::NodeId;
 use crate::sync::lock;
@@ -107,7 +107,7 @@ impl ElectionTimer {
             at,
             is_probed: false,
         });
-        self.follow(&mut state);
+        self.reset_as_follower(&mut state);
     }
 
     /// Records a change of this voter's vote. Called before and after the fsync, so that neither
@@ -124,9 +124,9 @@ impl ElectionTimer {
             return;
         }
         if vote.committed {
-            self.follow(&mut state);
+            self.reset_as_follower(&mut state);
         } else {
-            self.await_election(&mut state);
+            self.back_off_for_election(&mut state);
         }
     }
 
@@ -137,7 +137,7 @@ impl ElectionTimer {
         let outranks_rival = state.is_campaigning && own > rival;
         if !outranks_rival && !state.has_yielded {
             state.has_yielded = true;
-            self.await_election(&mut state);
+            self.back_off_for_election(&mut state);
         }
     }
 
@@ -167,8 +167,8 @@ impl ElectionTimer {
         extended.unwrap_or_default().max(self.timing.lease())
     }
 
-    /// Extends the lease after a live leader was silent for `pause`. Gaps too short to cause an
-    /// election are ignored, and so are outages that no lease may cover.
+    /// Extends the lease after a live leader was unresponsive for `pause`. Gaps too short to cause
+    /// an election are ignored, and so are outages that no lease may cover.
     fn learn_pause(&self, state: &mut TimerState, pause: Duration) {
         let longest = self.timing.lease_max();
         if (self.timing.lease() * 3 / 2..=longest).contains(&pause) {
@@ -178,21 +178,21 @@ impl ElectionTimer {
         }
     }
 
-    fn follow(&self, state: &mut TimerState) {
+    fn reset_as_follower(&self, state: &mut TimerState) {
         state.deadline = Instant::now() + self.lease(state) + state.jitter;
         state.leaderless_terms = 0;
         (state.is_campaigning, state.has_yielded) = (false, false);
     }
 
-    fn await_election(&self, state: &mut TimerState) {
-        let failed = state.leaderless_terms.saturating_sub(1);
-        let wait = self.timing.election_duration() * (1 << failed.min(BACKOFF_STEPS_MAX));
+    fn back_off_for_election(&self, state: &mut TimerState) {
+        let failed_terms = state.leaderless_terms.saturating_sub(1);
+        let wait = self.timing.election_duration() * (1 << failed_terms.min(BACKOFF_STEPS_MAX));
         state.deadline = Instant::now() + random_up_to_twice(wait);
         state.is_campaigning = false;
     }
 
-    /// Returns when to check the deadline next. A heartbeat can move the deadline forward, but
-    /// never to less than one lease from now, so nobody has to wake the timer's task.
+    /// Returns when to check the deadline next. A heartbeat can move the deadline earlier, but
+    /// never to less than one lease from now, so the timer's task needs no wakeup.
     fn next_check(&self) -> Instant {
         let deadline = lock(&self.state).deadline;
         deadline.min(Instant::now() + self.timing.lease())
@@ -222,17 +222,17 @@ impl ElectionTimer {
     }
 }
 
-fn random_up_to_twice(least: Duration) -> Duration {
-    Runtime::thread_rng().random_range(least..2 * least)
+fn random_up_to_twice(min: Duration) -> Duration {
+    Runtime::thread_rng().random_range(min..2 * min)
 }
 
 /// Starts a round of pre-votes whenever the timer expires, until the voter is gone.
-pub(super) async fn run(raft: Weak<Raft>, timer: Arc<ElectionTimer>) {
+pub(super) async fn run_election_timer(raft: Weak<Raft>, timer: Arc<ElectionTimer>) {
     loop {
         sleep_until(timer.next_check()).await;
         let Some(raft) = raft.upgrade() else { return };
-        if raft.leads() {
-            timer.follow(&mut lock(&timer.state));
+        if raft.is_leader() {
+            timer.reset_as_follower(&mut lock(&timer.state));
         }
         if !timer.is_due() {
             continue;
@@ -267,7 +267,7 @@ fn probe_leader(raft: &Raft) {
     };
     let (links, timer) = (raft.links.clone(), raft.election.clone());
     raft.links.spawn(async move {
-        if responds(&links, last.leader).await {
+        if is_responsive(&links, last.leader).await {
             timer.learn_pause(&mut lock(&timer.state), last.at.elapsed());
         }
     });
@@ -279,9 +279,9 @@ fn probe_leader(raft: &Raft) {
 /// A transfer of leadership is openraft's only way to end it. One that names the leader as its own
 /// successor has no other effect here, and none at all if the vote has changed meanwhile.
 async fn end_core_lease(raft: &Raft) {
-    let is_of_other_leader = |vote: &Vote| vote.committed && vote.node != raft.me;
+    let is_of_other_leader = |vote: &Vote| vote.committed && vote.node != raft.local_id;
     if let Some(vote) = raft.log.vote().filter(is_of_other_leader) {
-        let request = TransferLeaderRequest::new(raft_vote(vote), vote.node.as_u64(), None);
+        let request = TransferLeaderRequest::new(to_raft_vote(vote), vote.node.as_u64(), None);
         let transfer = |core: OpenRaft| async move { core.handle_transfer_leader(request).await };
         raft.call(transfer).await;
     }

@@ -9,15 +9,15 @@
 //! this term. It also acknowledges no entry of its probe, because openraft would count that as a
 //! fresh heartbeat response, and a linearizable read could be stale.
 //!
-//! Local responses stop as soon as openraft may know more than the vote did, through a real response
-//! or a snapshot. A conflict below its known match would be retried without end.
+//! Local responses stop as soon as openraft may know more than the vote did, through a real
+//! response or a snapshot. A conflict below its known match would be retried without end.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
 use openraft::raft::{AppendEntriesRequest, StreamAppendError, StreamAppendResult};
 
-use super::types::{LogId, Types, log_id, position, vote_of};
+use super::types::{LogId, Types, from_raft_vote, log_id, position};
 use crate::engine::storage::{Log, LogPosition};
 use crate::id::NodeId;
 use crate::sync::lock;
@@ -59,7 +59,7 @@ impl VoterLogEnds {
         voter: NodeId,
         probe: &AppendEntriesRequest<Types>,
     ) -> Option<AppendEntriesRequest<Types>> {
-        let end = self.take(vote_of(&probe.vote).term, voter)?;
+        let end = self.take(from_raft_vote(&probe.vote).term, voter)?;
         let stored = log.read(end.index, end.index.checked_add(1)?, 1).ok()?;
         (stored.first()?.at == end).then(|| AppendEntriesRequest {
             vote: probe.vote,

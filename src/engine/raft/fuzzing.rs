@@ -1,4 +1,4 @@
-//! What a fuzzer does with the messages between voters, and with the state that a leader sends.
+//! Fuzz target for Raft messages and snapshot pages.
 
 use std::sync::Arc;
 
@@ -10,9 +10,9 @@ use crate::engine::storage::{Disk, LogPosition, MemoryDisk, StateConfig, StatePa
 pub(crate) fn messages(bytes: &[u8]) {
     if let Ok(append) = Append::decode(bytes) {
         let entries = append.entries.clone();
-        if let Some(request) = serve::request(append) {
-            let again = request.entries.iter().map(encode_entry);
-            assert_eq!(again.count(), entries.len());
+        if let Some(request) = serve::decode_append(append) {
+            let reencoded = request.entries.iter().map(encode_entry);
+            assert_eq!(reencoded.count(), entries.len());
         }
     }
     let _ = Appended::decode(bytes);
@@ -29,7 +29,7 @@ pub(crate) fn messages(bytes: &[u8]) {
     }
 }
 
-/// A follower with an empty state puts the page aside, and goes on whatever the page says.
+/// Checks that an empty follower can stage any page and remains usable afterward.
 fn state_page(bytes: &[u8]) {
     let Ok(page) = StatePage::decode(bytes) else {
         return;
@@ -38,10 +38,10 @@ fn state_page(bytes: &[u8]) {
     let disk: Arc<dyn Disk> = Arc::new(MemoryDisk::default());
     let open = || VoterState::open(&disk, StateConfig::default(), None);
     let state = open().expect("the disk is empty");
-    let wanted = state.put_page(&page).expect("any page can be put aside");
+    let page_request = state.stage_page(&page).expect("any page can be put aside");
     let next = state
         .read_stored()
-        .and_then(|rows| rows.next_page(&wanted, 100));
+        .and_then(|rows| rows.next_page(&page_request, 100));
     assert_eq!(next, Ok(None), "an empty state has nothing to send");
     let at = LogPosition { term: 1, index: 1 };
     let is_installed = state.install(at, &[]).is_ok();
@@ -58,7 +58,7 @@ pub(crate) mod samples {
     use crate::engine::storage::Vote;
     use crate::id::{GroupId, NodeId};
 
-    /// Good frames.
+    /// Returns well-formed frames.
     pub(crate) fn all() -> Vec<Vec<u8>> {
         let (term, node) = (3, NodeId::from_u64(1));
         let vote = Vote {
@@ -84,7 +84,7 @@ pub(crate) mod samples {
             committed: last,
             entries: entries.collect(),
         };
-        let ask_for_vote = RaftRequest::Vote {
+        let vote_request = RaftRequest::Vote {
             vote,
             last,
             transfer: false,
@@ -99,7 +99,7 @@ pub(crate) mod samples {
             append.encode(),
             Appended::UpTo(last).encode(),
             StreamKind::Watch.encode(),
-            ask_for_vote.encode(),
+            vote_request.encode(),
             install.encode(),
         ];
         let pages = pages(at).into_iter().map(RaftRequest::Page);
@@ -107,7 +107,8 @@ pub(crate) mod samples {
         frames
     }
 
-    /// The leader of this term has sent a state up to `at`. None of its pages has arrived.
+    /// Encodes an `Install` request for a snapshot up to `index`, none of whose pages have been
+    /// sent.
     pub(crate) fn install_without_pages(leader: NodeId, term: u64, index: u64) -> Vec<u8> {
         let vote = Vote {
             term,
@@ -122,7 +123,7 @@ pub(crate) mod samples {
         install.encode()
     }
 
-    /// A state of some rows, in small pages.
+    /// Encodes a snapshot of a few rows as small pages.
     fn pages(at: LogPosition) -> Vec<Vec<u8>> {
         let open = || {
             let disk: Arc<dyn Disk> = Arc::new(MemoryDisk::default());
@@ -135,9 +136,9 @@ pub(crate) mod samples {
         }
         rows.commit(at, None).unwrap();
         let (mut pages, rows) = (Vec::new(), leader.read_stored().unwrap());
-        let mut wanted = follower.wanted().unwrap();
-        while let Some(page) = rows.next_page(&wanted, 100).unwrap() {
-            wanted = follower.put_page(&page).unwrap();
+        let mut page_request = follower.next_page_request().unwrap();
+        while let Some(page) = rows.next_page(&page_request, 100).unwrap() {
+            page_request = follower.stage_page(&page).unwrap();
             pages.push(page.encode());
         }
         pages

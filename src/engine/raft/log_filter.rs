@@ -1,5 +1,5 @@
-//! What openraft may log. A library is quiet while all is well, and openraft reports every vote and
-//! start. It also calls an error what is none: a message for a voter that shuts down.
+//! Filters openraft's log output. A library should be quiet while it is healthy, but openraft
+//! reports every vote and start, and logs errors for messages to a voter that is shutting down.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -11,40 +11,42 @@ use tracing::{Dispatch, Level, Metadata};
 
 use crate::log_filter::{Mute, muting};
 
-/// The subscriber in force when it was made. It takes openraft's routine reports at `debug` only.
+/// Wraps the subscriber that was current at construction, and mutes openraft's routine events
+/// unless `debug` is enabled.
 #[derive(Clone)]
 pub(super) struct LogFilter {
     filtered: Dispatch,
-    core_ends: Arc<AtomicBool>,
+    is_stopping: Arc<AtomicBool>,
 }
 
 impl LogFilter {
     pub(super) fn new() -> Self {
-        let core_ends = Arc::<AtomicBool>::default();
+        let is_stopping = Arc::<AtomicBool>::default();
         let filtered = muting(RoutineReports {
             is_debugging: LevelFilter::current() >= LevelFilter::DEBUG,
-            core_ends: core_ends.clone(),
+            is_stopping: is_stopping.clone(),
         });
         Self {
             filtered,
-            core_ends,
+            is_stopping,
         }
     }
 
-    /// Runs `future` and all tasks that it spawns.
+    /// Applies the filter to `future` and to the openraft tasks that it spawns.
     pub(super) fn run<F: Future>(&self, future: F) -> WithDispatch<F> {
         future.with_subscriber(self.filtered.clone())
     }
 
-    /// The core ends now, or has ended. From now on openraft's errors only say so.
-    pub(super) fn core_ends(&self) {
-        self.core_ends.store(true, Ordering::Relaxed);
+    /// Marks the core as stopping or stopped. Later errors from openraft only report that, so they
+    /// are muted too.
+    pub(super) fn mark_stopping(&self) {
+        self.is_stopping.store(true, Ordering::Relaxed);
     }
 }
 
 struct RoutineReports {
     is_debugging: bool,
-    core_ends: Arc<AtomicBool>,
+    is_stopping: Arc<AtomicBool>,
 }
 
 impl Mute for RoutineReports {
@@ -53,7 +55,7 @@ impl Mute for RoutineReports {
     }
 
     fn is_muted(&self, metadata: &Metadata<'_>) -> bool {
-        *metadata.level() >= Level::WARN || self.core_ends.load(Ordering::Relaxed)
+        *metadata.level() >= Level::WARN || self.is_stopping.load(Ordering::Relaxed)
     }
 }
 
@@ -91,34 +93,34 @@ mod tests {
             .with_writer(lines.clone())
             .finish();
         tracing::subscriber::with_default(subscriber, || {
-            let quiet = LogFilter::new();
+            let filter = LogFilter::new();
             let report = |when: &str| {
                 tracing::info!(target: "openraft::engine", "a routine report {when}");
                 tracing::error!(target: "openraft::engine", "an error {when}");
                 tracing::info!(target: "raft_once", "our report {when}");
             };
-            futures::executor::block_on(quiet.run(async { report("at work") }));
-            quiet.core_ends();
-            futures::executor::block_on(quiet.run(async { report("at the end") }));
+            futures::executor::block_on(filter.run(async { report("at work") }));
+            filter.mark_stopping();
+            futures::executor::block_on(filter.run(async { report("at the end") }));
         });
         let bytes = lines.0.lock().unwrap().clone();
         String::from_utf8(bytes).unwrap()
     }
 
-    /// One test for both levels: the most verbose level is one for the whole process.
+    /// Covers both levels in one test, because the maximum log level is global to the process.
     #[test]
-    fn routine_reports_of_openraft_and_its_errors_at_the_end_pass_only_at_debug() {
+    fn routine_events_and_shutdown_errors_pass_only_at_debug() {
         let (at_info, at_debug) = (logged(Level::INFO), logged(Level::DEBUG));
-        for quiet in ["a routine report", "an error at the end"] {
-            assert!(!at_info.contains(quiet), "{at_info}");
-            assert!(at_debug.contains(quiet), "{at_debug}");
+        for muted in ["a routine report", "an error at the end"] {
+            assert!(!at_info.contains(muted), "{at_info}");
+            assert!(at_debug.contains(muted), "{at_debug}");
         }
-        for said in [
+        for expected in [
             "an error at work",
             "our report at work",
             "our report at the end",
         ] {
-            assert!(at_info.contains(said), "{at_info}");
+            assert!(at_info.contains(expected), "{at_info}");
         }
     }
 

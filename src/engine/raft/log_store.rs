@@ -1,4 +1,4 @@
-//! The Raft log, as openraft asks for it.
+//! Adapts the write-ahead log to openraft's `RaftLogStorage` and `RaftLogReader`.
 
 use std::fmt::Debug;
 use std::io;
@@ -10,13 +10,13 @@ use openraft::OptionalSend;
 use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
 use tokio::sync::oneshot;
 
-use super::config::{APPLY_BYTES, MESSAGE_BYTES_MAX};
+use super::config::{APPLY_BATCH_BYTES, MESSAGE_BYTES_MAX};
 use super::election::ElectionTimer;
 use super::types::{
-    LogId, RaftEntry, RaftVote, Types, decode_entry, encode_entry, log_id, position, raft_vote,
-    vote_of,
+    LogId, RaftEntry, RaftVote, Types, decode_entry, encode_entry, from_raft_vote, log_id,
+    position, to_raft_vote,
 };
-use crate::engine::storage::{Log, LogPosition, StorageFailed};
+use crate::engine::storage::{Log, LogPosition, StorageError};
 
 #[derive(Clone)]
 pub(super) struct LogStore {
@@ -25,12 +25,16 @@ pub(super) struct LogStore {
 }
 
 impl LogStore {
-    /// Drops what a crash has left of a log that the state on the same disk has overtaken. A start
-    /// calls it with the position of that state.
+    /// Discards the log if it ends before, or conflicts with, the state at `applied`. Called at
+    /// startup.
     ///
-    /// All of the state is committed, so entries that contradict it never will be. A crash leaves
-    /// them when their truncation was not synced yet. openraft would take them for committed.
-    pub(super) fn drop_overtaken(&self, applied: Option<LogPosition>) -> Result<(), StorageFailed> {
+    /// The state contains only committed entries, so conflicting entries can never commit. They
+    /// survive a crash if their truncation was not yet fsynced, and openraft would mistake them for
+    /// committed entries.
+    pub(super) fn reconcile_with_state(
+        &self,
+        applied: Option<LogPosition>,
+    ) -> Result<(), StorageError> {
         let Some(applied) = applied.filter(|applied| self.log.purged() < Some(*applied)) else {
             return Ok(());
         };
@@ -42,9 +46,10 @@ impl LogStore {
         Ok(())
     }
 
-    /// The next entries that the state needs. None if there are no more.
-    fn read_from(&self, from: u64, to: u64) -> io::Result<Vec<RaftEntry>> {
-        let entries = self.read(from, to, APPLY_BYTES)?;
+    /// Reads the next batch of entries to apply, which is empty at the end of the range. Fails if
+    /// entry `from` has been purged.
+    fn read_apply_batch(&self, from: u64, to: u64) -> io::Result<Vec<RaftEntry>> {
+        let entries = self.read(from, to, APPLY_BATCH_BYTES)?;
         match entries.first().map(|first| first.log_id.index()) {
             Some(first) if first != from => Err(io::Error::other(format!(
                 "entry {from} was purged before it was applied"
@@ -65,11 +70,11 @@ impl LogStore {
     }
 }
 
-/// The first index of a range, and the one after the last.
+/// Converts a range to half-open bounds.
 fn bounds(range: &impl RangeBounds<u64>) -> (u64, u64) {
     let from = match range.start_bound() {
         Bound::Included(from) => *from,
-        Bound::Excluded(before) => before.saturating_add(1),
+        Bound::Excluded(excluded) => excluded.saturating_add(1),
         Bound::Unbounded => 0,
     };
     let to = match range.end_bound() {
@@ -89,7 +94,8 @@ impl RaftLogReader<Types> for LogStore {
         self.read(from, to, usize::MAX)
     }
 
-    /// The state applies these entries, so it would miss one that is purged.
+    /// Streams entries for the state machine. A purged entry is an error, because skipping it would
+    /// make the state diverge.
     async fn entries_stream<RB>(
         &mut self,
         range: RB,
@@ -98,20 +104,20 @@ impl RaftLogReader<Types> for LogStore {
         RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
     {
         let log = self.clone();
-        // A part at a time, so that few of them are in memory.
-        let parts = stream::try_unfold(bounds(&range), move |(from, to)| {
-            let part = log.read_from(from, to);
-            std::future::ready(part.map(|part| {
-                let next = from + part.len() as u64;
-                (!part.is_empty()).then(|| (stream::iter(part.into_iter().map(Ok)), (next, to)))
+        // Read in batches to bound memory.
+        let batches = stream::try_unfold(bounds(&range), move |(from, to)| {
+            let batch = log.read_apply_batch(from, to);
+            std::future::ready(batch.map(|batch| {
+                let next = from + batch.len() as u64;
+                (!batch.is_empty()).then(|| (stream::iter(batch.into_iter().map(Ok)), (next, to)))
             }))
         });
-        parts.try_flatten()
+        batches.try_flatten()
     }
 
-    /// A follower gets these entries. If the first one is purged, there are none: else the follower
-    /// would have a hole in its log. An error would stop this voter, though a replication that a
-    /// new leader has ended may still ask for purged entries.
+    /// Reads entries for replication. Returns none if the first one is purged, which would leave a
+    /// gap in the follower's log. That is not an error, which would stop this voter: a replication
+    /// task that a new leader has ended may still request purged entries.
     async fn limited_get_log_entries(&mut self, from: u64, to: u64) -> io::Result<Vec<RaftEntry>> {
         let mut entries = self.read(from, to, MESSAGE_BYTES_MAX)?;
         if entries
@@ -124,7 +130,7 @@ impl RaftLogReader<Types> for LogStore {
     }
 
     async fn read_vote(&mut self) -> io::Result<Option<RaftVote>> {
-        Ok(self.log.vote().map(raft_vote))
+        Ok(self.log.vote().map(to_raft_vote))
     }
 }
 
@@ -143,13 +149,13 @@ impl RaftLogStorage<Types> for LogStore {
     }
 
     async fn save_vote(&mut self, vote: &RaftVote) -> io::Result<()> {
-        let (saved, when_saved) = oneshot::channel();
-        // The receiver is gone only if openraft gave the call up.
-        let done = move |result: Result<(), StorageFailed>| drop(saved.send(result));
-        let vote = vote_of(vote);
+        let (tx, rx) = oneshot::channel();
+        // The receiver is gone only if openraft canceled the call.
+        let on_durable = move |result: Result<(), StorageError>| drop(tx.send(result));
+        let vote = from_raft_vote(vote);
         self.election.on_vote(vote);
-        self.log.save_vote(vote, done);
-        let result = when_saved.await.unwrap_or(Err(StorageFailed::Closed));
+        self.log.save_vote(vote, on_durable);
+        let result = rx.await.unwrap_or(Err(StorageError::Closed));
         self.election.on_vote(vote);
         result.map_err(io::Error::other)
     }
@@ -160,10 +166,10 @@ impl RaftLogStorage<Types> for LogStore {
         I::IntoIter: OptionalSend,
     {
         let entries = entries.into_iter().map(|entry| encode_entry(&entry));
-        let done = move |result: Result<(), StorageFailed>| {
+        let on_durable = move |result: Result<(), StorageError>| {
             callback.io_completed(result.map_err(io::Error::other));
         };
-        self.log.append(entries.collect(), done);
+        self.log.append(entries.collect(), on_durable);
         Ok(())
     }
 

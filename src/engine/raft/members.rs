@@ -1,5 +1,8 @@
-//! Changes of the voters. New voters join as learners and are promoted once they have caught up, so
-//! that the network never counts on a disk that is empty.
+//! Membership changes by joint consensus. New voters join as learners and are promoted once they
+//! have caught up, so that no quorum depends on an empty disk.
+//!
+//! Invariant: a change is proposed only if the membership that it was computed from is still the
+//! latest.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -14,80 +17,81 @@ use tokio::time::{Instant, sleep, timeout_at};
 use super::types::position;
 use super::{Members, OpenRaft, Raft, WriteError, change_result};
 use crate::codec::{Decode, Encode};
-use crate::engine::peer::{Member, link_voter, responds};
+use crate::engine::peer::{Member, is_responsive, link_voter};
 use crate::id::NodeId;
 
-/// A learner that lacks fewer entries than this is promoted.
+/// A learner is promoted once it lags by fewer entries than this.
 const LAG_MAX: u64 = 10_000;
 
-const LOOK_AGAIN: Duration = Duration::from_millis(20);
+const CATCH_UP_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Why the leader leaves the voters as they are.
+/// The reason why the leader rejected a membership change.
 #[derive(Clone, PartialEq, Eq, Encode, Decode, thiserror::Error)]
 #[non_exhaustive]
 pub enum MembersRefused {
-    /// Another change has not ended yet.
+    /// Another membership change is in progress.
     #[error("another change of the voters is in progress: wait until it has ended, then try again")]
     Busy,
-    /// With its disk lost, this voter would begin a second network.
+    /// The leader was started as the only voter. If it lost its disk, it would bootstrap a second
+    /// cluster.
     #[error(
         "{name} was started as the only voter: restart it with a list that names all voters, \
          then try again"
     )]
     SingleVoter {
-        /// Its name.
+        /// The voter's name.
         name: String,
     },
-    /// New voters do not answer.
+    /// Some of the new voters did not respond.
     #[error(
         "{}; start it with an empty data directory and a list that also names a voter that runs, \
          then try again",
-        list(voters)
+        format_failures(voters)
     )]
     NoAnswer {
-        /// Their names, and why they do not answer.
+        /// The name of each voter, and the reason why it is unavailable.
         voters: Vec<(String, String)>,
     },
-    /// The network could stop during the change.
+    /// The cluster could lose its quorum during the change.
     #[error(
         "too few of the remaining voters are up, so the change would stop all writes; start \
          them, then try again"
     )]
     NoMajority,
-    /// Voters that are to stay or to come have not caught up yet. They go on with that.
+    /// Some new or remaining voters are still catching up. They continue in the background.
     #[error("some of these voters have not caught up yet; try again to go on with the change")]
     NotCaughtUp,
-    /// There is no such voter to replace.
+    /// The voter to replace does not exist.
     #[error("there is no voter {name:?}; the voters are {}", voters.join(", "))]
     NoVoter {
-        /// The name that was given.
+        /// The requested name.
         name: String,
         /// The names of the voters.
         voters: Vec<String>,
     },
-    /// Nobody could take the place of this voter.
+    /// No replacement for the voter is running.
     #[error(
-        "{name} does not run, or the others refuse it: see `once status`. Start it with an empty data \
-         directory, or with what it has copied since, then try again"
+        "{name} does not run, or the others refuse it: see `once status`. Start it with an empty \
+         data directory, or with what it has copied since, then try again"
     )]
     NoNewDisk {
-        /// Its name.
+        /// The voter's name.
         name: String,
     },
-    /// The disk that is to be replaced is in use.
+    /// The voter to replace is still running with its old disk.
     #[error(
-        "two voters called {name} run. If one of them has the wrong name, stop that one. If not, stop \
-         the voter with the old disk, then try again"
+        "two voters called {name} run. If one of them has the wrong name, stop that one. If not, \
+         stop the voter with the old disk, then try again"
     )]
     OldDiskRuns {
-        /// The name of both.
+        /// The name that both voters use.
         name: String,
     },
 }
 
 debug_is_display!(MembersRefused);
 
-/// Why a change of the voters was not confirmed.
+/// The reason why a membership change was not confirmed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum ChangeError {
     #[error(transparent)]
@@ -96,42 +100,53 @@ pub(crate) enum ChangeError {
     Write(#[from] WriteError),
 }
 
-fn list(voters: &[(String, String)]) -> String {
-    let voters = voters.iter().map(|(name, why)| format!("{name}: {why}"));
+fn format_failures(voters: &[(String, String)]) -> String {
+    let voters = voters
+        .iter()
+        .map(|(name, reason)| format!("{name}: {reason}"));
     voters.collect::<Vec<_>>().join("; ")
 }
 
-/// See [`Raft::set_voters`].
+/// Implements `Raft::set_voters`.
 pub(super) async fn set_voters(
     raft: &Raft,
-    list: &[(String, String)],
+    requested: &[(String, String)],
     deadline: Instant,
 ) -> Result<(), ChangeError> {
-    let (_changing, now) = begin(raft, deadline).await?;
-    let asked = list.iter().map(|(name, addr)| find(raft, &now, name, addr));
-    let (mut voters, mut silent) = (Vec::new(), Vec::new());
-    for found in join_all(asked).await {
-        match found {
+    let (_guard, members) = begin_change(raft, deadline).await?;
+    let lookups = requested
+        .iter()
+        .map(|(name, addr)| resolve_voter(raft, &members, name, addr));
+    let (mut voters, mut unavailable) = (Vec::new(), Vec::new());
+    for result in join_all(lookups).await {
+        match result {
             Ok(voter) => voters.push(voter),
-            Err(why) => silent.push(why),
+            Err(reason) => unavailable.push(reason),
         }
     }
-    if !silent.is_empty() {
-        return Err(MembersRefused::NoAnswer { voters: silent }.into());
+    if !unavailable.is_empty() {
+        return Err(MembersRefused::NoAnswer {
+            voters: unavailable,
+        }
+        .into());
     }
-    // Another voter may be copying to take the place of one that stays.
+    // Keep a learner that is catching up to replace a voter that stays.
     let stays = |name: &str| {
         let mut voters = voters.iter();
-        voters.any(|voter| voter.name == name && now.is_voter(voter.id))
+        voters.any(|voter| voter.name == name && members.is_voter(voter.id))
     };
-    let is_left = |learner: &Member| !stays(&learner.name);
-    change(raft, &now, &voters, is_left, deadline).await
+    let is_abandoned = |learner: &Member| !stays(&learner.name);
+    change_voters(raft, &members, &voters, is_abandoned, deadline).await
 }
 
-/// See [`Raft::replace_voter`].
-pub(super) async fn replace(raft: &Raft, name: &str, deadline: Instant) -> Result<(), ChangeError> {
-    let (_changing, now) = begin(raft, deadline).await?;
-    let mut voters: Vec<Member> = now.next_voters().cloned().collect();
+/// Implements `Raft::replace_voter`.
+pub(super) async fn replace_voter(
+    raft: &Raft,
+    name: &str,
+    deadline: Instant,
+) -> Result<(), ChangeError> {
+    let (_guard, members) = begin_change(raft, deadline).await?;
+    let mut voters: Vec<Member> = members.target_voters().cloned().collect();
     let Some(old) = voters.iter_mut().find(|voter| voter.name == name) else {
         let names = voters.iter().map(|voter| voter.name.clone());
         return Err(MembersRefused::NoVoter {
@@ -140,47 +155,55 @@ pub(super) async fn replace(raft: &Raft, name: &str, deadline: Instant) -> Resul
         }
         .into());
     };
-    let owned = || name.to_owned();
-    match (newcomer(raft, &now, &old.name), answers(raft, old.id).await) {
-        (Some(_), true) => return Err(MembersRefused::OldDiskRuns { name: owned() }.into()),
-        (None, false) => return Err(MembersRefused::NoNewDisk { name: owned() }.into()),
+    let owned_name = || name.to_owned();
+    match (
+        joining_voter(raft, &members, &old.name),
+        is_member_responsive(raft, old.id).await,
+    ) {
+        (Some(_), true) => return Err(MembersRefused::OldDiskRuns { name: owned_name() }.into()),
+        (None, false) => return Err(MembersRefused::NoNewDisk { name: owned_name() }.into()),
         (Some(new), false) => *old = new,
-        // It was replaced before: the answer was lost.
+        // An earlier request already replaced it, but the response was lost.
         (None, true) => {}
     }
-    let is_left = |learner: &Member| learner.name == name;
-    change(raft, &now, &voters, is_left, deadline).await
+    let is_abandoned = |learner: &Member| learner.name == name;
+    change_voters(raft, &members, &voters, is_abandoned, deadline).await
 }
 
-/// Waits for its turn, and ends a change that another leader has left half done.
-async fn begin(
+/// Takes the membership lock and completes any joint configuration that another leader left behind.
+/// Returns the guard and the resulting membership.
+async fn begin_change(
     raft: &Raft,
     deadline: Instant,
 ) -> Result<(MutexGuard<'_, ()>, Arc<Members>), ChangeError> {
-    let changing = timeout_at(deadline, raft.changing.lock()).await;
-    let changing = changing.map_err(|_| MembersRefused::Busy)?;
-    if !raft.leads() {
+    let guard = timeout_at(deadline, raft.membership_lock.lock()).await;
+    let guard = guard.map_err(|_| MembersRefused::Busy)?;
+    if !raft.is_leader() {
         return Err(WriteError::NotLeader.into());
     }
     let mut status = raft.status.clone();
-    let now = status.borrow().members.clone();
-    if let [_, _] = now.voters.as_slice() {
-        finish(raft, &now, deadline).await?;
+    let current = status.borrow().members.clone();
+    if let [_, _] = current.voters.as_slice() {
+        leave_joint_config(raft, &current, deadline).await?;
     }
-    let is_whole = status.wait_for(|status| status.members.voters.len() == 1);
-    let whole = timeout_at(deadline, is_whole).await;
-    let whole = whole.map_err(|_| MembersRefused::Busy)?;
-    let members = whole.map_err(|_| WriteError::Unclear)?.members.clone();
-    Ok((changing, members))
+    let is_uniform = status.wait_for(|status| status.members.voters.len() == 1);
+    let uniform = timeout_at(deadline, is_uniform).await;
+    let uniform = uniform.map_err(|_| MembersRefused::Busy)?;
+    let members = uniform
+        .map_err(|_| WriteError::Indeterminate)?
+        .members
+        .clone();
+    Ok((guard, members))
 }
 
-/// Ends a change that is half done. The caller holds [`Raft::changing`].
-pub(super) async fn finish(
+/// Leaves a joint configuration by committing its new voters. The caller holds
+/// `Raft::membership_lock`.
+pub(super) async fn leave_joint_config(
     raft: &Raft,
     members: &Members,
     deadline: Instant,
 ) -> Result<(), ChangeError> {
-    let ids = members.next_voters().map(|voter| voter.id.as_u64());
+    let ids = members.target_voters().map(|voter| voter.id.as_u64());
     change_membership(raft, ids.collect::<BTreeSet<_>>(), deadline).await
 }
 
@@ -191,101 +214,111 @@ pub(super) async fn change_membership(
 ) -> Result<(), ChangeError> {
     let change = change.into();
     let write = raft.call(|raft: OpenRaft| async move {
-        // Voters that are removed are no learners from then on.
+        // `false`: removed voters are not retained as learners.
         raft.change_membership(change, false).await
     });
-    let written = timeout_at(deadline, write).await;
-    let written = written.map_err(|_| WriteError::Unclear)?;
-    change_result(written).map(drop)
+    let result = timeout_at(deadline, write).await;
+    let result = result.map_err(|_| WriteError::Indeterminate)?;
+    change_result(result).map(drop)
 }
 
-/// Sends a request, because a killed voter stays linked for a while.
-async fn answers(raft: &Raft, id: NodeId) -> bool {
-    id == raft.me || responds(&raft.links, id).await
+/// Returns whether a node responds to a ping. The connection state is not enough, because a killed
+/// voter stays connected for a while.
+async fn is_member_responsive(raft: &Raft, id: NodeId) -> bool {
+    id == raft.local_id || is_responsive(&raft.links, id).await
 }
 
-/// The disk that is meant by a name: that of the voter, or a new one.
-async fn find(
+/// Resolves a name to a member: the current voter of that name, or else a joining one. On failure,
+/// returns the name and the reason.
+async fn resolve_voter(
     raft: &Raft,
-    now: &Members,
+    members: &Members,
     name: &str,
     addr: &str,
 ) -> Result<Member, (String, String)> {
-    if let Some(voter) = now.next_voters().find(|voter| voter.name == name) {
+    if let Some(voter) = members.target_voters().find(|voter| voter.name == name) {
         return Ok(voter.clone());
     }
-    if let Some(new) = newcomer(raft, now, name)
-        && answers(raft, new.id).await
+    if let Some(new) = joining_voter(raft, members, name)
+        && is_member_responsive(raft, new.id).await
     {
         return Ok(new);
     }
-    let linked = link_voter(&raft.links, name, addr).await;
-    let why = || match linked {
+    let dial_result = link_voter(&raft.links, name, addr).await;
+    let reason = || match dial_result {
         Ok(()) => "its data directory is not empty".into(),
-        Err(trouble) => trouble.to_string(),
+        Err(error) => error.to_string(),
     };
-    newcomer(raft, now, name).ok_or_else(|| (name.to_owned(), why()))
+    joining_voter(raft, members, name).ok_or_else(|| (name.to_owned(), reason()))
 }
 
-/// A voter of this name that runs and has no vote yet: its disk was empty when it started.
-pub(super) fn newcomer(raft: &Raft, now: &Members, name: &str) -> Option<Member> {
+/// Finds a connected voter of this name that started with an empty disk and has not been promoted
+/// yet.
+pub(super) fn joining_voter(raft: &Raft, members: &Members, name: &str) -> Option<Member> {
     let peers = raft.links.peers().into_iter();
-    // One that was invited before takes part in the network already.
-    let mut waiting = peers.filter(|peer| {
-        !now.is_voter(peer.id) && (peer.network.is_none() || now.nodes.contains_key(&peer.id))
+    // A learner that was invited earlier already belongs to the cluster.
+    let mut candidates = peers.filter(|peer| {
+        !members.is_voter(peer.id)
+            && (peer.network.is_none() || members.nodes.contains_key(&peer.id))
     });
-    waiting.find_map(|peer| peer.voter.clone().filter(|voter| voter.name == name))
+    candidates.find_map(|peer| peer.voter.clone().filter(|voter| voter.name == name))
 }
 
-/// `is_left`: learners of a change that was given up. They are removed.
-async fn change(
+/// Makes `voters` the voter set: adds the new ones as learners, waits until they have caught up,
+/// and promotes them. Learners that match `is_abandoned` remain from an earlier change and are
+/// removed.
+async fn change_voters(
     raft: &Raft,
-    now: &Members,
+    members: &Members,
     voters: &[Member],
-    is_left: impl Fn(&Member) -> bool,
+    is_abandoned: impl Fn(&Member) -> bool,
     deadline: Instant,
 ) -> Result<(), ChangeError> {
-    check(raft, now, voters).await?;
+    check_availability(raft, members, voters).await?;
     let ids: BTreeSet<u64> = voters.iter().map(|voter| voter.id.as_u64()).collect();
     let stays = |voter: NodeId| ids.contains(&voter.as_u64());
-    // This leader will be removed. So it hands over now, and the next leader makes the change.
-    // Then nobody waits for an election.
-    if !stays(raft.me) {
-        if raft.hand_over(stays).await {
+    // This leader is about to be removed. Transfer leadership first and let the next leader make
+    // the change, which avoids waiting for an election.
+    if !stays(raft.local_id) {
+        if raft.transfer_leadership_among(stays).await {
             return Err(WriteError::NotLeader.into());
         }
-        if now.next_voters().any(|voter| stays(voter.id)) {
+        if members.target_voters().any(|voter| stays(voter.id)) {
             return Err(MembersRefused::NotCaughtUp.into());
         }
     }
-    let new = voters.iter().filter(|voter| !now.is_voter(voter.id));
-    let new: Vec<_> = new.cloned().collect();
-    let mut at = now.at;
-    for voter in &new {
-        if !now.nodes.contains_key(&voter.id) {
+    let new_voters = voters.iter().filter(|voter| !members.is_voter(voter.id));
+    let new_voters: Vec<_> = new_voters.cloned().collect();
+    let mut expected_at = members.at;
+    for voter in &new_voters {
+        if !members.nodes.contains_key(&voter.id) {
             let (id, member) = (voter.id.as_u64(), voter.clone());
             let add = |core: OpenRaft| async move { core.add_learner(id, member, false).await };
             let added = timeout_at(deadline, raft.call(add)).await;
-            let added = change_result(added.map_err(|_| WriteError::Unclear)?)?;
-            at = Some(position(&added.log_id));
+            let added = change_result(added.map_err(|_| WriteError::Indeterminate)?)?;
+            expected_at = Some(position(&added.log_id));
         }
     }
-    wait_until_caught_up(raft, &new, deadline).await?;
-    let learners = now.nodes.values().filter(|member| !now.is_voter(member.id));
-    let rest = learners.filter(|learner| !stays(learner.id) && is_left(learner));
-    let rest: BTreeSet<u64> = rest.map(|learner| learner.id.as_u64()).collect();
-    if new.is_empty() && rest.is_empty() && now.next_voters().count() == ids.len() {
+    wait_until_caught_up(raft, &new_voters, deadline).await?;
+    let learners = members
+        .nodes
+        .values()
+        .filter(|member| !members.is_voter(member.id));
+    let abandoned = learners.filter(|learner| !stays(learner.id) && is_abandoned(learner));
+    let abandoned: BTreeSet<u64> = abandoned.map(|learner| learner.id.as_u64()).collect();
+    if new_voters.is_empty() && abandoned.is_empty() && members.target_voters().count() == ids.len()
+    {
         // An earlier request may have made the change. Writing it again would restart the wait.
-        return wait_until_committed(raft, now, deadline).await;
+        return wait_until_committed(raft, members, deadline).await;
     }
     let change = ChangeMembers::Batch(vec![
-        ChangeMembers::RemoveNodes(rest),
+        ChangeMembers::RemoveNodes(abandoned),
         ChangeMembers::ReplaceAllVoters(ids.clone()),
     ]);
-    // Another leader may have changed the members while the new voters caught up. Two changes from
-    // the same old voters could make two majorities. The asker begins anew.
-    let metrics = raft.raft.metrics().borrow_watched().clone();
-    if metrics.membership_config.log_id().as_ref().map(position) != at {
+    // Another leader may have changed the membership while the learners caught up. Two changes from
+    // the same old configuration could produce disjoint quorums, so make the client start over.
+    let metrics = raft.core.metrics().borrow_watched().clone();
+    if metrics.membership_config.log_id().as_ref().map(position) != expected_at {
         return Err(WriteError::NotLeader.into());
     }
     change_membership(raft, change, deadline).await
@@ -299,8 +332,8 @@ async fn wait_until_committed(
 ) -> Result<(), ChangeError> {
     let applied = raft.wait_until_applied(members.at.map_or(0, |at| at.index));
     let applied = timeout_at(deadline, applied).await;
-    applied.ok().flatten().ok_or(WriteError::Unclear)?;
-    let metrics = raft.raft.metrics().borrow_watched().clone();
+    applied.ok().flatten().ok_or(WriteError::Indeterminate)?;
+    let metrics = raft.core.metrics().borrow_watched().clone();
     if metrics.membership_config.log_id().as_ref().map(position) == members.at {
         Ok(())
     } else {
@@ -308,30 +341,40 @@ async fn wait_until_committed(
     }
 }
 
-/// Whether the network would go on if all new voters were lost during the change.
-async fn check(raft: &Raft, now: &Members, voters: &[Member]) -> Result<(), MembersRefused> {
-    if let ([name], 2..) = (raft.links.listed().as_slice(), voters.len()) {
+/// Checks that the change is safe to start. If a remaining voter is unresponsive, the other
+/// remaining voters must form a quorum of both the old and the new configuration.
+async fn check_availability(
+    raft: &Raft,
+    members: &Members,
+    voters: &[Member],
+) -> Result<(), MembersRefused> {
+    if let ([name], 2..) = (raft.links.configured_names().as_slice(), voters.len()) {
         return Err(MembersRefused::SingleVoter { name: name.clone() });
     }
-    let stay = voters.iter().map(|voter| voter.id);
-    let stay = stay.filter(|voter| now.is_voter(*voter));
-    let stay: Vec<NodeId> = stay.collect();
-    let are_up = join_all(stay.iter().map(|voter| answers(raft, *voter))).await;
-    let up = stay.iter().zip(are_up).filter(|(_, is_up)| *is_up);
+    let remaining = voters.iter().map(|voter| voter.id);
+    let remaining = remaining.filter(|voter| members.is_voter(*voter));
+    let remaining: Vec<NodeId> = remaining.collect();
+    let are_up = join_all(
+        remaining
+            .iter()
+            .map(|voter| is_member_responsive(raft, *voter)),
+    )
+    .await;
+    let up = remaining.iter().zip(are_up).filter(|(_, is_up)| *is_up);
     let up: BTreeSet<NodeId> = up.map(|(voter, _)| *voter).collect();
     let ids: BTreeSet<NodeId> = voters.iter().map(|voter| voter.id).collect();
-    let is_majority_of_new = ids.intersection(&up).count() > ids.len() / 2;
-    let has_majorities = is_majority_of_new && now.is_majority(|id| up.contains(id));
-    if up.len() == stay.len() || has_majorities {
+    let has_new_quorum = ids.intersection(&up).count() > ids.len() / 2;
+    let has_joint_quorum = has_new_quorum && members.is_quorum(|id| up.contains(id));
+    if up.len() == remaining.len() || has_joint_quorum {
         Ok(())
     } else {
         Err(MembersRefused::NoMajority)
     }
 }
 
-/// The members that lack more than is on the way to them, and how many entries they lack. `None`:
-/// they have not said yet what they have.
-pub(super) fn lags(raft: &OpenRaft) -> BTreeMap<NodeId, Option<u64>> {
+/// Returns the members that lag by at least `LAG_MAX` entries, with their lag. `None` means that a
+/// member has not reported its match index yet.
+pub(super) fn lagging_members(raft: &OpenRaft) -> BTreeMap<NodeId, Option<u64>> {
     let metrics = raft.metrics().borrow_watched().clone();
     let last = metrics.last_log_index.unwrap_or(0);
     let members = metrics.replication.into_iter().flatten();
@@ -343,15 +386,15 @@ pub(super) fn lags(raft: &OpenRaft) -> BTreeMap<NodeId, Option<u64>> {
         .collect()
 }
 
-/// Resolves when these learners have acknowledged the entry that added the last one, and lack
-/// little.
+/// Waits until every learner has acknowledged the latest membership entry and lags by fewer than
+/// `LAG_MAX` entries.
 async fn wait_until_caught_up(
     raft: &Raft,
     learners: &[Member],
     deadline: Instant,
 ) -> Result<(), ChangeError> {
     loop {
-        let metrics = raft.raft.metrics().borrow_watched().clone();
+        let metrics = raft.core.metrics().borrow_watched().clone();
         let Some(replication) = metrics.replication else {
             return Err(WriteError::NotLeader.into());
         };
@@ -366,10 +409,10 @@ async fn wait_until_caught_up(
         if learners.iter().all(has_caught_up) {
             return Ok(());
         }
-        if Instant::now() + LOOK_AGAIN >= deadline {
+        if Instant::now() + CATCH_UP_POLL_INTERVAL >= deadline {
             return Err(MembersRefused::NotCaughtUp.into());
         }
-        sleep(LOOK_AGAIN).await;
+        sleep(CATCH_UP_POLL_INTERVAL).await;
     }
 }
 

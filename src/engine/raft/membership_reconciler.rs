@@ -1,5 +1,7 @@
-//! What a leader does for the members by itself: it finishes changes that another leader began,
-//! invites new members, tells removed voters that they are removed, and logs new addresses.
+//! The leader's membership reconciliation loop. It completes joint configurations that another
+//! leader began, invites new members, notifies removed voters, and commits changed addresses.
+//!
+//! It acts only on a committed membership.
 
 use std::collections::BTreeMap;
 use std::sync::Weak;
@@ -9,50 +11,50 @@ use openraft::ChangeMembers;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::config::RPC_TIMEOUT;
-use super::members::{change_membership, finish};
+use super::members::{change_membership, leave_joint_config};
 use super::{Members, Raft};
 use crate::engine::peer::{Member, MembershipPosition, bootstrap};
 
-/// How often a leader looks whether there is something to do.
-const LOOK_EVERY: Duration = Duration::from_millis(200);
+const RECONCILE_INTERVAL: Duration = Duration::from_millis(200);
 
-/// How long a leader waits for the end of a change before it looks again.
-const FINISH: Duration = Duration::from_secs(5);
+/// How long one pass waits for a membership change to commit.
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Runs until the voter is gone.
-pub(super) async fn keep(raft: Weak<Raft>) {
+/// Reconciles the membership periodically until the voter is dropped.
+pub(super) async fn run_membership_reconciler(raft: Weak<Raft>) {
     loop {
-        sleep(LOOK_EVERY).await;
+        sleep(RECONCILE_INTERVAL).await;
         let Some(raft) = raft.upgrade() else { return };
         let members = raft.status.borrow().members.clone();
-        // Before it is committed, the membership may change back.
+        // An uncommitted membership may still be rolled back.
         let is_committed = members
             .at
             .is_some_and(|at| at.index <= *raft.applied.borrow());
-        if raft.leads() && is_committed {
-            invite(&raft, &members).await;
-            tell_removed(&raft, &members).await;
-            change(&raft, &members).await;
+        if raft.is_leader() && is_committed {
+            invite_unjoined(&raft, &members).await;
+            notify_removed(&raft, &members).await;
+            reconcile(&raft, &members).await;
         }
     }
 }
 
-/// Tells members that wait for a network that they belong to this one.
-async fn invite(raft: &Raft, members: &Members) {
-    let all: Vec<_> = members.nodes.values().cloned().collect();
+/// Invites members that have not joined a cluster yet into this one.
+async fn invite_unjoined(raft: &Raft, members: &Members) {
+    let all_members: Vec<_> = members.nodes.values().cloned().collect();
     let peers = raft.links.peers().into_iter();
-    for guest in peers.filter(|peer| peer.network.is_none() && members.nodes.contains_key(&peer.id))
+    for peer in peers.filter(|peer| peer.network.is_none() && members.nodes.contains_key(&peer.id))
     {
-        let invited = bootstrap::invite(&raft.links, guest.id, all.clone());
-        // Who has not heard it is asked again.
-        if let Ok(Err(error)) = timeout(RPC_TIMEOUT, invited).await {
-            tracing::debug!(%guest, %error, "a new member was not invited");
+        let invitation = bootstrap::invite(&raft.links, peer.id, all_members.clone());
+        // A failed invitation is retried in the next pass.
+        if let Ok(Err(error)) = timeout(RPC_TIMEOUT, invitation).await {
+            tracing::debug!(%peer, %error, "a new member was not invited");
         }
     }
 }
 
-/// Tells voters that are no members any more. An id that was removed never comes back.
-async fn tell_removed(raft: &Raft, members: &Members) {
+/// Notifies connected voters that they are no longer members. A removed node ID is never added
+/// again.
+async fn notify_removed(raft: &Raft, members: &Members) {
     let Some(at) = members.at else { return };
     let peers = raft.links.peers().into_iter();
     let removed = peers.filter(|peer| {
@@ -62,7 +64,7 @@ async fn tell_removed(raft: &Raft, members: &Members) {
     if removed.is_empty() {
         return;
     }
-    // Another leader may have made them members, unknown to this one.
+    // Confirm leadership with a ReadIndex first: a newer leader may have added these voters.
     let confirmed = async { raft.wait_until_applied(raft.read_index().await?).await };
     let is_confirmed = matches!(timeout(RPC_TIMEOUT, confirmed).await, Ok(Some(())));
     if !is_confirmed || raft.status.borrow().members.at != members.at {
@@ -73,48 +75,48 @@ async fn tell_removed(raft: &Raft, members: &Members) {
             term: at.term,
             index: at.index,
         };
-        let told = bootstrap::tell_removed(&raft.links, peer.id, position);
-        if let Ok(Ok(())) = timeout(RPC_TIMEOUT, told).await {
+        let notification = bootstrap::notify_removed(&raft.links, peer.id, position);
+        if let Ok(Ok(())) = timeout(RPC_TIMEOUT, notification).await {
             tracing::info!(%peer, id = %peer.id, "told a voter that it was removed");
         }
     }
 }
 
-/// Finishes a change that is half done: nobody else may know of it any more. Logs what voters say
-/// of themselves, if that has changed.
-async fn change(raft: &Raft, members: &Members) {
+/// Completes a joint configuration, whose initiator may be gone. Otherwise commits any addresses
+/// and keys that have changed.
+async fn reconcile(raft: &Raft, members: &Members) {
     // An operator's change is in progress.
-    let Ok(_changing) = raft.changing.try_lock() else {
+    let Ok(_guard) = raft.membership_lock.try_lock() else {
         return;
     };
-    // A change may have ended meanwhile. Then `members` is old and would undo that change.
+    // If a change finished in the meantime, `members` is stale and would undo it.
     if raft.status.borrow().members.at != members.at {
         return;
     }
-    let deadline = Instant::now() + FINISH;
-    let changed = if members.voters.len() > 1 {
-        finish(raft, members, deadline).await
+    let deadline = Instant::now() + CHANGE_TIMEOUT;
+    let result = if members.voters.len() > 1 {
+        leave_joint_config(raft, members, deadline).await
     } else {
-        let moved = moved(raft, members);
-        if moved.is_empty() {
+        let updates = changed_members(raft, members);
+        if updates.is_empty() {
             return;
         }
-        change_membership(raft, ChangeMembers::SetNodes(moved), deadline).await
+        change_membership(raft, ChangeMembers::SetNodes(updates), deadline).await
     };
-    if let Err(error) = changed {
+    if let Err(error) = result {
         tracing::warn!(%error, "a change of the members is not finished yet");
     }
 }
 
-/// Members whose address or key is not that of the membership any more.
-fn moved(raft: &Raft, members: &Members) -> BTreeMap<u64, Member> {
+/// Returns the members that advertise a different address or key than the membership records.
+fn changed_members(raft: &Raft, members: &Members) -> BTreeMap<u64, Member> {
     let peers = raft.links.peers().into_iter();
-    let told = peers.filter_map(|peer| peer.voter.clone());
-    let told = told.chain(raft.links.own_member());
-    let has_moved = |member: &Member| {
-        let known = members.nodes.get(&member.id);
-        known.is_some_and(|known| known != member)
+    let advertised = peers.filter_map(|peer| peer.voter.clone());
+    let advertised = advertised.chain(raft.links.local_member());
+    let has_changed = |member: &Member| {
+        let recorded = members.nodes.get(&member.id);
+        recorded.is_some_and(|recorded| recorded != member)
     };
-    let moved = told.filter(has_moved);
-    moved.map(|member| (member.id.as_u64(), member)).collect()
+    let changed = advertised.filter(has_changed);
+    changed.map(|member| (member.id.as_u64(), member)).collect()
 }

@@ -1,4 +1,4 @@
-//! What voters say to each other about Raft.
+//! The wire format of Raft RPCs between voters.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,21 +9,21 @@ use tokio::time::timeout;
 use super::types::Types;
 use crate::codec::{Decode, Encode, versioned};
 use crate::engine::peer::Links;
-use crate::engine::storage::{LogPosition, Vote, WantedPage};
+use crate::engine::storage::{LogPosition, PageRequest, Vote};
 use crate::id::NodeId;
 
-/// The first byte of all of them: what it is about, and its format.
+/// The first byte of every Raft message. It identifies the protocol and its version.
 pub(crate) const FRAME: u8 = 1;
 
-/// To one voter, answered by a [`RaftResponse`].
+/// A unary Raft RPC. The receiver returns a `RaftResponse`.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub(crate) enum RaftRequest {
     Vote {
         vote: Vote,
         last: Option<LogPosition>,
-        /// The leader has asked for this election.
+        /// The leader requested this election to transfer its leadership.
         transfer: bool,
-        /// Would you vote for me? Nothing is written for it.
+        /// A PreVote, which the receiver does not persist.
         pre_vote: bool,
     },
     Transfer {
@@ -31,11 +31,11 @@ pub(crate) enum RaftRequest {
         to: NodeId,
         last: Option<LogPosition>,
     },
-    /// What does your state lack?
-    Wanted,
-    /// Rows of the leader's state, to be put aside.
+    /// Asks which snapshot page the follower needs next.
+    NextPage,
+    /// An encoded snapshot page for the follower to stage.
     Page(Vec<u8>),
-    /// All pages were sent: they are the state up to here.
+    /// Installs the staged pages as the state up to `at`.
     Install {
         vote: Vote,
         at: LogPosition,
@@ -51,29 +51,29 @@ pub(crate) enum RaftResponse {
         last: Option<LogPosition>,
     },
     Transferred(bool),
-    /// What the state of this voter lacks now.
-    Wanted(WantedPage),
+    /// The snapshot page that this voter needs next.
+    NextPage(PageRequest),
     Installed {
         vote: Vote,
     },
-    /// Not now. The sender tries again.
+    /// The request cannot be served now. The sender retries.
     Unavailable,
 }
 
-/// The first frame of a long stream.
+/// The first frame of a long-lived stream, which selects its protocol.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub(crate) enum StreamKind {
-    /// Log entries from a leader: [`Append`] and [`Appended`] follow.
+    /// Log replication: `Append` requests and `Appended` responses.
     Appends,
-    /// A node that follows places. What follows is known above.
+    /// A watch stream. The server layer defines its frames.
     Watch,
-    /// A node that wants a backup.
+    /// A backup download.
     Backup,
-    /// Small commands of another node. Voters of level 1 do not know it.
+    /// Batched small commands from another node. Requires feature level 2.
     Requests,
 }
 
-/// One message on the stream of appends to a follower.
+/// An AppendEntries request.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct Append {
     pub(crate) vote: Vote,
@@ -82,12 +82,12 @@ pub(crate) struct Append {
     pub(crate) entries: Vec<(LogPosition, Arc<[u8]>)>,
 }
 
-/// The answers come in the order of the messages.
+/// An AppendEntries response. Responses arrive in request order.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub(crate) enum Appended {
-    /// All up to here is on the follower's disk.
+    /// The follower's log matches and is durable up to this position.
     UpTo(Option<LogPosition>),
-    /// The follower lacks the entry before these, or has another one in its place.
+    /// The follower's log does not contain `prev`.
     Conflict,
     HigherVote(Vote),
 }
@@ -98,15 +98,15 @@ pub(super) fn unreachable(reason: impl std::fmt::Display) -> Unreachable<Types> 
     Unreachable::from_string(reason.to_string())
 }
 
-/// Asks another voter one question.
-pub(super) async fn ask(
+/// Sends one request to another voter and waits for its response.
+pub(super) async fn send_request(
     links: &Links,
     to: NodeId,
     request: &RaftRequest,
-    within: Duration,
+    rpc_timeout: Duration,
 ) -> Result<RaftResponse, String> {
     let call = links.call(to, request.encode());
-    let frame = timeout(within, call)
+    let frame = timeout(rpc_timeout, call)
         .await
         .map_err(|_| "no answer in time".to_string())?;
     let frame = frame.map_err(|error| error.to_string())?;

@@ -1,12 +1,13 @@
-//! Raft: replicates commands to a majority of voters and applies them in order.
+//! Raft consensus, built on openraft: replicates commands to a quorum and applies them in log
+//! order.
 //!
 //! ```text
-//! server -> Raft::write -> log_store (append, sync) -> peers (to the followers)
-//!                                majority -> state_store -> reply
+//! server -> Raft::write -> log_store (append, fsync) -> peers (replicate)
+//!                              quorum -> state_store (apply) -> reply
 //! ```
 //!
-//! Start reading at [`Raft::start`]. Only this folder names openraft. The timings are in
-//! `config.rs`; what can go wrong, and which test shows it, is in docs/design.md.
+//! Start reading at `Raft::start`. No other module depends on openraft. The timeouts are in
+//! `config.rs`; docs/design.md lists the failure modes and the tests that cover them.
 
 mod append_stream;
 mod blocking;
@@ -56,16 +57,16 @@ use crate::engine::state_machine::Reply;
 use crate::engine::storage::{Log, SpoolError, StateReader, VoterState};
 use crate::id::NodeId;
 
-pub(crate) use blocking::Blocking;
+pub(crate) use blocking::BlockingPool;
 pub(crate) use config::Timing;
 pub(crate) use members::ChangeError;
 pub use members::MembersRefused;
 pub(crate) use messages::{FRAME as RAFT_FRAME, StreamKind};
-pub(crate) use offline::apply_whole_log;
+pub(crate) use offline::replay_entire_log;
 #[cfg(any(test, feature = "testing"))]
 pub(crate) use runtime::seed_elections;
 pub(crate) use spooled::SpooledFrames;
-pub(crate) use state_store::{AppliedChange, Observer};
+pub(crate) use state_store::{AppliedChange, ApplyListener};
 pub(crate) use status::{RaftStatus, stored_members};
 pub(crate) use types::{Members, Payload};
 
@@ -74,93 +75,94 @@ use election::ElectionTimer;
 use log_filter::LogFilter;
 use log_store::LogStore;
 use messages::{RaftRequest, RaftResponse};
-use replication_gate::Sending;
+use replication_gate::ReplicationGate;
 use state_store::StateStore;
 
 type OpenRaft = openraft::Raft<types::Types, StateStore>;
 
-/// How long a leader that stops waits for another one.
-const HAND_OVER_MAX: Duration = Duration::from_millis(1_000);
+/// How long a leadership transfer waits for the new leader.
+const LEADER_TRANSFER_TIMEOUT: Duration = Duration::from_millis(1_000);
 
-/// One voter, or a learner that is to become one.
+/// The Raft instance of one voter or learner.
 pub(crate) struct Raft {
-    me: NodeId,
-    raft: OpenRaft,
+    local_id: NodeId,
+    core: OpenRaft,
     state: VoterState,
-    /// Others may measure it, but only Raft writes to it.
+    /// Other layers may read its statistics, but only Raft writes to it.
     pub(crate) log: Log,
     election: Arc<ElectionTimer>,
     links: Arc<Links>,
     applied: watch::Receiver<u64>,
     status: watch::Receiver<RaftStatus>,
-    blocking: Blocking,
-    /// Where its tasks run.
+    blocking: BlockingPool,
+    /// The runtime on which Raft's tasks run.
     runtime: Handle,
-    /// Held while this leader changes the voters.
-    changing: tokio::sync::Mutex<()>,
-    catching_up: Arc<catch_up::IncomingPages>,
-    /// Cancelled when the core has ended.
-    ended: CancellationToken,
-    /// openraft is called under it.
-    quiet: LogFilter,
+    /// Serializes this leader's membership changes.
+    membership_lock: tokio::sync::Mutex<()>,
+    incoming_pages: Arc<catch_up::IncomingPages>,
+    /// Canceled when the core has stopped.
+    core_stopped: CancellationToken,
+    /// Wraps every call into openraft.
+    log_filter: LogFilter,
 }
 
-pub(crate) struct Parts {
-    pub(crate) me: NodeId,
+/// The dependencies of `Raft::start`.
+pub(crate) struct RaftParts {
+    pub(crate) local_id: NodeId,
     pub(crate) timing: Timing,
     pub(crate) log: Log,
     pub(crate) state: VoterState,
     pub(crate) links: Arc<Links>,
-    /// It may own this voter.
-    pub(crate) observer: Weak<dyn Observer>,
-    pub(crate) blocking: Blocking,
+    /// Weak, because the listener may own the `Raft`.
+    pub(crate) listener: Weak<dyn ApplyListener>,
+    pub(crate) blocking: BlockingPool,
 }
 
-/// Why a command has no reply.
+/// The reason why a command was not confirmed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum WriteError {
     #[error("this voter does not lead; nothing was written")]
     NotLeader,
-    /// It may be committed now or later: propose the same command again to learn that.
+    /// The command may have committed, or may commit later. Propose it again to learn the outcome.
     #[error("the leadership was lost before the command was confirmed")]
-    Unclear,
+    Indeterminate,
 }
 
-/// Why a voter did not start or cannot go on.
+/// The reason why Raft failed to start or has stopped.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("the consensus of this voter stopped: {0}")]
 pub(crate) struct RaftStopped(pub(crate) String);
 
 impl Raft {
-    /// Starts this voter with what is on its disk, on the runtime of the caller. It takes part at once; without a membership it
-    /// waits until [`initialize`](Self::initialize) or a leader gives it one.
-    pub(crate) async fn start(parts: Parts) -> Result<Arc<Self>, RaftStopped> {
-        let Parts {
-            me,
+    /// Starts Raft from the state on disk, on the caller's runtime. Without a stored membership it
+    /// stays passive until `initialize` or a leader provides one.
+    pub(crate) async fn start(parts: RaftParts) -> Result<Arc<Self>, RaftStopped> {
+        let RaftParts {
+            local_id,
             timing,
             log,
             state,
             links,
-            observer,
+            listener,
             blocking,
         } = parts;
-        let stopped = |error: &dyn std::fmt::Display| RaftStopped(error.to_string());
+        let to_error = |error: &dyn std::fmt::Display| RaftStopped(error.to_string());
         let config = timing
-            .openraft()
+            .to_openraft_config()
             .validate()
-            .map_err(|error| stopped(&error))?;
+            .map_err(|error| to_error(&error))?;
         let term = log.vote().map_or(0, |vote| vote.term);
         let election = Arc::new(ElectionTimer::new(timing, term));
         let log_store = LogStore {
             log: log.clone(),
             election: election.clone(),
         };
-        let stored = state.applied().map_err(|error| stopped(&error))?;
-        let fits = log_store.drop_overtaken(stored.at);
-        fits.map_err(|error| stopped(&error))?;
-        let (state_store, applied) = StateStore::new(state.clone(), observer, blocking.clone());
-        let sending = Sending::default();
-        let peers = peers::Peers {
+        let stored = state.applied().map_err(|error| to_error(&error))?;
+        let reconciled = log_store.reconcile_with_state(stored.at);
+        reconciled.map_err(|error| to_error(&error))?;
+        let (state_store, applied) = StateStore::new(state.clone(), listener, blocking.clone());
+        let gate = ReplicationGate::default();
+        let peers = peers::RaftPeerFactory {
             links: links.clone(),
             timing,
             election: election.clone(),
@@ -168,16 +170,25 @@ impl Raft {
             log_ends: first_append::VoterLogEnds::default(),
             state: state.clone(),
             blocking: blocking.clone(),
-            sending: sending.clone(),
+            gate: gate.clone(),
         };
-        let quiet = LogFilter::new();
-        let raft = OpenRaft::new(me.as_u64(), Arc::new(config), peers, log_store, state_store);
-        let raft = quiet.run(raft).await.map_err(|error| stopped(&error))?;
-        let (status, keep_status) = status::watch(raft.clone());
-        tokio::spawn(keep_status);
+        let log_filter = LogFilter::new();
+        let raft = OpenRaft::new(
+            local_id.as_u64(),
+            Arc::new(config),
+            peers,
+            log_store,
+            state_store,
+        );
+        let raft = log_filter
+            .run(raft)
+            .await
+            .map_err(|error| to_error(&error))?;
+        let (status, publish_status) = status::watch(raft.clone());
+        tokio::spawn(publish_status);
         let this = Arc::new(Self {
-            me,
-            raft,
+            local_id,
+            core: raft,
             state,
             log,
             election: election.clone(),
@@ -186,36 +197,49 @@ impl Raft {
             status,
             blocking,
             runtime: Handle::current(),
-            changing: tokio::sync::Mutex::default(),
-            catching_up: Arc::default(),
-            ended: CancellationToken::new(),
-            quiet,
+            membership_lock: tokio::sync::Mutex::default(),
+            incoming_pages: Arc::default(),
+            core_stopped: CancellationToken::new(),
+            log_filter,
         });
-        let cancel_when_ended = status::cancel_when_ended(Arc::downgrade(&this));
-        tokio::spawn(this.quiet.run(cancel_when_ended));
-        tokio::spawn(snapshots::keep(Arc::downgrade(&this), sending.clone()));
-        tokio::spawn(membership_reconciler::keep(Arc::downgrade(&this)));
-        tokio::spawn(election::run(Arc::downgrade(&this), election));
-        tokio::spawn(check_quorum::keep(Arc::downgrade(&this), sending, timing));
+        let cancel_when_ended = status::run_core_monitor(Arc::downgrade(&this));
+        tokio::spawn(this.log_filter.run(cancel_when_ended));
+        tokio::spawn(snapshots::run_snapshot_policy(
+            Arc::downgrade(&this),
+            gate.clone(),
+        ));
+        tokio::spawn(membership_reconciler::run_membership_reconciler(
+            Arc::downgrade(&this),
+        ));
+        tokio::spawn(election::run_election_timer(
+            Arc::downgrade(&this),
+            election,
+        ));
+        tokio::spawn(check_quorum::run_check_quorum(
+            Arc::downgrade(&this),
+            gate,
+            timing,
+        ));
         Ok(this)
     }
 
-    /// Calls openraft, unless the core has ended or ends meanwhile.
+    /// Calls into openraft. Returns `None` if the core has stopped or stops during the call.
     async fn call<T, F>(&self, call: impl FnOnce(OpenRaft) -> F) -> Option<T>
     where
         T: Send + 'static,
         F: Future<Output = T> + Send + 'static,
     {
-        let call = self.quiet.run(call(self.raft.clone()));
-        let call = CoreCall::new(self.raft.clone(), self.runtime.clone(), call);
+        let call = self.log_filter.run(call(self.core.clone()));
+        let call = CoreCall::new(self.core.clone(), self.runtime.clone(), call);
         tokio::select! {
             biased;
-            () = self.ended.cancelled() => None,
-            done = call => Some(done),
+            () = self.core_stopped.cancelled() => None,
+            output = call => Some(output),
         }
     }
 
-    /// The first membership of a network. Only one voter calls it, once, after all have agreed.
+    /// Writes the cluster's initial membership. Only one voter calls this, after all voters have
+    /// agreed to bootstrap.
     pub(crate) async fn initialize(&self, members: Vec<Member>) -> Result<(), RaftStopped> {
         let members = members
             .into_iter()
@@ -223,19 +247,20 @@ impl Raft {
         let members: std::collections::BTreeMap<_, _> = members.collect();
         let initialize = |raft: OpenRaft| async move { raft.initialize(members).await };
         match self.call(initialize).await {
-            // Done before: this voter was restarted in between.
+            // `NotAllowed` means that this voter was already initialized before a restart.
             Some(
                 Ok(()) | Err(RaftError::APIError(openraft::errors::InitializeError::NotAllowed(_))),
             ) => Ok(()),
             Some(Err(error)) => Err(RaftStopped(error.to_string())),
-            None => Err(self.stopped().await),
+            None => Err(self.wait_until_stopped().await),
         }
     }
 
-    /// Makes these the voters, by name and address. Every new one must answer and catch up first. A
-    /// voter that stays may be silent only if the others that stay are a majority before and after.
+    /// Changes the voter set to `voters`, given as names and addresses. Every new voter must
+    /// respond and catch up first. A remaining voter may be unresponsive only if the other
+    /// remaining voters form a quorum both before and after the change.
     ///
-    /// The same list can be given again, to learn what became of it.
+    /// The call is idempotent: repeat it to learn the outcome.
     pub(crate) async fn set_voters(
         &self,
         voters: &[(String, String)],
@@ -244,55 +269,55 @@ impl Raft {
         members::set_voters(self, voters, deadline).await
     }
 
-    /// The disk of this voter is lost: the one that was started under the same name with an empty
-    /// disk takes its place.
+    /// Replaces a voter that lost its disk with the node that was started under the same name with
+    /// an empty disk.
     pub(crate) async fn replace_voter(
         &self,
         name: &str,
         deadline: Instant,
     ) -> Result<(), ChangeError> {
-        members::replace(self, name, deadline).await
+        members::replace_voter(self, name, deadline).await
     }
 
-    /// Commits a command, if this voter leads. Without a majority it waits for ever: callers have
-    /// deadlines.
+    /// Commits a command if this voter is the leader. Without a quorum it waits indefinitely, so
+    /// callers must apply a deadline.
     pub(crate) async fn write(&self, command: Payload) -> Result<Reply, WriteError> {
-        let began = Instant::now();
-        let (responder, answer) = ProgressResponder::complete_only();
+        let started_at = Instant::now();
+        let (responder, completion) = ProgressResponder::complete_only();
         let send = |raft: OpenRaft| async move {
             let sent = raft.client_write_ff(command, Some(responder)).await;
             sent.map_err(RaftError::Fatal)
         };
         let sent = self.call(send).await;
         write_result(sent)?;
-        // Only the sending is a call of the core: nobody minds a caller who goes now.
-        let written = tokio::select! {
+        // Only the submission needs `CoreCall`; waiting for the result is safe to cancel.
+        let outcome = tokio::select! {
             biased;
-            answered = answer => answered.ok(),
-            () = self.ended.cancelled() => None,
+            result = completion => result.ok(),
+            () = self.core_stopped.cancelled() => None,
         };
-        let written = written.map(|result| result.map_err(RaftError::APIError));
-        let reply = write_result(written)?.data;
-        self.log.counts().commit_us.record(began.elapsed());
+        let outcome = outcome.map(|result| result.map_err(RaftError::APIError));
+        let reply = write_result(outcome)?.data;
+        self.log.metrics().commit_us.record(started_at.elapsed());
         Ok(reply)
     }
 
-    /// Appends a command if this voter leads in this term, and does not wait until it is committed.
+    /// Appends a command if this voter is the leader in `term`, without waiting for it to commit.
     pub(crate) async fn append_in_term(&self, term: u64, command: Payload) {
         let append = |raft: OpenRaft| async move { raft.write(command).with_leader(term).await };
-        // An error says that the core has ended.
+        // An error means that the core has stopped.
         let _ = self.call(append).await;
     }
 
-    /// The index up to which a voter must have applied the log before a linearizable read that
-    /// begins now. `None` if this voter does not lead.
+    /// Runs the ReadIndex protocol: returns the index that a voter must apply before it serves a
+    /// linearizable read that begins now. Returns `None` if this voter is not the leader.
     pub(crate) async fn read_index(&self) -> Option<u64> {
         let confirm = |raft: OpenRaft| async move {
             let confirmed = raft.get_read_linearizer(ReadPolicy::ReadIndex).await;
             confirmed.ok().map(|read| read.read_log_id().index())
         };
-        // openraft leaves a read waiting for voters that have been removed meanwhile, until its
-        // timeout, and all later reads of this voter queue behind it.
+        // Restart the read whenever the membership changes. Otherwise openraft waits for removed
+        // voters until its timeout, and all later reads queue behind this one.
         let mut status = self.status.clone();
         loop {
             let members_at = status.borrow().members.at;
@@ -300,70 +325,74 @@ impl Raft {
                 biased;
                 index = self.call(confirm) => return index?,
                 true = async {
-                    status.wait_for(|now| now.members.at != members_at).await.is_ok()
+                    status.wait_for(|current| current.members.at != members_at).await.is_ok()
                 } => {}
             }
         }
     }
 
-    /// Resolves when the log is applied here up to `index`. `None` if this voter stops before.
+    /// Waits until this voter has applied the log up to `index`. Returns `None` if it stops first.
     pub(crate) async fn wait_until_applied(&self, index: u64) -> Option<()> {
         let mut applied = self.applied.clone();
         let reached = applied.wait_for(|applied| *applied >= index).await;
         reached.ok().map(drop)
     }
 
-    /// The state as other voters and backups get it.
+    /// Opens a consistent view of the stored state, for snapshot transfers and backups.
     pub(crate) async fn read_stored(&self) -> Option<StateReader> {
         let state = self.state.clone();
-        let reader = self.blocking.write(move || state.read_stored()).await;
+        let reader = self
+            .blocking
+            .run_on_writer(move || state.read_stored())
+            .await;
         reader.ok()?.ok()
     }
 
-    /// Frames that are made as fast as the disk of this voter can take them, for a slow receiver.
+    /// Spools the frames that `next` produces to this voter's disk, for a slow receiver.
     pub(crate) fn spool<E: ToString>(
         &self,
         next: impl FnMut() -> Result<Option<Vec<u8>>, E> + Send + 'static,
     ) -> Result<SpooledFrames, SpoolError> {
-        SpooledFrames::begin(&self.state, &self.blocking, next)
+        SpooledFrames::start(&self.state, &self.blocking, next)
     }
 
-    /// The bytes of the log that no snapshot covers yet.
+    /// Returns the size of the log that has not been compacted yet, in bytes.
     pub(crate) fn log_bytes(&self) -> u64 {
         self.log.bytes()
     }
 
-    /// The bytes that wait for the disk.
+    /// Returns how many bytes are waiting to be written to the log.
     pub(crate) fn queued_bytes(&self) -> usize {
         self.log.queued_bytes()
     }
 
-    /// The number of log records that are on this voter's disk.
+    /// Returns how many log records this voter has fsynced.
     pub(crate) fn synced(&self) -> u64 {
-        self.log.synced()
+        self.log.synced_sequence()
     }
 
-    /// When a majority last answered this leader. `None`: not yet.
-    pub(crate) fn answered_at(&self) -> Option<Instant> {
+    /// Returns when a quorum last acknowledged this leader, or `None` if none has yet.
+    pub(crate) fn last_quorum_ack(&self) -> Option<Instant> {
         let members = self.status.borrow().members.clone();
+        // A single voter is its own quorum.
         if members.voters.iter().all(|voters| voters.len() == 1) {
             return Some(Instant::now());
         }
-        let told = self
-            .raft
+        let acked_at = self
+            .core
             .data_metrics()
             .borrow_watched()
             .last_quorum_acked?;
-        Instant::now().checked_sub(told.elapsed())
+        Instant::now().checked_sub(acked_at.elapsed())
     }
 
-    /// Answers a request of another voter.
-    pub(crate) async fn answer(self: &Arc<Self>, frame: &[u8]) -> Vec<u8> {
+    /// Handles an encoded Raft RPC from another voter and returns the encoded response.
+    pub(crate) async fn handle_request(self: &Arc<Self>, frame: &[u8]) -> Vec<u8> {
         let this = self.clone();
         let response = match RaftRequest::decode(frame) {
             Ok(request) => {
-                let answer = |_| async move { serve::answer(&this, request).await };
-                self.call(answer).await
+                let handle = |_| async move { serve::handle_request(&this, request).await };
+                self.call(handle).await
             }
             Err(_) => None,
         };
@@ -371,121 +400,124 @@ impl Raft {
         response.encode()
     }
 
-    /// Takes in the entries that a leader sends on a stream, until the stream ends.
-    pub(crate) async fn take_appends(self: &Arc<Self>, stream: FrameStream) {
+    /// Serves a leader's AppendEntries stream until it ends.
+    pub(crate) async fn serve_appends(self: &Arc<Self>, stream: FrameStream) {
         let this = self.clone();
-        let take = |_| async move { serve::take_appends(&this, stream).await };
-        self.call(take).await;
+        let serve_stream = |_| async move { serve::serve_appends(&this, stream).await };
+        self.call(serve_stream).await;
     }
 
-    /// The members that lack much of this leader's log, and how many entries each.
-    pub(crate) fn lags(&self) -> BTreeMap<NodeId, Option<u64>> {
-        members::lags(&self.raft)
+    /// Returns the members that lag far behind this leader, with their lag in entries.
+    pub(crate) fn lagging_members(&self) -> BTreeMap<NodeId, Option<u64>> {
+        members::lagging_members(&self.core)
     }
 
-    /// The leader, the term and the members, as this voter knows them.
+    /// Subscribes to this voter's view of the leader, the term and the membership.
     pub(crate) fn status(&self) -> watch::Receiver<RaftStatus> {
         self.status.clone()
     }
 
-    pub(crate) fn leads(&self) -> bool {
-        self.status.borrow().leader == Some(self.me)
+    pub(crate) fn is_leader(&self) -> bool {
+        self.status.borrow().leader == Some(self.local_id)
     }
 
-    /// Resolves with the reason when the core of this voter has ended: it then takes part in
-    /// nothing any more.
-    pub(crate) async fn stopped(&self) -> RaftStopped {
+    /// Waits until the core has stopped, which is permanent, and returns the reason.
+    pub(crate) async fn wait_until_stopped(&self) -> RaftStopped {
         let mut status = self.status.clone();
-        let ended = status.wait_for(|status| status.stopped.is_some()).await;
-        let reason = ended.ok().and_then(|last| last.stopped.clone());
+        let final_status = status.wait_for(|status| status.stopped.is_some()).await;
+        let reason = final_status.ok().and_then(|last| last.stopped.clone());
         RaftStopped(reason.unwrap_or_else(|| "its tasks have ended".into()))
     }
 
-    /// Gives the leadership to another voter. Returns whether there is one.
-    pub(crate) async fn give_way(&self) -> bool {
-        self.hand_over(|_| true).await
+    /// Transfers leadership to any suitable voter. Returns whether there was one.
+    pub(crate) async fn transfer_leadership(&self) -> bool {
+        self.transfer_leadership_among(|_| true).await
     }
 
-    /// Gives the leadership to the one of these voters whose log is the longest, and waits until it
-    /// leads. Returns whether there is one.
-    async fn hand_over(&self, may_lead: impl Fn(NodeId) -> bool) -> bool {
-        let metrics = self.raft.metrics().borrow_watched().clone();
-        let (members, lags) = (self.status.borrow().members.clone(), self.lags());
+    /// Transfers leadership to the eligible voter with the longest log, and waits briefly for it to
+    /// take over. Returns whether there was such a voter.
+    async fn transfer_leadership_among(&self, is_eligible: impl Fn(NodeId) -> bool) -> bool {
+        let metrics = self.core.metrics().borrow_watched().clone();
+        let (members, lags) = (self.status.borrow().members.clone(), self.lagging_members());
         let followers = metrics.replication.into_iter().flatten();
-        let next = followers
+        let successor = followers
             .filter(|(id, _)| {
                 let id = NodeId::from_u64(*id);
-                // openraft takes no writes until the next leader has the whole log.
+                // Skip lagging voters: openraft rejects writes until the successor has the whole
+                // log.
                 let is_ready = members.is_voter(id) && !lags.contains_key(&id);
-                is_ready && may_lead(id) && self.links.is_linked(id)
+                is_ready && is_eligible(id) && self.links.is_linked(id)
             })
             .max_by_key(|(_, matched)| *matched);
-        let Some((next, _)) = next else { return false };
-        let transfer = |raft: OpenRaft| async move { raft.trigger().transfer_leader(next).await };
+        let Some((successor, _)) = successor else {
+            return false;
+        };
+        let transfer =
+            |raft: OpenRaft| async move { raft.trigger().transfer_leader(successor).await };
         if let Some(Ok(())) = self.call(transfer).await {
             let mut status = self.status.clone();
-            let others =
-                status.wait_for(|status| status.leader.is_some_and(|leader| leader != self.me));
-            // A leadership that is not handed over in time is taken after the election timeout.
-            let _ = tokio::time::timeout(HAND_OVER_MAX, others).await;
+            let leader_changed = status
+                .wait_for(|status| status.leader.is_some_and(|leader| leader != self.local_id));
+            // If the transfer does not finish in time, a regular election follows.
+            let _ = tokio::time::timeout(LEADER_TRANSFER_TIMEOUT, leader_changed).await;
         }
         true
     }
 
-    /// Hands the leadership over and stops. The log and the state can be closed then.
+    /// Transfers leadership and stops Raft. The log and the state can be closed afterward.
     pub(crate) async fn stop(self: &Arc<Self>) {
-        if self.leads() {
-            self.give_way().await;
+        if self.is_leader() {
+            self.transfer_leadership().await;
         }
-        self.quiet.core_ends();
-        let raft = self.raft.clone();
-        // A task of its own, since the caller may give up: see `CoreCall`.
+        self.log_filter.mark_stopping();
+        let raft = self.core.clone();
+        // Shut down in a separate task, because the caller may cancel this call: see `CoreCall`.
         let shutdown = async move { raft.shutdown().await.map_err(|error| error.to_string()) };
-        let shutdown = self.quiet.run(shutdown);
+        let shutdown = self.log_filter.run(shutdown);
         if let Ok(Err(error)) = self.runtime.spawn(shutdown).await {
             tracing::error!(error, "the consensus of this voter ended with a panic");
         }
     }
 }
 
-/// What became of an entry that openraft was to append.
+/// Maps openraft's result for a proposed entry to a `WriteError`.
 fn write_result<T>(
-    written: Option<Result<T, RaftError<types::Types, ClientWriteError<types::Types>>>>,
+    outcome: Option<Result<T, RaftError<types::Types, ClientWriteError<types::Types>>>>,
 ) -> Result<T, WriteError> {
-    match written {
-        Some(Ok(written)) => Ok(written),
-        // Of the answers to a command, this one alone says that nothing was appended.
+    match outcome {
+        Some(Ok(outcome)) => Ok(outcome),
+        // This is the only error that guarantees that nothing was appended.
         Some(Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_)))) => {
             Err(WriteError::NotLeader)
         }
-        Some(Err(_)) | None => Err(WriteError::Unclear),
+        Some(Err(_)) | None => Err(WriteError::Indeterminate),
     }
 }
 
-/// The same for a change of the members.
+/// Maps openraft's result for a membership change to a `ChangeError`.
 fn change_result<T>(
-    written: Option<Result<T, RaftError<types::Types, ClientWriteError<types::Types>>>>,
+    outcome: Option<Result<T, RaftError<types::Types, ClientWriteError<types::Types>>>>,
 ) -> Result<T, ChangeError> {
-    match written {
-        // Nothing was appended, since another change has not ended.
+    match outcome {
+        // Nothing was appended, because another change is in progress.
         Some(Err(RaftError::APIError(ClientWriteError::ChangeMembershipError(_)))) => {
             Err(MembersRefused::Busy.into())
         }
-        written => Ok(write_result(written)?),
+        outcome => Ok(write_result(outcome)?),
     }
 }
 
-/// Without [`Raft::stop`], too, the core ends with its last handle.
+/// Shuts the core down even if `Raft::stop` was never called.
 impl Drop for Raft {
     fn drop(&mut self) {
-        if self.ended.is_cancelled() {
+        if self.core_stopped.is_cancelled() {
             return;
         }
-        self.quiet.core_ends();
-        let raft = self.raft.clone();
+        self.log_filter.mark_stopping();
+        let raft = self.core.clone();
         let shutdown = async move {
             let _ = raft.shutdown().await;
         };
-        self.runtime.spawn(self.quiet.run(shutdown));
+        self.runtime.spawn(self.log_filter.run(shutdown));
     }
 }

@@ -1,36 +1,35 @@
-//! The state of a voter that does not run.
+//! Offline log replay: reconstructs the state of a voter that is not running.
 
 use std::io;
 use std::sync::Weak;
 
 use tokio::sync::watch;
 
-use super::config::APPLY_BYTES;
-use super::state_store::{AppliedChange, Observer, apply};
+use super::config::APPLY_BATCH_BYTES;
+use super::state_store::{AppliedChange, ApplyListener, apply};
 use super::types::decode_entry;
 use crate::engine::storage::{Log, VoterState};
 
-/// Nobody follows what happens.
-struct Nobody;
+struct NoopListener;
 
-impl Observer for Nobody {
-    fn applied(&self, _: &[AppliedChange]) {}
+impl ApplyListener for NoopListener {
+    fn on_applied(&self, _: &[AppliedChange]) {}
 
-    fn replaced(&self) {}
+    fn on_snapshot_installed(&self) {}
 }
 
-/// Applies the whole log to the state, also entries of which nobody knows whether they are
-/// committed: acknowledged ones may be among them. None of it becomes durable.
-pub(crate) fn apply_whole_log(log: &Log, state: &VoterState) -> io::Result<()> {
+/// Applies the entire log to the state, including entries that are not known to be committed,
+/// because some of those may have been acknowledged. The result is not made durable.
+pub(crate) fn replay_entire_log(log: &Log, state: &VoterState) -> io::Result<()> {
     let at = state.applied().map_err(io::Error::other)?.at;
     if log.last() <= at {
         return Ok(());
     }
-    let nobody = Weak::<Nobody>::new() as Weak<dyn Observer>;
-    let (applied, _seen) = watch::channel(0);
+    let listener = Weak::<NoopListener>::new() as Weak<dyn ApplyListener>;
+    let (applied, _applied_rx) = watch::channel(0);
     let mut next = at.map_or(0, |at| at.index + 1);
     loop {
-        let entries = log.read(next, u64::MAX, APPLY_BYTES);
+        let entries = log.read(next, u64::MAX, APPLY_BATCH_BYTES);
         let entries = entries.map_err(io::Error::other)?;
         let Some(last) = entries.last() else {
             return Ok(());
@@ -45,6 +44,6 @@ pub(crate) fn apply_whole_log(log: &Log, state: &VoterState) -> io::Result<()> {
             state.flush().map_err(io::Error::other)?;
         }
         let batch = batch.collect::<io::Result<_>>()?;
-        apply(state, &nobody, &applied, batch, None)?;
+        apply(state, &listener, &applied, batch, None)?;
     }
 }

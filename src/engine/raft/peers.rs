@@ -1,7 +1,7 @@
-//! The other voters, as openraft asks for them.
+//! Adapts connections to other voters to openraft's `RaftNetworkV2`.
 //!
-//! A message goes out only on a link to the very voter id that the membership names: openraft's
-//! messages name no receiver.
+//! Invariant: a message is sent only on a connection to the exact node ID in the membership,
+//! because openraft's messages do not name their receiver.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -18,16 +18,18 @@ use openraft::raft::{
 };
 use tokio::time::{sleep, timeout};
 
-use super::append_stream::{Answered, AppendStream, Idle};
-use super::blocking::Blocking;
+use super::append_stream::{AppendResult, AppendStream, IdleStream};
+use super::blocking::BlockingPool;
 use super::catch_up;
 use super::config::{RPC_TIMEOUT, Timing};
 use super::election::ElectionTimer;
 use super::first_append::{ConfirmedPrefix, VoterLogEnds};
 use super::heartbeat::retransmit;
-use super::messages::{RaftRequest, RaftResponse, StreamKind, ask, unreachable};
-use super::replication_gate::Sending;
-use super::types::{RaftVote, Snapshot, SnapshotData, Types, log_id, position, raft_vote, vote_of};
+use super::messages::{RaftRequest, RaftResponse, StreamKind, send_request, unreachable};
+use super::replication_gate::ReplicationGate;
+use super::types::{
+    RaftVote, Snapshot, SnapshotData, Types, from_raft_vote, log_id, position, to_raft_vote,
+};
 use crate::engine::peer::{CallError, FrameStream, Links, Member};
 use crate::engine::storage::{Log, VoterState};
 use crate::id::NodeId;
@@ -35,18 +37,18 @@ use crate::sync::lock;
 
 type Rpc<T> = Result<T, RPCError<Types>>;
 
-pub(super) struct Peers {
+pub(super) struct RaftPeerFactory {
     pub(super) links: Arc<Links>,
     pub(super) timing: Timing,
     pub(super) election: Arc<ElectionTimer>,
     pub(super) log: Log,
     pub(super) log_ends: VoterLogEnds,
     pub(super) state: VoterState,
-    pub(super) blocking: Blocking,
-    pub(super) sending: Sending,
+    pub(super) blocking: BlockingPool,
+    pub(super) gate: ReplicationGate,
 }
 
-impl RaftNetworkFactory<Types> for Peers {
+impl RaftNetworkFactory<Types> for RaftPeerFactory {
     type Network = RaftPeer;
 
     async fn new_client(&mut self, target: u64, _: &Member) -> RaftPeer {
@@ -59,9 +61,9 @@ impl RaftNetworkFactory<Types> for Peers {
             log_ends: self.log_ends.clone(),
             state: self.state.clone(),
             blocking: self.blocking.clone(),
-            sending: self.sending.clone(),
+            gate: self.gate.clone(),
             confirmed: None,
-            idle: Idle::default(),
+            idle: IdleStream::default(),
             is_for_heartbeats: false,
         }
     }
@@ -82,17 +84,17 @@ pub(super) struct RaftPeer {
     log: Log,
     log_ends: VoterLogEnds,
     state: VoterState,
-    blocking: Blocking,
-    sending: Sending,
+    blocking: BlockingPool,
+    gate: ReplicationGate,
     /// openraft creates its peers anew for each term, so this never outlives one.
     confirmed: Option<ConfirmedPrefix>,
-    idle: Idle,
+    idle: IdleStream,
     is_for_heartbeats: bool,
 }
 
 impl RaftPeer {
-    /// A stream for log entries: the one that was used before, or a new one.
-    async fn stream(&self) -> Result<FrameStream, CallError> {
+    /// Returns the idle replication stream, or opens a new one.
+    async fn take_or_open_stream(&self) -> Result<FrameStream, CallError> {
         let idle = lock(&self.idle).take();
         if let Some(stream) = idle {
             return Ok(stream);
@@ -108,13 +110,13 @@ impl RaftPeer {
     }
 
     /// Sends `requests` on one stream, and returns their responses.
-    async fn append<S>(&self, requests: S) -> Rpc<impl Stream<Item = Answered> + use<S>>
+    async fn append<S>(&self, requests: S) -> Rpc<impl Stream<Item = AppendResult> + use<S>>
     where
         S: Stream<Item = AppendEntriesRequest<Types>> + Unpin,
     {
-        let stream = self.stream().await.map_err(unreachable)?;
-        let (idle, sending) = (self.idle.clone(), self.sending.clone());
-        let appends = AppendStream::new(stream, requests, idle, sending);
+        let stream = self.take_or_open_stream().await.map_err(unreachable)?;
+        let (idle, gate) = (self.idle.clone(), self.gate.clone());
+        let appends = AppendStream::new(stream, requests, idle, gate);
         Ok(stream::unfold(appends, AppendStream::next))
     }
 
@@ -128,7 +130,7 @@ impl RaftPeer {
             return Ok(None);
         }
         if let Some(request) = confirmation {
-            let term = vote_of(&probe.vote).term;
+            let term = from_raft_vote(&probe.vote).term;
             let end = request.prev_log_id;
             let responses = self.append(stream::iter([request])).await?;
             // Reading to the end returns the stream to `idle`.
@@ -143,7 +145,7 @@ impl RaftPeer {
         Ok(confirmed.and_then(|prefix| prefix.respond(probe.prev_log_id)))
     }
 
-    async fn heartbeat(&self, request: AppendEntriesRequest<Types>) -> Rpc<Vec<Answered>> {
+    async fn heartbeat(&self, request: AppendEntriesRequest<Types>) -> Rpc<Vec<AppendResult>> {
         let send = || async {
             // Reading to the end returns the stream to `idle`.
             let responses = self.append(stream::iter([request.clone()])).await?;
@@ -152,8 +154,9 @@ impl RaftPeer {
         retransmit(self.timing.heartbeat_interval(), send).await
     }
 
-    async fn ask(&self, request: RaftRequest) -> Rpc<RaftResponse> {
-        let response = ask(&self.links, self.to, &request, self.timing.rpc_timeout()).await;
+    async fn call(&self, request: RaftRequest) -> Rpc<RaftResponse> {
+        let response =
+            send_request(&self.links, self.to, &request, self.timing.rpc_timeout()).await;
         Ok(response.map_err(unreachable)?)
     }
 
@@ -167,29 +170,29 @@ impl RaftPeer {
         }
     }
 
-    async fn ask_for_vote(
+    async fn request_vote(
         &self,
         request: VoteRequest<Types>,
         pre_vote: bool,
     ) -> Rpc<VoteResponse<Types>> {
-        let ask = RaftRequest::Vote {
-            vote: vote_of(&request.vote),
+        let rpc = RaftRequest::Vote {
+            vote: from_raft_vote(&request.vote),
             last: request.last_log_id.as_ref().map(position),
             transfer: request.leadership_transfer,
             pre_vote,
         };
-        match self.ask(ask).await? {
+        match self.call(rpc).await? {
             RaftResponse::Vote {
                 vote,
                 granted,
                 last,
             } => {
-                // A granted vote is synced, and with it the log before it.
+                // Granting a vote fsyncs it, and with it the whole log before it.
                 if let Some(last) = last.filter(|_| granted && !pre_vote) {
                     self.log_ends.on_vote_granted(vote.term, self.to, last);
                 }
                 let last = last.map(log_id);
-                Ok(VoteResponse::new(raft_vote(vote), last, granted))
+                Ok(VoteResponse::new(to_raft_vote(vote), last, granted))
             }
             _ => Err(unreachable("the voter has a leader or takes no part yet").into()),
         }
@@ -199,7 +202,7 @@ impl RaftPeer {
 impl RaftNetworkV2<Types> for RaftPeer {
     type SnapshotData = SnapshotData;
 
-    /// openraft sends entries by [`stream_append`](Self::stream_append) alone.
+    /// Always fails: openraft replicates only through `stream_append`.
     async fn append_entries(
         &mut self,
         _: AppendEntriesRequest<Types>,
@@ -212,12 +215,13 @@ impl RaftNetworkV2<Types> for RaftPeer {
         &'s mut self,
         input: S,
         _: RPCOption,
-    ) -> BoxFuture<'s, Rpc<BoxStream<'s, Answered>>>
+    ) -> BoxFuture<'s, Rpc<BoxStream<'s, AppendResult>>>
     where
         S: Stream<Item = AppendEntriesRequest<Types>> + OptionalSend + Unpin + 'static,
     {
         async move {
-            // openraft pauses between tries while this stream is asked for its first request.
+            // Wait for the first request before opening a stream: openraft applies its retry
+            // backoff while that request is polled.
             let mut input = input.peekable();
             match Pin::new(&mut input).peek().await {
                 None => Ok(stream::empty().boxed()),
@@ -247,11 +251,11 @@ impl RaftNetworkV2<Types> for RaftPeer {
         request: VoteRequest<Types>,
         _: RPCOption,
     ) -> Rpc<VoteResponse<Types>> {
-        // The next term is a second or more away, so it pays to ask again: the voter may not be
-        // linked yet, or may still be under the old leader's lease.
-        let term = vote_of(&request.vote).term;
+        // The next term is at least a second away, so retrying pays off: the voter may not be
+        // connected yet, or may still honor the old leader's lease.
+        let term = from_raft_vote(&request.vote).term;
         loop {
-            let response = self.ask_for_vote(request.clone(), false).await;
+            let response = self.request_vote(request.clone(), false).await;
             if response.is_ok() || !self.election.is_undecided(term) {
                 return response;
             }
@@ -265,7 +269,7 @@ impl RaftNetworkV2<Types> for RaftPeer {
         _: RPCOption,
     ) -> Rpc<VoteResponse<Types>> {
         self.check_campaigning()?;
-        let response = self.ask_for_vote(request, true).await?;
+        let response = self.request_vote(request, true).await?;
         self.check_campaigning()?;
         Ok(response)
     }
@@ -277,7 +281,7 @@ impl RaftNetworkV2<Types> for RaftPeer {
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _: RPCOption,
     ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
-        let send = catch_up::send(
+        let send = catch_up::send_snapshot(
             &self.links,
             self.to,
             &self.state,
@@ -296,12 +300,12 @@ impl RaftNetworkV2<Types> for RaftPeer {
         request: TransferLeaderRequest<Types>,
         _: RPCOption,
     ) -> Rpc<TransferLeaderResponse<Types>> {
-        let ask = RaftRequest::Transfer {
-            from: vote_of(request.from_leader()),
+        let rpc = RaftRequest::Transfer {
+            from: from_raft_vote(request.from_leader()),
             to: NodeId::from_u64(*request.to_node_id()),
             last: request.last_log_id().map(position),
         };
-        match self.ask(ask).await? {
+        match self.call(rpc).await? {
             RaftResponse::Transferred(true) => Ok(Ok(())),
             _ => Ok(Err(TransferLeaderError::LogNotFlushed {
                 expected: request.last_log_id().copied(),

@@ -1,34 +1,35 @@
-//! What a leader does not send to its followers now.
+//! Lets background tasks pause a leader's replication, or exclude old entries from it.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 #[derive(Debug, Default, Clone)]
-pub(super) struct Sending(Arc<SendingFlags>);
+pub(super) struct ReplicationGate(Arc<GateState>);
 
 #[derive(Debug, Default)]
-struct SendingFlags {
-    is_silent: AtomicBool,
-    from: AtomicU64,
+struct GateState {
+    is_paused: AtomicBool,
+    min_index: AtomicU64,
 }
 
-impl Sending {
-    /// This leader sends no log entries and no heartbeats.
-    pub(super) fn is_silent(&self) -> bool {
-        self.0.is_silent.load(Ordering::Relaxed)
+impl ReplicationGate {
+    /// Returns whether the leader must send neither entries nor heartbeats.
+    pub(super) fn is_paused(&self) -> bool {
+        self.0.is_paused.load(Ordering::Relaxed)
     }
 
-    pub(super) fn set_silent(&self, is_silent: bool) {
-        self.0.is_silent.store(is_silent, Ordering::Relaxed);
+    pub(super) fn set_paused(&self, is_paused: bool) {
+        self.0.is_paused.store(is_paused, Ordering::Relaxed);
     }
 
-    /// A follower that lacks this log entry gets the state instead: openraft keeps all entries that
-    /// it still sends, and one slow follower would fill the leader's log.
-    pub(super) fn from(&self) -> u64 {
-        self.0.from.load(Ordering::Relaxed)
+    /// Returns the index that a follower must have reached to be sent entries instead of a
+    /// snapshot. openraft retains every entry that it is still replicating, so one slow follower
+    /// could otherwise fill the leader's log.
+    pub(super) fn min_index(&self) -> u64 {
+        self.0.min_index.load(Ordering::Relaxed)
     }
 
-    pub(super) fn set_from(&self, index: u64) {
-        self.0.from.store(index, Ordering::Relaxed);
+    pub(super) fn set_min_index(&self, index: u64) {
+        self.0.min_index.store(index, Ordering::Relaxed);
     }
 }

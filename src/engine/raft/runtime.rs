@@ -1,6 +1,6 @@
-//! The runtime that openraft's tasks run on: tokio, with three differences. Its random numbers can
-//! be seeded, so that a simulated election is repeatable. Its tasks log to the subscriber of the
-//! task that spawned them, which is [`Quiet`](super::log_filter::Quiet). And it extends short timeouts.
+//! The async runtime for openraft: tokio, with three differences. Its random numbers can be seeded,
+//! which makes simulated elections deterministic. Its tasks inherit the spawning task's subscriber,
+//! which is the `LogFilter`. It also extends short timeouts.
 
 use std::cell::RefCell;
 use std::future::Future;
@@ -18,17 +18,17 @@ use tracing::instrument::WithSubscriber;
 use super::config::RPC_TIMEOUT;
 
 thread_local! {
-    /// Seeds for the generators of this thread. openraft asks for a generator at each draw.
+    /// Seeds this thread's generators. openraft requests a new generator for each draw.
     static SEEDS: RefCell<StdRng> = RefCell::new(StdRng::from_seed(rand::random()));
 }
 
-/// From now on the elections of all voters on this thread follow from `seed`.
+/// Makes the election timeouts of all voters on this thread a function of `seed`.
 #[cfg(any(test, feature = "testing"))]
 pub(crate) fn seed_elections(seed: u64) {
     SEEDS.with(|seeds| *seeds.borrow_mut() = StdRng::seed_from_u64(seed));
 }
 
-/// tokio; tasks inherit the subscriber of the task that spawns them.
+/// tokio, adapted as the module documentation describes.
 #[derive(Debug)]
 pub(crate) struct Runtime(TokioRuntime);
 

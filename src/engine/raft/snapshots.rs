@@ -1,5 +1,7 @@
-//! When the state is made durable and the log before it goes, beside openraft's own rule, which
-//! counts entries: by bytes, and when nothing is written any more.
+//! Snapshot and log compaction policy. openraft triggers snapshots by entry count; this adds
+//! triggers for log size and idleness.
+//!
+//! Invariant: the log is purged only up to a state that is durable.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -8,61 +10,68 @@ use openraft::async_runtime::watch::WatchReceiver;
 use tokio::time::{Instant, sleep};
 
 use super::Raft;
-use super::config::{LOG_BYTES_KEPT, SNAPSHOT_AFTER_IDLE};
-use super::replication_gate::Sending;
+use super::config::{IDLE_SNAPSHOT_DELAY, LOG_BYTES_KEPT};
+use super::replication_gate::ReplicationGate;
 use super::state_store::persist;
 
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Runs until the voter is gone.
-pub(super) async fn keep(raft: Weak<Raft>, sending: Sending) {
+/// Populates the key filter, then triggers snapshots and compaction until the voter is dropped.
+pub(super) async fn run_snapshot_policy(raft: Weak<Raft>, gate: ReplicationGate) {
     let parts = |voter: Arc<Raft>| (voter.state.clone(), voter.blocking.clone());
     let Some((state, blocking)) = raft.upgrade().map(parts) else {
         return;
     };
-    // openraft takes what the start has applied again for a snapshot, and would purge the log
-    // before it. So make it durable first. If this fails, the state has failed: the voter stops.
+    // openraft treats the state that was replayed at startup as a snapshot and would purge the log
+    // before it, so make that state durable first. A failure means that the storage has failed,
+    // which stops the voter.
     if persist(&state, &blocking).await.is_err() {
         return;
     }
-    let mut learnt = None;
+    let mut cursor = None;
     loop {
         let state = state.clone();
-        // An error says that the state is closed, or has failed.
-        match blocking.write(move || state.learn_keys(learnt)).await {
-            Ok(Ok(Some(last))) => learnt = Some(last),
+        // An error means that the state is closed or has failed.
+        match blocking
+            .run_on_writer(move || state.populate_key_filter(cursor))
+            .await
+        {
+            Ok(Ok(Some(last))) => cursor = Some(last),
             _ => break,
         }
     }
-    let (mut applied, mut since) = (None, Instant::now());
+    let (mut applied, mut last_applied_at) = (None, Instant::now());
     loop {
-        sleep(LOOK_EVERY).await;
+        sleep(CHECK_INTERVAL).await;
         let Some(raft) = raft.upgrade() else { return };
         if raft.state.has_grown() {
-            look_for_free_space(&raft).await;
+            check_free_space(&raft).await;
         }
-        let now = raft.raft.data_metrics().borrow_watched().clone();
-        if now.last_applied != applied {
-            (applied, since) = (now.last_applied, Instant::now());
+        let metrics = raft.core.data_metrics().borrow_watched().clone();
+        if metrics.last_applied != applied {
+            (applied, last_applied_at) = (metrics.last_applied, Instant::now());
         }
-        let is_idle = since.elapsed() >= SNAPSHOT_AFTER_IDLE;
+        let is_idle = last_applied_at.elapsed() >= IDLE_SNAPSHOT_DELAY;
         let is_large = raft.log.bytes() > LOG_BYTES_KEPT;
-        let too_old = raft.log.index_before_last(LOG_BYTES_KEPT);
-        // Errors say that the core has ended, which others notice.
-        if is_large && let Some(snapshot) = now.snapshot {
-            let upto = too_old.min(snapshot.index());
+        let retention_index = raft.log.purge_index_retaining(LOG_BYTES_KEPT);
+        // Errors mean that the core has stopped, which is reported elsewhere.
+        if is_large && let Some(snapshot) = metrics.snapshot {
+            let purge_index = retention_index.min(snapshot.index());
             let _ = raft
-                .call(|raft| async move { raft.trigger().purge_log(upto).await })
+                .call(|raft| async move { raft.trigger().purge_log(purge_index).await })
                 .await;
-            sending.set_from(upto);
+            gate.set_min_index(purge_index);
         }
-        // After a purge the log is as large as it may be. So count from the last snapshot, or there
-        // would be one each second.
-        let is_due = is_large && now.snapshot.is_some_and(|last| last.index() < too_old);
-        // The first one says who the voters are. Without it, the disk of a network of one looks
-        // new.
-        let is_first = now.snapshot.is_none();
-        if now.last_applied > now.snapshot && (is_idle || is_due || is_first) {
+        // A purge leaves the log at its size limit. Compare with the last snapshot, or one would be
+        // taken every second.
+        let is_due = is_large
+            && metrics
+                .snapshot
+                .is_some_and(|last| last.index() < retention_index);
+        // The first snapshot records the voters. Without it, the disk of a single-voter cluster
+        // looks new.
+        let is_first = metrics.snapshot.is_none();
+        if metrics.last_applied > metrics.snapshot && (is_idle || is_due || is_first) {
             let _ = raft
                 .call(|raft| async move { raft.trigger().snapshot().await })
                 .await;
@@ -70,9 +79,9 @@ pub(super) async fn keep(raft: Weak<Raft>, sending: Sending) {
     }
 }
 
-async fn look_for_free_space(raft: &Raft) {
+async fn check_free_space(raft: &Raft) {
     let state = raft.state.clone();
     state.before_sync().await;
-    // An error says that the state is closed, or has failed.
-    let _ = raft.blocking.run(move || state.look_for_free_space()).await;
+    // An error means that the state is closed or has failed.
+    let _ = raft.blocking.run(move || state.check_free_space()).await;
 }

@@ -1,37 +1,39 @@
-//! Frames for somebody who takes them slowly: a thread writes them to the disk of this voter, as fast
-//! as that is. So nothing that they are made of is held for long.
+//! Spools frames to the local disk for a slow receiver, so that their source, such as a redb read
+//! transaction, is released early.
 
-use super::blocking::Blocking;
+use super::blocking::BlockingPool;
 use crate::engine::storage::{SpoolError, VoterState};
 
 pub(crate) struct SpooledFrames {
     reader: crate::engine::storage::SpoolReader,
-    blocking: Blocking,
+    blocking: BlockingPool,
 }
 
 impl SpooledFrames {
-    /// Begins to write what `next` makes, on the runtime of the caller.
-    pub(crate) fn begin<E: ToString>(
+    /// Starts spooling the frames that `next` produces, in a task on the caller's runtime.
+    pub(crate) fn start<E: ToString>(
         state: &VoterState,
-        blocking: &Blocking,
+        blocking: &BlockingPool,
         next: impl FnMut() -> Result<Option<Vec<u8>>, E> + Send + 'static,
     ) -> Result<Self, SpoolError> {
         let (writer, reader) = state.spool()?;
-        let (writing, blocking) = (blocking.clone(), blocking.clone());
+        let (writer_pool, blocking) = (blocking.clone(), blocking.clone());
         tokio::spawn(async move {
-            // On the thread that writes the state, since this fills the cache of redb anew. One frame
-            // at a time, since the voter may wait for that thread.
-            let mut rest = Some((writer, next));
-            while let Some((spool, make)) = rest {
-                let written = writing.write(move || spool.write_next(make)).await;
-                // If it panics, the reader notices.
-                rest = written.ok().flatten();
+            // Use the state's writer thread, because this refills redb's cache. Write one frame per
+            // call, because the voter may be waiting for that thread.
+            let mut remaining = Some((writer, next));
+            while let Some((spool, next_frame)) = remaining {
+                let written = writer_pool
+                    .run_on_writer(move || spool.write_next(next_frame))
+                    .await;
+                // A panic ends the loop, and the reader reports the failure.
+                remaining = written.ok().flatten();
             }
         });
         Ok(Self { reader, blocking })
     }
 
-    /// Frame `n`, as soon as it is written; `None` after the last one.
+    /// Returns frame `n` as soon as it is spooled, or `None` after the last frame.
     pub(crate) async fn frame(&mut self, n: usize) -> Result<Option<Vec<u8>>, SpoolError> {
         let Some(frame) = self.reader.frame(n).await? else {
             return Ok(None);
@@ -53,33 +55,36 @@ mod tests {
     use crate::engine::storage::{Disk, MemoryDisk, StateConfig};
 
     #[tokio::test]
-    async fn frames_are_made_by_the_thread_that_writes_the_state_and_writes_get_between_them() {
+    async fn spooling_runs_on_writer_thread_and_interleaves_with_writes() {
         let runtime = Builder::new_current_thread()
             .max_blocking_threads(1)
             .build();
         let runtime = runtime.unwrap();
-        let blocking = Blocking::on(Handle::current(), runtime.handle().clone());
+        let blocking = BlockingPool::new(Handle::current(), runtime.handle().clone());
         let disk: Arc<dyn Disk> = Arc::new(MemoryDisk::default());
         let state = VoterState::open(&disk, StateConfig::default(), None).unwrap();
 
-        // While the first frame is made, a write arrives.
-        let (tell, told) = mpsc::channel();
+        // A write arrives while the first frame is being produced.
+        let (tx, rx) = mpsc::channel();
         let (writer, mut frames) = (runtime.handle().clone(), [vec![1], vec![2]].into_iter());
         let next = move || {
             if frames.len() == 2 {
-                let tell = tell.clone();
-                writer.spawn_blocking(move || tell.send(("write", thread::current().id())));
+                let tx = tx.clone();
+                writer.spawn_blocking(move || tx.send(("write", thread::current().id())));
             }
-            tell.send(("frame", thread::current().id()))?;
+            tx.send(("frame", thread::current().id()))?;
             Ok::<_, mpsc::SendError<_>>(frames.next())
         };
-        let mut spooled = SpooledFrames::begin(&state, &blocking, next).unwrap();
+        let mut spooled = SpooledFrames::start(&state, &blocking, next).unwrap();
         assert_eq!(spooled.frame(1).await, Ok(Some(vec![2])));
         assert_eq!(spooled.frame(2).await, Ok(None));
 
-        let writer = blocking.write(|| thread::current().id()).await.unwrap();
+        let writer = blocking
+            .run_on_writer(|| thread::current().id())
+            .await
+            .unwrap();
         runtime.shutdown_background();
-        let expected = ["frame", "write", "frame", "frame"].map(|what| (what, writer));
-        assert_eq!(told.try_iter().collect::<Vec<_>>(), expected);
+        let expected = ["frame", "write", "frame", "frame"].map(|event| (event, writer));
+        assert_eq!(rx.try_iter().collect::<Vec<_>>(), expected);
     }
 }

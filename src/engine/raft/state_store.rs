@@ -1,5 +1,7 @@
-//! The state that the log builds, as openraft asks for it: committed entries go in, replies come
-//! out.
+//! Adapts the replicated state to openraft's `RaftStateMachine`: applies committed entries in
+//! batches and returns their replies.
+//!
+//! Invariant: the listener and the applied index see a batch before any proposer gets its reply.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -12,112 +14,120 @@ use openraft::{EntryPayload, OptionalSend};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::blocking::Blocking;
-use super::config::{APPLY_BYTES, APPLY_HERE_MAX};
+use super::blocking::BlockingPool;
+use super::config::{APPLY_BATCH_BYTES, INLINE_APPLY_TIMEOUT};
 use super::types::{
     LogId, Members, Payload, Snapshot, SnapshotData, SnapshotMeta, StoredMembership, Types,
-    meta_of, position,
+    position, to_snapshot_meta,
 };
 use crate::engine::state_machine::lease::{self, LeaseName};
 use crate::engine::state_machine::{self, Command, Op, Record, Reply, SlotKey};
 use crate::engine::storage::{AppliedTo, VoterState};
 use crate::id::{GroupId, Version};
 
-/// What a committed command has changed.
+/// The effects of one applied command.
 #[derive(Debug, Clone)]
 pub(crate) struct AppliedChange {
     pub(crate) group: GroupId,
-    /// The slot that the command has decided.
+    /// The slot that the command decided, if any.
     pub(crate) decided: Option<SlotKey>,
-    /// The leases that it may have acquired or freed.
+    /// The leases that the command may have acquired or released.
     pub(crate) leases: Vec<LeaseName>,
 }
 
-/// Learns what was applied, before the proposer gets its reply.
-pub(crate) trait Observer: Send + Sync + 'static {
-    fn applied(&self, changes: &[AppliedChange]);
+/// Receives notifications of applied commands, before their proposers get a reply.
+pub(crate) trait ApplyListener: Send + Sync + 'static {
+    fn on_applied(&self, changes: &[AppliedChange]);
 
-    /// The state was replaced by a newer one: any row may be another.
-    fn replaced(&self);
+    /// Called after a snapshot has replaced the state, so that any row may have changed.
+    fn on_snapshot_installed(&self);
 }
 
 #[derive(Clone)]
 pub(super) struct StateStore {
     state: VoterState,
-    observer: Weak<dyn Observer>,
-    /// Runs what reads and writes the disk, so that heartbeats do not wait for it.
-    blocking: Blocking,
+    listener: Weak<dyn ApplyListener>,
+    /// Runs disk I/O, so that it cannot delay heartbeats.
+    blocking: BlockingPool,
     applied: Arc<watch::Sender<u64>>,
 }
 
 impl StateStore {
     pub(super) fn new(
         state: VoterState,
-        observer: Weak<dyn Observer>,
-        blocking: Blocking,
+        listener: Weak<dyn ApplyListener>,
+        blocking: BlockingPool,
     ) -> (Self, watch::Receiver<u64>) {
-        // A state that cannot be read fails the first call of openraft.
+        // If the state is unreadable, openraft's first call reports the error.
         let at = state.applied().ok().and_then(|applied| applied.at);
-        let (applied, seen) = watch::channel(at.map_or(0, |at| at.index));
+        let (applied, applied_rx) = watch::channel(at.map_or(0, |at| at.index));
         let this = Self {
             state,
-            observer,
+            listener,
             blocking,
             applied: Arc::new(applied),
         };
-        (this, seen)
+        (this, applied_rx)
     }
 
-    /// Mostly this touches only memory, and to wake another thread would take longer.
+    /// Applies a batch inline, and moves to a blocking thread only if it is slow. Most batches
+    /// touch only memory and take less time than waking a thread.
     async fn apply_batch(&self, batch: Vec<EntryResponder<Types>>) -> io::Result<()> {
         if self.state.is_full() {
             let state = self.state.clone();
-            let flushed = self.blocking.write(move || state.flush()).await?;
+            let flushed = self.blocking.run_on_writer(move || state.flush()).await?;
             flushed.map_err(io::Error::other)?;
         }
-        let here = Some(APPLY_HERE_MAX);
-        let rest = apply(&self.state, &self.observer, &self.applied, batch, here)?;
-        if rest.is_empty() {
+        let time_limit = Some(INLINE_APPLY_TIMEOUT);
+        let remaining = apply(
+            &self.state,
+            &self.listener,
+            &self.applied,
+            batch,
+            time_limit,
+        )?;
+        if remaining.is_empty() {
             return Ok(());
         }
-        let (state, observer) = (self.state.clone(), self.observer.clone());
+        let (state, listener) = (self.state.clone(), self.listener.clone());
         let applied = self.applied.clone();
-        let work = move || apply(&state, &observer, &applied, rest, None);
+        let work = move || apply(&state, &listener, &applied, remaining, None);
         self.blocking.run(work).await?.map(drop)
     }
 }
 
-/// Applies a batch in one commit. If there is no time for all of it, returns the rest.
+/// Applies a batch in one commit. If `time_limit` runs out, commits what has been applied and
+/// returns the remaining entries.
 pub(super) fn apply(
     state: &VoterState,
-    observer: &Weak<dyn Observer>,
+    listener: &Weak<dyn ApplyListener>,
     applied: &watch::Sender<u64>,
     batch: Vec<EntryResponder<Types>>,
-    within: Option<Duration>,
+    time_limit: Option<Duration>,
 ) -> io::Result<Vec<EntryResponder<Types>>> {
     let Some((first, _)) = batch.first() else {
         return Ok(batch);
     };
-    let (mut last, began) = (position(&first.log_id), Instant::now());
+    let (mut last, started_at) = (position(&first.log_id), Instant::now());
     let mut batch = batch.into_iter();
     let mut membership = None;
     let mut rows = state.write().map_err(io::Error::other)?;
     let (mut changes, mut replies) = (Vec::new(), Vec::new());
-    // One copy of each, by the version at which it was decided.
+    // Interns records by the version at which they were decided.
     let mut records: BTreeMap<Version, Arc<Record>> = BTreeMap::new();
     for (entry, responder) in batch.by_ref() {
         last = position(&entry.log_id);
         let version = Version::new(last.index);
         let reply = match entry.payload {
-            EntryPayload::Blank => Reply::at(version),
+            EntryPayload::Blank => Reply::empty(version),
             EntryPayload::Membership(members) => {
                 let members = StoredMembership::new(Some(entry.log_id), members);
                 membership = Some(Members::from(&members).encode());
-                Reply::at(version)
+                Reply::empty(version)
             }
             EntryPayload::Normal(Payload(command)) => {
-                // A command that this build does not know must stop it: to skip the command would
-                // make this voter's state differ from the others'.
+                // An unknown command must stop this voter: skipping it would make the state diverge
+                // from that of the other voters.
                 let command = Command::decode(&command).map_err(|error| {
                     io::Error::other(format!(
                         "entry {version} of the log has a command that this build does not know \
@@ -133,23 +143,23 @@ pub(super) fn apply(
                     state_machine::apply(&mut rows, version, &command).map_err(io::Error::other)?;
                 // Thousands of replies may carry the same large value, so they share one copy.
                 if let Some(record) = &mut reply.record {
-                    let known = records.entry(record.version);
-                    *record = known.or_insert_with(|| record.clone()).clone();
+                    let interned = records.entry(record.version);
+                    *record = interned.or_insert_with(|| record.clone()).clone();
                 }
                 tracing::debug!(group = ?command.group, %version, %command, "applied");
-                changes.push(change(version, command, &reply, leases));
+                changes.push(applied_change(version, command, &reply, leases));
                 reply
             }
         };
         replies.extend(responder.map(|responder| (responder, reply)));
-        if within.is_some_and(|within| began.elapsed() > within) {
+        if time_limit.is_some_and(|limit| started_at.elapsed() > limit) {
             break;
         }
     }
     rows.commit(last, membership.as_deref())
         .map_err(io::Error::other)?;
-    if let Some(observer) = observer.upgrade() {
-        observer.applied(&changes);
+    if let Some(listener) = listener.upgrade() {
+        listener.on_applied(&changes);
     }
     applied.send_replace(last.index);
     for (responder, reply) in replies {
@@ -158,7 +168,7 @@ pub(super) fn apply(
     Ok(batch.collect())
 }
 
-fn change(
+fn applied_change(
     version: Version,
     command: Command,
     reply: &Reply,
@@ -181,7 +191,7 @@ impl RaftStateMachine<Types> for StateStore {
     type SnapshotBuilder = SnapshotBuilder;
 
     async fn applied_state(&mut self) -> io::Result<(Option<LogId>, StoredMembership)> {
-        let meta = decoded(&self.state.applied().map_err(io::Error::other)?)?;
+        let meta = snapshot_meta(&self.state.applied().map_err(io::Error::other)?)?;
         Ok((meta.last_log_id, meta.last_membership))
     }
 
@@ -196,7 +206,7 @@ impl RaftStateMachine<Types> for StateStore {
                 bytes += command.0.len();
             }
             batch.push((entry, responder));
-            if bytes >= APPLY_BYTES {
+            if bytes >= APPLY_BATCH_BYTES {
                 self.apply_batch(std::mem::take(&mut batch)).await?;
                 bytes = 0;
             }
@@ -214,12 +224,12 @@ impl RaftStateMachine<Types> for StateStore {
         snapshot: SnapshotData,
     ) -> io::Result<()> {
         if let SnapshotData::Rows(_) = snapshot {
-            // openraft offers a voter its own state at a start, if that is newer than what is
-            // applied. It never is: they are the same rows.
+            // At startup, openraft offers a voter its own snapshot in case that is newer than the
+            // applied state. It never is, because they are the same rows.
             return Ok(());
         }
-        // Do not sync the log here. openraft may have truncated entries that this voter has
-        // acknowledged: they must survive a crash until the snapshot takes their place.
+        // Do not fsync the log here. openraft may have truncated entries that this voter
+        // acknowledged, and they must survive a crash until the snapshot replaces them.
         let Some(at) = meta.last_log_id.as_ref().map(position) else {
             return Ok(());
         };
@@ -227,22 +237,26 @@ impl RaftStateMachine<Types> for StateStore {
         state.before_sync().await;
         let install = move || state.install(at, &members.encode());
         self.blocking
-            .write(install)
+            .run_on_writer(install)
             .await?
             .map_err(io::Error::other)?;
         self.applied.send_replace(at.index);
-        if let Some(observer) = self.observer.upgrade() {
-            observer.replaced();
+        if let Some(listener) = self.listener.upgrade() {
+            listener.on_snapshot_installed();
         }
         Ok(())
     }
 
-    /// The state as it is now: every row of it is committed, wherever it is durable.
+    /// Returns the current state as a snapshot. Every row is committed, whether or not it is
+    /// durable here.
     async fn get_current_snapshot(&mut self) -> io::Result<Option<Snapshot>> {
         let state = self.state.clone();
-        let reader = self.blocking.write(move || state.read_stored()).await?;
+        let reader = self
+            .blocking
+            .run_on_writer(move || state.read_stored())
+            .await?;
         let reader = reader.map_err(io::Error::other)?;
-        let meta = decoded(&reader.applied())?;
+        let meta = snapshot_meta(&reader.applied())?;
         Ok(meta.last_log_id.is_some().then(|| Snapshot {
             meta,
             snapshot: SnapshotData::Rows(Arc::new(reader)),
@@ -250,7 +264,7 @@ impl RaftStateMachine<Types> for StateStore {
     }
 }
 
-/// Makes the state durable: only then may the log before it go.
+/// Builds a snapshot by making the state durable, after which the log before it may be purged.
 pub(super) struct SnapshotBuilder(StateStore);
 
 impl RaftSnapshotBuilder<Types> for SnapshotBuilder {
@@ -259,22 +273,22 @@ impl RaftSnapshotBuilder<Types> for SnapshotBuilder {
     async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
         let persisted = persist(&self.0.state, &self.0.blocking).await?;
         Ok(Snapshot {
-            meta: decoded(&persisted)?,
+            meta: snapshot_meta(&persisted)?,
             snapshot: SnapshotData::OnDisk,
         })
     }
 }
 
-/// Makes the state durable, and says how far it is. It may be ahead of the log on this disk then,
-/// since openraft applies a committed entry before it is synced here: see
-/// [`LogStore::drop_overtaken`](super::log_store::LogStore::drop_overtaken).
-pub(super) async fn persist(state: &VoterState, blocking: &Blocking) -> io::Result<AppliedTo> {
+/// Makes the state durable and returns its position. The state may then be ahead of the local log,
+/// because openraft applies committed entries before they are fsynced here: see
+/// `LogStore::reconcile_with_state`.
+pub(super) async fn persist(state: &VoterState, blocking: &BlockingPool) -> io::Result<AppliedTo> {
     state.before_sync().await;
     let state = state.clone();
-    let persisted = blocking.write(move || state.persist()).await?;
+    let persisted = blocking.run_on_writer(move || state.persist()).await?;
     persisted.map_err(io::Error::other)
 }
 
-fn decoded(applied: &AppliedTo) -> io::Result<SnapshotMeta> {
-    meta_of(applied).map_err(|error| io::Error::other(error.to_string()))
+fn snapshot_meta(applied: &AppliedTo) -> io::Result<SnapshotMeta> {
+    to_snapshot_meta(applied).map_err(|error| io::Error::other(error.to_string()))
 }

@@ -1,5 +1,7 @@
-//! The types of openraft as this crate uses them, and how they go into bytes. Nothing of openraft's
-//! is encoded by its own means, so that another version of it is a change of this folder alone.
+//! The openraft type configuration, and conversions to this crate's storage and wire types.
+//!
+//! openraft's own serialization is never used, so upgrading it cannot change a format or affect
+//! another module.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -35,13 +37,13 @@ pub(super) type StoredMembership = StoredMembershipOf<Types>;
 pub(super) type SnapshotMeta = SnapshotMetaOf<Types>;
 pub(super) type Snapshot = SnapshotOf<Types, SnapshotData>;
 
-/// The first byte of an entry says what it is. A command begins with its format, from 1 on.
+/// The first byte of an entry identifies its kind. A command starts with its format version, which
+/// is at least 1.
 const BLANK: u8 = 0;
 const MEMBERSHIP: u8 = 255;
 const MEMBERSHIP_VERSION: u8 = 1;
 
-/// An encoded command. It is encoded once, by the node that proposes it, and decoded where it is
-/// applied.
+/// An encoded command. The proposing node encodes it once, and each voter decodes it to apply it.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct Payload(pub(crate) Arc<[u8]>);
 
@@ -57,19 +59,20 @@ impl fmt::Display for Payload {
     }
 }
 
-/// What a snapshot is made of.
+/// The contents of a snapshot.
 pub(crate) enum SnapshotData {
-    /// The state at one moment, to be sent to a follower.
+    /// A consistent view of the state, to be sent to a follower.
     Rows(Arc<StateReader>),
-    /// It is on this voter's disk: made durable here, or received in pages that were put aside.
+    /// The snapshot is on this voter's disk, either persisted locally or staged from received
+    /// pages.
     OnDisk,
 }
 
-/// The voters and learners, and the entry that made them so.
+/// A cluster membership, and the position of the entry that established it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct Members {
     pub(crate) at: Option<LogPosition>,
-    /// One set of voters, or two while the membership changes.
+    /// One voter set, or two during joint consensus.
     pub(crate) voters: Vec<BTreeSet<NodeId>>,
     /// All members, learners included.
     pub(crate) nodes: BTreeMap<NodeId, Member>,
@@ -80,17 +83,17 @@ impl Members {
         self.voters.iter().any(|voters| voters.contains(&node))
     }
 
-    /// Whether the nodes that `count` are a majority, during a change of both the old voters and
-    /// the new ones.
-    pub(crate) fn is_majority(&self, count: impl Fn(&NodeId) -> bool) -> bool {
+    /// Returns whether the nodes that match `includes` form a quorum. During joint consensus they
+    /// must be a majority of both voter sets.
+    pub(crate) fn is_quorum(&self, includes: impl Fn(&NodeId) -> bool) -> bool {
         let is_majority = |voters: &BTreeSet<NodeId>| {
-            voters.iter().filter(|id| count(id)).count() > voters.len() / 2
+            voters.iter().filter(|id| includes(id)).count() > voters.len() / 2
         };
         !self.voters.is_empty() && self.voters.iter().all(is_majority)
     }
 
-    /// The voters. During a change, these are the new voters.
-    pub(crate) fn next_voters(&self) -> impl Iterator<Item = &Member> {
+    /// Returns the voters, or the new voters during joint consensus.
+    pub(crate) fn target_voters(&self) -> impl Iterator<Item = &Member> {
         let ids = self.voters.last().into_iter().flatten();
         ids.filter_map(|id| self.nodes.get(id))
     }
@@ -106,12 +109,12 @@ impl Members {
         }
     }
 
-    /// Those of a log entry, if it names any.
-    pub(super) fn logged(entry: &LogEntry) -> Option<Self> {
+    /// Decodes the membership in a log entry. Returns `None` for other kinds of entries.
+    pub(super) fn from_entry(entry: &LogEntry) -> Option<Self> {
         codec::decode(MEMBERSHIP, &entry.payload).ok()
     }
 
-    fn of(at: Option<LogPosition>, membership: &Membership<u64, Member>) -> Self {
+    fn from_openraft(at: Option<LogPosition>, membership: &Membership<u64, Member>) -> Self {
         let set = |voters: &BTreeSet<u64>| voters.iter().map(|id| NodeId::from_u64(*id)).collect();
         let node = |(id, member): (&u64, &Member)| (NodeId::from_u64(*id), member.clone());
         Self {
@@ -121,7 +124,7 @@ impl Members {
         }
     }
 
-    fn membership(&self) -> Membership<u64, Member> {
+    fn to_openraft(&self) -> Membership<u64, Member> {
         let set = |voters: &BTreeSet<NodeId>| voters.iter().map(|id| id.as_u64()).collect();
         let nodes: BTreeMap<u64, Member> = self
             .nodes
@@ -131,7 +134,7 @@ impl Members {
         if self.voters.is_empty() {
             Membership::default()
         } else {
-            // Every voter of a membership that was logged is among its nodes.
+            // This cannot fail: every voter of a logged membership is among its nodes.
             Membership::new(self.voters.iter().map(set).collect(), nodes).unwrap_or_default()
         }
     }
@@ -139,13 +142,13 @@ impl Members {
 
 impl From<&StoredMembership> for Members {
     fn from(stored: &StoredMembership) -> Self {
-        Self::of(stored.log_id().as_ref().map(position), stored.membership())
+        Self::from_openraft(stored.log_id().as_ref().map(position), stored.membership())
     }
 }
 
 impl From<&Members> for StoredMembership {
     fn from(members: &Members) -> Self {
-        Self::new(members.at.map(log_id), members.membership())
+        Self::new(members.at.map(log_id), members.to_openraft())
     }
 }
 
@@ -160,7 +163,7 @@ pub(super) fn log_id(at: LogPosition) -> LogId {
     LogId::new(CommittedLeaderIdOf::<Types>::new(at.term), at.index)
 }
 
-pub(super) fn vote_of(vote: &RaftVote) -> Vote {
+pub(super) fn from_raft_vote(vote: &RaftVote) -> Vote {
     Vote {
         term: vote.leader_id.term,
         node: NodeId::from_u64(vote.leader_id.voted_for),
@@ -168,7 +171,7 @@ pub(super) fn vote_of(vote: &RaftVote) -> Vote {
     }
 }
 
-pub(super) fn raft_vote(vote: Vote) -> RaftVote {
+pub(super) fn to_raft_vote(vote: Vote) -> RaftVote {
     RaftVote {
         leader_id: openraft::impls::leader_id_std::LeaderId {
             term: vote.term,
@@ -184,7 +187,7 @@ pub(super) fn encode_entry(entry: &RaftEntry) -> LogEntry {
         EntryPayload::Blank => Arc::from([BLANK]),
         EntryPayload::Normal(command) => command.0.clone(),
         EntryPayload::Membership(membership) => {
-            let members = Members::of(None, membership);
+            let members = Members::from_openraft(None, membership);
             Arc::from(codec::encode(MEMBERSHIP, &members))
         }
     };
@@ -197,7 +200,7 @@ pub(super) fn decode_entry(entry: LogEntry) -> Result<RaftEntry, MalformedError>
         Some(&BLANK) => EntryPayload::Blank,
         Some(&MEMBERSHIP) => {
             let members: Members = codec::decode(MEMBERSHIP, &entry.payload)?;
-            EntryPayload::Membership(members.membership())
+            EntryPayload::Membership(members.to_openraft())
         }
         Some(_) => EntryPayload::Normal(Payload(entry.payload)),
     };
@@ -205,8 +208,8 @@ pub(super) fn decode_entry(entry: LogEntry) -> Result<RaftEntry, MalformedError>
     Ok(RaftEntry { log_id, payload })
 }
 
-/// The position of a state, as openraft wants it.
-pub(super) fn meta_of(applied: &AppliedTo) -> Result<SnapshotMeta, MalformedError> {
+/// Converts the state's applied position to openraft's snapshot metadata.
+pub(super) fn to_snapshot_meta(applied: &AppliedTo) -> Result<SnapshotMeta, MalformedError> {
     let members = Members::decode(&applied.membership)?;
     Ok(SnapshotMeta {
         last_log_id: applied.at.map(log_id),
@@ -219,19 +222,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn majority_is_more_than_half_of_the_old_voters_and_of_the_new_ones() {
-        let is_majority = |sets: &[&[u64]], up: &[u64]| {
+    fn quorum_is_majority_of_both_old_and_new_voters() {
+        let is_quorum = |sets: &[&[u64]], up: &[u64]| {
             let set = |ids: &&[u64]| ids.iter().map(|id| NodeId::from_u64(*id)).collect();
             let members = Members {
                 voters: sets.iter().map(set).collect(),
                 ..Members::default()
             };
-            members.is_majority(|id| up.contains(&id.as_u64()))
+            members.is_quorum(|id| up.contains(&id.as_u64()))
         };
-        assert!(is_majority(&[&[1, 2, 3, 4]], &[1, 2, 3]));
-        assert!(!is_majority(&[&[1, 2, 3, 4]], &[1, 2, 5]));
-        assert!(is_majority(&[&[1, 2, 3], &[3, 4, 5]], &[2, 3, 4]));
-        assert!(!is_majority(&[&[1, 2, 3], &[3, 4, 5]], &[1, 2, 3]));
-        assert!(!is_majority(&[], &[1]));
+        assert!(is_quorum(&[&[1, 2, 3, 4]], &[1, 2, 3]));
+        assert!(!is_quorum(&[&[1, 2, 3, 4]], &[1, 2, 5]));
+        assert!(is_quorum(&[&[1, 2, 3], &[3, 4, 5]], &[2, 3, 4]));
+        assert!(!is_quorum(&[&[1, 2, 3], &[3, 4, 5]], &[1, 2, 3]));
+        assert!(!is_quorum(&[], &[1]));
     }
 }

@@ -1,4 +1,5 @@
-//! When a leader takes no more writes, so that nothing grows without a bound.
+//! Backpressure: the leader rejects writes while its log or disk queue is too large, and transfers
+//! leadership if its disk stalls.
 
 use std::sync::Weak;
 use std::time::Duration;
@@ -9,48 +10,50 @@ use super::{LeaderContact, Server};
 use crate::engine::raft::Raft;
 use crate::limits::Limits;
 
-/// The most bytes of log that no snapshot covers. If there are more, the disks of all voters are
-/// behind.
+/// The maximum size of the uncompacted log. Beyond it, the voters' disks are not keeping up.
 const LOG_BYTES_MAX: u64 = 256 * 1024 * 1024;
 
-/// How long a full queue may stand still before another voter is to lead.
-const STUCK: Duration = Duration::from_secs(5);
+/// How long a full disk queue may make no progress before the leader transfers leadership.
+const DISK_STALL_TIMEOUT: Duration = Duration::from_secs(5);
 
-const LOOK_EVERY: Duration = Duration::from_millis(500);
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Whether this voter leads and its disk, or that of the others, has too much to do.
-pub(super) fn is_full(raft: &Raft, limits: &Limits) -> bool {
-    (raft.log_bytes() > LOG_BYTES_MAX || has_full_queue(raft, limits)) && raft.leads()
+/// Returns whether this voter is the leader and must reject writes until the disks catch up.
+pub(super) fn is_overloaded(raft: &Raft, limits: &Limits) -> bool {
+    (raft.log_bytes() > LOG_BYTES_MAX || has_full_queue(raft, limits)) && raft.is_leader()
 }
 
 fn has_full_queue(raft: &Raft, limits: &Limits) -> bool {
     raft.queued_bytes() > limits.disk_queue_bytes_max
 }
 
-/// Gives the leadership away if the disk of this leader hangs. The others are a majority without
-/// it, so it would lead on, and refuse all writes of the network.
-pub(super) async fn keep(server: Weak<Server>) {
-    let (mut synced, mut since, mut gave_way) = (0, Instant::now(), false);
+/// Transfers leadership if this leader's disk stalls. The followers form a quorum without it, so it
+/// would otherwise stay the leader and reject every write.
+pub(super) async fn run_disk_stall_monitor(server: Weak<Server>) {
+    let (mut last_synced, mut last_progress_at, mut transferred_leadership) =
+        (0, Instant::now(), false);
     loop {
-        sleep(LOOK_EVERY).await;
+        sleep(CHECK_INTERVAL).await;
         let Some(server) = server.upgrade() else {
             return;
         };
         let Some(raft) = server.raft() else { continue };
-        let now = raft.synced();
-        let is_stuck = now == synced && has_full_queue(raft, &server.limits) && raft.leads();
-        if !is_stuck {
-            (synced, since) = (now, Instant::now());
-            if std::mem::take(&mut gave_way) {
-                let touch = LeaderContact::of(&raft.status().borrow(), server.me, &server.links);
-                server.touch.send_replace(touch);
+        let synced = raft.synced();
+        let is_stalled =
+            synced == last_synced && has_full_queue(raft, &server.limits) && raft.is_leader();
+        if !is_stalled {
+            (last_synced, last_progress_at) = (synced, Instant::now());
+            if std::mem::take(&mut transferred_leadership) {
+                let contact =
+                    LeaderContact::new(&raft.status().borrow(), server.local_id, &server.links);
+                server.leader_contact.send_replace(contact);
             }
-        } else if gave_way {
-            // Its core waits for the disk, and does not say that it leads no more.
-            server.touch.send_replace(LeaderContact::default());
-        } else if since.elapsed() >= STUCK {
-            gave_way = raft.give_way().await;
-            if gave_way {
+        } else if transferred_leadership {
+            // The core is blocked on the disk and cannot report that it is no longer the leader.
+            server.leader_contact.send_replace(LeaderContact::default());
+        } else if last_progress_at.elapsed() >= DISK_STALL_TIMEOUT {
+            transferred_leadership = raft.transfer_leadership().await;
+            if transferred_leadership {
                 tracing::warn!("the disk of this leader hangs: another voter leads");
             }
         }
@@ -60,15 +63,16 @@ pub(super) async fn keep(server: Weak<Server>) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::node::tests::tuned::Tuned;
+    use crate::node::tests::tuned::TunedCluster;
     use crate::once::Once;
 
     const QUEUE_BYTES: usize = 1 << 20;
 
-    /// Three voters and their leader, whose disk hangs with a full queue.
-    async fn hanging() -> (Tuned, char) {
+    /// Starts three voters, stalls the leader's disk and fills its queue. Also returns the leader's
+    /// name.
+    async fn stalled_leader() -> (TunedCluster, char) {
         let limits = Limits::default().disk_queue_bytes_max(QUEUE_BYTES);
-        let voters = Tuned::with("abc", |_, node| node.limits(limits)).await;
+        let voters = TunedCluster::with("abc", |_, node| node.limits(limits)).await;
         let (leader, _) = voters.roles().await;
         voters.disk(leader).hold_syncs();
         for cell in ["one", "two"] {
@@ -79,30 +83,31 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn leader_is_full_while_more_waits_for_its_disk_than_may() {
-        let (voters, leader) = hanging().await;
+    async fn leader_is_overloaded_while_disk_queue_exceeds_limit() {
+        let (voters, leader) = stalled_leader().await;
         let raft = voters.server(leader).raft().unwrap();
-        let is_full = |bytes| is_full(raft, &Limits::default().disk_queue_bytes_max(bytes));
-        assert!(is_full(raft.queued_bytes() - 1));
-        assert!(!is_full(raft.queued_bytes()));
+        let exceeds_limit =
+            |bytes| is_overloaded(raft, &Limits::default().disk_queue_bytes_max(bytes));
+        assert!(exceeds_limit(raft.queued_bytes() - 1));
+        assert!(!exceeds_limit(raft.queued_bytes()));
     }
 
     #[tokio::test(start_paused = true)]
-    async fn leader_gives_way_when_its_full_queue_has_stood_still_for_a_while() {
-        let (voters, leader) = hanging().await;
+    async fn leader_transfers_leadership_when_full_queue_stalls() {
+        let (voters, leader) = stalled_leader().await;
         let others = || "abc".chars().filter(|name| *name != leader);
-        let leads = |name| voters.server(name).raft().unwrap().leads();
-        sleep(STUCK / 2).await;
-        assert!(!others().any(leads), "the disk may only be slow");
-        sleep(STUCK).await;
-        assert!(others().any(leads));
+        let is_leader = |name| voters.server(name).raft().unwrap().is_leader();
+        sleep(DISK_STALL_TIMEOUT / 2).await;
+        assert!(!others().any(is_leader), "the disk may only be slow");
+        sleep(DISK_STALL_TIMEOUT).await;
+        assert!(others().any(is_leader));
     }
 
     #[tokio::test(start_paused = true)]
-    async fn leader_with_nothing_to_write_stays() {
-        let voters = Tuned::voters("abc").await;
+    async fn idle_leader_keeps_leadership() {
+        let voters = TunedCluster::voters("abc").await;
         let term = voters.node('a').status().term;
-        sleep(2 * STUCK).await;
+        sleep(2 * DISK_STALL_TIMEOUT).await;
         assert_eq!(voters.node('a').status().term, term);
     }
 }

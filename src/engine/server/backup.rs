@@ -1,4 +1,5 @@
-//! A backup: the whole state at one moment, piece by piece.
+//! Streams a consistent backup of the whole state, page by page. A backup contains everything that
+//! was committed before it was requested.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,30 +11,30 @@ use super::Server;
 use crate::codec::{Decode, Encode, versioned};
 use crate::engine::peer::{FrameStream, Identity, Peer};
 use crate::engine::state_machine::level;
-use crate::engine::storage::{LogPosition, StatePage, StateReader, StorageFailed, WantedPage};
+use crate::engine::storage::{LogPosition, PageRequest, StatePage, StateReader, StorageError};
 use crate::id::NetworkId;
 
 const VERSION: u8 = 1;
 
-/// How many backups a voter makes at once: each may take as much of its disk as the state.
+/// The maximum number of concurrent backups. Each may use as much disk space as the state.
 const BACKUPS_MAX: usize = 2;
 
-/// A page ends with the row that brings it to so many bytes.
+/// A page ends with the row that reaches this size.
 const PAGE_BYTES: usize = 1024 * 1024;
 
-/// How long the receiver may take for one piece.
-const PIECE_WITHIN: Duration = Duration::from_secs(60);
+/// How long the receiver may take to read one piece, and this voter to catch up before the first.
+const PIECE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// What a backup is made of, in this order: a head, pages, an end.
+/// One frame of a backup, which consists of a `Head`, any number of `Page`s and an `End`.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub(crate) enum BackupPiece {
     Head(BackupHead),
     Page(StatePage),
-    /// How many pages there are.
+    /// Ends the backup and states its number of pages.
     End {
         pages: u64,
     },
-    /// This voter cannot send the rest. It is never in a file. Nodes of level 1 do not know it.
+    /// The voter cannot complete the backup. Never stored in a file. Requires feature level 2.
     Refused {
         reason: String,
     },
@@ -43,59 +44,59 @@ pub(crate) enum BackupPiece {
 pub(crate) struct BackupHead {
     pub(crate) network_name: String,
     pub(crate) network: Option<NetworkId>,
-    /// The last entry of the log that is in it.
+    /// The last log entry that the backup includes.
     pub(crate) at: LogPosition,
-    /// By the clock of the voter, in milliseconds since 1970.
-    pub(crate) made_at_ms: u64,
+    /// The voter's wall time, in milliseconds since the Unix epoch.
+    pub(crate) created_at_ms: u64,
 }
 
 versioned!(VERSION: BackupPiece);
 
-/// A state, in pieces.
+/// Yields the pieces of a backup from a consistent view of the state.
 pub(crate) struct BackupPages {
     reader: StateReader,
-    /// `None` before the head.
-    wanted: Option<WantedPage>,
+    /// `None` until the head has been returned.
+    page_request: Option<PageRequest>,
     pages: u64,
     has_ended: bool,
     head: BackupHead,
 }
 
 impl BackupPages {
-    /// `None` if nothing was ever written.
+    /// Starts a backup of `reader`. Returns `None` if nothing has ever been written.
     pub(crate) fn new(
         reader: StateReader,
         identity: &Identity,
-        made_at_ms: u64,
-    ) -> Result<Option<Self>, StorageFailed> {
+        created_at_ms: u64,
+    ) -> Result<Option<Self>, StorageError> {
         let at = reader.applied().at;
         Ok(at.map(|at| Self {
             reader,
-            wanted: None,
+            page_request: None,
             pages: 0,
             has_ended: false,
             head: BackupHead {
                 network_name: identity.network_name.clone(),
                 network: identity.network,
                 at,
-                made_at_ms,
+                created_at_ms,
             },
         }))
     }
 
-    /// The next piece; `None` after the end.
-    pub(crate) fn next(&mut self) -> Result<Option<BackupPiece>, StorageFailed> {
+    /// Returns the next piece, or `None` after `End`.
+    pub(crate) fn next(&mut self) -> Result<Option<BackupPiece>, StorageError> {
         if self.has_ended {
             return Ok(None);
         }
-        let Some(wanted) = self.wanted.take() else {
-            self.wanted = Some(WantedPage::default());
+        let Some(page_request) = self.page_request.take() else {
+            self.page_request = Some(PageRequest::default());
             return Ok(Some(BackupPiece::Head(self.head.clone())));
         };
-        match self.reader.next_page(&wanted, PAGE_BYTES)? {
+        match self.reader.next_page(&page_request, PAGE_BYTES)? {
             Some(page) => {
                 self.pages += 1;
-                self.wanted = Some(page.following());
+                self.page_request = Some(page.next_request());
                 Ok(Some(BackupPiece::Page(page)))
             }
             None => {
@@ -106,42 +107,43 @@ impl BackupPages {
     }
 }
 
-/// The backups that a voter makes now.
-pub(super) struct Backups(Arc<Semaphore>);
+/// Limits the number of concurrent backups.
+pub(super) struct BackupPermits(Arc<Semaphore>);
 
-impl Default for Backups {
+impl Default for BackupPermits {
     fn default() -> Self {
         Self(Arc::new(Semaphore::new(BACKUPS_MAX)))
     }
 }
 
-impl Backups {
-    pub(super) fn is_any(&self) -> bool {
+impl BackupPermits {
+    pub(super) fn any_in_use(&self) -> bool {
         self.0.available_permits() < BACKUPS_MAX
     }
 }
 
-/// Sends a backup with all that was committed before. If it breaks off, the other side begins anew.
+/// Streams a backup to a peer. An interrupted backup cannot be resumed, so the peer starts over.
 pub(super) async fn serve(server: &Server, to: &Peer, stream: FrameStream) {
     if send(server, to, stream).await.is_none() {
         tracing::debug!("a backup was not finished");
     }
 }
 
-/// The state of this voter, with all that was committed before. `None`: it has none, or no majority
-/// answers.
-pub(super) async fn pages(server: &Server) -> Option<BackupPages> {
-    timeout(PIECE_WITHIN, server.up_to_date()).await.ok()??;
+/// Starts a backup that includes everything committed before the call. Returns `None` if this voter
+/// has no state or no quorum responds.
+pub(super) async fn start_backup(server: &Server) -> Option<BackupPages> {
+    timeout(PIECE_TIMEOUT, server.read_barrier()).await.ok()??;
     let reader = server.raft()?.read_stored().await?;
     let identity = server.links.identity().borrow().clone();
     BackupPages::new(reader, &identity, server.clock.now_ms()).ok()?
 }
 
 async fn send(server: &Server, to: &Peer, mut stream: FrameStream) -> Option<()> {
-    let _place = server.backups.0.clone().try_acquire_owned().ok()?;
-    let mut backup = pages(server).await?;
-    // The receiver may be slow: meanwhile redb could not use the space of changed rows again.
-    let next = move || Ok::<_, StorageFailed>(backup.next()?.map(|piece| piece.encode()));
+    let _permit = server.backups.0.clone().try_acquire_owned().ok()?;
+    let mut backup = start_backup(server).await?;
+    // Spool to disk: a slow receiver would hold the read transaction open, and redb could not reuse
+    // the space of changed rows.
+    let next = move || Ok::<_, StorageError>(backup.next()?.map(|piece| piece.encode()));
     let mut spooled = server.raft()?.spool(next);
     for n in 0.. {
         let frame = match &mut spooled {
@@ -153,13 +155,13 @@ async fn send(server: &Server, to: &Peer, mut stream: FrameStream) -> Option<()>
             Ok(Some(piece)) => (piece, false),
             Err(error) => {
                 tracing::error!(%error, "no backup is sent");
-                // Before that, nodes do not know this answer.
-                (to.level > level::FIRST).then_some(())?;
+                // Nodes at feature level 1 cannot decode `Refused`.
+                (to.level > level::INITIAL).then_some(())?;
                 let reason = error.to_string();
                 (BackupPiece::Refused { reason }.encode(), true)
             }
         };
-        let sent = timeout(PIECE_WITHIN, stream.send(piece)).await;
+        let sent = timeout(PIECE_TIMEOUT, stream.send(piece)).await;
         sent.ok()?.ok()?;
         if is_refused {
             break;

@@ -1,30 +1,31 @@
-//! What a fuzzer does with the messages between nodes and voters.
+//! Fuzz targets for the client protocol: requests, responses and watch frames.
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
 
 use super::reads;
 use crate::codec::{FRAME_BYTES_MAX, MalformedError};
-use crate::engine::protocol::{Ask, Follow, News, Request, Response};
+use crate::engine::protocol::{Request, RequestBody, Response, WatchRequest, WatchUpdate};
 use crate::engine::state_machine::{self, Command};
 use crate::id::{NodeId, Version};
 
-/// Requests, each after its length in two bytes. A voter that has nothing yet does what they ask.
+/// Executes a sequence of requests against an empty state. Each request has a two-byte length
+/// prefix.
 pub(crate) fn requests(mut bytes: &[u8]) {
     let (mut rows, mut version) = (BTreeMap::new(), Version::ZERO);
-    while let Some((length, rest)) = bytes.split_first_chunk() {
-        let length = usize::from(u16::from_le_bytes(*length)).min(rest.len());
-        let (frame, rest) = rest.split_at(length);
-        bytes = rest;
+    while let Some((length, tail)) = bytes.split_first_chunk() {
+        let length = usize::from(u16::from_le_bytes(*length)).min(tail.len());
+        let (frame, tail) = tail.split_at(length);
+        bytes = tail;
         let Ok(request) = Request::decode(frame) else {
             continue;
         };
-        is_read_again(&request, Request::encode, Request::decode);
-        if request.ask.check().is_err() {
+        assert_round_trip(&request, Request::encode, Request::decode);
+        if request.body.validate().is_err() {
             continue;
         }
-        let response = match request.ask {
-            Ask::Commit(command) => {
+        let response = match request.body {
+            RequestBody::Commit(command) => {
                 let command = Command::decode(&command).expect("it was checked");
                 version = Version::new(version.as_u64() + 1);
                 let reply = state_machine::apply(&mut rows, version, &command);
@@ -33,29 +34,29 @@ pub(crate) fn requests(mut bytes: &[u8]) {
                     leader: NodeId::from_u64(1),
                 }
             }
-            Ask::Read { query, .. } => {
-                reads::answer(&rows, query).expect("the rows were written by this build")
+            RequestBody::Read { query, .. } => {
+                reads::execute(&rows, query).expect("the rows were written by this build")
             }
             _ => continue,
         };
-        is_read_again(&response, Response::encode, Response::decode);
+        assert_round_trip(&response, Response::encode, Response::decode);
     }
 }
 
-/// What a voter says to a node, or a node on its watch stream.
-pub(crate) fn answers(bytes: &[u8]) {
+/// Decodes the bytes as a response and as both kinds of watch frame.
+pub(crate) fn responses(bytes: &[u8]) {
     if let Ok(response) = Response::decode(bytes) {
-        is_read_again(&response, Response::encode, Response::decode);
+        assert_round_trip(&response, Response::encode, Response::decode);
     }
-    if let Ok(news) = News::decode(bytes) {
-        is_read_again(&news, News::encode, News::decode);
+    if let Ok(update) = WatchUpdate::decode(bytes) {
+        assert_round_trip(&update, WatchUpdate::encode, WatchUpdate::decode);
     }
-    if let Ok(follow) = Follow::decode(bytes) {
-        is_read_again(&follow, Follow::encode, Follow::decode);
+    if let Ok(request) = WatchRequest::decode(bytes) {
+        assert_round_trip(&request, WatchRequest::encode, WatchRequest::decode);
     }
 }
 
-fn is_read_again<T: Debug + PartialEq>(
+fn assert_round_trip<T: Debug + PartialEq>(
     message: &T,
     encode: fn(&T) -> Vec<u8>,
     decode: fn(&[u8]) -> Result<T, MalformedError>,

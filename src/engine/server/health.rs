@@ -66,7 +66,7 @@ pub(crate) async fn health_report(server: &Server, request: HealthRequest) -> He
         is_disk_stalled: has_failed_probe || raft.log.is_stalled(),
         fsync_us: raft.log.sync_time().map(micros),
         round_trip_us: lock(&server.round_trip).map(micros),
-        received_bytes: server.state.received_bytes() + server.counts.metrics().sync_bytes.sum,
+        received_bytes: server.state.received_bytes() + server.metrics.metrics().sync_bytes.sum,
     }
 }
 
@@ -76,9 +76,9 @@ fn applied_index(server: &Server) -> u64 {
     applied.map_or(0, |at| at.index)
 }
 
-pub(super) async fn answer(server: &Server, frame: &[u8]) -> Vec<u8> {
+pub(super) async fn handle_request(server: &Server, frame: &[u8]) -> Vec<u8> {
     let Ok(request) = HealthRequest::decode(frame) else {
-        server.counts.refused_malformed.one();
+        server.metrics.refused_malformed.increment();
         return Vec::new();
     };
     health_report(server, request).await.encode()

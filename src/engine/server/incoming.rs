@@ -1,4 +1,4 @@
-//! What other nodes send to this voter.
+//! Dispatches requests and streams from other nodes to their handlers, and serves watch streams.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -8,57 +8,67 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use tokio::time::timeout;
 
-use super::permissions::check_place;
-use super::watch::session::FollowerSession;
+use super::permissions::authorize_key;
+use super::watch::session::WatchSession;
 use super::{Server, backup, health, request_queue, request_stream, tickets};
 use crate::engine::peer::{
     FrameStream, Handler, MembershipPosition, Peer, Permission, TicketScope,
 };
-use crate::engine::protocol::{FRAME, Follow};
+use crate::engine::protocol::{FRAME, WatchRequest};
 use crate::engine::raft::{RAFT_FRAME, StreamKind};
-use crate::engine::state_machine::{Place, SLOT_BYTES_MAX};
+use crate::engine::state_machine::{SLOT_BYTES_MAX, WatchKey};
 use crate::engine::transport::TransportError;
 
-/// How long a follower may take to read one frame of news. This voter holds the frame meanwhile.
-const READ_WITHIN: Duration = Duration::from_secs(60);
+/// How long a subscriber may take to read one update, which this voter buffers meanwhile.
+const SEND_TIMEOUT: Duration = Duration::from_secs(60);
 
 impl Handler for Server {
-    fn answer(self: Arc<Self>, from: Arc<Peer>, frame: Vec<u8>) -> BoxFuture<'static, Vec<u8>> {
+    fn handle_request(
+        self: Arc<Self>,
+        from: Arc<Peer>,
+        frame: Vec<u8>,
+    ) -> BoxFuture<'static, Vec<u8>> {
         async move {
             match (frame.first(), self.raft()) {
-                (Some(&RAFT_FRAME), Some(raft)) if from.is_voter() => raft.answer(&frame).await,
-                (Some(&FRAME), _) => self.answer_frame(&from, &frame, |_| true).await.encode(),
-                (Some(&request_queue::FRAME), _) => {
-                    request_queue::answer(&self, &from, &frame).await
+                (Some(&RAFT_FRAME), Some(raft)) if from.is_voter() => {
+                    raft.handle_request(&frame).await
                 }
-                (Some(&health::FRAME), _) => health::answer(&self, &frame).await,
-                // The asker cannot read this, and tries again.
+                (Some(&FRAME), _) => self.handle_frame(&from, &frame, |_| true).await.encode(),
+                (Some(&request_queue::FRAME), _) => {
+                    request_queue::handle_batch(&self, &from, &frame).await
+                }
+                (Some(&health::FRAME), _) => health::handle_request(&self, &frame).await,
+                // The sender cannot decode an empty frame and retries.
                 _ => Vec::new(),
             }
         }
         .boxed()
     }
 
-    fn stream(self: Arc<Self>, from: Arc<Peer>, mut stream: FrameStream) -> BoxFuture<'static, ()> {
+    fn handle_stream(
+        self: Arc<Self>,
+        from: Arc<Peer>,
+        mut stream: FrameStream,
+    ) -> BoxFuture<'static, ()> {
         async move {
             let Ok(Some(kind)) = stream.recv().await else {
                 return;
             };
             match (StreamKind::decode(&kind), self.raft().cloned()) {
                 (Ok(StreamKind::Appends), Some(raft)) if from.is_voter() => {
-                    raft.take_appends(stream).await;
+                    raft.serve_appends(stream).await;
                 }
                 (Ok(StreamKind::Watch), _) => {
-                    let places_max = self.limits.subscriptions_per_observer_max;
-                    let places_max = (!from.is_voter()).then_some(places_max);
-                    let session = FollowerSession::new(self.clone(), places_max);
-                    self.followers
+                    let keys_max = self.limits.subscriptions_per_observer_max;
+                    let keys_max = (!from.is_voter()).then_some(keys_max);
+                    let session = WatchSession::new(self.clone(), keys_max);
+                    self.watch_streams
                         .serve(from.id, serve_watch(&self, &from, session, stream))
                         .await;
                 }
                 (Ok(StreamKind::Requests), Some(_)) => {
                     let serve = request_stream::serve(&self, &from, stream);
-                    self.askers.serve(from.id, serve).await;
+                    self.request_streams.serve(from.id, serve).await;
                 }
                 (Ok(StreamKind::Backup), Some(_)) if may_backup(&from) => {
                     backup::serve(&self, &from, stream).await;
@@ -70,47 +80,48 @@ impl Handler for Server {
     }
 
     fn is_member_since(&self, at: MembershipPosition) -> bool {
-        // A voter that starts does not know its members yet.
+        // A starting voter does not know its membership yet.
         let Some(raft) = self.raft() else { return true };
         let members = raft.status().borrow().members.clone();
         let applied = self.state.applied().ok().and_then(|applied| applied.at);
-        let Some(known) = members.at else {
+        let Some(members_at) = members.at else {
             return applied.is_some();
         };
-        // This voter may have applied its own entry with the index of the other. Then the two logs
-        // are not of one network any more.
-        let is_newer = (known.term, known.index) > (at.term, at.index);
-        let is_other_log = applied.is_some_and(|applied| applied.index >= at.index);
-        (is_newer || is_other_log) && members.nodes.contains_key(&self.me)
+        // If this voter has applied its own entry at the index of the claimed removal, the two logs
+        // have diverged and no longer belong to one cluster.
+        let is_newer = (members_at.term, members_at.index) > (at.term, at.index);
+        let has_diverged = applied.is_some_and(|applied| applied.index >= at.index);
+        (is_newer || has_diverged) && members.nodes.contains_key(&self.local_id)
     }
 
     fn is_revoked(&self, ticket: &str) -> bool {
         tickets::is_revoked(&self.state, ticket)
     }
 
-    fn ticket_used(self: Arc<Self>, scope: &TicketScope) {
-        tickets::note_use(&self, scope);
+    fn on_ticket_used(self: Arc<Self>, scope: &TicketScope) {
+        tickets::record_first_use(&self, scope);
     }
 
-    fn make_way(self: Arc<Self>) -> BoxFuture<'static, bool> {
+    fn prepare_rebind(self: Arc<Self>) -> BoxFuture<'static, bool> {
         async move {
-            // It would have to begin anew.
-            if self.backups.is_any() {
+            // A running backup would have to start over.
+            if self.backups.any_in_use() {
                 return false;
             }
-            let Some(raft) = self.raft().filter(|raft| raft.leads()) else {
+            let Some(raft) = self.raft().filter(|raft| raft.is_leader()) else {
                 return true;
             };
-            raft.give_way().await;
-            !raft.leads() || self.voters().len() == 1
+            raft.transfer_leadership().await;
+            !raft.is_leader() || self.voters().len() == 1
         }
         .boxed()
     }
 }
 
-/// Longer names could fill the memory of this voter.
-fn can_exist(place: &Place) -> bool {
-    place.slot.len() <= SLOT_BYTES_MAX
+/// Returns whether the key's slot has a valid length. Longer ones could exhaust this voter's
+/// memory.
+fn is_valid_key(key: &WatchKey) -> bool {
+    key.slot.len() <= SLOT_BYTES_MAX
 }
 
 fn may_backup(observer: &Peer) -> bool {
@@ -118,70 +129,64 @@ fn may_backup(observer: &Peer) -> bool {
     scope.is_none_or(|scope| scope.allows_everywhere(Permission::Admin).is_ok())
 }
 
-/// The places that a node may follow.
-fn allowed(from: &Peer, places: Vec<Place>) -> Vec<Place> {
+/// Returns those of `keys` that the peer's ticket allows it to watch.
+fn authorized_keys(from: &Peer, keys: Vec<WatchKey>) -> Vec<WatchKey> {
     match &from.scope {
-        None => places,
+        None => keys,
         Some(scope) => {
-            let places = places.into_iter();
-            places
-                .filter(|place| check_place(place, scope).is_ok())
+            let keys = keys.into_iter();
+            keys.filter(|key| authorize_key(key, scope).is_ok())
                 .collect()
         }
     }
 }
 
-/// Tells a node what changes in the places that it follows, until the stream ends.
-async fn serve_watch(
-    server: &Server,
-    from: &Peer,
-    mut session: FollowerSession,
-    stream: FrameStream,
-) {
-    let (mut told, mut asked) = stream.split();
+/// Sends a peer the updates for the keys that it watches, until the stream ends.
+async fn serve_watch(server: &Server, from: &Peer, mut session: WatchSession, stream: FrameStream) {
+    let (mut tx, mut rx) = stream.split();
     loop {
-        let news = tokio::select! {
-            frame = asked.recv() => match take_follow(server, from, &mut session, frame) {
+        let update = tokio::select! {
+            frame = rx.recv() => match handle_watch_request(server, from, &mut session, frame) {
                 Some(()) => continue,
                 None => return,
             },
-            news = session.next() => match news {
-                Some(news) => news,
+            update = session.next() => match update {
+                Some(update) => update,
                 None => return,
             },
         };
-        let mut sent = pin!(timeout(READ_WITHIN, told.send(news.encode())));
-        // The node may have to say all that it follows before it reads: both must not wait for each
-        // other.
+        let mut send = pin!(timeout(SEND_TIMEOUT, tx.send(update.encode())));
+        // Keep receiving while the send is pending. The peer may send all its subscriptions before
+        // it reads, and both sides would deadlock on flow control.
         loop {
             tokio::select! {
-                done = &mut sent => match done {
+                result = &mut send => match result {
                     Ok(Ok(())) => break,
                     _ => return,
                 },
-                frame = asked.recv() => if take_follow(server, from, &mut session, frame).is_none() {
+                frame = rx.recv() => if handle_watch_request(server, from, &mut session, frame).is_none() {
                     return;
                 },
             }
         }
-        server.counts.updates_pushed.add(news.places.len() as u64);
+        server.metrics.updates_pushed.add(update.keys.len() as u64);
     }
 }
 
-/// `None`: the stream is over.
-fn take_follow(
+/// Applies a subscription request. Returns `None` if the stream has ended or the frame is invalid.
+fn handle_watch_request(
     server: &Server,
     from: &Peer,
-    session: &mut FollowerSession,
+    session: &mut WatchSession,
     frame: Result<Option<Vec<u8>>, TransportError>,
 ) -> Option<()> {
-    match Follow::decode(&frame.ok()??) {
-        Ok(Follow::Add(places)) if places.iter().all(can_exist) => {
-            session.add(allowed(from, places.into_vec()));
+    match WatchRequest::decode(&frame.ok()??) {
+        Ok(WatchRequest::Add(keys)) if keys.iter().all(is_valid_key) => {
+            session.add(authorized_keys(from, keys.into_vec()));
         }
-        Ok(Follow::Remove(places)) => session.remove(places.into_vec()),
+        Ok(WatchRequest::Remove(keys)) => session.remove(keys.into_vec()),
         _ => {
-            server.counts.refused_malformed.one();
+            server.metrics.refused_malformed.increment();
             return None;
         }
     }

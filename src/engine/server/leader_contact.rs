@@ -1,4 +1,4 @@
-//! Whether this voter is in touch with the others, and whether it hears the leader.
+//! Tracks whether this voter can reach the leader and a quorum.
 
 use std::sync::Arc;
 
@@ -7,56 +7,56 @@ use tokio::sync::watch;
 use crate::engine::peer::Links;
 use crate::engine::raft::{Raft, RaftStatus};
 use crate::id::NodeId;
-use crate::metrics::Counts;
+use crate::metrics::NodeMetrics;
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct LeaderContact {
-    /// The leader, if this voter reaches it: then it learns what others commit.
+    /// The leader, if this voter is connected to it and therefore receives commits.
     pub(crate) leader: Option<NodeId>,
-    /// This voter reaches a majority.
+    /// Whether this voter is connected to a quorum.
     pub(crate) is_connected: bool,
-    /// Changes with the members. 0: this voter does not know them yet.
+    /// Changes whenever the membership does. Zero means that the membership is not known yet.
     pub(crate) members_at: u64,
 }
 
 impl LeaderContact {
-    pub(super) fn of(status: &RaftStatus, me: NodeId, links: &Links) -> Self {
-        let reaches = |node: &NodeId| *node == me || links.is_linked(*node);
+    pub(super) fn new(status: &RaftStatus, local_id: NodeId, links: &Links) -> Self {
+        let is_reachable = |node: &NodeId| *node == local_id || links.is_linked(*node);
         Self {
-            leader: status.leader.filter(reaches),
-            is_connected: status.members.is_majority(reaches),
+            leader: status.leader.filter(is_reachable),
+            is_connected: status.members.is_quorum(is_reachable),
             members_at: status.members.at.map_or(0, |at| at.index + 1),
         }
     }
 }
 
-/// Keeps `touch` up to date until the voter or its links end.
-pub(super) async fn keep(
+/// Updates `contact_tx` and logs leader changes until Raft or the connections shut down.
+pub(super) async fn run_contact_monitor(
     raft: Arc<Raft>,
-    me: NodeId,
+    local_id: NodeId,
     links: Arc<Links>,
-    touch: Arc<watch::Sender<LeaderContact>>,
-    counts: Arc<Counts>,
+    contact_tx: Arc<watch::Sender<LeaderContact>>,
+    metrics: Arc<NodeMetrics>,
 ) {
     let (mut status, mut changes) = (raft.status(), links.changes());
     let mut last_leader = None;
     loop {
         changes.mark_unchanged();
-        let known = status.borrow_and_update().clone();
-        if known.leader.is_some() && known.leader != last_leader {
-            counts.leader_changes.one();
-            let name = |id: Option<NodeId>| Some(known.members.nodes.get(&id?)?.name.as_str());
+        let current = status.borrow_and_update().clone();
+        if current.leader.is_some() && current.leader != last_leader {
+            metrics.leader_changes.increment();
+            let name = |id: Option<NodeId>| Some(current.members.nodes.get(&id?)?.name.as_str());
             tracing::info!(
-                target: super::LEADER_CHANGES,
-                leader = name(known.leader),
+                target: super::LEADER_CHANGES_TARGET,
+                leader = name(current.leader),
                 previous = name(last_leader),
-                term = known.term,
+                term = current.term,
                 "new Raft leader"
             );
-            last_leader = known.leader;
+            last_leader = current.leader;
         }
-        let now = LeaderContact::of(&known, me, &links);
-        touch.send_if_modified(|told| std::mem::replace(told, now) != now);
+        let contact = LeaderContact::new(&current, local_id, &links);
+        contact_tx.send_if_modified(|published| std::mem::replace(published, contact) != contact);
         tokio::select! {
             changed = status.changed() => if changed.is_err() { return },
             changed = changes.changed() => if changed.is_err() { return },
@@ -70,29 +70,30 @@ mod tests {
 
     use tokio::time::sleep;
 
-    use crate::node::tests::tuned::Tuned;
+    use crate::node::tests::tuned::TunedCluster;
 
-    /// The first members have index 0, and observers are told the voters when this number changes.
+    /// The initial membership has index 0, and observers receive the voters only when this number
+    /// changes.
     #[tokio::test(start_paused = true)]
     async fn first_members_differ_from_no_members() {
-        let voters = Tuned::voters("a").await;
-        assert_ne!(voters.server('a').touch().borrow().members_at, 0);
+        let voters = TunedCluster::voters("a").await;
+        assert_ne!(voters.server('a').leader_contact().borrow().members_at, 0);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn lost_link_is_news_only_if_the_majority_goes_with_it() {
-        let voters = Tuned::voters("abc").await;
+    async fn lost_connection_is_published_only_if_quorum_is_lost() {
+        let voters = TunedCluster::voters("abc").await;
         let (leader, others) = voters.roles().await;
-        let touch = voters.server(leader).touch();
+        let contact = voters.server(leader).leader_contact();
         let leaders = || voters.node(leader).status().metrics.leader_changes;
         let before = leaders();
         assert!(before > 0);
-        for (other, is_news) in others.into_iter().zip([false, true]) {
+        for (other, is_published) in others.into_iter().zip([false, true]) {
             voters.node(other).shutdown().await;
             sleep(Duration::from_millis(100)).await;
-            assert_eq!(touch.has_changed().unwrap(), is_news);
+            assert_eq!(contact.has_changed().unwrap(), is_published);
             assert_eq!(leaders(), before);
         }
-        assert!(!touch.borrow().is_connected);
+        assert!(!contact.borrow().is_connected);
     }
 }

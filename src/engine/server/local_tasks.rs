@@ -6,11 +6,11 @@
 use tokio::sync::watch;
 
 use super::Server;
-use crate::engine::storage::{StateReader, StorageFailed};
+use crate::engine::storage::{StateReader, StorageError};
 use crate::id::Version;
 
 /// Subscribes to a signal that follows every change of a task in this voter's state.
-pub fn changes(server: &Server) -> watch::Receiver<()> {
+pub fn subscribe_changes(server: &Server) -> watch::Receiver<()> {
     server.task_changes.subscribe()
 }
 
@@ -18,7 +18,7 @@ pub fn changes(server: &Server) -> watch::Receiver<()> {
 /// to which that is. Returns `None` if no leader confirms the index.
 pub async fn catch_up(server: &Server) -> Option<Version> {
     let index = server.read_index().await?;
-    server.applied(index).await?;
+    server.wait_until_applied(index).await?;
     Some(Version::new(index))
 }
 
@@ -26,7 +26,7 @@ pub async fn catch_up(server: &Server) -> Option<Version> {
 /// `None` if the storage has failed or is closed.
 pub async fn read_snapshot<T: Send + 'static>(
     server: &Server,
-    read: impl FnOnce(&StateReader) -> Result<T, StorageFailed> + Send + 'static,
+    read: impl FnOnce(&StateReader) -> Result<T, StorageError> + Send + 'static,
 ) -> Option<T> {
     server.disk_reads.run(read).await
 }

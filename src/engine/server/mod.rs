@@ -1,13 +1,14 @@
-//! Server: what a voter answers, to its own program and to other nodes.
+//! The server side of a voter: handles requests and watches from its own process and from other
+//! nodes.
 //!
 //! ```text
-//! ask -> [Server::ask] -> route.rs -> leader here? -> tasks.rs, jobs.rs, lease_leader.rs -> Raft
-//!                                  -> elsewhere    -> one message to the leader
-//! read -> read_loop.rs (up to which index?) -> state
-//! follow -> session.rs <- watches.rs <- applied entries
+//! request -> Server::handle -> route -> local leader  -> tasks, jobs, leases -> Raft
+//!                                    -> remote leader -> forward
+//! read    -> read_loop (ReadIndex) -> state
+//! watch   -> session <- watches <- applied entries
 //! ```
 //!
-//! Start reading at [`Server::ask`].
+//! Start reading at `Server::handle`.
 
 mod backpressure;
 mod backup;
@@ -39,71 +40,72 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 pub(crate) use backup::{BackupHead, BackupPages, BackupPiece};
 pub(crate) use health::{HealthReport, HealthRequest, PROBE_TIMEOUT, health_report};
-pub use leader::liveness::{RENEW_MS, SILENT_MS};
+pub use leader::liveness::{HEARTBEAT_INTERVAL_MS, LIVENESS_TIMEOUT_MS};
 pub(crate) use leader_contact::LeaderContact;
-pub(crate) use permissions::{check_ask, check_place};
+pub(crate) use permissions::{authorize_key, authorize_request};
 pub(crate) use request_queue::RequestQueue;
-pub(crate) use watch::session::FollowerSession;
+pub(crate) use watch::session::WatchSession;
 
-use backup::Backups;
+use backup::BackupPermits;
 use disk_reads::DiskReads;
 use leader::Leader;
-use leader::cluster_clock::AgreedTime;
+use leader::cluster_clock::ClusterClock;
 use read_index::ReadLoop;
-use route::CheckedAsk;
+use route::ValidatedRequest;
 use watch::registry::Watches;
-use watch::subscribers::Followers;
+use watch::subscribers::PeerStreams;
 
 use crate::clock::Clock;
 use crate::engine::peer::{Links, Member, Peer};
-use crate::engine::protocol::{AsOf, Ask, HOPS_MAX, PlaceState, Request, Response, StateQuery};
-use crate::engine::raft::{AppliedChange, Blocking, Observer, Payload, Raft};
-use crate::engine::state_machine::{Place, level};
-use crate::engine::storage::{NotInMemory, RowsInMemory, StorageFailed, VoterState};
+use crate::engine::protocol::{
+    AsOf, HOPS_MAX, KeyState, Request, RequestBody, Response, StateQuery,
+};
+use crate::engine::raft::{AppliedChange, ApplyListener, BlockingPool, Payload, Raft};
+use crate::engine::state_machine::{WatchKey, level};
+use crate::engine::storage::{NotInMemory, RowsInMemory, StorageError, VoterState};
 use crate::id::{GroupId, NodeId};
 use crate::limits::{JobRules, Limits};
-use crate::metrics::Counts;
+use crate::metrics::NodeMetrics;
 
-/// How long one attempt at another node may take before the next node is asked.
-pub(crate) const ATTEMPT: Duration = Duration::from_millis(1_000);
+/// How long one attempt at a node may take before the next node is tried.
+pub(crate) const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(1_000);
 
 /// The deadline of the requests that a node makes on its own behalf and that need a quorum. It
 /// allows for several slow round trips and fsyncs; a change of leader ends them earlier.
 pub const QUORUM_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// Where the log says what operators did, and by whose name.
-pub const HISTORY: &str = "raft_once::history";
+/// The log target of the audit log, which records who performed each operator action.
+pub const AUDIT_TARGET: &str = "raft_once::history";
 
 /// The log target of leader changes, which `once serve` shows by default.
-pub const LEADER_CHANGES: &str = "raft_once::leader";
+pub const LEADER_CHANGES_TARGET: &str = "raft_once::leader";
 
-/// The longest that a request of another node may keep this one busy.
-const WITHIN_MAX: Duration = Duration::from_secs(60);
+/// The cap on the timeout that another node may request.
+const REQUEST_TIMEOUT_MAX: Duration = Duration::from_secs(60);
 
-/// A voter, as its own program and other nodes see it.
+/// The request handler of one voter.
 pub struct Server {
-    me: NodeId,
+    local_id: NodeId,
     links: Arc<Links>,
     requests: Arc<RequestQueue>,
     pub(crate) state: VoterState,
-    /// Where to wait for the disk.
-    pub(crate) blocking: Blocking,
+    /// Runs work that may block on the disk.
+    pub(crate) blocking: BlockingPool,
     disk_reads: DiskReads,
     /// The round-trip time to the nearest quorum, as last measured.
     pub(crate) round_trip: Mutex<Option<Duration>>,
-    /// Missing until this voter knows its network.
+    /// Empty until this voter has joined a cluster.
     voter: OnceLock<RunningVoter>,
     watches: Watches,
-    followers: Followers,
-    /// The same for streams of requests.
-    askers: Followers,
-    backups: Backups,
-    touch: Arc<tokio::sync::watch::Sender<LeaderContact>>,
+    watch_streams: PeerStreams,
+    request_streams: PeerStreams,
+    backups: BackupPermits,
+    leader_contact: Arc<tokio::sync::watch::Sender<LeaderContact>>,
     /// Signals that a task of any namespace may have changed.
     task_changes: tokio::sync::watch::Sender<()>,
-    ticket_records: Arc<Semaphore>,
+    ticket_record_permits: Arc<Semaphore>,
     limits: Limits,
-    counts: Arc<Counts>,
+    metrics: Arc<NodeMetrics>,
     clock: Clock,
     job_rules: JobRules,
 }
@@ -118,14 +120,14 @@ impl Server {
     pub(crate) fn new(
         links: Arc<Links>,
         state: VoterState,
-        blocking: Blocking,
+        blocking: BlockingPool,
         limits: Limits,
-        counts: Arc<Counts>,
+        metrics: Arc<NodeMetrics>,
         clock: Clock,
         job_rules: JobRules,
     ) -> Arc<Self> {
         let server = Self {
-            me: links.me(),
+            local_id: links.local_id(),
             requests: RequestQueue::new(links.clone()),
             links,
             disk_reads: DiskReads::new(state.clone(), blocking.clone()),
@@ -137,45 +139,46 @@ impl Server {
                 limits
                     .subscriptions_max
                     .max(limits.subscriptions_per_observer_max),
-                counts.clone(),
+                metrics.clone(),
             ),
-            followers: Followers::default(),
-            askers: Followers::default(),
-            backups: Backups::default(),
-            touch: Arc::default(),
+            watch_streams: PeerStreams::default(),
+            request_streams: PeerStreams::default(),
+            backups: BackupPermits::default(),
+            leader_contact: Arc::default(),
             task_changes: tokio::sync::watch::Sender::new(()),
-            ticket_records: Arc::new(Semaphore::new(tickets::RECORDS_MAX)),
+            ticket_record_permits: Arc::new(Semaphore::new(tickets::RECORDS_MAX)),
             limits,
-            counts,
+            metrics,
             clock,
             job_rules,
         };
-        server.follow_level();
+        server.sync_feature_level();
         Arc::new(server)
     }
 
-    /// Lets the links know the level of the network, as far as this voter has applied the log.
-    fn follow_level(&self) {
+    /// Makes the connection layer require the feature level that this voter has applied.
+    fn sync_feature_level(&self) {
         // A voter whose state cannot be read is about to stop.
         if let Ok(Ok(level)) = self.state.read().map(|rows| level::get(&rows)) {
             self.links.require_level(level);
         }
     }
 
-    /// This voter knows its network, and takes part in it from now on.
+    /// Attaches the Raft instance once this voter has joined a cluster, and starts the background
+    /// tasks.
     pub(crate) fn join(self: &Arc<Self>, raft: Arc<Raft>) {
         let this = Arc::downgrade(self);
-        let (reads, answer_reads) = ReadLoop::new(move || {
+        let (reads, read_task) = ReadLoop::new(move || {
             let this = this.upgrade();
-            async move { this?.ask_for_index().await }
+            async move { this?.request_read_index().await }
         });
         let leader = Leader {
-            me: self.me,
+            local_id: self.local_id,
             raft: raft.clone(),
             links: self.links.clone(),
             state: self.state.clone(),
-            heard: Default::default(),
-            time: AgreedTime::new(self.clock.clone()),
+            liveness: Default::default(),
+            clock: ClusterClock::new(self.clock.clone()),
             job_rules: self.job_rules.clone(),
         };
         let voter = RunningVoter {
@@ -187,32 +190,41 @@ impl Server {
             self.voter.set(voter).is_ok(),
             "a voter joins one network, once"
         );
-        self.links.spawn(answer_reads);
+        self.links.spawn(read_task);
         self.links
-            .spawn(leader::cluster_clock::keep(Arc::downgrade(self)));
-        self.links.spawn(leader::leases::keep(Arc::downgrade(self)));
-        self.links.spawn(backpressure::keep(Arc::downgrade(self)));
-        let (links, touch) = (self.links.clone(), self.touch.clone());
-        let keep_touch = leader_contact::keep(raft, self.me, links, touch, self.counts.clone());
-        self.links.spawn(keep_touch);
+            .spawn(leader::cluster_clock::run_clock_sync(Arc::downgrade(self)));
+        self.links
+            .spawn(leader::leases::run_liveness_monitor(Arc::downgrade(self)));
+        self.links
+            .spawn(backpressure::run_disk_stall_monitor(Arc::downgrade(self)));
+        let (links, contact) = (self.links.clone(), self.leader_contact.clone());
+        let contact_task = leader_contact::run_contact_monitor(
+            raft,
+            self.local_id,
+            links,
+            contact,
+            self.metrics.clone(),
+        );
+        self.links.spawn(contact_task);
     }
 
-    /// This voter has begun a new network.
-    pub(crate) fn has_begun(self: &Arc<Self>) {
-        self.links.spawn(leader::members::begin_level(self.clone()));
+    /// Raises the feature level in the background after this voter has bootstrapped a new cluster.
+    pub(crate) fn on_bootstrapped(self: &Arc<Self>) {
+        self.links
+            .spawn(leader::members::raise_initial_level(self.clone()));
     }
 
     pub(crate) fn raft(&self) -> Option<&Arc<Raft>> {
         self.voter.get().map(|voter| &voter.raft)
     }
 
-    /// The voters, as this voter knows them.
+    /// Returns the voters in this voter's latest membership.
     fn voters(&self) -> Vec<Member> {
         let members = self
             .raft()
             .map(|raft| raft.status().borrow().members.clone());
         members.map_or(Vec::new(), |members| {
-            members.next_voters().cloned().collect()
+            members.target_voters().cloned().collect()
         })
     }
 
@@ -220,81 +232,85 @@ impl Server {
         &self.requests
     }
 
-    pub(crate) fn touch(&self) -> tokio::sync::watch::Receiver<LeaderContact> {
-        self.touch.subscribe()
+    pub(crate) fn leader_contact(&self) -> tokio::sync::watch::Receiver<LeaderContact> {
+        self.leader_contact.subscribe()
     }
 
-    /// Commits a write to a slot if this voter leads. `None`: nobody knows whether it will be
-    /// committed. Without a majority it waits for ever.
-    pub(crate) async fn write_here(&self, command: Payload) -> Option<Response> {
+    /// The fast path for a slot write on the leader. Returns `None` if it does not apply or the
+    /// outcome is indeterminate; the caller then retries on the general path. Without a quorum it
+    /// waits indefinitely.
+    pub(crate) async fn try_write_locally(&self, command: Payload) -> Option<Response> {
         let voter = self.voter.get()?;
-        let leads = self.touch.borrow().leader == Some(self.me);
-        if !leads || backpressure::is_full(&voter.raft, &self.limits) {
+        let is_leader = self.leader_contact.borrow().leader == Some(self.local_id);
+        if !is_leader || backpressure::is_overloaded(&voter.raft, &self.limits) {
             return None;
         }
         let reply = voter.raft.write(command).await.ok()?;
         Some(voter.leader.committed(reply))
     }
 
-    /// The same if another voter leads, and this one reaches it.
-    pub(crate) async fn write_at_leader(
+    /// The fast path for a slot write on a follower that can reach the leader. Returns `None`
+    /// unless the leader confirms the commit.
+    pub(crate) async fn try_forward_write(
         &self,
         command: &Arc<[u8]>,
         deadline: Instant,
     ) -> Option<Response> {
-        let mut contact = self.touch();
+        let mut contact = self.leader_contact();
         let leader = contact.borrow_and_update().leader;
-        let to = leader.filter(|leader| *leader != self.me)?;
-        if backpressure::is_full(self.raft()?, &self.limits) {
+        let to = leader.filter(|leader| *leader != self.local_id)?;
+        if backpressure::is_overloaded(self.raft()?, &self.limits) {
             return None;
         }
-        let ask = Ask::Commit(command.clone());
-        let patience = 2 * ATTEMPT + (u32::from(HOPS_MAX) + 1) * ask.transfer_time();
-        let deadline = deadline.min(Instant::now() + patience);
-        let request = Request::new(ask, HOPS_MAX - 1, deadline);
-        let answer = tokio::select! {
+        let body = RequestBody::Commit(command.clone());
+        let forward_timeout =
+            2 * ATTEMPT_TIMEOUT + (u32::from(HOPS_MAX) + 1) * body.transfer_time();
+        let deadline = deadline.min(Instant::now() + forward_timeout);
+        let request = Request::new(body, HOPS_MAX - 1, deadline);
+        let response = tokio::select! {
             biased;
-            answer = timeout_at(deadline, self.requests.ask(to, &request)) => answer.ok()?,
-            // QUIC notices a killed leader late; an election is over sooner.
+            response = timeout_at(deadline, self.requests.send(to, &request)) => response.ok()?,
+            // Give up when the leader changes: an election finishes before QUIC detects a killed
+            // leader.
             _ = contact.wait_for(|contact| contact.leader != leader) => return None,
         };
-        matches!(answer, Response::Committed { .. }).then_some(answer)
+        matches!(response, Response::Committed { .. }).then_some(response)
     }
 
-    /// Answers a question of this node, or asks the voter that can.
-    pub(crate) async fn ask(&self, ask: Ask, deadline: Instant) -> Response {
-        match ask.check() {
+    /// Handles a request from this node's own client, forwarding it if necessary.
+    pub(crate) async fn handle(&self, handle: RequestBody, deadline: Instant) -> Response {
+        match handle.validate() {
             Err(reason) => Response::refused(reason),
             Ok(command) => {
-                let asked = CheckedAsk {
-                    ask,
+                let checked = ValidatedRequest {
+                    body: handle,
                     command,
                     hops_left: HOPS_MAX,
                     deadline,
                     from: None,
                     ticket: None,
                 };
-                self.answer_checked(asked).await
+                self.dispatch(checked).await
             }
         }
     }
 
-    async fn answer_checked(&self, asked: CheckedAsk) -> Response {
-        if let Ask::Clock = asked.ask {
+    async fn dispatch(&self, checked: ValidatedRequest) -> Response {
+        if let RequestBody::Clock = checked.body {
             return Response::Clock(self.clock.now_ms());
         }
         let Some(voter) = self.voter.get() else {
-            return Response::Elsewhere { leader: None };
+            return Response::Redirect { leader: None };
         };
-        if let Ask::Read { as_of, query } = asked.ask {
-            return self.read(voter, as_of, query, asked.deadline).await;
+        if let RequestBody::Read { as_of, query } = checked.body {
+            return self.read(voter, as_of, query, checked.deadline).await;
         }
-        if asked.command.is_some() && backpressure::is_full(&voter.raft, &self.limits) {
-            self.counts.refused_disk_queue.one();
-            // There may be room later: the asker tries again until its deadline.
-            return Response::Elsewhere { leader: None };
+        if checked.command.is_some() && backpressure::is_overloaded(&voter.raft, &self.limits) {
+            self.metrics.refused_disk_queue.increment();
+            // The backlog may clear, so let the client retry until its deadline.
+            return Response::Redirect { leader: None };
         }
-        route::to_leader(self, voter, asked).await
+        route::to_leader(self, voter, checked).await
     }
 
     async fn read(
@@ -304,138 +320,148 @@ impl Server {
         query: StateQuery,
         deadline: Instant,
     ) -> Response {
-        let elsewhere = Response::Elsewhere { leader: None };
-        let reached = async {
+        let redirect = Response::Redirect { leader: None };
+        let caught_up = async {
             match as_of {
-                AsOf::Now => self.up_to_date().await,
+                AsOf::Now => self.read_barrier().await,
                 AsOf::AtLeast(version) => voter.raft.wait_until_applied(version.as_u64()).await,
             }
         };
-        if !matches!(timeout_at(deadline, reached).await, Ok(Some(()))) {
-            return elsewhere;
+        if !matches!(timeout_at(deadline, caught_up).await, Ok(Some(()))) {
+            return redirect;
         }
         // A voter whose disk fails is about to stop.
-        let answer = timeout_at(deadline, self.disk_reads.answer(query)).await;
-        answer.ok().flatten().unwrap_or(elsewhere)
+        let response = timeout_at(deadline, self.disk_reads.execute(query)).await;
+        response.ok().flatten().unwrap_or(redirect)
     }
 
-    /// All data of this voter. `None`: it has none, or no majority answers.
+    /// Starts a backup of this voter's state. Returns `None` if it has no state or no quorum
+    /// responds.
     pub(crate) async fn backup(&self) -> Option<BackupPages> {
-        backup::pages(self).await
+        backup::start_backup(self).await
     }
 
-    /// Resolves when all that was committed before the call is applied here.
-    async fn up_to_date(&self) -> Option<()> {
-        self.applied(self.read_index().await?).await
+    /// Waits until everything committed before the call is applied here (a read barrier).
+    async fn read_barrier(&self) -> Option<()> {
+        self.wait_until_applied(self.read_index().await?).await
     }
 
-    /// The index of all that was committed before the call. `None` if no leader says it.
+    /// Returns an index that covers everything committed before the call, or `None` if no leader
+    /// confirms one.
     async fn read_index(&self) -> Option<u64> {
         self.voter.get()?.reads.index().await
     }
 
-    async fn applied(&self, index: u64) -> Option<()> {
+    async fn wait_until_applied(&self, index: u64) -> Option<()> {
         self.voter.get()?.raft.wait_until_applied(index).await
     }
 
     /// Returns whether this voter has applied everything that was committed before the call, or
-    /// does so within `grace` plus the time that the leader took to say how much that is.
+    /// does so within `grace` plus the latency of the ReadIndex request.
     #[cfg(any(test, feature = "cli"))]
     pub async fn has_caught_up(&self, grace: Duration) -> bool {
-        let began = Instant::now();
+        let started_at = Instant::now();
         let Ok(Some(index)) = timeout(QUORUM_TIMEOUT, self.read_index()).await else {
             return false;
         };
-        let applied = timeout(grace + began.elapsed(), self.applied(index)).await;
+        let applied = timeout(grace + started_at.elapsed(), self.wait_until_applied(index)).await;
         applied == Ok(Some(()))
     }
 
-    /// Resolves when this voter has a leader, and has applied all that was committed.
-    pub(crate) async fn until_up_to_date(&self) {
-        let mut touch = self.touch();
+    /// Waits until this voter has a leader and has passed a read barrier.
+    pub(crate) async fn wait_until_caught_up(&self) {
+        let mut contact = self.leader_contact();
         loop {
-            // The server's own task keeps it up to date for as long as the server lives.
-            let _ = touch.wait_for(|touch| touch.leader.is_some()).await;
-            if let Ok(Some(())) = timeout(QUORUM_TIMEOUT, self.up_to_date()).await {
+            // This cannot fail, because the server owns the sender.
+            let _ = contact.wait_for(|contact| contact.leader.is_some()).await;
+            if let Ok(Some(())) = timeout(QUORUM_TIMEOUT, self.read_barrier()).await {
                 return;
             }
-            sleep(ATTEMPT).await;
+            sleep(ATTEMPT_TIMEOUT).await;
         }
     }
 
-    /// How a place stands as far as this voter knows.
-    pub(crate) fn standing(&self, place: &Place) -> Result<PlaceState, StorageFailed> {
-        reads::standing(&self.state.read()?, place)
+    /// Reads a key from this voter's local state, which may block on the disk.
+    pub(crate) fn key_state_blocking(&self, key: &WatchKey) -> Result<KeyState, StorageError> {
+        reads::key_state(&self.state.read()?, key)
     }
 
-    /// The same without a look at the disk; `None` if that is needed.
-    pub(crate) fn standing_in_memory(
+    /// Reads a key from this voter's local state. Returns `None` if that would need the disk.
+    pub(crate) fn key_state_in_memory(
         &self,
-        place: &Place,
-    ) -> Result<Option<PlaceState>, StorageFailed> {
-        match reads::standing(&RowsInMemory(&self.state.read()?), place) {
-            Ok(standing) => Ok(Some(standing)),
-            // The general way says what is wrong.
-            Err(NotInMemory::AskDisk | NotInMemory::Malformed) => Ok(None),
+        key: &WatchKey,
+    ) -> Result<Option<KeyState>, StorageError> {
+        match reads::key_state(&RowsInMemory(&self.state.read()?), key) {
+            Ok(state) => Ok(Some(state)),
+            // The disk path reports a malformed row properly.
+            Err(NotInMemory::NeedsDisk | NotInMemory::Malformed) => Ok(None),
         }
     }
 
-    /// Asks the leader for the index of a linearizable read.
-    async fn ask_for_index(&self) -> Option<u64> {
+    /// Sends a ReadIndex request to the leader.
+    async fn request_read_index(&self) -> Option<u64> {
         let deadline = Instant::now() + QUORUM_TIMEOUT;
-        match self.ask(Ask::ReadIndex, deadline).await {
+        match self.handle(RequestBody::ReadIndex, deadline).await {
             Response::ReadIndex(index) => Some(index.as_u64()),
             _ => None,
         }
     }
 
-    /// Answers the request of another node, if it `may` ask so.
-    async fn answer_frame(&self, from: &Peer, frame: &[u8], may: fn(&Ask) -> bool) -> Response {
+    /// Decodes and handles another node's request, if `is_allowed` accepts it on this channel.
+    async fn handle_frame(
+        &self,
+        from: &Peer,
+        frame: &[u8],
+        is_allowed: fn(&RequestBody) -> bool,
+    ) -> Response {
         let reason = match Request::decode(frame) {
-            Ok(request) if may(&request.ask) => return self.answer_request(from, request).await,
+            Ok(request) if is_allowed(&request.body) => {
+                return self.handle_peer_request(from, request).await;
+            }
             Ok(_) => "this is no request for here".into(),
             Err(error) => error.to_string(),
         };
-        self.counts.refused_malformed.one();
+        self.metrics.refused_malformed.increment();
         Response::Refused { reason }
     }
 
-    async fn answer_request(&self, from: &Peer, request: Request) -> Response {
-        let within = Duration::from_millis(request.within_ms).min(WITHIN_MAX);
-        let mut asked = CheckedAsk {
-            command: match request.ask.check() {
+    async fn handle_peer_request(&self, from: &Peer, request: Request) -> Response {
+        let request_timeout = Duration::from_millis(request.timeout_ms).min(REQUEST_TIMEOUT_MAX);
+        let mut checked = ValidatedRequest {
+            command: match request.body.validate() {
                 Ok(command) => command,
                 Err(reason) => return Response::refused(reason),
             },
-            ask: request.ask,
+            body: request.body,
             hops_left: request.hops_left.min(HOPS_MAX),
-            deadline: Instant::now() + within,
+            deadline: Instant::now() + request_timeout,
             from: Some(from.id),
             ticket: request.ticket,
         };
-        // A voter forwards for others, and an observer asks for itself.
+        // Only a peer with the secret may forward on behalf of a ticket. A ticket holder always
+        // acts under its own.
         if let Some(scope) = &from.scope {
-            asked.ticket = Some(scope.ticket_name().to_owned());
-            if let Err(reason) = permissions::limit(&mut asked, scope, from.id) {
-                self.counts.refused_incompatible.one();
+            checked.ticket = Some(scope.ticket_name().to_owned());
+            if let Err(reason) = permissions::enforce_scope(&mut checked, scope, from.id) {
+                self.metrics.refused_incompatible.increment();
                 return Response::Refused { reason };
             }
         }
-        if let Some(command) = &asked.command {
-            self.counts.proposals_of_others.one();
-            let (peer, hops_left) = (from.id, asked.hops_left);
+        if let Some(command) = &checked.command {
+            self.metrics.proposals_of_others.increment();
+            let (peer, hops_left) = (from.id, checked.hops_left);
             tracing::debug!(group = ?command.group, %command, %peer, hops_left, "asked to commit");
         }
-        self.answer_checked(asked).await
+        self.dispatch(checked).await
     }
 }
 
-impl Observer for Server {
-    fn applied(&self, changes: &[AppliedChange]) {
+impl ApplyListener for Server {
+    fn on_applied(&self, changes: &[AppliedChange]) {
         let decisions = changes.iter().filter(|change| change.decided.is_some());
-        self.counts.decisions.add(decisions.count() as u64);
-        self.counts.commands_applied.add(changes.len() as u64);
-        self.watches.applied(changes);
+        self.metrics.decisions.add(decisions.count() as u64);
+        self.metrics.commands_applied.add(changes.len() as u64);
+        self.watches.on_applied(changes);
         if changes.iter().any(|change| change.group.is_tasks()) {
             self.task_changes.send_replace(());
         }
@@ -443,20 +469,20 @@ impl Observer for Server {
             .iter()
             .any(|change| change.group == tickets::group())
         {
-            self.links.end_revoked();
+            self.links.close_revoked();
         }
         if changes
             .iter()
             .any(|change| change.group == GroupId::NETWORK)
         {
-            self.follow_level();
+            self.sync_feature_level();
         }
     }
 
-    fn replaced(&self) {
-        self.watches.replaced();
+    fn on_snapshot_installed(&self) {
+        self.watches.invalidate_all();
         self.task_changes.send_replace(());
-        self.links.end_revoked();
-        self.follow_level();
+        self.links.close_revoked();
+        self.sync_feature_level();
     }
 }

@@ -15,7 +15,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep_until};
 
 /// Capacity of the queue. Further reads wait to enter it.
-const MAX_QUEUED_READS: usize = 4_096;
+const QUEUED_READS_MAX: usize = 4_096;
 
 /// How long new reads queue behind a request in flight before they get a request of their own.
 /// Otherwise a request that a fault has stalled would block them until its timeout, although the
@@ -34,7 +34,7 @@ impl ReadLoop {
     where
         F: Future<Output = Option<u64>> + Send,
     {
-        let (tx, rx) = mpsc::channel(MAX_QUEUED_READS);
+        let (tx, rx) = mpsc::channel(QUEUED_READS_MAX);
         (Self(tx), run(rx, request_index))
     }
 
@@ -62,15 +62,15 @@ where
                 sleep_until(hedge_at).await;
             }
             let mut batch = Vec::new();
-            queue.recv_many(&mut batch, MAX_QUEUED_READS).await;
+            queue.recv_many(&mut batch, QUEUED_READS_MAX).await;
             batch
         };
         tokio::select! {
             biased;
             Some((sequence, index)) = in_flight.next() => {
                 let index: Option<u64> = index;
-                // An index is also valid for the reads of all earlier requests. A failure says
-                // nothing about those requests.
+                // An index is also valid for the reads of all earlier requests. A failure applies
+                // only to its own batch.
                 let first = if index.is_some() { 0 } else { sequence };
                 let served = batches.extract_if(first..=sequence, |_, _| true);
                 for read in served.flat_map(|(_, batch)| batch) {

@@ -1,15 +1,16 @@
-//! What the state says: any voter that has applied enough of the log may answer.
+//! Executes read queries against the state. Any voter that has applied enough of the log can serve
+//! them.
 
 use crate::engine::protocol::{
-    JobsAnswer, LeasesAnswer, PlaceState, Response, Seen, StateQuery, TasksAnswer,
+    JobsResponse, KeyState, LeasesResponse, ObservedTask, Response, StateQuery, TasksResponse,
 };
 use crate::engine::state_machine::task::ClaimId;
-use crate::engine::state_machine::{Place, Rows, cells, job, lease, names, slots, task};
+use crate::engine::state_machine::{Rows, WatchKey, cells, job, lease, names, slots, task};
 use crate::id::Version;
 
-pub(super) fn answer<R: Rows>(rows: &R, query: StateQuery) -> Result<Response, R::Error> {
+pub(super) fn execute<R: Rows>(rows: &R, query: StateQuery) -> Result<Response, R::Error> {
     Ok(match query {
-        StateQuery::Place(place) => Response::Place(standing(rows, &place)?),
+        StateQuery::Key(key) => Response::Key(key_state(rows, &key)?),
         StateQuery::Page { group, range } => {
             let (slots, next) = slots::page(rows, group, &range)?;
             Response::Page { slots, next }
@@ -30,29 +31,29 @@ pub(super) fn answer<R: Rows>(rows: &R, query: StateQuery) -> Result<Response, R
         }
         StateQuery::TaskChanges { group, after } => {
             let changes = task::changes(rows, group, after)?;
-            Response::Tasks(TasksAnswer::Changes(changes))
+            Response::Tasks(TasksResponse::Changes(changes))
         }
         StateQuery::Task { group, name } => {
             let task = task::get(rows, group, &name)?;
-            Response::Tasks(TasksAnswer::Seen {
+            Response::Tasks(TasksResponse::Task {
                 version: slots::version(rows, group)?,
-                seen: task.map(|task| Seen::now(task).into()),
+                observed: task.map(|task| ObservedTask::from_row(task).into()),
             })
         }
         StateQuery::JobChanges { group, after } => {
             let changes = job::changes(rows, group, after)?;
-            Response::Jobs(JobsAnswer::Changes(changes))
+            Response::Jobs(JobsResponse::Changes(changes))
         }
         StateQuery::Leases { group, from } => {
             let (mut leases, next) = lease::page(rows, group, &from)?;
-            // A node that knows the claim of a lease can release it.
+            // Redact the claim IDs, because anyone who knows one can release its lease.
             for held in leases
                 .iter_mut()
                 .filter_map(|(_, lease)| lease.held.as_mut())
             {
                 held.claim = ClaimId::default();
             }
-            Response::Leases(LeasesAnswer::Page {
+            Response::Leases(LeasesResponse::Page {
                 version: slots::version(rows, group)?,
                 leases,
                 next,
@@ -61,11 +62,12 @@ pub(super) fn answer<R: Rows>(rows: &R, query: StateQuery) -> Result<Response, R
     })
 }
 
-pub(super) fn standing<R: Rows>(rows: &R, place: &Place) -> Result<PlaceState, R::Error> {
-    let Place { group, slot } = place;
-    if let Some(name) = place.lease_name() {
+/// Reads the version of a watch key, and its record if it is a decided cell or slot.
+pub(super) fn key_state<R: Rows>(rows: &R, key: &WatchKey) -> Result<KeyState, R::Error> {
+    let WatchKey { group, slot } = key;
+    if let Some(name) = key.lease_name() {
         let version = lease::get(rows, *group, name)?.changed;
-        return Ok(PlaceState {
+        return Ok(KeyState {
             version,
             record: None,
         });
@@ -81,5 +83,5 @@ pub(super) fn standing<R: Rows>(rows: &R, place: &Place) -> Result<PlaceState, R
             (version, record)
         }
     };
-    Ok(PlaceState { version, record })
+    Ok(KeyState { version, record })
 }

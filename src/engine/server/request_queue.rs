@@ -1,6 +1,8 @@
-//! Requests of this node to voters. Small commands go on one long stream to each voter, see
-//! `request_stream.rs`: all that wait travel together. Each other request is a message of its own,
-//! and so are all requests to voters of level 1.
+//! Sends this node's requests to voters. Small commands are batched on one long-lived stream per
+//! voter (see `request_stream.rs`). Other requests, and all requests to voters at feature level 1,
+//! are sent individually.
+//!
+//! This module also serves the batch messages that nodes at feature level 1 send.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -10,52 +12,53 @@ use futures::future::join_all;
 use tokio::sync::{Notify, oneshot};
 
 use super::Server;
-use super::request_stream::{ANSWERED_AT_ONCE, ITEMS_MAX, NumberedFrames};
+use super::request_stream::{IN_FLIGHT_MAX, ITEMS_MAX, NumberedFrames};
 use crate::codec::{self, AtMost};
 use crate::engine::peer::{FrameReceiver, FrameSender, Links, Peer};
-use crate::engine::protocol::{Ask, Request, Response};
+use crate::engine::protocol::{Request, RequestBody, Response};
 use crate::engine::raft::StreamKind;
 use crate::engine::state_machine::{Command, Op, Record, Reply, level};
 use crate::id::NodeId;
 use crate::sync::lock;
 
-/// A larger request goes alone, in bytes: the others would wait until it has arrived.
+/// The largest request that is batched. A larger one would cause head-of-line blocking.
 const SMALL_BYTES_MAX: usize = 16 * 1024;
 
-/// A frame with so many bytes takes no further request.
+/// A batch is closed once it reaches this size.
 const FRAME_BYTES: usize = 64 * 1024;
 
-/// The first byte of a message with several requests, and of its answer. Only nodes of level 1 send
-/// it.
+/// The first byte of a legacy batch message and of its response. Only nodes at feature level 1 send
+/// one.
 pub(super) const FRAME: u8 = 3;
 
-/// How many requests such a message has at most.
-const REQUESTS_A_MESSAGE: usize = 64;
+/// The maximum number of requests in a legacy batch.
+const BATCH_REQUESTS_MAX: usize = 64;
 
-/// How large the answers to one message are at most together, in bytes. The first one always fits.
-const ANSWERS_BYTES_MAX: usize = 1024 * 1024;
+/// The maximum total size of the responses to a legacy batch. The first response is always
+/// included.
+const BATCH_RESPONSE_BYTES_MAX: usize = 1024 * 1024;
 
-type Frames = AtMost<Vec<u8>, REQUESTS_A_MESSAGE>;
+type Frames = AtMost<Vec<u8>, BATCH_REQUESTS_MAX>;
 
 pub(crate) struct RequestQueue {
     links: Arc<Links>,
-    /// Those to which a stream is open.
+    /// The queue of each voter to which a stream is open.
     voters: Mutex<BTreeMap<NodeId, Arc<VoterQueue>>>,
 }
 
 #[derive(Default)]
 struct VoterQueue {
     requests: Mutex<QueuedRequests>,
-    /// There is a new request, or room for one that waits.
+    /// Notified when a request is queued, or when a queued one can be sent.
     changed: Notify,
 }
 
 #[derive(Default)]
 struct QueuedRequests {
     waiting: VecDeque<(Vec<u8>, oneshot::Sender<Vec<u8>>)>,
-    /// Who waits for the answers to those that were sent, by number.
-    sent: BTreeMap<u64, oneshot::Sender<Vec<u8>>>,
-    last: u64,
+    /// The response channels of sent requests, by request ID.
+    in_flight: BTreeMap<u64, oneshot::Sender<Vec<u8>>>,
+    last_id: u64,
 }
 
 impl RequestQueue {
@@ -66,47 +69,57 @@ impl RequestQueue {
         })
     }
 
-    /// Asks exactly this voter. There is no deadline here: dropping the future gives up the answer.
-    pub(crate) async fn ask(self: &Arc<Self>, to: NodeId, request: &Request) -> Response {
+    /// Sends a request to one voter and waits for the response. There is no timeout; drop the
+    /// future to cancel.
+    pub(crate) async fn send(self: &Arc<Self>, to: NodeId, request: &Request) -> Response {
         let frame = request.encode();
-        let is_small = matches!(request.ask, Ask::Commit(_)) && frame.len() <= SMALL_BYTES_MAX;
-        let knows_streams = |peer: Arc<Peer>| peer.level > level::FIRST;
-        let answer = if is_small && self.links.peer(to).is_some_and(knows_streams) {
-            let (answer, answered) = oneshot::channel();
-            self.add(to, frame, answer);
-            answered.await.ok()
+        let is_small =
+            matches!(request.body, RequestBody::Commit(_)) && frame.len() <= SMALL_BYTES_MAX;
+        let supports_streams = |peer: Arc<Peer>| peer.level > level::INITIAL;
+        let response = if is_small && self.links.peer(to).is_some_and(supports_streams) {
+            let (tx, rx) = oneshot::channel();
+            self.enqueue(to, frame, tx);
+            rx.await.ok()
         } else {
-            self.links.call_for_program(to, frame).await.ok()
+            self.links.call_for_client(to, frame).await.ok()
         };
-        // Without an answer, the voter may have received the request.
-        let answer = answer.and_then(|bytes| Response::decode(&bytes).ok());
-        whole(answer.unwrap_or(Response::Unclear), request)
+        // The voter may have executed the request even though no response arrived.
+        let response = response.and_then(|bytes| Response::decode(&bytes).ok());
+        expand_response(response.unwrap_or(Response::Indeterminate), request)
     }
 
-    fn add(self: &Arc<Self>, to: NodeId, frame: Vec<u8>, answer: oneshot::Sender<Vec<u8>>) {
-        let mut new = None;
+    fn enqueue(
+        self: &Arc<Self>,
+        to: NodeId,
+        frame: Vec<u8>,
+        response_tx: oneshot::Sender<Vec<u8>>,
+    ) {
+        let mut new_stream = None;
         let mut voters = lock(&self.voters);
         let queue = voters.entry(to).or_insert_with(|| {
             let queue = Arc::<VoterQueue>::default();
-            new = Some(RequestStream {
+            new_stream = Some(RequestStream {
                 requests: self.clone(),
                 to,
                 queue: queue.clone(),
             });
             queue
         });
-        // Under both locks, or the stream could end in between and forget it.
-        lock(&queue.requests).waiting.push_back((frame, answer));
+        // Push while holding both locks, or the stream could end in between and lose the request.
+        lock(&queue.requests)
+            .waiting
+            .push_back((frame, response_tx));
         queue.changed.notify_one();
         drop(voters);
-        if let Some(stream) = new {
-            // Without the lock: a runtime that has ended drops the stream at once.
+        if let Some(stream) = new_stream {
+            // Spawn after unlocking: a runtime that has shut down drops the stream immediately, and
+            // its `Drop` takes the lock.
             self.links.spawn(stream.run());
         }
     }
 }
 
-/// The stream to one voter, as long as it works.
+/// The batching stream to one voter, which runs until it fails.
 struct RequestStream {
     requests: Arc<RequestQueue>,
     to: NodeId,
@@ -121,41 +134,43 @@ impl RequestStream {
         if stream.send(StreamKind::Requests.encode()).await.is_err() {
             return;
         }
-        let (told, heard) = stream.split();
-        // Not in turn: each side would wait until the other one reads.
+        let (tx, rx) = stream.split();
+        // Send and receive concurrently. Otherwise both peers can block on flow control and
+        // deadlock.
         tokio::select! {
-            () = self.queue.send_all(told) => {}
-            () = self.queue.take_answers(heard) => {}
+            () = self.queue.send_batches(tx) => {}
+            () = self.queue.receive_responses(rx) => {}
         }
     }
 }
 
-/// Nobody knows what became of the requests that are left: those who wait ask again.
+/// Drops the response channels of all unfinished requests. Their callers see an indeterminate
+/// outcome and retry.
 impl Drop for RequestStream {
     fn drop(&mut self) {
         let mut voters = lock(&self.requests.voters);
         voters.remove(&self.to);
         drop(voters);
-        let left = std::mem::take(&mut *lock(&self.queue.requests));
-        drop(left);
+        let unfinished = std::mem::take(&mut *lock(&self.queue.requests));
+        drop(unfinished);
     }
 }
 
 impl VoterQueue {
-    async fn send_all(&self, mut told: FrameSender) {
+    async fn send_batches(&self, mut tx: FrameSender) {
         loop {
-            let requests = self.next().await;
+            let requests = self.next_batch().await;
             let frame = NumberedFrames(AtMost::new(requests)).encode();
-            if told.send(frame).await.is_err() {
+            if tx.send(frame).await.is_err() {
                 return;
             }
         }
     }
 
-    /// The requests of the next frame, as soon as there are any.
-    async fn next(&self) -> Vec<(u64, Vec<u8>)> {
+    /// Waits for queued requests and returns the next batch.
+    async fn next_batch(&self) -> Vec<(u64, Vec<u8>)> {
         loop {
-            let requests = lock(&self.requests).take();
+            let requests = lock(&self.requests).take_batch();
             if !requests.is_empty() {
                 return requests;
             }
@@ -163,21 +178,21 @@ impl VoterQueue {
         }
     }
 
-    async fn take_answers(&self, mut heard: FrameReceiver) {
-        while let Ok(Some(frame)) = heard.recv().await {
-            let Ok(NumberedFrames(answers)) = NumberedFrames::decode(&frame) else {
+    async fn receive_responses(&self, mut rx: FrameReceiver) {
+        while let Ok(Some(frame)) = rx.recv().await {
+            let Ok(NumberedFrames(responses)) = NumberedFrames::decode(&frame) else {
                 return;
             };
             let mut requests = lock(&self.requests);
-            for (number, answer) in answers.into_vec() {
-                if let Some(asker) = requests.sent.remove(&number) {
-                    // The asker may have given up.
-                    let _ = asker.send(answer);
+            for (id, response) in responses.into_vec() {
+                if let Some(response_tx) = requests.in_flight.remove(&id) {
+                    // The caller may have canceled.
+                    let _ = response_tx.send(response);
                 }
             }
-            let has_room_for_more = !requests.waiting.is_empty();
+            let has_waiting = !requests.waiting.is_empty();
             drop(requests);
-            if has_room_for_more {
+            if has_waiting {
                 self.changed.notify_one();
             }
         }
@@ -185,33 +200,38 @@ impl VoterQueue {
 }
 
 impl QueuedRequests {
-    fn take(&mut self) -> Vec<(u64, Vec<u8>)> {
-        if self.sent.len() >= ANSWERED_AT_ONCE {
-            // A voter without a majority answers late. Those who gave up keep no place.
-            self.sent.retain(|_, answer| !answer.is_closed());
+    fn take_batch(&mut self) -> Vec<(u64, Vec<u8>)> {
+        if self.in_flight.len() >= IN_FLIGHT_MAX {
+            // A voter without a quorum responds late, so free the capacity of canceled requests.
+            self.in_flight
+                .retain(|_, response_tx| !response_tx.is_closed());
         }
-        let (mut taken, mut bytes) = (Vec::new(), 0);
-        while taken.len() < ITEMS_MAX && bytes < FRAME_BYTES && self.sent.len() < ANSWERED_AT_ONCE {
-            let Some((frame, answer)) = self.waiting.pop_front() else {
+        let (mut batch, mut bytes) = (Vec::new(), 0);
+        while batch.len() < ITEMS_MAX && bytes < FRAME_BYTES && self.in_flight.len() < IN_FLIGHT_MAX
+        {
+            let Some((frame, response_tx)) = self.waiting.pop_front() else {
                 break;
             };
-            // An asker that gave up may have asked again since.
-            if answer.is_closed() {
+            // Skip canceled requests, whose callers may already have retried.
+            if response_tx.is_closed() {
                 continue;
             }
-            self.last += 1;
+            self.last_id += 1;
             bytes += frame.len();
-            self.sent.insert(self.last, answer);
-            taken.push((self.last, frame));
+            self.in_flight.insert(self.last_id, response_tx);
+            batch.push((self.last_id, frame));
         }
-        taken
+        batch
     }
 }
 
-/// A voter leaves out the record if it is what this node has asked to be written.
-fn whole(answer: Response, request: &Request) -> Response {
-    let (Response::Won { version, leader }, Ask::Commit(command)) = (&answer, &request.ask) else {
-        return answer;
+/// Expands a compact `Won` response to `Committed`, restoring the record from the request's own
+/// proposal.
+fn expand_response(response: Response, request: &Request) -> Response {
+    let (Response::Won { version, leader }, RequestBody::Commit(command)) =
+        (&response, &request.body)
+    else {
+        return response;
     };
     let (version, leader) = (*version, *leader);
     match Command::decode(command).map(|command| command.op) {
@@ -219,45 +239,46 @@ fn whole(answer: Response, request: &Request) -> Response {
             let record = Some(Arc::new(Record { proposal, version }));
             let reply = Reply {
                 record,
-                ..Reply::at(version)
+                ..Reply::empty(version)
             };
             Response::Committed { reply, leader }
         }
-        _ => Response::Unclear,
+        _ => Response::Indeterminate,
     }
 }
 
-/// Answers a message with several requests.
-pub(super) async fn answer(server: &Server, from: &Peer, message: &[u8]) -> Vec<u8> {
+/// Handles a legacy batch message.
+pub(super) async fn handle_batch(server: &Server, from: &Peer, message: &[u8]) -> Vec<u8> {
     let Ok(requests) = codec::decode::<Frames>(FRAME, message) else {
-        server.counts.refused_malformed.one();
+        server.metrics.refused_malformed.increment();
         return Vec::new();
     };
-    // Other requests can wait for long. Meanwhile the answers to the rest would fill the memory.
-    let may = |ask: &Ask| matches!(ask, Ask::Commit(_));
-    let room = Room::default();
-    let answers = requests.iter().map(|frame| async {
-        let answer = server.answer_frame(from, frame, may).await;
-        room.take(answer.encode())
+    // Allow only commits. Other requests can wait for a long time, while the finished responses
+    // occupy memory.
+    let is_allowed = |body: &RequestBody| matches!(body, RequestBody::Commit(_));
+    let budget = ResponseBudget::default();
+    let responses = requests.iter().map(|frame| async {
+        let response = server.handle_frame(from, frame, is_allowed).await;
+        budget.admit(response.encode())
     });
-    codec::encode(FRAME, &Frames::new(join_all(answers).await))
+    codec::encode(FRAME, &Frames::new(join_all(responses).await))
 }
 
-/// The room for the answers to one message, in the order in which they come.
+/// The byte budget for the responses to one batch, spent in order of completion.
 #[derive(Default)]
-struct Room {
+struct ResponseBudget {
     bytes: AtomicUsize,
 }
 
-impl Room {
-    fn take(&self, answer: Vec<u8>) -> Vec<u8> {
-        let before = self.bytes.fetch_add(answer.len(), Ordering::Relaxed);
-        if before == 0 || before + answer.len() <= ANSWERS_BYTES_MAX {
-            return answer;
+impl ResponseBudget {
+    fn admit(&self, response: Vec<u8>) -> Vec<u8> {
+        let used = self.bytes.fetch_add(response.len(), Ordering::Relaxed);
+        if used == 0 || used + response.len() <= BATCH_RESPONSE_BYTES_MAX {
+            return response;
         }
-        self.bytes.fetch_sub(answer.len(), Ordering::Relaxed);
-        // The command is committed: the asker tries again, and gets the same answer.
-        Response::Unclear.encode()
+        self.bytes.fetch_sub(response.len(), Ordering::Relaxed);
+        // The command has committed, so the client's retry gets the same response.
+        Response::Indeterminate.encode()
     }
 }
 
@@ -266,47 +287,53 @@ mod tests {
     use super::*;
 
     #[test]
-    fn answers_that_do_not_fit_into_one_message_are_unclear() {
-        let is_kept = |room: &Room, bytes: usize| {
+    fn responses_over_batch_budget_become_indeterminate() {
+        let is_kept = |budget: &ResponseBudget, bytes: usize| {
             let reason = "x".repeat(bytes);
-            let frame = room.take(Response::Refused { reason }.encode());
-            !matches!(Response::decode(&frame), Ok(Response::Unclear))
+            let frame = budget.admit(Response::Refused { reason }.encode());
+            !matches!(Response::decode(&frame), Ok(Response::Indeterminate))
         };
-        let (half, room) = (ANSWERS_BYTES_MAX / 2 - 100, Room::default());
-        let kept = [half, half, half, 9].map(|bytes| is_kept(&room, bytes));
+        let (half, budget) = (
+            BATCH_RESPONSE_BYTES_MAX / 2 - 100,
+            ResponseBudget::default(),
+        );
+        let kept = [half, half, half, 9].map(|bytes| is_kept(&budget, bytes));
         assert_eq!(kept, [true, true, false, true]);
-        // The largest value, and what stands around it.
-        assert!(is_kept(&Room::default(), ANSWERS_BYTES_MAX + 100));
+        // The largest value plus its envelope.
+        assert!(is_kept(
+            &ResponseBudget::default(),
+            BATCH_RESPONSE_BYTES_MAX + 100
+        ));
     }
 
-    /// Queues requests of so many bytes. Their askers wait until they are dropped.
+    /// Queues `count` requests of `bytes` bytes. Dropping a returned receiver cancels its request.
     fn queue(
         requests: &mut QueuedRequests,
         count: usize,
         bytes: usize,
     ) -> Vec<oneshot::Receiver<Vec<u8>>> {
-        let ask = |_| {
-            let (answer, answered) = oneshot::channel();
-            requests.waiting.push_back((vec![0; bytes], answer));
-            answered
+        let enqueue = |_| {
+            let (tx, rx) = oneshot::channel();
+            requests.waiting.push_back((vec![0; bytes], tx));
+            rx
         };
-        (0..count).map(ask).collect()
+        (0..count).map(enqueue).collect()
     }
 
     #[test]
     fn full_frame_takes_no_further_request() {
         let mut requests = QueuedRequests::default();
-        let _askers = queue(&mut requests, 6, FRAME_BYTES / 4);
-        assert_eq!([(); 3].map(|()| requests.take().len()), [4, 2, 0]);
+        let _callers = queue(&mut requests, 6, FRAME_BYTES / 4);
+        assert_eq!([(); 3].map(|()| requests.take_batch().len()), [4, 2, 0]);
     }
 
     #[test]
-    fn only_askers_that_gave_up_make_room_for_others() {
+    fn only_canceled_requests_free_capacity() {
         let mut requests = QueuedRequests::default();
-        let mut askers = queue(&mut requests, ANSWERED_AT_ONCE + 9, 1);
-        assert_eq!(requests.take().len(), ANSWERED_AT_ONCE);
-        assert_eq!(requests.take().len(), 0);
-        askers.drain(..2);
-        assert_eq!(requests.take().len(), 2);
+        let mut callers = queue(&mut requests, IN_FLIGHT_MAX + 9, 1);
+        assert_eq!(requests.take_batch().len(), IN_FLIGHT_MAX);
+        assert_eq!(requests.take_batch().len(), 0);
+        callers.drain(..2);
+        assert_eq!(requests.take_batch().len(), 2);
     }
 }

@@ -1,7 +1,7 @@
-//! Small commands of another node, on one long stream: all that wait travel in one frame, and so do
-//! the answers. A message for each of them would cost much more than the command.
+//! Serves small commands that another node batches on one long-lived stream. Responses are batched
+//! too, because a separate message would cost far more than the command itself.
 //!
-//! Nodes of level 1 do not know this stream. They send messages, see `request_queue.rs`.
+//! Nodes at feature level 1 send batch messages instead: see `request_queue.rs`.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -11,78 +11,78 @@ use futures::FutureExt;
 use futures::stream::{FuturesUnordered, StreamExt};
 use tokio::time::timeout;
 
-use super::{Server, WITHIN_MAX};
+use super::{REQUEST_TIMEOUT_MAX, Server};
 use crate::codec::{AtMost, Decode, Encode, FRAME_BYTES_MAX, versioned};
 use crate::engine::peer::{FrameStream, Peer};
-use crate::engine::protocol::{Ask, Request, Response};
+use crate::engine::protocol::{Request, RequestBody, Response};
 use crate::engine::raft::Payload;
 use crate::engine::state_machine::Op;
 
 const VERSION: u8 = 1;
 
-/// How many requests or answers one frame has at most.
+/// The maximum number of requests or responses in one frame.
 pub(super) const ITEMS_MAX: usize = 1_024;
 
-/// How many requests of one node are answered at a time. The next ones wait on their way.
-pub(super) const ANSWERED_AT_ONCE: usize = 1_024;
+/// The maximum number of concurrent requests per node. Further ones are held back by flow control.
+pub(super) const IN_FLIGHT_MAX: usize = 1_024;
 
-/// A frame with so many bytes takes no further answer.
-const ANSWERS_BYTES: usize = 1024 * 1024;
+/// The target size of a response frame. Only a single response may exceed it.
+const RESPONSE_FRAME_BYTES: usize = 1024 * 1024;
 
-/// An answer that is longer does not fit into a frame.
-const ANSWER_BYTES_MAX: usize = FRAME_BYTES_MAX - 64;
+/// The largest response that fits into a frame.
+const RESPONSE_BYTES_MAX: usize = FRAME_BYTES_MAX - 64;
 
-/// How long a node may take to read one frame of answers. This voter holds the frame meanwhile.
-const READ_WITHIN: Duration = Duration::from_secs(60);
+/// How long a node may take to read one response frame, which this voter buffers meanwhile.
+const SEND_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Requests, or the answers to them: each has the number that the asker gave it.
+/// A batch of requests or responses, each with the request ID that the sender chose.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub(super) struct NumberedFrames(pub(super) AtMost<(u64, Vec<u8>), ITEMS_MAX>);
 
 versioned!(VERSION: NumberedFrames);
 
-/// Answers until the stream ends. The node asks again what has no answer by then.
+/// Serves requests until the stream ends. The node retries any that have no response by then.
 pub(super) async fn serve(server: &Server, from: &Peer, stream: FrameStream) {
-    let (mut told, mut asked) = stream.split();
-    let mut answering = FuturesUnordered::new();
+    let (mut tx, mut rx) = stream.split();
+    let mut in_flight = FuturesUnordered::new();
     let mut ready = VecDeque::new();
     loop {
         tokio::select! {
             biased;
-            Some(answer) = answering.next() => ready.push_back(answer),
-            frame = asked.recv(), if answering.len() < ANSWERED_AT_ONCE => {
+            Some(response) = in_flight.next() => ready.push_back(response),
+            frame = rx.recv(), if in_flight.len() < IN_FLIGHT_MAX => {
                 let Ok(Some(frame)) = frame else { return };
                 let Ok(NumberedFrames(requests)) = NumberedFrames::decode(&frame) else {
-                    server.counts.refused_malformed.one();
+                    server.metrics.refused_malformed.increment();
                     return;
                 };
-                // Commands of a voter must not stand in the way of its Raft messages, by which they
-                // are committed.
-                let charge = Arc::new(asked.take_charge().filter(|_| !from.is_voter()));
-                answering.extend(requests.into_vec().into_iter().map(|(number, request)| {
+                // Release a voter's memory charge immediately. Its commands must not block its Raft
+                // messages, which are needed to commit them.
+                let charge = Arc::new(rx.take_charge().filter(|_| !from.is_voter()));
+                in_flight.extend(requests.into_vec().into_iter().map(|(id, request)| {
                     let charge = charge.clone();
                     async move {
-                        let answer = answer(server, from, &request).await;
+                        let response = handle_request(server, from, &request).await;
                         drop(charge);
-                        (number, shortened(answer))
+                        (id, compact_response(response))
                     }
                 }));
             }
         }
-        // What was committed together is answered together.
-        while let Some(Some(answer)) = answering.next().now_or_never() {
-            ready.push_back(answer);
+        // Collect all finished responses, so that commands that committed together share a frame.
+        while let Some(Some(response)) = in_flight.next().now_or_never() {
+            ready.push_back(response);
         }
         while !ready.is_empty() {
             let frame = next_frame(&mut ready);
             let sending = async {
                 if from.is_voter() {
-                    told.send(frame).await
+                    tx.send(frame).await
                 } else {
-                    told.send_counted(frame).await
+                    tx.send_charged(frame).await
                 }
             };
-            let sent = timeout(READ_WITHIN, sending).await;
+            let sent = timeout(SEND_TIMEOUT, sending).await;
             if !matches!(sent, Ok(Ok(()))) {
                 return;
             }
@@ -90,47 +90,47 @@ pub(super) async fn serve(server: &Server, from: &Peer, stream: FrameStream) {
     }
 }
 
-async fn answer(server: &Server, from: &Peer, request: &[u8]) -> Response {
+async fn handle_request(server: &Server, from: &Peer, request: &[u8]) -> Response {
     if from.scope.is_none()
-        && let Some(answer) = write_slot(server, from, request).await
+        && let Some(response) = try_fast_write(server, from, request).await
     {
-        return answer;
+        return response;
     }
-    let may = |ask: &Ask| matches!(ask, Ask::Commit(_));
-    // In a box, since there may be a thousand, and most do not come here.
-    Box::pin(server.answer_frame(from, request, may)).await
+    let is_allowed = |body: &RequestBody| matches!(body, RequestBody::Commit(_));
+    // Box the general path: a thousand of these futures may exist, and most never reach it.
+    Box::pin(server.handle_frame(from, request, is_allowed)).await
 }
 
-/// The short way of most commands, if this voter leads. `None`: the general way says what is wrong,
-/// with the same proposal.
-async fn write_slot(server: &Server, from: &Peer, request: &[u8]) -> Option<Response> {
+/// The fast path for slot writes on the leader. Returns `None` if the general path must handle the
+/// same proposal, which also reports any error.
+async fn try_fast_write(server: &Server, from: &Peer, request: &[u8]) -> Option<Response> {
     let request = Request::decode(request).ok()?;
-    let command = request.ask.check().ok()??;
-    let is_short = matches!(command.op, Op::Set { .. } | Op::Touch { .. })
-        && !command.is_of_operator()
+    let command = request.body.validate().ok()??;
+    let is_eligible = matches!(command.op, Op::Set { .. } | Op::Touch { .. })
+        && !command.is_operator_action()
         && request.ticket.is_none();
-    let Ask::Commit(bytes) = request.ask else {
+    let RequestBody::Commit(bytes) = request.body else {
         return None;
     };
-    if !is_short || !server.raft()?.leads() {
+    if !is_eligible || !server.raft()?.is_leader() {
         return None;
     }
     let (group, peer, hops_left) = (command.group, from.id, request.hops_left);
     tracing::debug!(?group, %command, %peer, hops_left, "asked to commit");
-    let within = Duration::from_millis(request.within_ms).min(WITHIN_MAX);
-    match timeout(within, server.write_here(Payload(bytes))).await {
-        Ok(answer) => {
-            let answer = answer?;
-            server.counts.proposals_of_others.one();
-            Some(answer)
+    let request_timeout = Duration::from_millis(request.timeout_ms).min(REQUEST_TIMEOUT_MAX);
+    match timeout(request_timeout, server.try_write_locally(Payload(bytes))).await {
+        Ok(response) => {
+            let response = response?;
+            server.metrics.proposals_of_others.increment();
+            Some(response)
         }
-        Err(_) => Some(Response::Unclear),
+        Err(_) => Some(Response::Indeterminate),
     }
 }
 
-/// Leaves out the value if it is the one that was asked to be written.
-fn shortened(answer: Response) -> Response {
-    match answer {
+/// Omits the record from the response if the sender's own proposal won.
+fn compact_response(response: Response) -> Response {
+    match response {
         Response::Committed { reply, leader }
             if reply
                 .record
@@ -140,30 +140,31 @@ fn shortened(answer: Response) -> Response {
             let version = reply.version;
             Response::Won { version, leader }
         }
-        answer => answer,
+        response => response,
     }
 }
 
-/// At least one answer, and as many more as fit.
+/// Encodes a frame with at least one response, and as many more as fit.
 fn next_frame(ready: &mut VecDeque<(u64, Response)>) -> Vec<u8> {
-    let (mut answers, mut bytes) = (Vec::new(), 0);
-    while let Some((number, answer)) = ready.pop_front() {
-        let mut frame = answer.encode();
-        if frame.len() > ANSWER_BYTES_MAX {
+    let (mut responses, mut bytes) = (Vec::new(), 0);
+    while let Some((id, response)) = ready.pop_front() {
+        let mut frame = response.encode();
+        if frame.len() > RESPONSE_BYTES_MAX {
             frame = Response::refused("the answer is too long").encode();
         }
-        if !answers.is_empty() && bytes + frame.len() > ANSWERS_BYTES {
-            // It is encoded again with the next frame: large answers are rare.
-            ready.push_front((number, answer));
+        if !responses.is_empty() && bytes + frame.len() > RESPONSE_FRAME_BYTES {
+            // It is encoded again for the next frame, which is acceptable because large responses
+            // are rare.
+            ready.push_front((id, response));
             break;
         }
         bytes += frame.len();
-        answers.push((number, frame));
-        if answers.len() == ITEMS_MAX {
+        responses.push((id, frame));
+        if responses.len() == ITEMS_MAX {
             break;
         }
     }
-    NumberedFrames(AtMost::new(answers)).encode()
+    NumberedFrames(AtMost::new(responses)).encode()
 }
 
 #[cfg(test)]
@@ -176,53 +177,55 @@ mod tests {
     use crate::id::{NodeId, Version};
 
     #[test]
-    fn answers_that_do_not_fit_into_one_frame_come_in_the_next_ones() {
-        let half = "x".repeat(ANSWERS_BYTES / 2 - 100);
-        let long = "x".repeat(ANSWER_BYTES_MAX);
-        let answers = [&half, &half, &half, "", &long, ""];
+    fn responses_that_do_not_fit_spill_into_next_frame() {
+        let half = "x".repeat(RESPONSE_FRAME_BYTES / 2 - 100);
+        let long = "x".repeat(RESPONSE_BYTES_MAX);
+        let responses = [&half, &half, &half, "", &long, ""];
         let mut ready: VecDeque<_> = (0..)
-            .zip(answers)
-            .map(|(number, reason)| (number, Response::refused(reason)))
+            .zip(responses)
+            .map(|(id, reason)| (id, Response::refused(reason)))
             .collect();
         let mut frames = Vec::new();
         while !ready.is_empty() {
             let frame = next_frame(&mut ready);
             assert!(frame.len() <= FRAME_BYTES_MAX);
-            let NumberedFrames(answers) = NumberedFrames::decode(&frame).unwrap();
-            frames.push(
-                answers
-                    .iter()
-                    .map(|(number, _)| *number)
-                    .collect::<Vec<_>>(),
-            );
+            let NumberedFrames(responses) = NumberedFrames::decode(&frame).unwrap();
+            frames.push(responses.iter().map(|(id, _)| *id).collect::<Vec<_>>());
         }
         assert_eq!(frames, [vec![0, 1], vec![2, 3, 4, 5]]);
     }
 
     #[test]
-    fn thousands_of_answers_come_in_several_frames() {
-        let answers = (0..3_000).map(|number| (number, Response::Unclear));
-        let mut ready: VecDeque<_> = answers.collect();
+    fn responses_per_frame_are_bounded() {
+        let responses = (0..3_000).map(|id| (id, Response::Indeterminate));
+        let mut ready: VecDeque<_> = responses.collect();
         let first = NumberedFrames::decode(&next_frame(&mut ready)).unwrap();
         assert_eq!((first.0.len(), ready.len()), (ITEMS_MAX, 3_000 - ITEMS_MAX));
     }
 
     #[test]
-    fn answers_that_just_fit_come_whole_in_one_frame() {
-        let answer_of = |bytes: usize| {
-            let around = Response::refused("x".repeat(bytes)).encode().len() - bytes;
-            Response::refused("x".repeat(bytes - around))
+    fn responses_at_exact_limit_fit_in_one_frame() {
+        let response_of_size = |bytes: usize| {
+            let overhead = Response::refused("x".repeat(bytes)).encode().len() - bytes;
+            Response::refused("x".repeat(bytes - overhead))
         };
-        for sizes in [vec![ANSWER_BYTES_MAX], vec![ANSWERS_BYTES / 2; 2]] {
-            let mut ready = sizes.iter().map(|bytes| (0, answer_of(*bytes))).collect();
-            let NumberedFrames(answers) = NumberedFrames::decode(&next_frame(&mut ready)).unwrap();
-            let sent: Vec<_> = answers.iter().map(|(_, answer)| answer.len()).collect();
+        for sizes in [vec![RESPONSE_BYTES_MAX], vec![RESPONSE_FRAME_BYTES / 2; 2]] {
+            let mut ready = sizes
+                .iter()
+                .map(|bytes| (0, response_of_size(*bytes)))
+                .collect();
+            let NumberedFrames(responses) =
+                NumberedFrames::decode(&next_frame(&mut ready)).unwrap();
+            let sent: Vec<_> = responses
+                .iter()
+                .map(|(_, response)| response.len())
+                .collect();
             assert_eq!(sent, sizes);
         }
     }
 
     #[test]
-    fn only_the_winner_does_not_get_the_value_back() {
+    fn record_is_omitted_only_for_the_winner() {
         let record = Arc::new(Record {
             proposal: generate::proposal(&mut StdRng::seed_from_u64(1)),
             version: Version::new(7),
@@ -232,15 +235,15 @@ mod tests {
             let record = Some(record.clone());
             let reply = Reply {
                 record,
-                ..Reply::at(at)
+                ..Reply::empty(at)
             };
             Response::Committed { reply, leader }
         };
         assert_eq!(
-            shortened(committed(version)),
+            compact_response(committed(version)),
             Response::Won { version, leader }
         );
         let late = committed(Version::new(8));
-        assert_eq!(shortened(late.clone()), late);
+        assert_eq!(compact_response(late.clone()), late);
     }
 }

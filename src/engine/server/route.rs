@@ -1,134 +1,146 @@
-//! The way of a question to the leader: a function call if this voter leads. Else one message to the
-//! leader, or to a voter that may see the leader when this one does not. Nothing is tried twice here:
-//! the client does that.
+//! Routes a request to the leader: a function call if this voter is the leader, otherwise one
+//! message to the leader, or to other voters if this one cannot reach it.
+//!
+//! No voter is tried twice. Retries are the client's job.
 
 use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::leader::jobs::JobLeader;
 use super::leader::leases::LeaseLeader;
 use super::leader::tasks::TaskLeader;
-use super::leader::{Failed, Leader, members};
-use super::{ATTEMPT, RunningVoter, Server, tickets};
-use crate::engine::protocol::{Ask, Request, Response};
+use super::leader::{Leader, LeaderError, members};
+use super::{ATTEMPT_TIMEOUT, RunningVoter, Server, tickets};
+use crate::engine::protocol::{Request, RequestBody, Response};
 use crate::engine::raft::Payload;
 use crate::engine::state_machine::{Command, Op};
 use crate::id::NodeId;
 
-/// A question that was checked.
-pub(super) struct CheckedAsk {
-    pub(super) ask: Ask,
-    /// The command in it. Each node decodes it once.
+/// A request that has passed validation.
+pub(super) struct ValidatedRequest {
+    pub(super) body: RequestBody,
+    /// The decoded command of a commit, so that each node decodes it only once.
     pub(super) command: Option<Command>,
     pub(super) hops_left: u8,
     pub(super) deadline: Instant,
-    /// The node that sent it, if it is another one: it is not asked in turn.
+    /// The sending peer, if any. The request is not offered back to it when the leader is unknown.
     pub(super) from: Option<NodeId>,
-    /// The ticket of the observer that asked first.
+    /// The ticket name of the observer that sent the original request.
     pub(super) ticket: Option<String>,
 }
 
 pub(super) async fn to_leader(
     server: &Server,
     voter: &RunningVoter,
-    asked: CheckedAsk,
+    checked: ValidatedRequest,
 ) -> Response {
-    let mut contact = server.touch();
+    let mut contact = server.leader_contact();
     let leader = contact.borrow_and_update().leader;
-    let told = voter.raft.status().borrow().leader;
-    let elsewhere = Response::Elsewhere {
-        leader: told.filter(|id| *id != server.me),
+    let raft_leader = voter.raft.status().borrow().leader;
+    let redirect = Response::Redirect {
+        leader: raft_leader.filter(|id| *id != server.local_id),
     };
-    if leader != Some(server.me) && asked.hops_left == 0 {
-        return elsewhere;
+    if leader != Some(server.local_id) && checked.hops_left == 0 {
+        return redirect;
     }
-    let answer = async {
-        if leader == Some(server.me) {
-            let prefetch = server.disk_reads.prefetch_listing(&asked.ask);
-            if timeout_at(asked.deadline, prefetch).await.is_err() {
-                return Response::Unclear;
+    let routing = async {
+        if leader == Some(server.local_id) {
+            let prefetch = server.disk_reads.prefetch_listing(&checked.body);
+            if timeout_at(checked.deadline, prefetch).await.is_err() {
+                return Response::Indeterminate;
             }
-            return answer_as_leader(&voter.leader, asked).await;
+            return handle_as_leader(&voter.leader, checked).await;
         }
         let others = || {
             let mut voters = server.links.linked_voters();
-            voters.retain(|id| Some(*id) != asked.from);
+            voters.retain(|id| Some(*id) != checked.from);
             voters
         };
-        let mut last = elsewhere;
+        let mut last_response = redirect;
         for next in leader.map_or_else(others, |id| vec![id]) {
-            last = forward(server, next, &asked).await;
-            if !matches!(last, Response::Elsewhere { .. }) {
-                return last;
+            last_response = forward(server, next, &checked).await;
+            if !matches!(last_response, Response::Redirect { .. }) {
+                return last_response;
             }
         }
         if leader.is_none() {
-            // There will be one soon, and the asker would come again and again until then.
-            sleep_until(asked.deadline.min(Instant::now() + ATTEMPT)).await;
+            // Wait for an election, or the client would retry in a tight loop until it finishes.
+            sleep_until(checked.deadline.min(Instant::now() + ATTEMPT_TIMEOUT)).await;
         }
-        last
+        last_response
     };
-    // QUIC notices a killed leader late; an election is over sooner.
+    // Give up when the leader changes: an election finishes before QUIC detects a killed leader.
     tokio::select! {
         biased;
-        answered = answer => answered,
-        _ = contact.wait_for(|now| now.leader != leader) => Response::Unclear,
+        response = routing => response,
+        _ = contact.wait_for(|current| current.leader != leader) => Response::Indeterminate,
     }
 }
 
-async fn forward(server: &Server, voter: NodeId, asked: &CheckedAsk) -> Response {
+async fn forward(server: &Server, voter: NodeId, checked: &ValidatedRequest) -> Response {
     // The client gives each attempt its own deadline.
-    let deadline = asked.deadline;
-    let mut request = Request::new(asked.ask.clone(), asked.hops_left - 1, deadline);
-    request.ticket.clone_from(&asked.ticket);
-    let answer = timeout_at(deadline, server.requests.ask(voter, &request)).await;
-    answer.unwrap_or(Response::Unclear)
+    let deadline = checked.deadline;
+    let mut request = Request::new(checked.body.clone(), checked.hops_left - 1, deadline);
+    request.ticket.clone_from(&checked.ticket);
+    let response = timeout_at(deadline, server.requests.send(voter, &request)).await;
+    response.unwrap_or(Response::Indeterminate)
 }
 
-async fn answer_as_leader(leader: &Leader, asked: CheckedAsk) -> Response {
-    // The voter that the observer is linked to may not know it yet.
+async fn handle_as_leader(leader: &Leader, checked: ValidatedRequest) -> Response {
+    // Check revocation again, because the forwarding voter may not have applied it yet.
     let is_revoked = |ticket: &String| tickets::is_revoked(&leader.state, ticket);
-    if asked.ticket.as_ref().is_some_and(is_revoked) {
+    if checked.ticket.as_ref().is_some_and(is_revoked) {
         return Response::refused("the ticket was revoked");
     }
-    let deadline = asked.deadline;
-    // Without a majority this waits for ever.
-    match timeout_at(deadline, answer(leader, asked)).await {
-        Ok(Ok(answer)) => answer,
-        Ok(Err(Failed::Unclear)) | Err(_) => Response::Unclear,
-        // A voter whose storage failed is about to stop; another one can answer.
-        Ok(Err(Failed::NotLeader | Failed::Storage(_))) => Response::Elsewhere { leader: None },
+    let deadline = checked.deadline;
+    // Without a quorum, the handler would wait indefinitely.
+    match timeout_at(deadline, dispatch(leader, checked)).await {
+        Ok(Ok(response)) => response,
+        Ok(Err(LeaderError::Indeterminate)) | Err(_) => Response::Indeterminate,
+        // A voter whose storage failed is about to stop, and another one can serve the request.
+        Ok(Err(LeaderError::NotLeader | LeaderError::Storage(_))) => {
+            Response::Redirect { leader: None }
+        }
     }
 }
 
-async fn answer(leader: &Leader, asked: CheckedAsk) -> Result<Response, Failed> {
-    Ok(match asked.ask {
-        Ask::Commit(bytes) => {
-            let command = asked.command.ok_or(Failed::NotLeader)?;
+async fn dispatch(leader: &Leader, checked: ValidatedRequest) -> Result<Response, LeaderError> {
+    Ok(match checked.body {
+        RequestBody::Commit(bytes) => {
+            let command = checked.command.ok_or(LeaderError::NotLeader)?;
             return commit(leader, Payload(bytes), command).await;
         }
-        Ask::ReadIndex => Response::ReadIndex(leader.confirm().await?),
-        Ask::Tasks { group, query } => {
-            Response::Tasks(TaskLeader(leader).answer(group, query).await?)
+        RequestBody::ReadIndex => Response::ReadIndex(leader.confirm_leadership().await?),
+        RequestBody::Tasks { group, query } => {
+            Response::Tasks(TaskLeader(leader).handle_query(group, query).await?)
         }
-        Ask::Jobs { group, query } => Response::Jobs(JobLeader(leader).answer(group, query).await?),
-        Ask::Leases { group, query } => {
-            Response::Leases(LeaseLeader(leader).answer(group, query).await?)
+        RequestBody::Jobs { group, query } => {
+            Response::Jobs(JobLeader(leader).handle_query(group, query).await?)
         }
-        Ask::Members(ask) => return members::answer(leader, ask, asked.deadline).await,
-        Ask::Read { .. } | Ask::Clock => return Err(Failed::NotLeader),
+        RequestBody::Leases { group, query } => {
+            Response::Leases(LeaseLeader(leader).handle_query(group, query).await?)
+        }
+        RequestBody::Members(request) => {
+            return members::handle_request(leader, request, checked.deadline).await;
+        }
+        RequestBody::Read { .. } | RequestBody::Clock => return Err(LeaderError::NotLeader),
     })
 }
 
-async fn commit(leader: &Leader, bytes: Payload, command: Command) -> Result<Response, Failed> {
+async fn commit(
+    leader: &Leader,
+    bytes: Payload,
+    command: Command,
+) -> Result<Response, LeaderError> {
     let group = command.group;
-    // Jobs have a refusal of their own for this.
+    // Jobs check the feature level themselves and return their own refusal.
     if matches!(command.op, Op::Task(_)) && !leader.can_log(&command).await? {
         let reason = "this needs a higher feature level: run `once upgrade --finalize`";
         return Ok(Response::refused(reason));
     }
-    if command.is_of_operator() {
-        // Before it happens: nobody may wait for the answer.
-        tracing::info!(target: super::HISTORY, ?group, "{command}");
+    if command.is_operator_action() {
+        // Log before committing, because this future may be canceled while the command still
+        // commits.
+        tracing::info!(target: super::AUDIT_TARGET, ?group, "{command}");
     }
     match command.op {
         Op::Task(step) => TaskLeader(leader).commit(group, step).await,

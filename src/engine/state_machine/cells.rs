@@ -1,4 +1,4 @@
-//! The decided cells by their names, for operators.
+//! Lists decided cells by name, for operators.
 
 use super::names::CellName;
 use super::rows::{self, NAME, Rows};
@@ -6,9 +6,9 @@ use super::slots;
 use crate::codec::{Decode, Encode};
 use crate::id::{NodeId, Version};
 
-/// A page ends once the values of its cells add up to this size. A value is loaded only to learn its
-/// length, but that happens on the thread that also runs Raft, so a full page of the largest values
-/// would block heartbeats while the voter reads 1 GiB.
+/// A page ends once the values of its cells add up to this size. A value is loaded only to learn
+/// its length, but that happens on the thread that also runs Raft, so a full page of the largest
+/// values would block heartbeats while the voter reads 1 GiB.
 const PAGE_VALUE_BYTES_MAX: usize = 4 * 1024 * 1024;
 
 /// A decided cell, without its value.
@@ -17,28 +17,28 @@ pub struct NamedCell {
     pub(crate) name: CellName,
     /// The size of the value, in bytes.
     pub(crate) bytes: u64,
-    /// When it was proposed, by the clock of the proposer, in milliseconds since 1970.
+    /// The proposer's wall clock, in milliseconds since the Unix epoch.
     pub(crate) proposed_at_ms: u64,
     pub(crate) proposer: NodeId,
     pub(crate) version: Version,
 }
 
-/// The first decided cells whose names are recorded, from a store id on, and where to go on if
-/// there are more.
+/// Returns a page of decided cells that have a recorded name, starting at store ID `from`, and the
+/// cursor of the next page.
 pub(crate) fn page<R: Rows>(
     rows: &R,
     from: &[u8],
 ) -> Result<rows::Page<NamedCell, Vec<u8>>, R::Error> {
-    let keys = [&[NAME], from].concat()..rows::end_of(vec![NAME]);
-    let (found, mut next) = rows::page(rows, &keys)?;
+    let keys = [&[NAME], from].concat()..rows::prefix_end(vec![NAME]);
+    let (entries, mut next) = rows::page(rows, &keys)?;
     let mut cells = Vec::new();
     let mut value_bytes = 0;
-    for (key, _) in found {
+    for (key, _) in entries {
         if value_bytes >= PAGE_VALUE_BYTES_MAX {
             next = Some(key);
             break;
         }
-        let name = CellName::of_key(&key)?;
+        let name = CellName::from_key(&key)?;
         let (_, record) = slots::cell(rows, name.group())?;
         value_bytes += record
             .as_ref()
@@ -63,7 +63,7 @@ mod tests {
     use crate::id::{ProposalId, StoreId};
 
     #[test]
-    fn page_of_large_values_ends_early_and_the_next_one_continues() {
+    fn page_of_large_values_ends_early_and_next_page_continues() {
         let value = vec![7; PAGE_VALUE_BYTES_MAX / 8];
         let ids: Vec<String> = (10..30).map(|n| format!("cell-{n}")).collect();
         let mut state = BTreeMap::<Vec<u8>, Vec<u8>>::new();
@@ -84,9 +84,9 @@ mod tests {
         let mut pages = Vec::new();
         let mut next = Some(Vec::new());
         while let Some(from) = next {
-            let (cells, rest) = page(&state, &from).unwrap();
+            let (cells, cursor) = page(&state, &from).unwrap();
             pages.push(cells);
-            next = rest;
+            next = cursor;
         }
         assert_eq!(pages.iter().map(Vec::len).collect::<Vec<_>>(), [8, 8, 4]);
         let listed = pages.iter().flatten().map(|cell| cell.name.store());

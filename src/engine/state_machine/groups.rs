@@ -1,15 +1,18 @@
-//! What a group keeps beside its slots, tasks or jobs: its version, and what changed when.
+//! Per-group bookkeeping: the group's version, and a change index ordered by version.
+//!
+//! The index holds only the latest change of each slot, task or job, so it never outgrows the
+//! group. Watchers catch up by scanning it from their last version.
 
 use super::rows::{self, CHANGE, HEAD, LEVEL, PAGE_BYTES, Rows, RowsMut};
 use crate::codec::{Decode, Encode, MalformedError};
 use crate::id::{GroupId, Version};
 
-/// A cell has none until a write to it is ignored.
+/// A group's version and size. A cell has no head row until a write to it decides nothing.
 #[derive(Default, Encode, Decode)]
 pub(super) struct GroupHead {
-    /// Of the group's last command.
+    /// The version of the group's last command.
     pub(super) version: Version,
-    /// How many slots of a map are decided.
+    /// The number of decided slots in a map.
     pub(super) slots: u64,
 }
 
@@ -20,11 +23,11 @@ pub(super) fn head<R: Rows>(rows: &R, group: GroupId) -> Result<GroupHead, R::Er
 /// Returns whether the cluster has been finalized at this feature level or a later one. Commands
 /// branch on this instead of `level::get`, because that module depends on them.
 pub(super) fn has_level<R: Rows>(rows: &R, level: u32) -> Result<bool, R::Error> {
-    let raised: Option<u32> = rows::find(rows, &rows::key(LEVEL, GroupId::NETWORK, &[]))?;
-    Ok(raised.is_some_and(|raised| raised >= level))
+    let current: Option<u32> = rows::find(rows, &rows::key(LEVEL, GroupId::NETWORK, &[]))?;
+    Ok(current.is_some_and(|current| current >= level))
 }
 
-/// The last command of the group is at `version`.
+/// Sets the group's version.
 pub(super) fn advance<R: RowsMut>(
     rows: &mut R,
     group: GroupId,
@@ -35,7 +38,7 @@ pub(super) fn advance<R: RowsMut>(
     Ok(())
 }
 
-/// The last command of the map is at `version`, and has decided a slot.
+/// Sets the map's version and counts one more decided slot.
 pub(super) fn count_slot<R: RowsMut>(
     rows: &mut R,
     map: GroupId,
@@ -50,51 +53,55 @@ fn put_head<R: RowsMut>(rows: &mut R, group: GroupId, head: &GroupHead) {
     rows.put(rows::key(HEAD, group, &[]), rows::pack(head));
 }
 
-/// Notes that the slot, task or job called `name` has changed.
-pub(super) fn note_change<R: RowsMut>(rows: &mut R, group: GroupId, at: Version, name: &[u8]) {
-    rows.put(change_key(group, at), name.to_vec());
+/// Adds the slot, task or job called `name` to the change index.
+pub(super) fn index_change<R: RowsMut>(
+    rows: &mut R,
+    group: GroupId,
+    version: Version,
+    name: &[u8],
+) {
+    rows.put(change_key(group, version), name.to_vec());
 }
 
-/// Removes the note of an older change, because the slot, task or job has changed again or is
-/// gone.
-pub(super) fn forget_change<R: RowsMut>(rows: &mut R, group: GroupId, at: Version) {
-    rows.delete(change_key(group, at));
+/// Removes a change index entry, because its slot, task or job has changed again or was deleted.
+pub(super) fn unindex_change<R: RowsMut>(rows: &mut R, group: GroupId, version: Version) {
+    rows.delete(change_key(group, version));
 }
 
-fn change_key(group: GroupId, at: Version) -> Vec<u8> {
-    rows::key(CHANGE, group, &at.as_u64().to_be_bytes())
+fn change_key(group: GroupId, version: Version) -> Vec<u8> {
+    rows::key(CHANGE, group, &version.as_u64().to_be_bytes())
 }
 
-/// Rows with their names, and up to which version these are all.
+/// Changed rows with their names, and the version up to which the list is complete.
 pub(super) type ChangedRows<T> = (Vec<(Vec<u8>, T)>, Version);
 
-/// The first rows of `table` that have changed after a version, in that order, with their names, and
-/// up to which version these are all.
+/// Returns a page of the rows of `table` that changed after `after` and match `filter`, in version
+/// order.
 pub(super) fn changes<T: Decode<()>, R: Rows>(
     rows: &R,
     group: GroupId,
     after: Version,
     table: u8,
-    is_wanted: impl Fn(&[u8]) -> bool,
+    filter: impl Fn(&[u8]) -> bool,
 ) -> Result<ChangedRows<T>, R::Error> {
-    let broken = |what: &str| MalformedError::Body(what.into());
-    let mut keys = rows::keys_of(CHANGE, group);
+    let malformed = |message: &str| MalformedError::Body(message.into());
+    let mut keys = rows::group_keys(CHANGE, group);
     keys.start = [&change_key(group, after)[..], &[0]].concat();
-    let (found, next) = rows::page(rows, &keys)?;
+    let (entries, next) = rows::page(rows, &keys)?;
     let (mut changes, mut bytes, mut upto) = (Vec::new(), 0, after);
-    for (key, name) in found {
-        let at = rows::rest_of(&key).try_into().map(u64::from_be_bytes);
-        let at = Version::new(at.map_err(|_| broken("a change without a version"))?);
-        if is_wanted(&name) {
+    for (key, name) in entries {
+        let version = rows::key_suffix(&key).try_into().map(u64::from_be_bytes);
+        let version = Version::new(version.map_err(|_| malformed("a change without a version"))?);
+        if filter(&name) {
             if bytes >= PAGE_BYTES {
                 return Ok((changes, upto));
             }
             let value = rows.get(&rows::key(table, group, &name))?;
-            let value = value.ok_or(broken("what has changed is not there"))?;
+            let value = value.ok_or(malformed("what has changed is not there"))?;
             bytes += name.len() + value.len();
             changes.push((name, rows::unpack(&value)?));
         }
-        upto = at;
+        upto = version;
     }
     if next.is_none() {
         upto = head(rows, group)?.version.max(upto);

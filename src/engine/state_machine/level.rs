@@ -1,7 +1,8 @@
-//! The level of a network: what each of its voters must understand, for good.
+//! Feature levels, which make rolling upgrades and rollbacks safe.
 //!
-//! A build logs, stores and sends nothing above the level of its network. So voters of old and new
-//! releases run together, and each voter can go back, until an operator raises the level.
+//! A cluster's level is what every voter must support, and it never decreases. No build logs,
+//! stores or sends anything above it, so old and new releases can run together and any voter can be
+//! rolled back until an operator raises the level.
 
 use super::job::JobStep;
 use super::rows::{self, LEVEL as TABLE, Rows, RowsMut};
@@ -10,46 +11,47 @@ use super::{Command, Op};
 use crate::codec::{Decode, Encode, MalformedError};
 use crate::id::GroupId;
 
-/// The newest level that this build understands. Raise it by one in a release that logs, stores or
-/// sends anything that older builds cannot read.
+/// The highest feature level that this build supports. Increment it in a release that logs, stores
+/// or sends anything that older builds cannot read.
 pub(crate) const LEVEL: u32 = 3;
 
-/// The level of release 0.1.0, and of each network without a row that says another.
-pub(crate) const FIRST: u32 = 1;
+/// The level of release 0.1.0, and of every cluster without a level row.
+pub(crate) const INITIAL: u32 = 1;
 
 /// Raises the level. It is never lowered.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub struct Raise(pub(crate) u32);
 
 impl Raise {
-    /// A voter that applied a level above its own would misread all that follows.
-    pub(super) fn check_known(self) -> Result<(), MalformedError> {
-        let short = |level| u8::try_from(level).unwrap_or(u8::MAX);
+    /// Rejects a level above this build's. A voter that applied it would misread the rest of the
+    /// log.
+    pub(super) fn check_supported(self) -> Result<(), MalformedError> {
+        let saturate = |level| u8::try_from(level).unwrap_or(u8::MAX);
         if self.0 <= LEVEL {
             Ok(())
         } else {
             Err(MalformedError::Version {
-                found: short(self.0),
-                known: short(LEVEL),
+                found: saturate(self.0),
+                known: saturate(LEVEL),
             })
         }
     }
 }
 
-/// The row of the level: it belongs to the network, and to no group of a program.
+/// Returns the key of the level row, which belongs to the cluster rather than a user's group.
 pub(crate) fn key() -> Vec<u8> {
     rows::key(TABLE, GroupId::NETWORK, &[])
 }
 
-/// Reads the value of that row.
-pub(crate) fn of_row(value: &[u8]) -> Result<u32, MalformedError> {
+/// Decodes the level row, rejecting an unsupported level.
+pub(crate) fn decode_row(value: &[u8]) -> Result<u32, MalformedError> {
     let Raise(level) = rows::unpack(value)?;
-    Raise(level).check_known().map(|()| level)
+    Raise(level).check_supported().map(|()| level)
 }
 
 pub(crate) fn get<R: Rows>(rows: &R) -> Result<u32, R::Error> {
     let row = rows.get(&key())?;
-    Ok(row.map_or(Ok(FIRST), |value| of_row(&value))?)
+    Ok(row.map_or(Ok(INITIAL), |value| decode_row(&value))?)
 }
 
 pub(super) fn apply<R: RowsMut>(rows: &mut R, raise: Raise) -> Result<(), R::Error> {
@@ -59,13 +61,14 @@ pub(super) fn apply<R: RowsMut>(rows: &mut R, raise: Raise) -> Result<(), R::Err
     Ok(())
 }
 
-/// The lowest level of a network that may log it. No `_` here: each new step must say it.
-pub(crate) fn of(command: &Command) -> u32 {
+/// Returns the lowest level at which a cluster may log the command. The match has no wildcard, so
+/// that every new step must declare its level.
+pub(crate) fn required_for(command: &Command) -> u32 {
     use super::{job, lease, task};
     match &command.op {
-        Op::Set { .. } | Op::Touch { .. } => FIRST,
-        // What older voters do with it is known: they stop.
-        Op::Level(_) => FIRST,
+        Op::Set { .. } | Op::Touch { .. } => INITIAL,
+        // Safe at any level: an older voter stops when it reads a level that it does not support.
+        Op::Level(_) => INITIAL,
         Op::Unused3(never) | Op::Unused4(never) => match *never {},
         Op::Task(command) => match &command.step {
             task::TaskStep::Create(_)
@@ -76,8 +79,8 @@ pub(crate) fn of(command: &Command) -> u32 {
             | task::TaskStep::Resolve(_)
             | task::TaskStep::Reset
             | task::TaskStep::Delete
-            | task::TaskStep::Judge
-            | task::TaskStep::SetMetadata(_) => FIRST,
+            | task::TaskStep::RemoveIfExpired
+            | task::TaskStep::SetMetadata(_) => INITIAL,
             task::TaskStep::Release(_) => 2,
             task::TaskStep::Update(..) => 3,
         },
@@ -96,25 +99,25 @@ pub(crate) fn of(command: &Command) -> u32 {
             | job::JobStep::Expire { .. }
             | job::JobStep::Abandon { .. }
             | job::JobStep::Skip(_)
-            | job::JobStep::KeepFailures => FIRST,
+            | job::JobStep::FinalizeFailures => INITIAL,
             job::JobStep::CreateWith(..)
             | job::JobStep::ChangeWith(..)
             | job::JobStep::SetOnFailure(_)
-            | job::JobStep::TellFailure { .. }
+            | job::JobStep::ClaimFailureReport { .. }
             | job::JobStep::Succeed { .. } => 2,
             job::JobStep::Unused2(never) | job::JobStep::Unused8(never) => match *never {},
         },
         Op::Lease(command) => match &command.step {
             lease::LeaseStep::Acquire(_)
             | lease::LeaseStep::Release { .. }
-            | lease::LeaseStep::End => FIRST,
+            | lease::LeaseStep::End => INITIAL,
         },
     }
 }
 
-/// What a network of this level logs in its place, if there is such a form.
-pub(crate) fn known_form(mut command: Command, level: u32) -> Command {
-    if level >= of(&command) {
+/// Rewrites the command into a form that `level` supports, if there is one.
+pub(crate) fn downgrade(mut command: Command, level: u32) -> Command {
+    if level >= required_for(&command) {
         return command;
     }
     match &mut command.op {

@@ -1,7 +1,8 @@
-//! The replicated state machine: a command in, a reply out. The first write to a slot wins.
+//! The replicated state machine, which applies commands to rows. The first write to a slot wins.
 //!
-//! Pure: no IO, no clock, no async. The time, and the name of who asks, come with the command.
-//! Every voter applies the same commands in the same order, and so has the same rows.
+//! It is deterministic: no I/O, no clock and no async. The time and the sender's name arrive with
+//! the command. Every voter applies the same commands in the same order and therefore has the same
+//! rows.
 //!
 //! ```text
 //! command -> apply -> slots   cells and maps: write-once values
@@ -38,26 +39,26 @@ pub(crate) use cells::NamedCell;
 pub use names::CellName;
 pub use rows::{KeyRange, Rows, RowsMut};
 pub(crate) use slots::{Decided, Range, SLOT_BYTES_MAX};
-pub use slots::{Place, Proposal, Record, SlotKey, version};
+pub use slots::{Proposal, Record, SlotKey, WatchKey, version};
 
-/// The format of an encoded command.
+/// The format version of an encoded command.
 const COMMAND_VERSION: u8 = 1;
 
-/// What the log holds: something to do in one group.
+/// The payload of a log entry: an operation on one group.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct Command {
     pub group: GroupId,
     pub op: Op,
 }
 
-/// What is asked of a group. Logs and peers hold it encoded: add variants at the end.
+/// An operation on a group. This is a log and wire format: only append variants.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub enum Op {
-    /// Put `proposal` into `slot`, unless the slot is decided.
+    /// Writes `proposal` to `slot`, unless the slot is already decided.
     Set {
         slot: SlotKey,
         proposal: Proposal,
-        /// Of the cell; it is recorded if the proposal wins.
+        /// The cell's name, which is recorded if the proposal wins.
         name: Option<Box<CellName>>,
     },
     /// A write to a slot that its proposer knows to be decided. It carries no value.
@@ -69,15 +70,15 @@ pub enum Op {
     Task(task::TaskCommand),
     Unused3(Unused),
     Unused4(Unused),
-    /// A step of a job, in a group of jobs. The history remembers it if an operator does it.
+    /// A step of a job, in a group of jobs. Operator steps are recorded in the audit history.
     JobStep(job::JobCommand),
     /// A step of a session, in a group of leases.
     Lease(lease::LeaseCommand),
-    /// The voters that stay behind this level are out: see [`level`].
+    /// Raises the feature level, excluding voters that do not support it. See `level`.
     Level(level::Raise),
 }
 
-/// Names the proposal, and never shows a value.
+/// Describes the command without revealing its value.
 impl fmt::Display for Command {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.op {
@@ -94,21 +95,22 @@ impl fmt::Display for Command {
     }
 }
 
-/// The answer to a command: where it stands in the log, and what it found or did.
+/// The result of applying a command, with its log index.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct Reply {
     pub(crate) version: Version,
-    /// What the slot holds now. `None` if that is nothing, or the command was about no slot.
+    /// The slot's record after the command. `None` if it is undecided or the command is not a slot
+    /// write.
     pub record: Option<Arc<Record>>,
-    /// The answer to an [`Op::Task`].
+    /// The result of an `Op::Task`.
     pub task: Option<Box<task::TaskReply>>,
-    /// The answer to an [`Op::JobStep`].
+    /// The result of an `Op::JobStep`.
     pub(crate) job: Option<Box<job::JobReply>>,
 }
 
 impl Reply {
-    /// The answer to a command that did nothing.
-    pub fn at(version: Version) -> Self {
+    /// Returns an empty reply for the command at `version`.
+    pub fn empty(version: Version) -> Self {
         Self {
             version,
             record: None,
@@ -120,18 +122,19 @@ impl Reply {
 
 /// Applies the command at log index `version`.
 ///
-/// Total: any command in any state has an answer. The only error is that rows cannot be read.
+/// Total: every command has a reply in every state. The only error is a failure to read rows.
 ///
-/// What this does with a command never changes. After a restart a new build applies again what the
-/// old build has answered, and must answer the same. So a fix is a new command.
+/// The effect of an existing command must never change. After an upgrade, the new build replays
+/// entries that the old build has already replied to and must reach the same result, so a fix
+/// requires a new command.
 pub fn apply<R: RowsMut>(
     rows: &mut R,
     version: Version,
     command: &Command,
 ) -> Result<Reply, R::Error> {
-    let mut reply = Reply::at(version);
+    let mut reply = Reply::empty(version);
     let group = command.group;
-    if !command.fits() {
+    if !command.matches_group_kind() {
         return Ok(reply);
     }
     match &command.op {
@@ -140,8 +143,8 @@ pub fn apply<R: RowsMut>(
             proposal,
             name,
         } => {
-            let offer = Some((proposal, name.as_deref()));
-            reply.record = slots::write(rows, group, version, slot, offer)?;
+            let candidate = Some((proposal, name.as_deref()));
+            reply.record = slots::write(rows, group, version, slot, candidate)?;
         }
         Op::Touch { slot, .. } => {
             reply.record = slots::write(rows, group, version, slot, None)?;
@@ -154,7 +157,7 @@ pub fn apply<R: RowsMut>(
             reply.job = Some(job::apply(rows, group, version, step)?.into());
             groups::advance(rows, group, version)?;
         }
-        // The reply says nothing: the leader looks at the lease afterwards.
+        // The reply is empty because the leader reads the lease afterward.
         Op::Lease(step) => {
             if lease::apply(rows, group, version, step)? {
                 groups::advance(rows, group, version)?;
@@ -167,8 +170,8 @@ pub fn apply<R: RowsMut>(
 }
 
 impl Command {
-    /// A group holds one kind of thing, which its id tells.
-    fn fits(&self) -> bool {
+    /// Returns whether the operation suits the kind of group, which is encoded in the group ID.
+    fn matches_group_kind(&self) -> bool {
         match (&self.op, self.group.kind()) {
             (Op::Set { slot, .. } | Op::Touch { slot, .. }, GroupKind::Cell) => slot.is_empty(),
             (Op::Set { slot, .. } | Op::Touch { slot, .. }, GroupKind::Map) => {
@@ -182,21 +185,21 @@ impl Command {
         }
     }
 
-    /// Why no honest node proposes it.
+    /// Validates the command before it is proposed. Commands from a correct node always pass.
     pub(crate) fn check(&self) -> Result<(), &'static str> {
-        if !self.fits() {
+        if !self.matches_group_kind() {
             return Err("the group does not hold what the command is about");
         }
         match &self.op {
             Op::Set { proposal, .. } if proposal.value.len() > VALUE_BYTES_CAP => {
                 Err("the value is larger than any cell may hold")
             }
-            Op::Set { proposal, .. } if !proposal.id.is_of(&proposal.value) => {
+            Op::Set { proposal, .. } if !proposal.id.matches_value(&proposal.value) => {
                 Err("the value is not the one that was proposed")
             }
             Op::Set {
                 name: Some(name), ..
-            } if !name.is_of(self.group) => Err("the name is not that of the cell"),
+            } if !name.is_valid_for(self.group) => Err("the name is not that of the cell"),
             Op::Set { .. } | Op::Touch { .. } | Op::Level(_) => Ok(()),
             Op::Task(step) => step.check(),
             Op::JobStep(step) => step.check(),
@@ -205,10 +208,10 @@ impl Command {
         }
     }
 
-    /// An operator does it, and the history says who.
-    pub(crate) fn is_of_operator(&self) -> bool {
+    /// Returns whether this is an operator action, for which the audit history records the sender.
+    pub(crate) fn is_operator_action(&self) -> bool {
         match &self.op {
-            Op::Task(command) => command.step.is_of_operator(),
+            Op::Task(command) => command.step.is_operator_action(),
             Op::JobStep(command) => command.step.history_action().is_some(),
             _ => false,
         }
@@ -221,7 +224,7 @@ impl Command {
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, MalformedError> {
         let command: Self = codec::decode(COMMAND_VERSION, bytes)?;
         if let Op::Level(raise) = &command.op {
-            raise.check_known()?;
+            raise.check_supported()?;
         }
         Ok(command)
     }

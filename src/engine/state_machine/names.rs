@@ -1,35 +1,36 @@
-//! The names of decided cells, for operators, and for a node that opens a store id with another
-//! type than others did.
+//! An index of the names of decided cells. It lets operators list cells, and lets a node detect
+//! that it opened a store ID with a different type than other nodes did.
 
 use super::rows::{self, NAME, Rows, RowsMut};
 use crate::codec::{Decode, Encode, MalformedError};
 use crate::id::{GroupId, StoreId};
 
-/// The longest store id and the longest type name that are recorded, in bytes.
+/// The longest store ID and type name that are recorded, in bytes.
 const STORE_BYTES_MAX: usize = 256;
 const TYPE_BYTES_MAX: usize = 1_024;
 
-/// What the group id of a cell was made from.
+/// The inputs from which a cell's group ID is derived.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct CellName {
-    /// The store id as its user wrote it.
+    /// The store ID as the user wrote it.
     store: String,
     type_name: String,
 }
 
 impl CellName {
-    /// A store id that is too long, or has control characters, is named by its digits. `None` if
-    /// the name of the type is too long to be recorded.
+    /// Creates a cell name. Returns `None` if the type name is too long or has control characters.
     pub fn new(store_id: impl Into<StoreId>, type_name: &str) -> Option<Self> {
-        is_text(type_name, TYPE_BYTES_MAX).then(|| Self {
+        is_printable(type_name, TYPE_BYTES_MAX).then(|| Self {
             store: Self::recorded_id(&store_id.into()),
             type_name: type_name.into(),
         })
     }
 
+    /// Returns the store ID's text, or its hexadecimal form if the text is too long or has control
+    /// characters.
     pub(crate) fn recorded_id(store_id: &StoreId) -> String {
         let text = store_id.to_string();
-        if is_text(&text, STORE_BYTES_MAX) {
+        if is_printable(&text, STORE_BYTES_MAX) {
             text
         } else {
             store_id.unique_id().to_string()
@@ -48,10 +49,10 @@ impl CellName {
         GroupId::of_once(StoreId::from(&self.store), &self.type_name)
     }
 
-    /// It is the name of this cell, and can be recorded.
-    pub(super) fn is_of(&self, group: GroupId) -> bool {
-        is_text(&self.store, STORE_BYTES_MAX)
-            && is_text(&self.type_name, TYPE_BYTES_MAX)
+    /// Returns whether this is a recordable name of `group`.
+    pub(super) fn is_valid_for(&self, group: GroupId) -> bool {
+        is_printable(&self.store, STORE_BYTES_MAX)
+            && is_printable(&self.type_name, TYPE_BYTES_MAX)
             && self.group() == group
     }
 
@@ -60,7 +61,7 @@ impl CellName {
         [&[NAME], store, &[0], type_name].concat()
     }
 
-    pub(super) fn of_key(key: &[u8]) -> Result<Self, MalformedError> {
+    pub(super) fn from_key(key: &[u8]) -> Result<Self, MalformedError> {
         let text = std::str::from_utf8(&key[1..]).ok();
         let (store, type_name) = text
             .and_then(|text| text.split_once('\0'))
@@ -72,18 +73,18 @@ impl CellName {
     }
 }
 
-fn is_text(text: &str, bytes_max: usize) -> bool {
+fn is_printable(text: &str, bytes_max: usize) -> bool {
     text.len() <= bytes_max && !text.chars().any(char::is_control)
 }
 
-/// The types other than this one with which cells of the same store id were decided: the first
-/// of them, if there are many.
+/// Returns the other types with which cells of the same store ID were decided, up to one page of
+/// them.
 pub(crate) fn other_types<R: Rows>(rows: &R, name: &CellName) -> Result<Vec<String>, R::Error> {
     let prefix = [&[NAME], name.store.as_bytes(), &[0]].concat();
-    let (same, _) = rows::page(rows, &(prefix.clone()..rows::end_of(prefix)))?;
+    let (entries, _) = rows::page(rows, &(prefix.clone()..rows::prefix_end(prefix)))?;
     let mut types = Vec::new();
-    for (key, _) in same {
-        let cell = CellName::of_key(&key)?;
+    for (key, _) in entries {
+        let cell = CellName::from_key(&key)?;
         if cell.type_name != name.type_name {
             types.push(cell.type_name);
         }
@@ -91,9 +92,9 @@ pub(crate) fn other_types<R: Rows>(rows: &R, name: &CellName) -> Result<Vec<Stri
     Ok(types)
 }
 
-/// Records the name of a cell that was decided just now, unless it is another's.
+/// Records the name of a newly decided cell, unless the name does not match `group`.
 pub(super) fn put<R: RowsMut>(rows: &mut R, group: GroupId, name: &CellName) {
-    if name.is_of(group) {
+    if name.is_valid_for(group) {
         rows.put(name.key(), Vec::new());
     }
 }
@@ -103,7 +104,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn store_id_is_named_as_it_was_written_unless_it_is_long_or_no_text() {
+    fn store_id_is_recorded_verbatim_unless_long_or_unprintable() {
         let name = CellName::new("orders/7", "u64").unwrap();
         assert_eq!((name.store(), name.type_name()), ("orders/7", "u64"));
         for store in ["a\nb", &"x".repeat(STORE_BYTES_MAX + 1)] {
@@ -113,11 +114,11 @@ mod tests {
     }
 
     #[test]
-    fn name_from_a_peer_with_a_control_character_is_that_of_no_cell() {
+    fn name_with_control_character_is_invalid() {
         for (store, type_name) in [("a\0b", "u64"), ("a", "u\n64")] {
             let (store, type_name) = (store.into(), type_name.into());
             let name = CellName { store, type_name };
-            assert!(!name.is_of(name.group()), "{name:?}");
+            assert!(!name.is_valid_for(name.group()), "{name:?}");
         }
     }
 }

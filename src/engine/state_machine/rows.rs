@@ -1,6 +1,7 @@
-//! The state as ordered rows, each a key and a value.
+//! The state machine's storage interface and key schema: an ordered map from byte keys to byte
+//! values.
 //!
-//! A key starts with a byte for its table. In all tables but [`NAME`] the id of the group follows.
+//! A key starts with a one-byte table tag. In every table except `NAME`, the group ID follows.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -8,7 +9,7 @@ use std::ops::Range;
 use crate::codec::{self, Decode, Encode, MalformedError};
 use crate::id::GroupId;
 
-/// One list makes the constants and [`TABLES`], so a new table cannot be missing there.
+/// Defines the table constants and `TABLES` from one list, so that they cannot diverge.
 macro_rules! tables {
     ($($(#[$doc:meta])* $table:ident = $byte:literal;)*) => {
         $($(#[$doc])* pub(super) const $table: u8 = $byte;)*
@@ -20,81 +21,81 @@ macro_rules! tables {
 tables! {
     /// Slot -> record. The slot of a cell is empty.
     RECORD = b'r';
-    /// Store id, 0, type name -> nothing: the names of decided cells.
+    /// Store ID, 0, type name -> nothing: the names of decided cells.
     NAME = b'n';
     /// Nothing -> version and size of the group.
     HEAD = b'h';
-    /// Version -> the slot, task or job that changed there.
+    /// Version -> the slot, task or job that changed at that version.
     CHANGE = b'c';
     /// Name -> task.
     TASK = b't';
-    /// Nothing -> how many tasks there are.
+    /// Nothing -> task totals.
     TASK_TOTALS = b's';
-    /// Time, name -> nothing: when tasks may be forgotten.
+    /// Time, name -> nothing: when tasks expire.
     TASK_EXPIRY = b'e';
-    /// Version -> what an operator did to a task.
+    /// Version -> an operator action on a task or job.
     TASK_HISTORY = b'd';
-    /// Id -> job.
+    /// ID -> job.
     JOB = b'j';
-    /// Nothing -> how many jobs there are.
+    /// Nothing -> job totals.
     JOB_TOTALS = b'k';
-    /// Time, id -> nothing: when jobs that were to run once may make room.
+    /// Time, ID -> nothing: when one-time jobs become evictable.
     JOB_EXPIRY = b'f';
-    /// Id of the creating command -> id of the job.
+    /// ID of the creating command -> job ID.
     JOB_CREATION = b'm';
-    /// Name -> id of the job.
+    /// Name -> job ID.
     JOB_NAME = b'a';
-    /// Id, number of a row -> executions that the job itself has no room for.
+    /// ID, ring index -> an execution evicted from the job's row.
     JOB_PAST = b'p';
-    /// Id, or 0 for all -> what is done when a job fails.
+    /// ID, or 0 for the default -> the on-failure action.
     JOB_ON_FAILURE = b'q';
-    /// Id -> the last failure of which somebody was told.
-    JOB_TOLD = b'w';
-    /// Id, kind of failure -> a notification that has not been delivered.
+    /// ID -> the last failure that was reported without the queue.
+    JOB_LAST_REPORT = b'w';
+    /// ID, failure kind -> an undelivered notification.
     JOB_NOTIFICATION = b'A';
-    /// Id, kind of failure -> the quiet period after a delivered notification.
+    /// ID, failure kind -> the quiet period after a delivered notification.
     JOB_QUIET = b'Q';
-    /// Nothing -> the destinations of notifications that are busy.
+    /// Nothing -> the busy notification destinations.
     JOB_DESTINATIONS = b'D';
-    /// Id, number of a row -> the end of the output of an execution that has succeeded.
+    /// ID, ring index -> the output tail of a successful execution.
     JOB_OUTPUT = b'o';
     /// Name -> lease.
     LEASE = b'L';
-    /// Nothing -> how many leases there are.
+    /// Nothing -> lease totals.
     LEASE_TOTALS = b'N';
-    /// Session -> its time to live.
+    /// Session -> its TTL.
     SESSION = b'S';
     /// Session, name -> nothing: the leases of a session.
     SESSION_LEASE = b'T';
-    /// Nothing -> the level of the network.
+    /// Nothing -> the cluster's feature level.
     LEVEL = b'V';
 }
 
-/// The format of the values.
+/// The format version of row values.
 const VALUE_VERSION: u8 = 1;
 
-/// The most rows of a page.
+/// The most rows in a page.
 pub(super) const PAGE_ROWS: usize = 1_024;
 
-/// A page ends with the row that brings it to so many bytes.
+/// A page ends with the row that brings it to this size.
 pub(super) const PAGE_BYTES: usize = 256 * 1024;
 
-/// Keys from `start` on and before `end`. None, if `end` is not after `start`.
+/// A half-open range of keys. It is empty unless `end` is after `start`.
 pub type KeyRange = Range<Vec<u8>>;
 
 pub(crate) type KeyedRow = (Vec<u8>, Vec<u8>);
 
-/// The first of many, and the next one if there are more.
+/// A page of items, and the cursor of the next page if there is one.
 pub(crate) type Page<T, K> = (Vec<T>, Option<K>);
 
-/// One moment of the state.
+/// A consistent, read-only view of the state.
 pub trait Rows {
-    /// Why rows could not be read, or mean nothing to this build.
+    /// A failure to read or decode rows.
     type Error: From<MalformedError>;
 
     fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, Self::Error>;
 
-    /// Shows the rows of a range in the order of their keys, until `visit` returns `false`.
+    /// Visits the rows of a range in key order, until `visit` returns `false`.
     fn scan(
         &self,
         range: &KeyRange,
@@ -102,14 +103,14 @@ pub trait Rows {
     ) -> Result<(), Self::Error>;
 }
 
-/// A state that is being changed. Changes are seen at once.
+/// A writable view of the state. Reads see earlier writes.
 pub trait RowsMut: Rows {
     fn put(&mut self, key: Vec<u8>, value: Vec<u8>);
 
     fn delete(&mut self, key: Vec<u8>);
 }
 
-/// A state in memory.
+/// An in-memory state.
 impl Rows for BTreeMap<Vec<u8>, Vec<u8>> {
     type Error = MalformedError;
 
@@ -140,31 +141,33 @@ impl RowsMut for BTreeMap<Vec<u8>, Vec<u8>> {
     }
 }
 
-pub(super) fn key(table: u8, group: GroupId, rest: &[u8]) -> Vec<u8> {
-    [&[table], &group.as_bytes()[..], rest].concat()
+pub(super) fn key(table: u8, group: GroupId, suffix: &[u8]) -> Vec<u8> {
+    [&[table], &group.as_bytes()[..], suffix].concat()
 }
 
-/// All keys of a table that belong to a group.
-pub(super) fn keys_of(table: u8, group: GroupId) -> KeyRange {
+/// Returns the range of a group's keys in a table.
+pub(super) fn group_keys(table: u8, group: GroupId) -> KeyRange {
     keys_from(table, group, &[])
 }
 
-/// Those from one on.
-pub(super) fn keys_from(table: u8, group: GroupId, rest: &[u8]) -> KeyRange {
-    key(table, group, rest)..end_of(key(table, group, &[]))
+/// Returns the range of a group's keys in a table, starting at `suffix`.
+pub(super) fn keys_from(table: u8, group: GroupId, suffix: &[u8]) -> KeyRange {
+    key(table, group, suffix)..prefix_end(key(table, group, &[]))
 }
 
-/// Those that begin with a number up to this one.
+/// Returns the range of a group's keys whose suffix starts with a big-endian number of at most
+/// `number`.
 pub(super) fn keys_upto(table: u8, group: GroupId, number: u64) -> KeyRange {
-    let mut keys = keys_of(table, group);
+    let mut keys = group_keys(table, group);
     if let Some(next) = number.checked_add(1) {
         keys.end = key(table, group, &next.to_be_bytes());
     }
     keys
 }
 
-/// The first key after all that start with `prefix`. Its first byte is a table's, so there is one.
-pub(super) fn end_of(mut prefix: Vec<u8>) -> Vec<u8> {
+/// Returns the first key after all keys that start with `prefix`. It exists because no table tag is
+/// 0xff.
+pub(super) fn prefix_end(mut prefix: Vec<u8>) -> Vec<u8> {
     while prefix.pop_if(|last| *last == u8::MAX).is_some() {}
     if let Some(last) = prefix.last_mut() {
         *last += 1;
@@ -172,8 +175,8 @@ pub(super) fn end_of(mut prefix: Vec<u8>) -> Vec<u8> {
     prefix
 }
 
-/// What follows the group in a key.
-pub(super) fn rest_of(key: &[u8]) -> &[u8] {
+/// Returns the part of a key after the table tag and group ID.
+pub(super) fn key_suffix(key: &[u8]) -> &[u8] {
     key.get(1 + size_of::<GroupId>()..).unwrap_or_default()
 }
 
@@ -186,11 +189,11 @@ pub(super) fn unpack<T: Decode<()>>(bytes: &[u8]) -> Result<T, MalformedError> {
 }
 
 pub(super) fn find<T: Decode<()>, R: Rows>(rows: &R, key: &[u8]) -> Result<Option<T>, R::Error> {
-    let found = rows.get(key)?;
-    Ok(found.map(|bytes| unpack(&bytes)).transpose()?)
+    let value = rows.get(key)?;
+    Ok(value.map(|bytes| unpack(&bytes)).transpose()?)
 }
 
-/// The first rows of a range, and the key of the next one if there are more.
+/// Returns the first page of a range, and the key at which the next page starts.
 pub(super) fn page<R: Rows>(
     rows: &R,
     range: &KeyRange,
@@ -213,29 +216,29 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_prefix_ends_before_the_next_one() {
-        assert_eq!(end_of(vec![7, 1]), [7, 2]);
-        assert_eq!(end_of(vec![7, 255, 255]), [8]);
+    fn prefix_end_is_first_key_after_prefix() {
+        assert_eq!(prefix_end(vec![7, 1]), [7, 2]);
+        assert_eq!(prefix_end(vec![7, 255, 255]), [8]);
         let last = GroupId::from_bytes([255; 32]);
-        let all = keys_of(RECORD, last);
-        assert!(all.contains(&key(RECORD, last, &[255; 9])));
-        assert!(!all.contains(&key(RECORD + 1, GroupId::from_bytes([0; 32]), &[])));
+        let range = group_keys(RECORD, last);
+        assert!(range.contains(&key(RECORD, last, &[255; 9])));
+        assert!(!range.contains(&key(RECORD + 1, GroupId::from_bytes([0; 32]), &[])));
     }
 
     #[test]
-    fn a_page_is_bounded_in_rows_and_in_bytes_and_says_where_to_go_on() {
-        let all = vec![0]..vec![9];
+    fn page_is_bounded_by_rows_and_bytes_and_returns_cursor() {
+        let range = vec![0]..vec![9];
         let small = (0..3_000_u16).map(|n| (n.to_be_bytes().to_vec(), vec![1]));
         let small: BTreeMap<_, _> = small.collect();
-        let (found, next) = page(&small, &all).unwrap();
-        assert_eq!(found.len(), PAGE_ROWS);
+        let (entries, next) = page(&small, &range).unwrap();
+        assert_eq!(entries.len(), PAGE_ROWS);
         assert_eq!(next, Some((PAGE_ROWS as u16).to_be_bytes().to_vec()));
         let large = (0..9_u8).map(|n| (vec![n], vec![n; PAGE_BYTES / 2]));
         let large: BTreeMap<_, _> = large.collect();
-        let (found, next) = page(&large, &all).unwrap();
-        assert_eq!((found.len(), next), (2, Some(vec![2])));
-        let (found, next) = page(&large, &(vec![8]..vec![9])).unwrap();
-        assert_eq!((found.len(), next), (1, None));
+        let (entries, next) = page(&large, &range).unwrap();
+        assert_eq!((entries.len(), next), (2, Some(vec![2])));
+        let (entries, next) = page(&large, &(vec![8]..vec![9])).unwrap();
+        assert_eq!((entries.len(), next), (1, None));
         assert_eq!(page(&large, &(vec![8]..vec![3])).unwrap().0, []);
     }
 }

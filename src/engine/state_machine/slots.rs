@@ -1,6 +1,6 @@
-//! Write-once slots: a cell has one, a map has any number.
+//! Write-once registers, called slots. A cell has one slot, and a map has any number.
 //!
-//! A record never changes. A fresh cell costs one row, and one more for its name.
+//! Invariant: a record never changes once written. A new cell costs one row, plus one for its name.
 
 use std::ops::Bound;
 use std::sync::Arc;
@@ -11,30 +11,30 @@ use super::rows::{self, RECORD, Rows, RowsMut};
 use crate::codec::{Decode, Encode, MalformedError};
 use crate::id::{GroupId, GroupKind, NodeId, ProposalId, Version};
 
-/// The name of a slot within its group. That of a cell is empty, that of a map's slot is not.
+/// The key of a slot within its group. It is empty for a cell and non-empty in a map.
 pub type SlotKey = Vec<u8>;
 
-/// The longest name of a slot, in bytes.
+/// The longest slot key, in bytes.
 pub(crate) const SLOT_BYTES_MAX: usize = 1024;
 
-/// What can be followed: a cell, a slot of a map, a lease, or a whole map or namespace. The slot of a
-/// lease is its name. A cell, a map and a namespace have the empty slot.
+/// The target of a watch: a cell, a map slot, a lease, or a whole map or namespace. For a lease,
+/// `slot` is its name. For a cell, a whole map or a namespace, it is empty.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
-pub struct Place {
+pub struct WatchKey {
     pub group: GroupId,
     pub slot: SlotKey,
 }
 
-impl Place {
+impl WatchKey {
     pub fn new(group: GroupId, slot: SlotKey) -> Self {
         Self { group, slot }
     }
 
-    pub fn of_group(group: GroupId) -> Self {
+    pub fn for_group(group: GroupId) -> Self {
         Self::new(group, SlotKey::new())
     }
 
-    pub(crate) fn of_lease(group: GroupId, name: &str) -> Self {
+    pub(crate) fn for_lease(group: GroupId, name: &str) -> Self {
         Self::new(group, name.into())
     }
 
@@ -45,12 +45,12 @@ impl Place {
     }
 }
 
-/// A value offered for a slot.
+/// A value proposed for a slot.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct Proposal {
     pub id: ProposalId,
     pub value: Arc<[u8]>,
-    /// The proposer's wall clock in milliseconds since the Unix epoch. Information only.
+    /// The proposer's wall clock in milliseconds since the Unix epoch. Informational only.
     pub proposed_at_ms: u64,
 }
 
@@ -58,7 +58,7 @@ pub struct Proposal {
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct Record {
     pub proposal: Proposal,
-    /// Where in the log the proposal won.
+    /// The log index at which the proposal won.
     pub version: Version,
 }
 
@@ -71,26 +71,26 @@ impl Record {
 /// A slot and its record.
 pub type Decided = (SlotKey, Arc<Record>);
 
-/// Slots that follow each other by name.
+/// A half-open range of slot keys.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
 pub struct Range {
-    /// The first name that is in it.
+    /// The inclusive start.
     pub(crate) from: SlotKey,
-    /// The first name after it; without one it goes on for ever.
+    /// The exclusive end, or `None` if unbounded.
     pub(crate) to: Option<SlotKey>,
 }
 
 impl Range {
-    pub(crate) fn of_bounds(from: Bound<SlotKey>, to: Bound<SlotKey>) -> Self {
-        let after = |slot: SlotKey| [&slot[..], &[0]].concat();
+    pub(crate) fn from_bounds(from: Bound<SlotKey>, to: Bound<SlotKey>) -> Self {
+        let successor = |slot: SlotKey| [&slot[..], &[0]].concat();
         Self {
             from: match from {
                 Bound::Included(slot) => slot,
-                Bound::Excluded(slot) => after(slot),
+                Bound::Excluded(slot) => successor(slot),
                 Bound::Unbounded => SlotKey::new(),
             },
             to: match to {
-                Bound::Included(slot) => Some(after(slot)),
+                Bound::Included(slot) => Some(successor(slot)),
                 Bound::Excluded(slot) => Some(slot),
                 Bound::Unbounded => None,
             },
@@ -103,7 +103,7 @@ impl Range {
     }
 }
 
-/// The version of a group: that of its last command, or 0.
+/// Returns the version of a group's last command, or 0 if there was none.
 pub fn version<R: Rows>(rows: &R, group: GroupId) -> Result<Version, R::Error> {
     match group.kind() {
         GroupKind::Cell => Ok(cell(rows, group)?.0),
@@ -113,16 +113,16 @@ pub fn version<R: Rows>(rows: &R, group: GroupId) -> Result<Version, R::Error> {
     }
 }
 
-/// The version of a cell, and what was decided there.
+/// Returns a cell's version and its record, if decided.
 pub(crate) fn cell<R: Rows>(
     rows: &R,
     group: GroupId,
 ) -> Result<(Version, Option<Arc<Record>>), R::Error> {
     let record = record(rows, group, &[])?;
-    let decided = record
+    let decided_at = record
         .as_ref()
         .map_or(Version::ZERO, |record| record.version);
-    Ok((groups::head(rows, group)?.version.max(decided), record))
+    Ok((groups::head(rows, group)?.version.max(decided_at), record))
 }
 
 pub fn record<R: Rows>(
@@ -133,12 +133,13 @@ pub fn record<R: Rows>(
     rows::find(rows, &rows::key(RECORD, group, slot))
 }
 
-/// How many slots of a map are decided.
+/// Returns the number of decided slots in a map.
 pub(crate) fn count<R: Rows>(rows: &R, map: GroupId) -> Result<u64, R::Error> {
     Ok(groups::head(rows, map)?.slots)
 }
 
-/// The first slots of a range by name, and the rest of the range if there are more.
+/// Returns a page of the decided slots in `range`, in key order, and the remaining range if there
+/// are more.
 pub(crate) fn page<R: Rows>(
     rows: &R,
     map: GroupId,
@@ -148,20 +149,20 @@ pub(crate) fn page<R: Rows>(
     if let Some(to) = &range.to {
         keys.end = rows::key(RECORD, map, to);
     }
-    let (found, next) = rows::page(rows, &keys)?;
-    let slots = found.into_iter().map(|(key, value)| {
+    let (entries, next) = rows::page(rows, &keys)?;
+    let slots = entries.into_iter().map(|(key, value)| {
         let record = rows::unpack(&value)?;
-        Ok((rows::rest_of(&key).to_vec(), record))
+        Ok((rows::key_suffix(&key).to_vec(), record))
     });
-    let rest = next.map(|key| Range {
-        from: rows::rest_of(&key).to_vec(),
+    let remaining = next.map(|key| Range {
+        from: rows::key_suffix(&key).to_vec(),
         to: range.to.clone(),
     });
-    Ok((slots.collect::<Result<_, MalformedError>>()?, rest))
+    Ok((slots.collect::<Result<_, MalformedError>>()?, remaining))
 }
 
-/// The first slots of a range that were decided after a version, in that order, and up to which
-/// version these are all.
+/// Returns a page of the slots in `range` that were decided after version `after`, in version
+/// order, and the version up to which the page is complete.
 pub(crate) fn changes<R: Rows>(
     rows: &R,
     map: GroupId,
@@ -171,7 +172,7 @@ pub(crate) fn changes<R: Rows>(
     groups::changes(rows, map, after, RECORD, |slot| range.contains(slot))
 }
 
-/// Applies a write: the first proposal stays, anything later only advances the group's version.
+/// Applies a write. The first proposal wins, and later writes only advance the group's version.
 pub(super) fn write<R: RowsMut>(
     rows: &mut R,
     group: GroupId,
@@ -179,10 +180,10 @@ pub(super) fn write<R: RowsMut>(
     slot: &SlotKey,
     proposal: Option<(&Proposal, Option<&CellName>)>,
 ) -> Result<Option<Arc<Record>>, R::Error> {
-    let known = record(rows, group, slot)?;
-    let (None, Some((proposal, name))) = (&known, proposal) else {
+    let existing = record(rows, group, slot)?;
+    let (None, Some((proposal, name))) = (&existing, proposal) else {
         groups::advance(rows, group, version)?;
-        return Ok(known);
+        return Ok(existing);
     };
     let record = Arc::new(Record {
         proposal: proposal.clone(),
@@ -190,7 +191,7 @@ pub(super) fn write<R: RowsMut>(
     });
     rows.put(rows::key(RECORD, group, slot), rows::pack(&record));
     if group.is_map() {
-        groups::note_change(rows, group, version, slot);
+        groups::index_change(rows, group, version, slot);
         groups::count_slot(rows, group, version)?;
     } else if let Some(name) = name {
         names::put(rows, group, name);

@@ -1,5 +1,5 @@
-//! For tests with real processes: a data directory on which the process dies in the middle of its
-//! work.
+//! Crash injection for tests with real processes: a data directory that aborts the process in the
+//! middle of an I/O operation.
 
 use std::io;
 use std::path::Path;
@@ -8,82 +8,83 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::disk::{Disk, DiskFile};
 use super::error::OpenError;
-use super::files::DiskFolder;
+use super::files::DataDir;
 
-/// A [`DiskFolder`] that aborts the process in the place of one of its changes. Half of the bytes are
-/// written before, if that change is a write.
-pub(crate) struct AbortingFolder {
-    folder: DiskFolder,
-    changes: ChangesLeft,
+/// A [`DataDir`] that aborts the process instead of performing its nth change. If that change is a
+/// write, half of its bytes are written first (a torn write).
+pub(crate) struct AbortingDir {
+    inner: DataDir,
+    countdown: AbortCountdown,
 }
 
-/// The changes that may still be made.
+/// The number of changes that may still succeed.
 #[derive(Debug, Clone)]
-struct ChangesLeft(Arc<AtomicU64>);
+struct AbortCountdown(Arc<AtomicU64>);
 
-impl ChangesLeft {
-    /// Calls `half` and ends the process, if this is the change for that.
-    fn next(&self, half: impl FnOnce()) {
+impl AbortCountdown {
+    /// Counts one change. If the countdown has expired, calls `before_abort` and aborts the
+    /// process.
+    fn tick(&self, before_abort: impl FnOnce()) {
         if self.0.fetch_sub(1, Ordering::Relaxed) == 0 {
-            half();
+            before_abort();
             std::process::abort();
         }
     }
 }
 
-impl AbortingFolder {
-    /// `changes`: how many changes are made before the process dies.
-    pub(crate) fn open(dir: &Path, changes: u64) -> Result<Self, OpenError> {
+impl AbortingDir {
+    /// Opens `dir`. The process aborts after `changes_before_abort` successful changes.
+    pub(crate) fn open(dir: &Path, changes_before_abort: u64) -> Result<Self, OpenError> {
         Ok(Self {
-            folder: DiskFolder::open(dir)?,
-            changes: ChangesLeft(Arc::new(AtomicU64::new(changes))),
+            inner: DataDir::open(dir)?,
+            countdown: AbortCountdown(Arc::new(AtomicU64::new(changes_before_abort))),
         })
     }
 }
 
-impl Disk for AbortingFolder {
+impl Disk for AbortingDir {
     fn list(&self) -> io::Result<Vec<String>> {
-        self.folder.list()
+        self.inner.list()
     }
 
     fn open(&self, name: &str) -> io::Result<Box<dyn DiskFile>> {
-        let file = self.folder.open(name)?;
-        let changes = self.changes.clone();
-        Ok(Box::new(AbortingFile { file, changes }))
+        let file = self.inner.open(name)?;
+        let countdown = self.countdown.clone();
+        Ok(Box::new(AbortingFile { file, countdown }))
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
-        self.changes.next(|| {});
-        self.folder.rename(from, to)
+        self.countdown.tick(|| {});
+        self.inner.rename(from, to)
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
-        self.changes.next(|| {});
-        self.folder.remove(name)
+        self.countdown.tick(|| {});
+        self.inner.remove(name)
     }
 
     fn sync_names(&self) -> io::Result<()> {
-        self.changes.next(|| {});
-        self.folder.sync_names()
+        self.countdown.tick(|| {});
+        self.inner.sync_names()
     }
 
     fn random_id(&self) -> u64 {
-        self.folder.random_id()
+        self.inner.random_id()
     }
 
     fn free_bytes(&self) -> Option<u64> {
-        self.folder.free_bytes()
+        self.inner.free_bytes()
     }
 
     fn close(&self) {
-        self.folder.close();
+        self.inner.close();
     }
 }
 
 #[derive(Debug)]
 struct AbortingFile {
     file: Box<dyn DiskFile>,
-    changes: ChangesLeft,
+    countdown: AbortCountdown,
 }
 
 impl DiskFile for AbortingFile {
@@ -97,18 +98,19 @@ impl DiskFile for AbortingFile {
 
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
         let half = &bytes[..bytes.len() / 2];
-        // The process dies anyway.
-        self.changes.next(|| drop(self.file.write_at(offset, half)));
+        // The result is irrelevant, because the process is about to abort.
+        self.countdown
+            .tick(|| drop(self.file.write_at(offset, half)));
         self.file.write_at(offset, bytes)
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
-        self.changes.next(|| {});
+        self.countdown.tick(|| {});
         self.file.set_len(len)
     }
 
     fn sync(&self) -> io::Result<()> {
-        self.changes.next(|| {});
+        self.countdown.tick(|| {});
         self.file.sync()
     }
 }

@@ -1,4 +1,5 @@
-//! A small file that is replaced whole or not at all, whatever happens meanwhile.
+//! A small checksummed file that is replaced atomically: write a temporary file, fsync it, rename
+//! it, and fsync the directory.
 
 use std::io;
 use std::sync::Arc;
@@ -10,7 +11,6 @@ const MAGIC: [u8; 8] = *b"oncefile";
 const VERSION: u8 = 1;
 const HEADER_BYTES: usize = 16;
 
-/// The most that such a file holds, in bytes.
 const CONTENTS_BYTES_MAX: usize = 64 * 1024;
 
 /// ```text
@@ -26,29 +26,30 @@ impl SmallFile {
         Self { disk, name }
     }
 
-    /// What was last written; `None` if nothing ever was. What it returns is durable.
+    /// Returns the current contents, or `None` if the file was never written. The returned contents
+    /// are durable.
     pub(crate) fn read(&self) -> Result<Option<Vec<u8>>, OpenError> {
-        let failed = OpenError::io(format!("{} cannot be read", self.name));
-        // The process that wrote it may have died before it synced the new name.
-        self.disk.sync_names().map_err(&failed)?;
-        let names = self.disk.list().map_err(&failed)?;
+        let io_error = OpenError::io(format!("{} cannot be read", self.name));
+        // The previous process may have crashed between the rename and the directory fsync.
+        self.disk.sync_names().map_err(&io_error)?;
+        let names = self.disk.list().map_err(&io_error)?;
         if !names.iter().any(|name| name == self.name) {
             return Ok(None);
         }
-        let file = self.disk.open(self.name).map_err(&failed)?;
-        let length = file.len().map_err(&failed)?;
+        let file = self.disk.open(self.name).map_err(&io_error)?;
+        let length = file.len().map_err(&io_error)?;
         let length_max = (HEADER_BYTES + CONTENTS_BYTES_MAX) as u64;
         let mut bytes = vec![0; length.min(length_max) as usize];
-        file.read_at(0, &mut bytes).map_err(&failed)?;
+        file.read_at(0, &mut bytes).map_err(&io_error)?;
         self.decode(&bytes).map(Some)
     }
 
     fn decode(&self, bytes: &[u8]) -> Result<Vec<u8>, OpenError> {
-        let damaged = || OpenError::corrupt(format!("{} is damaged", self.name));
-        let (header, contents) = bytes.split_first_chunk().ok_or_else(damaged)?;
+        let corrupt = || OpenError::corrupt(format!("{} is damaged", self.name));
+        let (header, contents) = bytes.split_first_chunk().ok_or_else(corrupt)?;
         let version = header[8];
         if *header != make_header(version, contents) {
-            return Err(damaged());
+            return Err(corrupt());
         }
         if version != VERSION {
             return Err(OpenError::Version {
@@ -62,22 +63,22 @@ impl SmallFile {
     /// Replaces the contents; they are durable when this returns. After an error or a crash the
     /// file holds the old contents or the new ones.
     pub(crate) fn replace(&self, contents: &[u8]) -> Result<(), OpenError> {
-        let written = self.write(contents);
-        written.map_err(OpenError::io(format!("{} cannot be written", self.name)))
+        let result = self.write(contents);
+        result.map_err(OpenError::io(format!("{} cannot be written", self.name)))
     }
 
     fn write(&self, contents: &[u8]) -> io::Result<()> {
         if contents.len() > CONTENTS_BYTES_MAX {
             return Err(io::ErrorKind::FileTooLarge.into());
         }
-        let new = format!("{}.new", self.name);
-        let file = self.disk.open(&new)?;
-        // It may be left from a crash.
+        let temp_name = format!("{}.new", self.name);
+        let file = self.disk.open(&temp_name)?;
+        // A crash may have left an earlier temporary file.
         file.set_len(0)?;
         let header = make_header(VERSION, contents);
         file.write_at(0, &[&header, contents].concat())?;
         file.sync()?;
-        self.disk.rename(&new, self.name)?;
+        self.disk.rename(&temp_name, self.name)?;
         self.disk.sync_names()
     }
 }
@@ -103,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn it_holds_what_was_written_last() {
+    fn read_returns_last_written_contents() {
         let file = open(&SimDisk::new(1));
         assert_eq!(file.read().unwrap(), None);
         for contents in [&b"a long first version"[..], b"short", b""] {
@@ -115,10 +116,10 @@ mod tests {
     }
 
     #[test]
-    fn a_crash_leaves_the_old_contents_or_the_new_ones() {
+    fn crash_leaves_old_or_new_contents() {
         let old = vec![1; 3_000];
         let new = vec![2; 2_000];
-        let mut found = [0, 0];
+        let mut outcomes = [0, 0];
         for seed in 0..300 {
             let disk = SimDisk::new(seed);
             open(&disk).replace(&old).unwrap();
@@ -130,15 +131,15 @@ mod tests {
             };
             let contents = open(&disk).read().unwrap().unwrap();
             assert!(contents == new || contents == old && !is_written, "{seed}");
-            found[usize::from(contents == new)] += 1;
-            // What was read once stays, whatever comes.
+            outcomes[usize::from(contents == new)] += 1;
+            // Contents that were read once must survive a power cut.
             assert_eq!(open(&disk.cut_power()).read().unwrap(), Some(contents));
         }
-        assert!(found.iter().all(|&times| times > 50), "{found:?}");
+        assert!(outcomes.iter().all(|&times| times > 50), "{outcomes:?}");
     }
 
     #[test]
-    fn damage_and_a_newer_version_are_errors() {
+    fn corruption_and_newer_version_are_errors() {
         let disk = SimDisk::new(1);
         open(&disk).replace(b"contents").unwrap();
         let bytes = disk.bytes("identity");
@@ -153,7 +154,7 @@ mod tests {
             copy.truncate("identity", length);
             assert!(open(&copy).read().is_err());
         }
-        disk.damage("identity", |bytes| {
+        disk.corrupt("identity", |bytes| {
             let newer = make_header(2, b"contents");
             bytes[..HEADER_BYTES].copy_from_slice(&newer);
         });
@@ -165,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn the_largest_contents_are_read_back() {
+    fn largest_contents_round_trip() {
         let (file, largest) = (open(&SimDisk::new(1)), vec![7; CONTENTS_BYTES_MAX]);
         file.replace(&largest).unwrap();
         assert_eq!(file.read().unwrap(), Some(largest));

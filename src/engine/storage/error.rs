@@ -1,30 +1,31 @@
-//! What can go wrong with the storage, and what to do about it.
+//! Storage errors, with remedies for the operator.
 
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-/// Why the storage did not do what it was asked. Cheap to clone: every queued write gets one.
+/// Why a storage operation failed. It is cheap to clone, because every queued write receives a
+/// copy.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum StorageFailed {
+pub enum StorageError {
     #[error("the storage is closed")]
     Closed,
-    /// A write, a sync or a read failed. What is on disk is known only after a restart, which
-    /// verifies it, so nothing is read, written or retried in this process any more.
+    /// A write, fsync or read failed. The contents of the disk are unknown until recovery verifies
+    /// them at the next start, so this process performs no further I/O and retries nothing.
     #[error("the storage has stopped: {0}; check the disk and its free space, then restart")]
     Poisoned(Arc<str>),
-    /// What was read is what was written, but means nothing to this build.
+    /// The data is intact, but this build cannot decode it.
     #[error("the data could not be read: {0}")]
     Read(Arc<str>),
-    /// Refused before anything was queued.
+    /// The entry was rejected before anything was queued.
     #[error("an entry of {bytes} bytes is over the limit of {bytes_max}")]
     TooLarge { bytes: usize, bytes_max: usize },
-    /// Refused before anything was queued: the log must not have a hole.
+    /// The entry was rejected before anything was queued, because the log must be contiguous.
     #[error("entry {index} does not follow the log, which goes on with {next}")]
     Gap { index: u64, next: u64 },
 }
 
-/// Why the storage could not be opened. Nothing that was durable has been changed.
+/// Why the storage could not be opened. No durable data has been modified.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum OpenError {
     #[error("{} is in use by another process; stop that process first", dir.display())]
@@ -34,18 +35,18 @@ pub(crate) enum OpenError {
         dir.display()
     )]
     Unwritable { dir: PathBuf, source: io::Error },
-    #[error("{what}: {source}; {}", remedy(source))]
-    Io { what: String, source: io::Error },
-    #[error("{what}; {remedy}")]
-    Corrupt { what: String, remedy: String },
+    #[error("{context}: {source}; {}", remedy(source))]
+    Io { context: String, source: io::Error },
+    #[error("{context}; {remedy}")]
+    Corrupt { context: String, remedy: String },
     #[error(
         "the data has format version {found}, this build knows {known}; run the release that wrote \
          it, or a later one"
     )]
     Version { found: u64, known: u64 },
     #[error(
-        "an older build wrote it, and this build cannot read it; run the older build, or start a new \
-         network with empty data directories"
+        "an older build wrote it, and this build cannot read it; run the older build, or start a \
+         new network with empty data directories"
     )]
     OlderBuild,
 }
@@ -56,29 +57,28 @@ fn remedy(error: &io::Error) -> &'static str {
             "the data directory was deleted or moved: put it back, or replace this voter"
         }
         io::ErrorKind::PermissionDenied => {
-            "it belongs to another user: give the data directory and all that is in it to the user of \
-             this process (chown -R)"
+            "it belongs to another user: give the data directory and all that is in it to the \
+             user of this process (chown -R)"
         }
         _ => "make room on the disk or repair it, then start again",
     }
 }
 
 impl OpenError {
-    /// For damage to data that was synced: some of what this voter acknowledged may be gone.
-    pub(super) fn corrupt(what: impl Into<String>) -> Self {
+    /// Reports corruption of fsynced data, which means that acknowledged writes may be lost.
+    pub(super) fn corrupt(context: impl Into<String>) -> Self {
         Self::Corrupt {
-            what: what.into(),
-            remedy:
-                "this voter has lost data that it had acknowledged: do not use its data directory \
-                     again, and let the other voters go on without it"
-                    .into(),
+            context: context.into(),
+            remedy: "this voter has lost data that it had acknowledged: do not use its data \
+                 directory again, and let the other voters go on without it"
+                .into(),
         }
     }
 
-    pub(super) fn io(what: impl Into<String>) -> impl Fn(io::Error) -> Self {
-        let what = what.into();
+    pub(super) fn io(context: impl Into<String>) -> impl Fn(io::Error) -> Self {
+        let context = context.into();
         move |source| Self::Io {
-            what: what.clone(),
+            context: context.clone(),
             source,
         }
     }
@@ -89,7 +89,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_kind_of_failure_has_its_own_remedy() {
+    fn io_error_remedy_depends_on_kind() {
         for (kind, remedy) in [
             (io::ErrorKind::NotFound, "put it back"),
             (io::ErrorKind::PermissionDenied, "chown"),

@@ -1,4 +1,4 @@
-//! A data directory on a real file system, locked for as long as it is open.
+//! A data directory on a real file system, exclusively locked while it is open.
 
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io;
@@ -14,35 +14,37 @@ use crate::sync::lock;
 const LOCK: &str = "lock";
 const LOG_DIR: &str = "log";
 
-/// What the files of a voter are called, up to the first dot. `http.token` is that of `once serve`.
-const NAMES: [&str; 5] = [LOCK, LOG_DIR, "identity", "state", "http"];
+/// The names of a voter's files, up to the first dot. `http.token` belongs to `once serve`.
+const OWN_FILE_STEMS: [&str; 5] = [LOCK, LOG_DIR, "identity", "state", "http"];
 
 /// Marks a data directory in a pre-release format, which is refused.
-const STATE_OF_OLDER_BUILDS: &str = "checkpoint.redb";
+const LEGACY_STATE_FILE: &str = "checkpoint.redb";
 
-/// Invariant: until it is closed it holds the lock on `dir/lock`. The lock belongs to the open
-/// file, so the system releases it when the process dies, however it dies.
+/// A data directory. Everything that it creates is accessible only to the owner, regardless of the
+/// umask.
 ///
-/// What it creates belongs to the owner alone, whatever the umask is.
-pub(crate) struct DiskFolder {
+/// Invariant: it holds the lock on `dir/lock` until it is closed. The lock belongs to the open
+/// file, so the OS releases it however the process dies.
+pub(crate) struct DataDir {
     dir: PathBuf,
     lock: Mutex<Option<File>>,
 }
 
-impl DiskFolder {
-    /// Creates `dir` if it is missing.
+impl DataDir {
+    /// Opens and locks `dir`, creating it if it is missing.
     pub(crate) fn open(dir: &Path) -> Result<Self, OpenError> {
         let unwritable = |source| OpenError::Unwritable {
             dir: dir.to_owned(),
             source,
         };
         let dir = &std::path::absolute(dir).map_err(unwritable)?;
-        // To ignore the old files would begin a new network, in which nothing is decided.
-        if dir.join(STATE_OF_OLDER_BUILDS).exists() {
+        // Ignoring the legacy files would bootstrap a new cluster in which no cell is decided.
+        if dir.join(LEGACY_STATE_FILE).exists() {
             return Err(OpenError::OlderBuild);
         }
-        // If the directory has other files, its rights stay as they are: it may be `/tmp`.
-        if !dir.is_dir() || is_ours(dir).map_err(unwritable)? {
+        // A directory with foreign files keeps its permissions, because it may be shared, like
+        // `/tmp`.
+        if !dir.is_dir() || has_only_own_files(dir).map_err(unwritable)? {
             create_dir(dir).map_err(unwritable)?;
         }
         create_dir(&dir.join(LOG_DIR)).map_err(unwritable)?;
@@ -62,12 +64,11 @@ impl DiskFolder {
         })
     }
 
-    /// No panic leaves it half changed.
     fn lock(&self) -> MutexGuard<'_, Option<File>> {
         lock(&self.lock)
     }
 
-    /// Where a file is, while the lock is held.
+    /// Returns the path of a file, or an error if the directory is closed.
     fn path(&self, name: &str) -> io::Result<PathBuf> {
         match *self.lock() {
             Some(_) => Ok(self.dir.join(name)),
@@ -79,13 +80,13 @@ impl DiskFolder {
     }
 }
 
-impl Disk for DiskFolder {
+impl Disk for DataDir {
     fn list(&self) -> io::Result<Vec<String>> {
         let mut names = Vec::new();
         for (dir, prefix) in [(self.dir.clone(), ""), (self.dir.join(LOG_DIR), "log/")] {
             for entry in fs::read_dir(dir)? {
                 let entry = entry?;
-                // A name that is not UTF-8 is none of ours.
+                // All of our file names are UTF-8.
                 if entry.file_type()?.is_file()
                     && let Some(name) = entry.file_name().to_str()
                 {
@@ -119,8 +120,8 @@ impl Disk for DiskFolder {
 
     #[cfg(unix)]
     fn free_bytes(&self) -> Option<u64> {
-        let disk = rustix::fs::statvfs(&self.dir).ok()?;
-        Some(disk.f_bavail.saturating_mul(disk.f_frsize))
+        let stats = rustix::fs::statvfs(&self.dir).ok()?;
+        Some(stats.f_bavail.saturating_mul(stats.f_frsize))
     }
 
     fn close(&self) {
@@ -128,24 +129,24 @@ impl Disk for DiskFolder {
     }
 }
 
-/// Creates a directory and those above it, durably. What is there already becomes private.
+/// Durably creates a directory and any missing ancestors. If `dir` exists, it is made private.
 fn create_dir(dir: &Path) -> io::Result<()> {
     let is_new = !dir.is_dir();
     let parent = dir.parent().filter(|_| is_new);
     if let Some(parent) = parent.filter(|parent| !parent.is_dir()) {
         create_dir(parent)?;
     }
-    // Another process may be faster. The lock decides between the two.
+    // Another process may create it first. The lock file decides which of the two may use it.
     permissions::create_dir(dir)?;
     parent.map_or(Ok(()), sync_dir)
 }
 
-/// Whether a directory has no other files than a voter's.
-fn is_ours(dir: &Path) -> io::Result<bool> {
+/// Returns whether `dir` contains only a voter's files.
+fn has_only_own_files(dir: &Path) -> io::Result<bool> {
     for entry in fs::read_dir(dir)? {
         let name = entry?.file_name();
-        let known = name.to_str().and_then(|name| name.split('.').next());
-        if !known.is_some_and(|known| NAMES.contains(&known)) {
+        let stem = name.to_str().and_then(|name| name.split('.').next());
+        if !stem.is_some_and(|stem| OWN_FILE_STEMS.contains(&stem)) {
             return Ok(false);
         }
     }
@@ -162,7 +163,8 @@ fn sync_dir(dir: &Path) -> io::Result<()> {
     File::open(dir)?.sync_all()
 }
 
-/// Elsewhere a folder cannot be opened as a file, and its entries are journaled.
+/// Does nothing: on other platforms a directory cannot be opened as a file, and its entries are
+/// journaled.
 #[cfg(not(unix))]
 fn sync_dir(_: &Path) -> io::Result<()> {
     Ok(())
@@ -232,40 +234,40 @@ mod tests {
     use std::os::unix::fs::PermissionsExt;
 
     #[test]
-    fn a_directory_in_use_is_not_opened_twice() {
+    fn locked_dir_cannot_be_opened_twice() {
         let dir = tempfile::tempdir().unwrap();
-        let folder = DiskFolder::open(dir.path()).unwrap();
-        let error = DiskFolder::open(dir.path()).err().unwrap();
+        let disk = DataDir::open(dir.path()).unwrap();
+        let error = DataDir::open(dir.path()).err().unwrap();
         assert!(matches!(error, OpenError::InUse { .. }), "{error}");
-        drop(folder);
-        DiskFolder::open(dir.path()).unwrap();
+        drop(disk);
+        DataDir::open(dir.path()).unwrap();
     }
 
     #[test]
-    fn a_closed_directory_is_free_for_others_and_not_changed_any_more() {
+    fn close_releases_lock_and_rejects_changes() {
         let dir = tempfile::tempdir().unwrap();
-        let folder = DiskFolder::open(dir.path()).unwrap();
-        folder.open("state").unwrap();
-        folder.close();
-        let next = DiskFolder::open(dir.path()).unwrap();
-        assert!(folder.open("other").is_err());
-        assert!(folder.rename("state", "other").is_err());
-        assert!(folder.remove("state").is_err());
+        let disk = DataDir::open(dir.path()).unwrap();
+        disk.open("state").unwrap();
+        disk.close();
+        let next = DataDir::open(dir.path()).unwrap();
+        assert!(disk.open("other").is_err());
+        assert!(disk.rename("state", "other").is_err());
+        assert!(disk.remove("state").is_err());
         assert!(next.list().unwrap().contains(&"state".into()));
     }
 
     #[test]
-    fn a_directory_that_cannot_be_made_is_unwritable() {
+    fn uncreatable_dir_is_unwritable() {
         let file = tempfile::NamedTempFile::new().unwrap();
-        let error = DiskFolder::open(file.path()).err().unwrap();
+        let error = DataDir::open(file.path()).err().unwrap();
         assert!(matches!(error, OpenError::Unwritable { .. }), "{error}");
     }
 
     #[test]
-    fn a_directory_of_an_older_build_is_refused_and_left_as_it_was() {
+    fn legacy_dir_is_rejected_unmodified() {
         let dir = tempfile::tempdir().unwrap();
-        fs::write(dir.path().join(STATE_OF_OLDER_BUILDS), "old").unwrap();
-        let error = DiskFolder::open(dir.path()).err().unwrap();
+        fs::write(dir.path().join(LEGACY_STATE_FILE), "old").unwrap();
+        let error = DataDir::open(dir.path()).err().unwrap();
         assert!(matches!(error, OpenError::OlderBuild), "{error}");
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1);
     }
@@ -273,35 +275,31 @@ mod tests {
     #[test]
     fn files_are_listed_renamed_and_removed() {
         let dir = tempfile::tempdir().unwrap();
-        let folder = DiskFolder::open(dir.path()).unwrap();
+        let disk = DataDir::open(dir.path()).unwrap();
         for name in ["state", "log/1", "log/2"] {
-            let file = folder.open(name).unwrap();
+            let file = disk.open(name).unwrap();
             file.write_at(3, name.as_bytes()).unwrap();
             assert_eq!(file.len().unwrap(), 3 + name.len() as u64);
         }
-        folder.rename("log/2", "log/1").unwrap();
-        folder.remove("state").unwrap();
-        folder.sync_names().unwrap();
-        let mut names = folder.list().unwrap();
+        disk.rename("log/2", "log/1").unwrap();
+        disk.remove("state").unwrap();
+        disk.sync_names().unwrap();
+        let mut names = disk.list().unwrap();
         names.sort();
         assert_eq!(names, ["lock", "log/1"]);
         let mut bytes = [7; 8];
-        folder
-            .open("log/1")
-            .unwrap()
-            .read_at(0, &mut bytes)
-            .unwrap();
+        disk.open("log/1").unwrap().read_at(0, &mut bytes).unwrap();
         assert_eq!(&bytes, b"\0\0\0log/2");
     }
 
     #[cfg(unix)]
     #[test]
-    fn what_it_creates_belongs_to_the_owner_alone() {
+    fn created_files_are_owner_only() {
         let dir = tempfile::tempdir().unwrap();
         let data = dir.path().join("made/on/the/way");
-        let folder = DiskFolder::open(&data).unwrap();
-        folder.open("state").unwrap();
-        folder.open("log/1").unwrap();
+        let disk = DataDir::open(&data).unwrap();
+        disk.open("state").unwrap();
+        disk.open("log/1").unwrap();
         let mode = |name: &str| fs::metadata(data.join(name)).unwrap().permissions().mode() & 0o777;
         assert_eq!([mode(""), mode("log")], [0o700; 2]);
         assert_eq!([mode("lock"), mode("state"), mode("log/1")], [0o600; 3]);
@@ -309,46 +307,46 @@ mod tests {
 
     #[cfg(unix)]
     #[test]
-    fn a_directory_with_files_of_others_keeps_its_mode() {
+    fn dir_with_foreign_files_keeps_its_mode() {
         let dir = tempfile::tempdir().unwrap();
         let mode = || fs::metadata(dir.path()).unwrap().permissions().mode() & 0o777;
         let set_mode = |mode| fs::set_permissions(dir.path(), fs::Permissions::from_mode(mode));
         for (other, expected) in [("state.head.new", 0o700), ("notes", 0o755)] {
             fs::write(dir.path().join(other), "").unwrap();
             set_mode(0o755).unwrap();
-            drop(DiskFolder::open(dir.path()).unwrap());
+            drop(DataDir::open(dir.path()).unwrap());
             assert_eq!(mode(), expected, "{other}");
         }
     }
 
     #[test]
-    fn random_ids_of_a_folder_differ() {
+    fn random_ids_differ() {
         let dir = tempfile::tempdir().unwrap();
-        let folder = DiskFolder::open(dir.path()).unwrap();
-        assert_ne!(folder.random_id(), folder.random_id());
+        let disk = DataDir::open(dir.path()).unwrap();
+        assert_ne!(disk.random_id(), disk.random_id());
     }
 
     #[cfg(unix)]
     #[test]
-    fn a_folder_knows_that_it_has_room() {
+    fn free_space_is_reported() {
         let dir = tempfile::tempdir().unwrap();
-        let free = DiskFolder::open(dir.path()).unwrap().free_bytes();
+        let free = DataDir::open(dir.path()).unwrap().free_bytes();
         assert!(free > Some(4_096), "{free:?}");
     }
 
     #[cfg(unix)]
     #[test]
-    fn names_in_a_folder_that_is_gone_are_not_said_to_be_durable() {
+    fn sync_names_fails_if_dir_was_removed() {
         let dir = tempfile::tempdir().unwrap();
-        let folder = DiskFolder::open(dir.path()).unwrap();
+        let disk = DataDir::open(dir.path()).unwrap();
         fs::remove_dir(dir.path().join(LOG_DIR)).unwrap();
-        assert!(folder.sync_names().is_err());
+        assert!(disk.sync_names().is_err());
     }
 
-    /// The system refuses to sync a pipe. So this shows that it is asked.
+    /// Linux rejects fsync on a pipe, so the error proves that the system call is made.
     #[cfg(target_os = "linux")]
     #[test]
-    fn a_sync_that_the_system_refuses_is_an_error() {
+    fn fsync_error_is_propagated() {
         let (_reader, writer) = io::pipe().unwrap();
         let file = OpenFile(std::os::fd::OwnedFd::from(writer).into());
         assert!(file.sync().is_err());

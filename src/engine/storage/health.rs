@@ -1,14 +1,14 @@
-//! Whether the storage still works. Once it does not, it never does again in this process.
+//! The storage's poison flag. A failure is permanent for the life of the process.
 
 use std::sync::{Arc, OnceLock};
 
 use tokio::sync::watch;
 
-use super::error::StorageFailed;
+use super::error::StorageError;
 
-/// Invariant: `failure` is set at most once, and before `changed` tells anybody.
+/// Invariant: `failure` is set at most once, and before `changed` notifies any waiter.
 pub(super) struct Health {
-    failure: OnceLock<StorageFailed>,
+    failure: OnceLock<StorageError>,
     changed: watch::Sender<bool>,
 }
 
@@ -20,33 +20,33 @@ impl Health {
         })
     }
 
-    /// The first reason stays. Returns it.
-    pub(super) fn poison(&self, reason: &str) -> StorageFailed {
+    /// Records a failure and returns the first one that was recorded.
+    pub(super) fn poison(&self, reason: &str) -> StorageError {
         let failure = self.failure.get_or_init(|| {
             tracing::error!(reason, "the storage stops for good");
-            StorageFailed::Poisoned(reason.into())
+            StorageError::Poisoned(reason.into())
         });
         self.changed.send_replace(true);
         failure.clone()
     }
 
-    pub(super) fn failure(&self) -> Option<StorageFailed> {
+    pub(super) fn failure(&self) -> Option<StorageError> {
         self.failure.get().cloned()
     }
 
-    pub(super) fn check(&self) -> Result<(), StorageFailed> {
+    pub(super) fn check(&self) -> Result<(), StorageError> {
         self.failure().map_or(Ok(()), Err)
     }
 
-    /// Resolves when the storage has failed; pends for ever while it has not.
-    pub(super) async fn failed(&self) -> StorageFailed {
+    /// Waits until the storage is poisoned.
+    pub(super) async fn wait_for_failure(&self) -> StorageError {
         let mut changed = self.changed.subscribe();
         loop {
             if let Some(failure) = self.failure() {
                 return failure;
             }
             if changed.changed().await.is_err() {
-                // The sender lives in `self`, which we hold.
+                // Unreachable, because `self` owns the sender.
                 std::future::pending::<()>().await;
             }
         }

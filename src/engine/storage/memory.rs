@@ -1,4 +1,4 @@
-//! A disk in memory, for voters that keep nothing.
+//! An in-memory disk, for voters without persistence.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -8,14 +8,13 @@ use super::disk::{Disk, DiskFile};
 
 use crate::sync::{lock, read, write};
 
-/// Gone with its last handle.
+/// A disk whose contents are lost when it is dropped.
 #[derive(Default)]
 pub(crate) struct MemoryDisk {
     files: Mutex<BTreeMap<String, MemoryFile>>,
 }
 
 impl MemoryDisk {
-    /// No panic leaves it half changed.
     fn files(&self) -> MutexGuard<'_, BTreeMap<String, MemoryFile>> {
         lock(&self.files)
     }
@@ -57,8 +56,8 @@ impl Disk for MemoryDisk {
 struct MemoryFile(Arc<RwLock<Vec<u8>>>);
 
 impl MemoryFile {
-    fn change<R>(&self, change: impl FnOnce(&mut Vec<u8>) -> R) -> R {
-        change(&mut write(&self.0))
+    fn modify<R>(&self, modify: impl FnOnce(&mut Vec<u8>) -> R) -> R {
+        modify(&mut write(&self.0))
     }
 }
 
@@ -79,17 +78,17 @@ impl DiskFile for MemoryFile {
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
         let from = offset as usize;
         let to = from + bytes.len();
-        self.change(|all| {
-            if all.len() < to {
-                all.resize(to, 0);
+        self.modify(|contents| {
+            if contents.len() < to {
+                contents.resize(to, 0);
             }
-            all[from..to].copy_from_slice(bytes);
+            contents[from..to].copy_from_slice(bytes);
         });
         Ok(())
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
-        self.change(|all| all.resize(len as usize, 0));
+        self.modify(|contents| contents.resize(len as usize, 0));
         Ok(())
     }
 
@@ -103,7 +102,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn files_in_memory_are_renamed_and_removed() {
+    fn files_are_renamed_and_removed() {
         let disk = MemoryDisk::default();
         for name in ["a", "bb", "ccc"] {
             disk.open(name)
@@ -118,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn random_ids_in_memory_differ() {
+    fn random_ids_differ() {
         let disk = MemoryDisk::default();
         assert_ne!(disk.random_id(), disk.random_id());
     }

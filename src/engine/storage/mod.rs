@@ -1,4 +1,5 @@
-//! What a voter keeps on its disk: the Raft log, the state that the log builds, and who it is.
+//! A voter's persistent storage: the Raft log (a segmented write-ahead log), the applied state (in
+//! redb) and the voter's identity.
 
 #[cfg(feature = "testing")]
 mod aborting;
@@ -22,12 +23,12 @@ mod state;
 use std::sync::Arc;
 
 #[cfg(feature = "testing")]
-pub(crate) use aborting::AbortingFolder;
+pub(crate) use aborting::AbortingDir;
 pub(crate) use atomic_file::SmallFile;
 pub(crate) use disk::Disk;
 pub(crate) use error::OpenError;
-pub use error::StorageFailed;
-pub(crate) use files::DiskFolder;
+pub use error::StorageError;
+pub(crate) use files::DataDir;
 #[cfg(any(test, all(fuzzing, feature = "testing")))]
 pub(crate) use log::fuzzing;
 pub(crate) use log::{ENTRY_BYTES_MAX, Log, LogConfig, LogWriter, SLOW_SYNC, STALL_TIMEOUT};
@@ -36,8 +37,8 @@ pub(crate) use memory::MemoryDisk;
 pub(crate) use sim::SimDisk;
 pub(crate) use spool::{SpoolError, SpoolReader};
 pub(crate) use state::{
-    AppliedTo, NotInMemory, RowsInMemory, StateConfig, StatePage, StateReader, VoterState,
-    WantedPage,
+    AppliedTo, NotInMemory, PageRequest, RowsInMemory, StateConfig, StatePage, StateReader,
+    VoterState,
 };
 
 use crate::codec::{Decode, Encode};
@@ -51,7 +52,7 @@ pub(crate) struct LogPosition {
     pub(crate) index: u64,
 }
 
-/// A vote, as in the Raft paper, and whether a majority has granted it.
+/// A vote as in the Raft paper. It is `committed` once a quorum has granted it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct Vote {
     pub(crate) term: u64,
@@ -59,7 +60,7 @@ pub(crate) struct Vote {
     pub(crate) committed: bool,
 }
 
-/// An entry of the Raft log. What the payload means is known above.
+/// An entry of the Raft log. The payload is opaque to this layer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct LogEntry {
     pub(crate) at: LogPosition,

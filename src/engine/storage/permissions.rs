@@ -1,8 +1,8 @@
-//! Folders and files that only their owner can open, whatever the umask.
+//! Owner-only files and directories, regardless of the umask.
 //!
-//! A new file has its mode from the start, so that nobody can open the file before it is private.
-//! Existing files and folders lose the rights of others. The system refuses that where another user
-//! owns them, or where the file system has no rights: then there is a warning, and no error.
+//! A new file is created with its final mode, so there is no window in which another user can open
+//! it. Existing files and directories are restricted with chmod. If that fails, because another
+//! user owns them or the file system has no permissions, it is a warning and not an error.
 
 use std::fs::{self, File, OpenOptions};
 use std::io;
@@ -20,14 +20,14 @@ pub fn open(options: &mut OpenOptions, path: &Path) -> io::Result<File> {
     Ok(file)
 }
 
-/// Makes a folder private. Creates the folder if it is missing; the parent must exist.
+/// Makes a directory private, creating it if it is missing. The parent must exist.
 pub fn create_dir(dir: &Path) -> io::Result<()> {
     #[cfg_attr(not(unix), expect(unused_mut))]
     let mut builder = fs::DirBuilder::new();
     #[cfg(unix)]
     std::os::unix::fs::DirBuilderExt::mode(&mut builder, 0o700);
     match builder.create(dir) {
-        // Another process may have been faster.
+        // The directory may exist already, or another process may have just created it.
         Err(error) if !dir.is_dir() => return Err(error),
         _ => {}
     }
@@ -38,30 +38,30 @@ pub fn create_dir(dir: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Whether other users can read or change this file. The group may read a file of root: so container
-/// engines mount secrets for a process that runs as another user.
+/// Returns whether other users have access to this file. Group access is allowed if root owns the
+/// file, because container engines mount secrets that way for non-root processes.
 #[cfg(unix)]
 pub fn is_open_to_others(file: &fs::Metadata) -> bool {
     use std::os::unix::fs::MetadataExt;
-    let others = match file.uid() {
+    let forbidden_bits = match file.uid() {
         0 => 0o007,
         _ => 0o077,
     };
-    file.is_file() && file.mode() & others != 0
+    file.is_file() && file.mode() & forbidden_bits != 0
 }
 
 #[cfg(unix)]
 fn restrict(
     path: &Path,
-    found: &fs::Metadata,
+    metadata: &fs::Metadata,
     mode: u32,
-    set: impl FnOnce(fs::Permissions) -> io::Result<()>,
+    set_permissions: impl FnOnce(fs::Permissions) -> io::Result<()>,
 ) {
     use std::os::unix::fs::PermissionsExt;
-    if found.permissions().mode() & 0o777 == mode {
+    if metadata.permissions().mode() & 0o777 == mode {
         return;
     }
-    if let Err(error) = set(fs::Permissions::from_mode(mode)) {
+    if let Err(error) = set_permissions(fs::Permissions::from_mode(mode)) {
         tracing::warn!(
             path = %path.display(), %error,
             "other users of this machine may have rights here: run chmod {mode:o} as the owner"
@@ -84,26 +84,29 @@ mod tests {
     }
 
     #[test]
-    fn a_file_is_not_taken_for_a_folder() {
+    fn create_dir_fails_on_existing_file() {
         let file = tempfile::NamedTempFile::new().unwrap();
         let error = create_dir(file.path()).unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::AlreadyExists);
     }
 
     #[test]
-    fn the_group_may_read_only_a_file_of_root() {
-        let about = |mode| file_with_mode(mode).metadata().unwrap();
-        assert!(!is_open_to_others(&about(0o600)));
-        assert!(is_open_to_others(&about(0o604)));
-        let of_group = about(0o640);
-        assert_eq!(is_open_to_others(&of_group), of_group.uid() != 0);
+    fn group_access_is_allowed_only_if_root_owns_file() {
+        let metadata = |mode| file_with_mode(mode).metadata().unwrap();
+        assert!(!is_open_to_others(&metadata(0o600)));
+        assert!(is_open_to_others(&metadata(0o604)));
+        let group_readable = metadata(0o640);
+        assert_eq!(
+            is_open_to_others(&group_readable),
+            group_readable.uid() != 0
+        );
     }
 
-    /// Where the system refuses the change, there would be a warning for nothing.
+    /// A redundant chmod that fails would log a spurious warning.
     #[test]
-    fn what_is_private_already_is_not_changed() {
-        let about = file_with_mode(0o600).metadata().unwrap();
-        restrict(Path::new("file"), &about, 0o600, |_| {
+    fn private_file_is_not_modified() {
+        let metadata = file_with_mode(0o600).metadata().unwrap();
+        restrict(Path::new("file"), &metadata, 0o600, |_| {
             panic!("it is changed")
         });
     }

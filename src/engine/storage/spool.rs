@@ -1,7 +1,7 @@
-//! Frames that wait on the disk until a slow receiver has taken them.
+//! An on-disk spool that buffers frames for a slow receiver.
 //!
-//! What they are made of, such as one moment of the state, can be let go as soon as all are written:
-//! that takes as long as the disk needs, not the receiver.
+//! The source of the frames, such as a snapshot of the state, can be released as soon as all are
+//! written. It is therefore pinned for as long as the disk takes, not the receiver.
 
 use std::io;
 use std::sync::Arc;
@@ -10,13 +10,13 @@ use tokio::sync::watch;
 
 use super::disk::{Disk, DiskFile};
 
-/// What the files are called for the moment in which they have a name.
-const NAME: &str = "state.spool-";
+/// The prefix of a spool file's name, which exists only between creation and unlink.
+const FILE_PREFIX: &str = "state.spool-";
 
-/// A spool leaves so much room on the disk, in bytes, or as much as it takes itself if that is less.
-const ROOM_LEFT: u64 = 1024 * 1024 * 1024;
+/// The disk space that a spool leaves free. A smaller spool leaves as much as its own size.
+const RESERVED_BYTES: u64 = 1024 * 1024 * 1024;
 
-/// Why frames are missing.
+/// Why a spool cannot deliver all frames.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum SpoolError {
     #[error(
@@ -29,142 +29,155 @@ pub(crate) enum SpoolError {
 }
 
 #[derive(Default)]
-struct Written {
-    /// Where each frame ends.
-    ends: Vec<u64>,
-    /// There are no more frames.
-    end: Option<Result<(), SpoolError>>,
+struct SpoolProgress {
+    /// The end offset of each frame.
+    frame_ends: Vec<u64>,
+    /// Set once no more frames will follow.
+    outcome: Option<Result<(), SpoolError>>,
 }
 
 pub(crate) struct SpoolWriter {
     disk: Arc<dyn Disk>,
     file: Arc<dyn DiskFile>,
-    written: watch::Sender<Written>,
+    progress: watch::Sender<SpoolProgress>,
 }
 
 pub(crate) struct SpoolReader {
     file: Arc<dyn DiskFile>,
-    written: watch::Receiver<Written>,
+    progress: watch::Receiver<SpoolProgress>,
 }
 
-/// A frame on the disk.
+/// The location of a frame in the spool file.
 pub(crate) struct SpooledFrame {
     file: Arc<dyn DiskFile>,
-    from: u64,
+    offset: u64,
     bytes: usize,
 }
 
-/// An empty spool. Its file has no name, so the system deletes it with the last handle.
+/// Creates an empty spool. Its file is unlinked immediately, so the OS deletes it with the last
+/// handle.
 pub(super) fn open(disk: &Arc<dyn Disk>) -> Result<(SpoolWriter, SpoolReader), SpoolError> {
-    let name = format!("{NAME}{:016x}", disk.random_id());
+    let name = format!("{FILE_PREFIX}{:016x}", disk.random_id());
     let open = || {
         let file = disk.open(&name)?;
         disk.remove(&name)?;
         Ok(Arc::from(file))
     };
     let file: Arc<dyn DiskFile> = open().map_err(|error| to_spool_error(disk.as_ref(), &error))?;
-    let written = watch::Sender::default();
+    let progress = watch::Sender::default();
     let reader = SpoolReader {
         file: file.clone(),
-        written: written.subscribe(),
+        progress: progress.subscribe(),
     };
     let disk = disk.clone();
     let writer = SpoolWriter {
         disk,
         file,
-        written,
+        progress,
     };
     Ok((writer, reader))
 }
 
-/// Deletes what a crash has left between the creation of a file and the end of its name.
-pub(super) fn remove_left(disk: &dyn Disk) -> io::Result<()> {
+/// Removes spool files that a crash left between their creation and their unlink.
+pub(super) fn remove_orphans(disk: &dyn Disk) -> io::Result<()> {
     let names = disk.list()?;
-    let mut left = names.iter().filter(|name| name.starts_with(NAME));
-    left.try_for_each(|name| disk.remove(name))
+    let mut orphans = names.iter().filter(|name| name.starts_with(FILE_PREFIX));
+    orphans.try_for_each(|name| disk.remove(name))
 }
 
 impl SpoolWriter {
-    /// Writes the frame that `next` makes. It blocks its thread. Gives both back if there may be
-    /// more frames, and somebody wants them.
+    /// Writes the frame that `next` produces, blocking the thread. Returns the writer and `next`
+    /// unless the frames have ended, an error occurred, or the reader is gone.
     pub(crate) fn write_next<E: ToString, N: FnMut() -> Result<Option<Vec<u8>>, E>>(
         self,
         mut next: N,
     ) -> Option<(Self, N)> {
-        if self.written.is_closed() {
+        if self.progress.is_closed() {
             return None;
         }
-        let end = match next() {
+        let outcome = match next() {
             Ok(None) => Ok(()),
             Err(error) => Err(SpoolError::Failed(error.to_string())),
             Ok(Some(frame)) => {
-                let from = self.written.borrow().ends.last().copied().unwrap_or(0);
-                match self.write(from, &frame) {
+                let offset = self
+                    .progress
+                    .borrow()
+                    .frame_ends
+                    .last()
+                    .copied()
+                    .unwrap_or(0);
+                match self.write(offset, &frame) {
                     Ok(_) => return Some((self, next)),
                     Err(error) => Err(error),
                 }
             }
         };
-        // First of all, what the frames are made of goes.
+        // Release the source of the frames before the reader learns the outcome.
         drop(next);
-        self.written.send_modify(|written| written.end = Some(end));
+        self.progress
+            .send_modify(|progress| progress.outcome = Some(outcome));
         None
     }
 
     #[cfg(test)]
     pub(crate) fn write_all<E: ToString>(self, next: impl FnMut() -> Result<Option<Vec<u8>>, E>) {
-        let mut rest = Some((self, next));
-        while let Some((writer, next)) = rest {
-            rest = writer.write_next(next);
+        let mut pending = Some((self, next));
+        while let Some((writer, next)) = pending {
+            pending = writer.write_next(next);
         }
     }
 
-    /// Returns where the frame ends.
-    fn write(&self, from: u64, frame: &[u8]) -> Result<u64, SpoolError> {
-        let end = from + frame.len() as u64;
+    /// Writes a frame at `offset` and returns its end offset.
+    fn write(&self, offset: u64, frame: &[u8]) -> Result<u64, SpoolError> {
+        let end = offset + frame.len() as u64;
         let free = self.disk.free_bytes();
-        // The log of this voter must find room, too: else the voter stops.
-        if let Some(free) = free.filter(|free| *free < end.min(ROOM_LEFT) + frame.len() as u64) {
-            return Err(full(free));
+        // Leave space for the Raft log, because the voter stops if a log write fails.
+        if let Some(free) = free.filter(|free| *free < end.min(RESERVED_BYTES) + frame.len() as u64)
+        {
+            return Err(disk_full(free));
         }
-        let written = self.file.write_at(from, frame);
-        written.map_err(|error| to_spool_error(self.disk.as_ref(), &error))?;
-        self.written.send_modify(|all| all.ends.push(end));
+        let result = self.file.write_at(offset, frame);
+        result.map_err(|error| to_spool_error(self.disk.as_ref(), &error))?;
+        self.progress
+            .send_modify(|progress| progress.frame_ends.push(end));
         Ok(end)
     }
 }
 
 impl SpoolReader {
-    /// Resolves when frame `n` is on the disk; `None` after the last one.
+    /// Waits until frame `n` is written. Returns `None` if `n` is past the last frame.
     pub(crate) async fn frame(&mut self, n: usize) -> Result<Option<SpooledFrame>, SpoolError> {
-        let is_there = |written: &Written| written.ends.len() > n || written.end.is_some();
-        let Ok(written) = self.written.wait_for(is_there).await else {
+        let is_ready =
+            |progress: &SpoolProgress| progress.frame_ends.len() > n || progress.outcome.is_some();
+        let Ok(progress) = self.progress.wait_for(is_ready).await else {
             return Err(SpoolError::Failed("its thread has ended".into()));
         };
-        let Some(end) = written.ends.get(n) else {
-            return written.end.clone().unwrap_or(Ok(())).map(|()| None);
+        let Some(end) = progress.frame_ends.get(n) else {
+            return progress.outcome.clone().unwrap_or(Ok(())).map(|()| None);
         };
-        let before = n.checked_sub(1).and_then(|last| written.ends.get(last));
-        let from = before.copied().unwrap_or(0);
+        let previous_end = n
+            .checked_sub(1)
+            .and_then(|last| progress.frame_ends.get(last));
+        let offset = previous_end.copied().unwrap_or(0);
         Ok(Some(SpooledFrame {
             file: self.file.clone(),
-            from,
-            bytes: (end - from) as usize,
+            offset,
+            bytes: (end - offset) as usize,
         }))
     }
 }
 
 impl SpooledFrame {
-    /// Reads it. This may wait for the disk.
+    /// Reads the frame, blocking on the disk.
     pub(crate) fn read(&self) -> Result<Vec<u8>, SpoolError> {
         let mut frame = vec![0; self.bytes];
-        let read = self.file.read_at(self.from, &mut frame);
-        read.map_err(|error| SpoolError::Failed(error.to_string()))?;
+        let result = self.file.read_at(self.offset, &mut frame);
+        result.map_err(|error| SpoolError::Failed(error.to_string()))?;
         Ok(frame)
     }
 }
 
-fn full(free: u64) -> SpoolError {
+fn disk_full(free: u64) -> SpoolError {
     let free_mib = free / (1024 * 1024);
     SpoolError::Full { free_mib }
 }
@@ -172,7 +185,7 @@ fn full(free: u64) -> SpoolError {
 fn to_spool_error(disk: &dyn Disk, error: &io::Error) -> SpoolError {
     match error.kind() {
         io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
-            full(disk.free_bytes().unwrap_or(0))
+            disk_full(disk.free_bytes().unwrap_or(0))
         }
         _ => SpoolError::Failed(error.to_string()),
     }
@@ -195,21 +208,21 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn frames_are_read_while_others_are_written_and_again() {
+    async fn frames_are_readable_repeatedly_during_writes() {
         let disk = SimDisk::new(1);
         let (writer, mut reader) = spool(&disk);
-        let writing = std::thread::spawn(move || writer.write_all(frames(200)));
+        let writer_thread = std::thread::spawn(move || writer.write_all(frames(200)));
         for n in [0, 1, 1, 199, 3, 198] {
             let frame = reader.frame(n).await.unwrap().unwrap();
             assert_eq!(frame.read(), Ok(vec![n as u8; 10 * n]));
         }
         assert!(reader.frame(200).await.unwrap().is_none());
-        writing.join().unwrap();
+        writer_thread.join().unwrap();
         assert_eq!(disk.files(), [""; 0], "the file has a name");
     }
 
     #[tokio::test]
-    async fn full_disk_is_said_and_room_is_left_for_the_log() {
+    async fn low_disk_space_is_reported_before_disk_fills() {
         let disk = SimDisk::new(1);
         disk.set_free_bytes(500);
         let (writer, mut reader) = spool(&disk);
@@ -220,23 +233,23 @@ mod tests {
     }
 
     #[test]
-    fn writer_ends_with_its_reader() {
+    fn writer_stops_when_reader_is_dropped() {
         let (writer, reader) = spool(&SimDisk::new(1));
         drop(reader);
         writer.write_all(|| -> Result<_, String> { panic!("nobody wants a frame") });
     }
 
     #[test]
-    fn files_that_a_crash_has_left_are_deleted() {
+    fn orphaned_files_are_removed() {
         let disk = SimDisk::new(1);
         disk.open("state.spool-1").unwrap();
         disk.open("state.pages").unwrap();
-        remove_left(&disk).unwrap();
+        remove_orphans(&disk).unwrap();
         assert_eq!(disk.files(), ["state.pages"]);
     }
 
     #[test]
-    fn frame_is_there_as_soon_as_it_is_written() {
+    fn frame_is_readable_once_written() {
         let (writer, mut reader) = spool(&SimDisk::new(1));
         assert!(reader.frame(0).now_or_never().is_none());
         writer.write(0, b"first").unwrap();
@@ -245,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn small_spool_leaves_as_much_room_as_it_takes() {
+    fn small_spool_reserves_its_own_size() {
         const MIB: u64 = 1024 * 1024;
         let disk = SimDisk::new(1);
         let (writer, _reader) = spool(&disk);
@@ -260,7 +273,7 @@ mod tests {
     }
 
     #[test]
-    fn disk_that_fills_without_warning_is_said_to_be_full() {
+    fn enospc_is_reported_as_full() {
         let disk = SimDisk::new(1);
         let (writer, _reader) = spool(&disk);
         disk.run_out_of_space(3, 1);
@@ -271,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn disk_that_does_not_know_its_room_takes_frames() {
+    fn write_succeeds_if_free_space_is_unknown() {
         let disk: Arc<dyn Disk> = Arc::new(MemoryDisk::default());
         let (writer, _reader) = open(&disk).unwrap();
         assert_eq!(writer.write(0, b"frame"), Ok(5));

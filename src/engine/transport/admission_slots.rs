@@ -1,6 +1,7 @@
-//! Places for those who have yet to prove something. Each newcomer gets one: when all are taken,
-//! that of the one who has been there longest. So a crowd of those who never finish cannot keep
-//! out those who do, unless it comes faster than they need.
+//! A bounded set of slots for unauthenticated peers, with oldest-first eviction.
+//!
+//! Acquiring a slot always succeeds. Peers that never finish their handshake (a slowloris attack)
+//! therefore cannot lock out honest ones, unless they arrive faster than a handshake completes.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -11,82 +12,83 @@ use tokio_util::sync::CancellationToken;
 
 use crate::sync::lock;
 
-pub struct NewcomerPermits {
+pub struct AdmissionSlots {
     max: usize,
-    taken: Mutex<Taken>,
+    occupied: Mutex<OccupiedSlots>,
 }
 
 #[derive(Default)]
-struct Taken {
-    last: u64,
-    /// By age, the oldest first: since when it is taken, and how its holder loses it.
-    by_number: BTreeMap<u64, (Instant, CancellationToken)>,
+struct OccupiedSlots {
+    last_id: u64,
+    /// Oldest first: when each slot was acquired, and the token that evicts its holder.
+    by_id: BTreeMap<u64, (Instant, CancellationToken)>,
 }
 
-impl NewcomerPermits {
+impl AdmissionSlots {
     pub fn new(max: usize) -> Arc<Self> {
         Arc::new(Self {
             max,
-            taken: Mutex::default(),
+            occupied: Mutex::default(),
         })
     }
 
-    fn taken(&self) -> MutexGuard<'_, Taken> {
-        lock(&self.taken)
+    fn occupied(&self) -> MutexGuard<'_, OccupiedSlots> {
+        lock(&self.occupied)
     }
 
-    /// How many are taken; never more than `max`.
+    /// Returns the number of occupied slots, which never exceeds `max`.
     pub(crate) fn len(&self) -> usize {
-        self.taken().by_number.len()
+        self.occupied().by_id.len()
     }
 
-    /// From when on the next newcomer sends nobody away who has had his place for less than `fair`.
-    pub(crate) fn free_at(&self, fair: Duration) -> Instant {
-        let taken = self.taken();
-        match taken.by_number.first_key_value() {
-            Some((_, (since, _))) if taken.by_number.len() >= self.max => *since + fair,
+    /// Returns the earliest time at which `acquire` evicts no holder within its `grace_period`.
+    pub(crate) fn next_available_at(&self, grace_period: Duration) -> Instant {
+        let occupied = self.occupied();
+        match occupied.by_id.first_key_value() {
+            Some((_, (acquired_at, _))) if occupied.by_id.len() >= self.max => {
+                *acquired_at + grace_period
+            }
             _ => Instant::now(),
         }
     }
 
-    pub fn take(self: &Arc<Self>) -> NewcomerPermit {
-        let lost = CancellationToken::new();
-        let mut taken = self.taken();
-        if taken.by_number.len() >= self.max
-            && let Some((_, (_, oldest))) = taken.by_number.pop_first()
+    /// Acquires a slot, evicting the oldest holder if all are occupied.
+    pub fn acquire(self: &Arc<Self>) -> AdmissionSlot {
+        let evicted = CancellationToken::new();
+        let mut occupied = self.occupied();
+        if occupied.by_id.len() >= self.max
+            && let Some((_, (_, oldest))) = occupied.by_id.pop_first()
         {
             oldest.cancel();
         }
-        taken.last += 1;
-        let number = taken.last;
-        taken
-            .by_number
-            .insert(number, (Instant::now(), lost.clone()));
-        NewcomerPermit {
-            places: self.clone(),
-            number,
-            lost,
+        occupied.last_id += 1;
+        let id = occupied.last_id;
+        occupied.by_id.insert(id, (Instant::now(), evicted.clone()));
+        AdmissionSlot {
+            slots: self.clone(),
+            id,
+            evicted,
         }
     }
 }
 
-/// Free again when it is dropped.
-pub struct NewcomerPermit {
-    places: Arc<NewcomerPermits>,
-    number: u64,
-    lost: CancellationToken,
+/// An occupied slot, which is released on drop.
+pub struct AdmissionSlot {
+    slots: Arc<AdmissionSlots>,
+    id: u64,
+    evicted: CancellationToken,
 }
 
-impl NewcomerPermit {
-    /// The result of `work`, or `None` if a newcomer took the place before.
-    pub async fn hold<O>(&self, work: impl Future<Output = O>) -> Option<O> {
-        self.lost.run_until_cancelled(work).await
+impl AdmissionSlot {
+    /// Returns the output of `work`, or `None` if the slot is evicted first.
+    pub async fn run_until_evicted<O>(&self, work: impl Future<Output = O>) -> Option<O> {
+        self.evicted.run_until_cancelled(work).await
     }
 }
 
-impl Drop for NewcomerPermit {
+impl Drop for AdmissionSlot {
     fn drop(&mut self) {
-        self.places.taken().by_number.remove(&self.number);
+        self.slots.occupied().by_id.remove(&self.id);
     }
 }
 
@@ -96,32 +98,35 @@ mod tests {
     use std::future::{pending, ready};
 
     #[tokio::test]
-    async fn a_newcomer_takes_the_place_of_the_oldest() {
-        let places = NewcomerPermits::new(2);
-        let (first, second) = (places.take(), places.take());
-        assert_eq!(first.hold(ready(1)).await, Some(1));
-        let third = places.take();
-        assert_eq!(places.len(), 2);
-        assert_eq!(first.hold(pending::<()>()).await, None);
-        assert_eq!(second.hold(ready(2)).await, Some(2));
+    async fn acquire_evicts_oldest_when_full() {
+        let slots = AdmissionSlots::new(2);
+        let (first, second) = (slots.acquire(), slots.acquire());
+        assert_eq!(first.run_until_evicted(ready(1)).await, Some(1));
+        let third = slots.acquire();
+        assert_eq!(slots.len(), 2);
+        assert_eq!(first.run_until_evicted(pending::<()>()).await, None);
+        assert_eq!(second.run_until_evicted(ready(2)).await, Some(2));
         drop((first, third));
-        assert_eq!(places.len(), 1);
-        let _fourth = places.take();
-        assert_eq!(second.hold(ready(2)).await, Some(2));
+        assert_eq!(slots.len(), 1);
+        let _fourth = slots.acquire();
+        assert_eq!(second.run_until_evicted(ready(2)).await, Some(2));
         drop(second);
-        assert_eq!(places.len(), 1);
+        assert_eq!(slots.len(), 1);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_place_is_free_when_its_holder_had_it_for_long_enough() {
-        let (places, fair) = (NewcomerPermits::new(2), Duration::from_secs(1));
-        let began = Instant::now();
-        let _first = places.take();
-        assert_eq!(places.free_at(fair), began);
-        tokio::time::sleep(fair / 2).await;
-        let second = places.take();
-        assert_eq!(places.free_at(fair), began + fair);
+    async fn slot_is_available_after_grace_period() {
+        let (slots, grace_period) = (AdmissionSlots::new(2), Duration::from_secs(1));
+        let started_at = Instant::now();
+        let _first = slots.acquire();
+        assert_eq!(slots.next_available_at(grace_period), started_at);
+        tokio::time::sleep(grace_period / 2).await;
+        let second = slots.acquire();
+        assert_eq!(
+            slots.next_available_at(grace_period),
+            started_at + grace_period
+        );
         drop(second);
-        assert_eq!(places.free_at(fair), Instant::now());
+        assert_eq!(slots.next_available_at(grace_period), Instant::now());
     }
 }

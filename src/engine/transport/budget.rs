@@ -1,17 +1,17 @@
-//! Bytes that peers make this node hold: taken from a budget when they are announced, before
-//! there is any memory for them, and given back when they are gone.
+//! Memory budgets for inbound frames. A frame is charged when its length arrives, before any memory
+//! is allocated for it, and refunded when the charge is dropped.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// A number of bytes that is never exceeded. What does not fit is refused, not waited for: who
-/// waits may hold what the others wait for.
+/// A bounded pool of bytes. An acquisition that does not fit fails instead of waiting, because
+/// waiters that hold permits could deadlock.
 #[derive(Debug)]
 pub(crate) struct Pool {
     bytes_max: usize,
-    free: Arc<Semaphore>,
+    available: Arc<Semaphore>,
     peak: AtomicUsize,
 }
 
@@ -19,70 +19,71 @@ impl Pool {
     pub(crate) fn new(bytes_max: usize) -> Arc<Self> {
         Arc::new(Self {
             bytes_max,
-            free: Arc::new(Semaphore::new(bytes_max)),
+            available: Arc::new(Semaphore::new(bytes_max)),
             peak: AtomicUsize::new(0),
         })
     }
 
-    /// Takes `bytes`, until the result is dropped; `None` if there are not so many left.
-    pub(crate) fn take(&self, bytes: usize) -> Option<OwnedSemaphorePermit> {
+    /// Acquires `bytes` until the permit is dropped. Returns `None` if too few are available.
+    pub(crate) fn try_acquire(&self, bytes: usize) -> Option<OwnedSemaphorePermit> {
         let bytes = bytes.try_into().ok()?;
-        let taken = self.free.clone().try_acquire_many_owned(bytes).ok()?;
+        let permit = self.available.clone().try_acquire_many_owned(bytes).ok()?;
         self.peak.fetch_max(self.used(), Ordering::Relaxed);
-        Some(taken)
+        Some(permit)
     }
 
     pub(crate) fn used(&self) -> usize {
-        self.bytes_max - self.free.available_permits()
+        self.bytes_max - self.available.available_permits()
     }
 
-    /// The most that was ever taken at once.
+    /// Returns the high-water mark of `used`.
     #[cfg(test)]
     pub(crate) fn peak(&self) -> usize {
         self.peak.load(Ordering::Relaxed)
     }
 }
 
-/// What one peer may make this node hold.
+/// The memory that one peer may make this node allocate.
 #[derive(Debug)]
 pub(crate) struct Budget {
-    /// For this peer alone: nobody else can use it up.
-    own: Arc<Pool>,
-    /// Beyond it: the most of this peer, and what it shares with others of its kind.
-    beyond: Option<(Arc<Pool>, Arc<Pool>)>,
+    /// This peer's guaranteed share, which other peers cannot exhaust.
+    reserved: Arc<Pool>,
+    /// For frames that do not fit `reserved`: this peer's burst limit, and the pool that it shares
+    /// with peers of its kind. Both are charged.
+    burst: Option<(Arc<Pool>, Arc<Pool>)>,
 }
 
-/// Bytes taken from a [`Budget`], given back on drop.
+/// Bytes acquired from a [`Budget`], and released on drop.
 pub(crate) type Charge = (OwnedSemaphorePermit, Option<OwnedSemaphorePermit>);
 
 impl Budget {
-    /// `bytes_max`, and no more.
-    pub(crate) fn alone(bytes_max: usize) -> Arc<Self> {
+    /// Creates a budget of `bytes_max`, with no shared pool.
+    pub(crate) fn fixed(bytes_max: usize) -> Arc<Self> {
         Arc::new(Self {
-            own: Pool::new(bytes_max),
-            beyond: None,
+            reserved: Pool::new(bytes_max),
+            burst: None,
         })
     }
 
-    /// A share of `own_bytes_max`, and beyond it up to `beyond_bytes_max` of what is `shared`.
-    pub(crate) fn sharing(
-        own_bytes_max: usize,
-        beyond_bytes_max: usize,
+    /// Creates a budget of `reserved_bytes_max`, plus up to `burst_bytes_max` from `shared`.
+    pub(crate) fn with_burst(
+        reserved_bytes_max: usize,
+        burst_bytes_max: usize,
         shared: Arc<Pool>,
     ) -> Arc<Self> {
         Arc::new(Self {
-            own: Pool::new(own_bytes_max),
-            beyond: Some((Pool::new(beyond_bytes_max), shared)),
+            reserved: Pool::new(reserved_bytes_max),
+            burst: Some((Pool::new(burst_bytes_max), shared)),
         })
     }
 
-    /// Takes `bytes`, until the result is dropped; `None` if there are not so many left.
-    pub(crate) fn take(&self, bytes: usize) -> Option<Charge> {
-        if let Some(taken) = self.own.take(bytes) {
-            return Some((taken, None));
+    /// Acquires `bytes` until the charge is dropped. Returns `None` if too few are available.
+    pub(crate) fn try_acquire(&self, bytes: usize) -> Option<Charge> {
+        if let Some(permit) = self.reserved.try_acquire(bytes) {
+            return Some((permit, None));
         }
-        let (beyond, shared) = self.beyond.as_ref()?;
-        Some((beyond.take(bytes)?, Some(shared.take(bytes)?)))
+        let (burst, shared) = self.burst.as_ref()?;
+        Some((burst.try_acquire(bytes)?, Some(shared.try_acquire(bytes)?)))
     }
 }
 
@@ -91,43 +92,43 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_pool_gives_what_it_has_and_takes_it_back() {
+    fn pool_is_bounded_and_releases_on_drop() {
         let pool = Pool::new(10);
-        let six = pool.take(6).unwrap();
-        assert!(pool.take(5).is_none());
-        let four = pool.take(4).unwrap();
+        let six = pool.try_acquire(6).unwrap();
+        assert!(pool.try_acquire(5).is_none());
+        let four = pool.try_acquire(4).unwrap();
         assert_eq!(pool.used(), 10);
-        assert!(pool.take(usize::MAX).is_none());
+        assert!(pool.try_acquire(usize::MAX).is_none());
         drop(six);
         assert_eq!(pool.used(), 4);
-        assert!(pool.take(6).is_some());
+        assert!(pool.try_acquire(6).is_some());
         drop(four);
         assert_eq!((pool.used(), pool.peak()), (0, 10));
     }
 
     #[test]
-    fn what_is_refused_half_way_is_given_back() {
+    fn partial_acquisition_is_released() {
         let shared = Pool::new(10);
-        let budget = Budget::sharing(1, 100, shared.clone());
-        assert!(budget.take(11).is_none());
-        let (beyond, _) = budget.beyond.as_ref().unwrap();
-        assert_eq!((beyond.used(), shared.used()), (0, 0));
+        let budget = Budget::with_burst(1, 100, shared.clone());
+        assert!(budget.try_acquire(11).is_none());
+        let (burst, _) = budget.burst.as_ref().unwrap();
+        assert_eq!((burst.used(), shared.used()), (0, 0));
     }
 
     #[test]
-    fn a_peer_keeps_its_share_whatever_the_others_take() {
+    fn reserved_share_survives_exhausted_shared_pool() {
         let shared = Pool::new(100);
-        let greedy = Budget::sharing(10, 60, shared.clone());
-        let modest = Budget::sharing(10, 60, shared.clone());
-        // One peer alone cannot use up what all share.
-        let held = greedy.take(60).unwrap();
-        assert!(greedy.take(11).is_none());
-        let other = Budget::sharing(10, 60, shared.clone());
-        let rest = other.take(40).unwrap();
-        assert!(modest.take(11).is_none());
-        let own = modest.take(10).unwrap();
-        assert!(modest.take(1).is_none());
-        drop((held, rest, own));
+        let greedy = Budget::with_burst(10, 60, shared.clone());
+        let modest = Budget::with_burst(10, 60, shared.clone());
+        // A single peer cannot exhaust the shared pool.
+        let held = greedy.try_acquire(60).unwrap();
+        assert!(greedy.try_acquire(11).is_none());
+        let other = Budget::with_burst(10, 60, shared.clone());
+        let remainder = other.try_acquire(40).unwrap();
+        assert!(modest.try_acquire(11).is_none());
+        let reserved = modest.try_acquire(10).unwrap();
+        assert!(modest.try_acquire(1).is_none());
+        drop((held, remainder, reserved));
         assert_eq!(shared.used(), 0);
     }
 }

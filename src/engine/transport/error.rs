@@ -1,23 +1,23 @@
-//! What can go wrong on a connection.
+//! Transport errors.
 
 use std::net::SocketAddr;
 
 use super::PeerKey;
 
-/// Why a connection is gone.
+/// Why a connection was closed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{}: {reason}", if *by_peer { "closed by the peer" } else { "closed" })]
 pub(crate) struct Closed {
-    /// The code given to `close`; `None` if nobody called it, as after silence.
+    /// The code passed to `close`, or `None` if neither side called it, as after an idle timeout.
     pub(crate) code: Option<u32>,
     pub(crate) reason: String,
-    /// Whether the peer said so. Silence and our own close are not the peer's doing.
+    /// Whether the peer closed it. `false` for an idle timeout or a local close.
     pub(crate) by_peer: bool,
 }
 
 impl Closed {
-    /// The peer was not heard for longer than the idle timeout.
-    pub(crate) fn silence() -> Self {
+    /// Returns the reason for a connection that received nothing for the idle timeout.
+    pub(crate) fn idle_timeout() -> Self {
         Self {
             code: None,
             reason: "nothing heard of the peer for the idle timeout".into(),
@@ -25,7 +25,7 @@ impl Closed {
         }
     }
 
-    /// This side closed it.
+    /// Returns the reason for a local close.
     pub(crate) fn locally(code: u32, reason: &str) -> Self {
         Self {
             code: Some(code),
@@ -40,10 +40,10 @@ impl Closed {
 pub(crate) enum TransportError {
     #[error("cannot bind {addr}: {reason}")]
     Bind { addr: SocketAddr, reason: String },
-    /// Nobody listens there, or there is no way there.
+    /// Nothing is listening at the address, or there is no route to it.
     #[error("{addr} is unreachable: {reason}")]
     Unreachable { addr: SocketAddr, reason: String },
-    /// Someone listens there, but it is not `peer` or does not speak our protocol.
+    /// The remote is not `peer`, or does not speak this protocol.
     #[error("handshake with {peer:?} at {addr} failed: {reason}")]
     Handshake {
         peer: PeerKey,
@@ -59,12 +59,12 @@ pub(crate) enum TransportError {
     Closed(#[from] Closed),
     #[error("a frame of {bytes} bytes is larger than {bytes_max}")]
     FrameTooLarge { bytes: usize, bytes_max: usize },
-    /// The peer makes this node hold as much as it may. It is to try again later.
+    /// The peer's memory budget is exhausted. It should retry later.
     #[error("a frame of {bytes} bytes is more than what is left for the peer")]
     OverBudget { bytes: usize },
     #[error("malformed frame: {0}")]
     Malformed(&'static str),
-    /// The peer gave this one request up; the connection lives on.
+    /// The peer reset this stream. The connection remains usable.
     #[error("the peer reset the stream")]
     Reset,
 }

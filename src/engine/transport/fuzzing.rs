@@ -1,8 +1,8 @@
-//! What a fuzzer does with frames on a stream.
+//! The fuzz target for the frame decoder.
 
 use super::frame::{FrameReader, PREFIX_BYTES, prefix};
 
-/// The first byte says how large a frame may be and in pieces of what size the stream comes.
+/// Decodes `bytes` as a stream of frames. The first byte selects the size limit and the chunk size.
 pub(crate) fn frame(bytes: &[u8]) {
     let Some((&control, stream)) = bytes.split_first() else {
         return;
@@ -10,36 +10,39 @@ pub(crate) fn frame(bytes: &[u8]) {
     let bytes_max = [0, 1, 100, 64 * 1024, usize::MAX][usize::from(control % 5)];
     let piece_bytes = usize::from(control / 5) + 1;
 
-    let (mut reader, mut rest) = (FrameReader::default(), stream);
+    let (mut reader, mut remaining) = (FrameReader::default(), stream);
     let mut frames = Vec::new();
-    let refused = loop {
-        if rest.is_empty() {
+    let is_rejected = loop {
+        if remaining.is_empty() {
             break false;
         }
-        let space = reader.space();
-        let (now, later) = rest.split_at(rest.len().min(space.len()).min(piece_bytes));
-        space[..now.len()].copy_from_slice(now);
-        rest = later;
-        match reader.filled(now.len(), bytes_max, None) {
+        let buffer = reader.unfilled();
+        let (chunk, tail) = remaining.split_at(remaining.len().min(buffer.len()).min(piece_bytes));
+        buffer[..chunk.len()].copy_from_slice(chunk);
+        remaining = tail;
+        match reader.advance(chunk.len(), bytes_max, None) {
             Ok(frame) => frames.extend(frame.map(|(frame, _)| frame)),
             Err(_) => break true,
         }
     };
 
-    // The frames are those that the stream says, up to one that is cut short or too large.
-    let mut rest = stream;
+    // The decoded frames must match the stream, up to the first one that is truncated or too large.
+    let mut remaining = stream;
     for frame in &frames {
-        let (length, behind) = rest.split_at(PREFIX_BYTES);
+        let (length, tail) = remaining.split_at(PREFIX_BYTES);
         assert_eq!(
             prefix(frame.len()).as_ref().map(|bytes| &bytes[..]),
             Ok(length)
         );
-        let (body, behind) = behind.split_at(frame.len());
+        let (body, tail) = tail.split_at(frame.len());
         assert_eq!(body, frame);
-        rest = behind;
+        remaining = tail;
     }
-    let next = rest.split_first_chunk::<PREFIX_BYTES>();
+    let next = remaining.split_first_chunk::<PREFIX_BYTES>();
     let next = next.map(|(length, body)| (u32::from_le_bytes(*length) as usize, body.len()));
-    assert_eq!(refused, next.is_some_and(|(length, _)| length > bytes_max));
-    assert!(next.is_none_or(|(length, there)| refused || there < length));
+    assert_eq!(
+        is_rejected,
+        next.is_some_and(|(length, _)| length > bytes_max)
+    );
+    assert!(next.is_none_or(|(length, available)| is_rejected || available < length));
 }

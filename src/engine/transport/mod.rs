@@ -1,8 +1,9 @@
-//! The seam between the library and the wire: requests, replies and long streams of frames on
-//! authenticated connections. Two tenants: QUIC ([`quic`]) and a simulated network ([`sim`]).
+//! The transport abstraction: request/response exchanges and long-lived frame streams over
+//! authenticated connections. It has two implementations, QUIC (`quic`) and a simulated network
+//! (`sim`).
 //!
-//! This folder is the only one that names iroh. A connection proves who the remote is, by its
-//! key; whether that key may do anything is decided above.
+//! Only this module depends on iroh. A connection authenticates the remote's key; authorization is
+//! left to higher layers.
 
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -34,7 +35,7 @@ mod testing;
 #[cfg(test)]
 pub(crate) mod tests;
 
-pub use admission_slots::NewcomerPermits;
+pub use admission_slots::AdmissionSlots;
 pub(crate) use budget::{Budget, Charge, Pool};
 pub(crate) use error::{Closed, TransportError};
 #[cfg(any(test, feature = "testing"))]
@@ -49,16 +50,16 @@ pub(crate) use stream::{Incoming, WireReceiver, WireSender, WireStream};
 #[cfg(feature = "testing")]
 pub(crate) use testing::CuttableTransport as MultiTransport;
 
-/// For how long an accepted connection may be silent, at least. Hundreds of processes that start on
-/// one machine at once have to wait for its processor, each of them for seconds.
-pub(crate) const ACCEPTED_IDLE_MS: u64 = 10_000;
+/// The minimum idle timeout for accepted connections. When hundreds of processes start on one
+/// machine, each may wait seconds for the CPU.
+pub(crate) const ACCEPTED_IDLE_TIMEOUT_MS: u64 = 10_000;
 
-/// Handshakes of dialers that may be under way at once. One more, and the oldest is given up, if it
-/// had time enough.
+/// The maximum number of concurrent inbound handshakes. A further one evicts the oldest, once that
+/// has had its grace period.
 pub(crate) const HANDSHAKES_MAX: usize = 192;
 
-/// How many connections a transport accepts before it is to be bound anew. iroh keeps about 200
-/// bytes of each node that it ever met, for as long as its endpoint lives.
+/// The number of accepted connections after which a transport should be rebound. iroh leaks about
+/// 200 bytes for each node that it has seen, until its endpoint is dropped.
 const ACCEPTED_MAX: usize = 100_000;
 
 /// Stands for the address of a peer that can be dialed only through the relay.
@@ -68,48 +69,48 @@ pub(crate) const NO_ADDRESS: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::U
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
 pub(crate) struct PeerKey(pub(crate) [u8; 32]);
 
-/// The first 8 digits: enough for a person to tell peers apart in a log.
+/// Prints the first 8 hex digits, which suffice to distinguish peers in a log.
 impl fmt::Debug for PeerKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0[..4].iter().try_for_each(|b| write!(f, "{b:02x}"))
     }
 }
 
-/// The public key of the ed25519 secret key with this seed.
+/// Returns the public key of the ed25519 secret key with this seed.
 pub(crate) fn public_key(seed: &[u8; 32]) -> PeerKey {
     PeerKey(*iroh::SecretKey::from_bytes(seed).public().as_bytes())
 }
 
-/// The bounds of every connection of a transport.
+/// Timeouts and flow-control limits for every connection of a transport.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct LinkConfig {
     /// A connection that sent nothing for this long sends a ping.
     pub(crate) keep_alive_ms: u64,
-    /// A connection that heard nothing for this long is closed, on both sides. The dialer decides,
-    /// up to [`ACCEPTED_IDLE_MS`].
+    /// A connection that receives nothing for this long is closed on both sides. The dialer's value
+    /// applies, up to [`ACCEPTED_IDLE_TIMEOUT_MS`].
     pub(crate) idle_timeout_ms: u64,
     /// A handshake that takes longer fails.
     pub(crate) handshake_timeout_ms: u64,
-    /// What the peer may do until [`Connection::allow`] says more.
+    /// The peer's initial limits, until [`Connection::set_allowance`] raises them.
     pub(crate) allowance: Allowance,
-    /// Bytes to the peer that it has not confirmed, all streams of a connection together.
+    /// The limit on unacknowledged outbound bytes, across all streams of a connection.
     pub(crate) send_window_bytes: u32,
     /// See [`RebindDue`].
     pub(crate) accepted_max: usize,
 }
 
-/// What the peer may make this side of a connection hold.
+/// Flow-control limits on what a peer can make this side of a connection buffer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Allowance {
-    /// Requests of the peer that may be open at once; its next one waits.
+    /// The maximum number of concurrent streams from the peer. Further ones wait.
     pub(crate) streams_max: u32,
-    /// Bytes of the peer that may wait for us to read them, all streams of a connection together.
+    /// The limit on unread inbound bytes, across all streams of a connection.
     pub(crate) receive_window_bytes: u32,
 }
 
 impl Allowance {
-    /// Enough for two small requests, one after the other: what is needed to be admitted.
-    pub(crate) const STRANGER: Self = Self {
+    /// Enough for the two small, consecutive requests of the admission handshake.
+    pub(crate) const UNAUTHENTICATED: Self = Self {
         streams_max: 2,
         receive_window_bytes: 64 * 1024,
     };
@@ -121,7 +122,7 @@ impl Default for LinkConfig {
             keep_alive_ms: 500,
             idle_timeout_ms: 1_500,
             handshake_timeout_ms: 3_000,
-            allowance: Allowance::STRANGER,
+            allowance: Allowance::UNAUTHENTICATED,
             send_window_bytes: 4 * 1024 * 1024,
             accepted_max: ACCEPTED_MAX,
         }
@@ -129,35 +130,37 @@ impl Default for LinkConfig {
 }
 
 impl LinkConfig {
-    /// For a process that ends soon, and has no other voter to go to while its machine is busy. But it
-    /// may hold a lock: it must notice a dead voter early enough to renew the lock at another one.
-    pub(crate) fn patient() -> Self {
+    /// Returns longer timeouts for a short-lived process, which has no other voter to turn to while
+    /// its own machine is overloaded. It may hold a lock, so it must still detect a dead voter
+    /// early enough to renew the lock through another.
+    pub(crate) fn short_lived() -> Self {
         Self {
             idle_timeout_ms: 4_000,
-            handshake_timeout_ms: ACCEPTED_IDLE_MS,
+            handshake_timeout_ms: ACCEPTED_IDLE_TIMEOUT_MS,
             ..Self::default()
         }
     }
 }
 
-/// Whether a transport has met so many nodes that it should be bound anew.
+/// How urgently a transport should be rebound to free iroh's per-node memory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum RebindDue {
     No,
-    /// As soon as that disturbs few.
-    WhenCalm,
-    /// It has met twice as many.
+    /// Rebind when few connections would be disrupted.
+    WhenIdle,
+    /// The transport has accepted twice its limit.
     Now,
 }
 
-/// One node's presence on a network.
+/// A node's network endpoint.
 pub(crate) trait Transport: Send + Sync + 'static {
     fn local_key(&self) -> PeerKey;
 
-    /// The address that was really bound: port 0 is resolved.
+    /// Returns the bound address, with port 0 resolved.
     fn local_addr(&self) -> SocketAddr;
 
-    /// Whether [`dial`](Self::dial) also tries a relay, which finds a peer by its key alone.
+    /// Returns whether [`dial`](Self::dial) also tries a relay, which finds a peer by its key
+    /// alone.
     fn has_relay(&self) -> bool {
         false
     }
@@ -169,60 +172,62 @@ pub(crate) trait Transport: Send + Sync + 'static {
         addr: SocketAddr,
     ) -> BoxFuture<'_, Result<Arc<dyn Connection>, TransportError>>;
 
-    /// The next connection that someone else dialed; `None` once the transport is closed.
-    /// Cancel safe. A slow or hostile dialer delays nobody else.
+    /// Waits for the next inbound connection, or returns `None` once the transport is closed.
+    /// Cancel safe. A slow or hostile dialer does not delay others.
     fn accept(&self) -> BoxFuture<'_, Option<Arc<dyn Connection>>>;
 
-    /// Whether [`rebind`](Self::rebind) should be called.
+    /// Returns whether [`rebind`](Self::rebind) should be called.
     fn rebind_due(&self) -> RebindDue {
         RebindDue::No
     }
 
-    /// Closes every connection, and binds the same address anew: this frees what is kept of the
-    /// nodes that this one has met. Returns when others can dial this node again.
+    /// Closes every connection and rebinds the same address, which frees the memory kept for past
+    /// peers. Returns once the node can be dialed again.
     fn rebind(&self) -> BoxFuture<'_, ()> {
         Box::pin(std::future::ready(()))
     }
 
-    /// From now on no connection to or from `peer` lives, or they may again. Only for tests, and
-    /// only where there is a real network: a simulated one cuts its links itself.
+    /// Blocks or unblocks all connections to and from `peer`. Only for tests on a real network; a
+    /// simulated network has its own partitions.
     #[cfg(feature = "testing")]
-    fn refuse(&self, _peer: PeerKey, _refused: bool) {}
+    fn set_blocked(&self, _peer: PeerKey, _is_blocked: bool) {}
 
-    /// Closes every connection with code 0, then the socket. The peers are told.
+    /// Closes every connection with code 0, notifying the peers, and then the socket.
     fn close(&self) -> BoxFuture<'_, ()>;
 }
 
-/// An authenticated connection. Both sides may send requests. It is closed with code 0 when its
-/// last handle, the streams included, is dropped.
+/// An authenticated connection on which both sides may send requests. It is closed with code 0 when
+/// its last handle is dropped, including those held by streams.
 pub(crate) trait Connection: Send + Sync + 'static {
     fn remote_key(&self) -> PeerKey;
 
     fn remote_addr(&self) -> Option<SocketAddr>;
 
-    /// A secret of this session, the same on both sides and of no other session.
-    fn binding(&self) -> Result<[u8; 32], TransportError>;
+    /// Returns the channel binding: a secret that both sides share and that is unique to this
+    /// session.
+    fn channel_binding(&self) -> Result<[u8; 32], TransportError>;
 
-    /// Sends `frame` on a stream of its own and waits for the reply. There is no deadline here:
-    /// dropping the future abandons the stream, never the connection.
+    /// Sends `frame` on a new stream and waits for the reply, without a timeout. Dropping the
+    /// future resets the stream but leaves the connection open.
     fn request(
         &self,
         frame: Vec<u8>,
         reply_bytes_max: usize,
     ) -> BoxFuture<'_, Result<Vec<u8>, TransportError>>;
 
-    /// Opens a long stream. The peer hears of it with the first frame.
+    /// Opens a long-lived stream. The peer sees it only when the first frame arrives.
     fn open(&self) -> BoxFuture<'_, Result<WireStream, TransportError>>;
 
-    /// The next request or long stream of the peer. Cancel safe.
+    /// Waits for the peer's next request or long-lived stream. Cancel safe.
     fn incoming(&self) -> BoxFuture<'_, Result<Incoming, TransportError>>;
 
-    /// From now on the peer may do this, which is no less than before.
-    fn allow(&self, allowance: Allowance);
+    /// Raises the peer's flow-control limits. They must not be lower than before.
+    fn set_allowance(&self, allowance: Allowance);
 
-    /// Closes the connection now: what is in flight is lost. The first close counts.
+    /// Closes the connection immediately, discarding data in flight. Only the first close takes
+    /// effect.
     fn close(&self, code: u32, reason: &str);
 
-    /// Resolves when the connection is gone, for whatever reason.
+    /// Waits until the connection is closed, for any reason.
     fn closed(&self) -> BoxFuture<'_, Closed>;
 }

@@ -1,4 +1,4 @@
-//! One node at several addresses: a socket of its own for each of them.
+//! A multihomed transport, with one socket for each local address.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::sync::Arc;
@@ -7,19 +7,20 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use futures::future::{BoxFuture, join_all, select_all};
 
 use super::quic::IrohTransport;
-use super::quic_endpoint::EndpointParts;
+use super::quic_endpoint::EndpointConfig;
 use super::relay::Relay;
 use super::{Connection, LinkConfig, PeerKey, RebindDue, RelayUrl, Transport, TransportError};
 
-/// A host name may have several addresses, and a remote node may know or reach only one of them.
+/// A transport on several addresses. A host name may resolve to several, of which a remote node may
+/// know or reach only one.
 pub(crate) struct MultiTransport {
     /// Never empty.
     sockets: Vec<IrohTransport>,
-    accepts: AtomicUsize,
+    accept_count: AtomicUsize,
 }
 
 impl MultiTransport {
-    /// Binds all these addresses, or none.
+    /// Binds all of the addresses, or none.
     pub(crate) async fn bind(
         seed: [u8; 32],
         first: SocketAddr,
@@ -29,12 +30,12 @@ impl MultiTransport {
     ) -> Result<Self, TransportError> {
         let mut this = Self {
             sockets: Vec::new(),
-            accepts: AtomicUsize::new(0),
+            accept_count: AtomicUsize::new(0),
         };
         let addrs = [&[first], others].concat();
         if let Some(url) = relay {
             // A relay delivers to one connection per key, so all sockets share one endpoint.
-            let parts = EndpointParts {
+            let parts = EndpointConfig {
                 seed,
                 addrs,
                 config,
@@ -45,7 +46,7 @@ impl MultiTransport {
         }
         for addr in addrs {
             match IrohTransport::bind(seed, addr, config).await {
-                Ok(bound) => this.sockets.push(bound),
+                Ok(socket) => this.sockets.push(socket),
                 Err(error) => {
                     this.close().await;
                     return Err(error);
@@ -55,13 +56,13 @@ impl MultiTransport {
         Ok(this)
     }
 
-    /// The socket from which packets reach `remote`.
+    /// Returns the socket that is most likely to have a route to `remote`.
     fn socket_for(&self, remote: SocketAddr) -> &IrohTransport {
         if let [only] = self.sockets.as_slice() {
             return only;
         }
-        let source = source_to(remote);
-        let fits = |socket: &&IrohTransport| {
+        let source = source_addr_for(remote);
+        let suitability = |socket: &&IrohTransport| {
             let ip = socket.local_addr().ip();
             (
                 ip.is_ipv4() == remote.is_ipv4(),
@@ -70,17 +71,17 @@ impl MultiTransport {
             )
         };
         let sockets = self.sockets.iter();
-        sockets.max_by_key(fits).unwrap_or(&self.sockets[0])
+        sockets.max_by_key(suitability).unwrap_or(&self.sockets[0])
     }
 }
 
-/// The address that the system would send from. This sends nothing.
-fn source_to(remote: SocketAddr) -> Option<IpAddr> {
-    let any: IpAddr = match remote {
+/// Returns the source address that the OS would choose for `remote`. Sends no packets.
+fn source_addr_for(remote: SocketAddr) -> Option<IpAddr> {
+    let wildcard: IpAddr = match remote {
         SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
         SocketAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
     };
-    let socket = UdpSocket::bind((any, 0)).ok()?;
+    let socket = UdpSocket::bind((wildcard, 0)).ok()?;
     socket.connect(remote).ok()?;
     Some(socket.local_addr().ok()?.ip())
 }
@@ -108,11 +109,11 @@ impl Transport for MultiTransport {
 
     fn accept(&self) -> BoxFuture<'_, Option<Arc<dyn Connection>>> {
         Box::pin(async {
-            let mut accepting: Vec<_> = self.sockets.iter().map(Transport::accept).collect();
-            // The first that is ready wins: so each socket is the first in turn.
-            let turn = self.accepts.fetch_add(1, Ordering::Relaxed) % accepting.len();
-            accepting.rotate_left(turn);
-            select_all(accepting).await.0
+            let mut accepts: Vec<_> = self.sockets.iter().map(Transport::accept).collect();
+            // `select_all` favors the first ready future, so rotate the order for fairness.
+            let first_socket = self.accept_count.fetch_add(1, Ordering::Relaxed) % accepts.len();
+            accepts.rotate_left(first_socket);
+            select_all(accepts).await.0
         })
     }
 
@@ -152,40 +153,43 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_node_is_reached_at_each_of_its_addresses_and_dials_from_them() {
+    async fn node_accepts_and_dials_on_each_address() {
         if UdpSocket::bind("[::1]:0").is_err() {
-            // The test harness hides what `eprintln!` says in a test that passes.
+            // The test harness captures `eprintln!` in a passing test.
             let _ = writeln!(std::io::stderr(), "LEFT OUT: there is no IPv6 here");
             return;
         }
-        let both = bind(1, &["::1", "127.0.0.1"]).await;
+        let dual_stack = bind(1, &["::1", "127.0.0.1"]).await;
         for (n, ip) in [(2, "127.0.0.1"), (3, "::1")] {
-            let one = bind(n, &[ip]).await;
+            let single_stack = bind(n, &[ip]).await;
             let family = |socket: &&IrohTransport| {
-                socket.local_addr().is_ipv4() == one.local_addr().is_ipv4()
+                socket.local_addr().is_ipv4() == single_stack.local_addr().is_ipv4()
             };
-            let there = both.sockets.iter().find(family).unwrap().local_addr();
-            let (dialed, accepted) = tokio::join!(one.dial(both.local_key(), there), both.accept());
+            let target_addr = dual_stack.sockets.iter().find(family).unwrap().local_addr();
+            let (dialed, accepted) = tokio::join!(
+                single_stack.dial(dual_stack.local_key(), target_addr),
+                dual_stack.accept()
+            );
             assert_eq!(dialed.unwrap().remote_key(), public_key(&[1; 32]));
-            assert_eq!(accepted.unwrap().remote_key(), one.local_key());
-            let back = both.dial(one.local_key(), one.local_addr());
-            let (dialed, accepted) = tokio::join!(back, one.accept());
-            assert_eq!(dialed.unwrap().remote_key(), one.local_key());
-            assert_eq!(accepted.unwrap().remote_addr(), Some(there));
-            one.close().await;
+            assert_eq!(accepted.unwrap().remote_key(), single_stack.local_key());
+            let reverse_dial = dual_stack.dial(single_stack.local_key(), single_stack.local_addr());
+            let (dialed, accepted) = tokio::join!(reverse_dial, single_stack.accept());
+            assert_eq!(dialed.unwrap().remote_key(), single_stack.local_key());
+            assert_eq!(accepted.unwrap().remote_addr(), Some(target_addr));
+            single_stack.close().await;
         }
-        both.close().await;
-        assert!(both.accept().await.is_none());
+        dual_stack.close().await;
+        assert!(dual_stack.accept().await.is_none());
     }
 
     #[tokio::test]
-    async fn an_address_of_a_family_that_is_not_bound_fails_at_once() {
-        let patient = LinkConfig {
+    async fn dial_to_unbound_address_family_fails_immediately() {
+        let config = LinkConfig {
             handshake_timeout_ms: 3_600_000,
             ..LinkConfig::default()
         };
         let local = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
-        let v4 = MultiTransport::bind([1; 32], local, &[], patient, None).await;
+        let v4 = MultiTransport::bind([1; 32], local, &[], config, None).await;
         let v4 = v4.unwrap();
         let dialed = v4.dial(public_key(&[2; 32]), "[::1]:7400".parse().unwrap());
         let error = dialed.await.err().unwrap();

@@ -1,7 +1,8 @@
-//! The real network: QUIC through iroh, reduced to what is dialed and nothing else.
+//! The QUIC transport, on iroh, restricted to explicitly dialed addresses.
 //!
-//! No address lookup, no port mapping, and no relay unless the user names one. iroh cannot switch
-//! off its NAT traversal, which may move a connection to any address that both sides have bound.
+//! Address lookup and port mapping are disabled, and so is the relay unless the user configures
+//! one. iroh's NAT traversal cannot be disabled, and may migrate a connection to any address that
+//! either side has bound.
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -20,55 +21,54 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::quic_connection::QuicConnection;
 use super::quic_endpoint::{
-    ALPN, Endpoint, EndpointParts, EndpointState, OpenEndpoint, quic_config,
+    ALPN, CurrentEndpoint, Endpoint, EndpointConfig, EndpointState, quic_config,
 };
 use super::relay::Relay;
 use super::{
-    Connection, HANDSHAKES_MAX, LinkConfig, NO_ADDRESS, NewcomerPermits, PeerKey, RebindDue,
+    AdmissionSlots, Connection, HANDSHAKES_MAX, LinkConfig, NO_ADDRESS, PeerKey, RebindDue,
     Transport, TransportError, public_key,
 };
 
 use crate::sync::lock;
 
-/// How long `close` waits for peers to confirm. A live one does within a round trip; what a dead
-/// one leaves behind is three probe timeouts of packets and then nothing.
+/// How long `close` waits for peers to acknowledge. A live peer does so within a round trip; for a
+/// dead one, QUIC gives up after three probe timeouts.
 const CLOSE_TIMEOUT_MS: u64 = 600;
 
-/// Handshakes under way from which on a dialer must first prove that it holds its address.
+/// With this many handshakes in progress, a dialer must first validate its address (QUIC Retry).
 const UNVALIDATED_HANDSHAKES_MAX: usize = HANDSHAKES_MAX / 2;
 
-/// How long a dialer has to answer before a newer one may take its place. Others wait in order.
-const HANDSHAKE_FAIR: Duration = Duration::from_millis(250);
+/// How long a handshake is safe from eviction. Meanwhile, further dialers wait in FIFO order.
+const HANDSHAKE_GRACE_PERIOD: Duration = Duration::from_millis(250);
 
-/// Pauses between attempts to bind an address again: the first, while the system closes the old
-/// socket, and the longest, while the address is gone. Each is twice the one before.
-const REBIND_MS: u64 = 1;
-const REBIND_MS_MAX: u64 = 100;
+/// Exponential backoff for rebinding. It starts short, for when the OS is still closing the old
+/// socket, and is capped for when the address has disappeared.
+const REBIND_BACKOFF_MS: u64 = 1;
+const REBIND_BACKOFF_MS_MAX: u64 = 100;
 
-/// How long `close` waits, after that, for the socket to be closed: until the tasks that wait on a
-/// connection have seen its end.
+/// How long `close` then waits for the socket to be released, which happens once all tasks have
+/// seen their connections close.
 const RELEASE_TIMEOUT_MS: u64 = 200;
 
-/// How often `close` looks whether the socket is closed.
-const RELEASE_POLL_MS: u64 = 1;
+const RELEASE_POLL_INTERVAL_MS: u64 = 1;
 
 /// One endpoint and its connections. Without a relay, it has one UDP socket.
 pub(crate) struct IrohTransport {
-    open: Arc<OpenEndpoint>,
-    /// Runs the handshakes of others. Taken by `close`, which holds it: a second caller waits for the
-    /// socket, too.
+    current: Arc<CurrentEndpoint>,
+    /// The task that runs inbound handshakes. `close` holds this lock throughout, so that a
+    /// concurrent `close` also waits for the socket.
     acceptor: AsyncMutex<Option<AbortOnDropHandle<()>>>,
-    links: Arc<OpenConnections>,
+    connections: Arc<OpenConnections>,
     local_key: PeerKey,
     /// The first of `local_addrs`.
     local_addr: SocketAddr,
     local_addrs: Vec<SocketAddr>,
     config: LinkConfig,
     relay: Option<Arc<Relay>>,
-    accepted: AsyncMutex<mpsc::Receiver<Arc<dyn Connection>>>,
+    accepted_rx: AsyncMutex<mpsc::Receiver<Arc<dyn Connection>>>,
 }
 
-/// Every connection that someone may still hold: with its last handle goes the socket.
+/// Tracks all live connections, because each handle keeps the socket open until it is released.
 #[derive(Default)]
 struct OpenConnections(Mutex<Vec<Weak<QuicConnection>>>);
 
@@ -79,28 +79,28 @@ impl OpenConnections {
         remote_addr: Option<SocketAddr>,
     ) -> Arc<QuicConnection> {
         let connection = Arc::new(QuicConnection::new(connection, remote_addr));
-        let mut links = lock(&self.0);
-        links.retain(|link| link.strong_count() > 0);
-        links.push(Arc::downgrade(&connection));
+        let mut connections = lock(&self.0);
+        connections.retain(|connection| connection.strong_count() > 0);
+        connections.push(Arc::downgrade(&connection));
         connection
     }
 
     fn release(&self) {
-        let links = std::mem::take(&mut *lock(&self.0));
-        for link in links.iter().filter_map(Weak::upgrade) {
-            link.release();
+        let connections = std::mem::take(&mut *lock(&self.0));
+        for connection in connections.iter().filter_map(Weak::upgrade) {
+            connection.release();
         }
     }
 }
 
 impl IrohTransport {
-    /// Binds `addr`, and only it, as the node with the secret key `seed`.
+    /// Binds exactly `addr`, as the node with the secret key `seed`.
     pub(crate) async fn bind(
         seed: [u8; 32],
         addr: SocketAddr,
         config: LinkConfig,
     ) -> Result<Self, TransportError> {
-        Self::bind_parts(EndpointParts {
+        Self::bind_parts(EndpointConfig {
             seed,
             addrs: vec![addr],
             config,
@@ -109,32 +109,38 @@ impl IrohTransport {
         .await
     }
 
-    pub(super) async fn bind_parts(mut place: EndpointParts) -> Result<Self, TransportError> {
-        let addr = place.addrs[0];
-        let failed = |reason: String| TransportError::Bind { addr, reason };
-        let endpoint = place.bind().await.map_err(failed)?;
+    pub(super) async fn bind_parts(mut parts: EndpointConfig) -> Result<Self, TransportError> {
+        let addr = parts.addrs[0];
+        let bind_error = |reason: String| TransportError::Bind { addr, reason };
+        let endpoint = parts.bind().await.map_err(bind_error)?;
         // Port 0 is resolved, so that a rebind keeps the port.
-        place.addrs = endpoint.bound_sockets();
-        place.addrs.sort_by_key(|bound| bound.ip() != addr.ip());
-        let Some(local_addr) = place.addrs.first().copied() else {
+        parts.addrs = endpoint.bound_sockets();
+        parts.addrs.sort_by_key(|bound| bound.ip() != addr.ip());
+        let Some(local_addr) = parts.addrs.first().copied() else {
             endpoint.close().await;
-            return Err(failed("the socket has no address".into()));
+            return Err(bind_error("the socket has no address".into()));
         };
-        let (queue, accepted) = mpsc::channel(HANDSHAKES_MAX);
-        let links = Arc::new(OpenConnections::default());
-        let open = Arc::new(OpenEndpoint::new(endpoint.clone()));
-        let keeping = keep_accepting(endpoint, open.clone(), place.clone(), links.clone(), queue);
-        let acceptor = AbortOnDropHandle::new(tokio::spawn(keeping));
+        let (accepted_tx, accepted_rx) = mpsc::channel(HANDSHAKES_MAX);
+        let connections = Arc::new(OpenConnections::default());
+        let current = Arc::new(CurrentEndpoint::new(endpoint.clone()));
+        let acceptor_loop = run_acceptor(
+            endpoint,
+            current.clone(),
+            parts.clone(),
+            connections.clone(),
+            accepted_tx,
+        );
+        let acceptor = AbortOnDropHandle::new(tokio::spawn(acceptor_loop));
         Ok(Self {
-            open,
+            current,
             acceptor: AsyncMutex::new(Some(acceptor)),
-            links,
-            local_key: public_key(&place.seed),
+            connections,
+            local_key: public_key(&parts.seed),
             local_addr,
-            local_addrs: place.addrs,
-            config: place.config,
-            relay: place.relay,
-            accepted: AsyncMutex::new(accepted),
+            local_addrs: parts.addrs,
+            config: parts.config,
+            relay: parts.relay,
+            accepted_rx: AsyncMutex::new(accepted_rx),
         })
     }
 
@@ -143,49 +149,50 @@ impl IrohTransport {
         peer: PeerKey,
         addr: SocketAddr,
     ) -> Result<Arc<dyn Connection>, TransportError> {
-        let failed = |reason: String| TransportError::Handshake { peer, addr, reason };
+        let handshake_error = |reason: String| TransportError::Handshake { peer, addr, reason };
         let is_same_family = |local: &SocketAddr| local.is_ipv4() == addr.is_ipv4();
         let tries_udp = addr != NO_ADDRESS && self.local_addrs.iter().any(is_same_family);
-        // iroh would wait for an answer to packets that it cannot send.
+        // Fail fast, because iroh would wait for a response to packets that it cannot send.
         if !tries_udp && self.relay.is_none() {
             let reason = format!("this node is bound to {} only", self.local_addr);
             return Err(unreachable(addr, reason));
         }
-        let id = PublicKey::from_bytes(&peer.0).map_err(|err| failed(format!("{err:#}")))?;
+        let id =
+            PublicKey::from_bytes(&peer.0).map_err(|err| handshake_error(format!("{err:#}")))?;
         let direct = tries_udp.then_some(TransportAddr::Ip(addr));
         let relayed = self.relay.as_deref().map(Relay::addr);
-        let to = EndpointAddr::from_parts(id, direct.into_iter().chain(relayed));
-        // The address may be gone for long.
-        let bound = Duration::from_millis(CLOSE_TIMEOUT_MS);
-        let _ = tokio::time::timeout(bound, self.open.until_bound()).await;
-        let endpoint = self.open.get().ok_or_else(|| {
-            if self.open.is_closed() {
-                closed(addr)
+        let remote = EndpointAddr::from_parts(id, direct.into_iter().chain(relayed));
+        // Bound the wait for a rebind, because the local address may be gone for a long time.
+        let bind_timeout = Duration::from_millis(CLOSE_TIMEOUT_MS);
+        let _ = tokio::time::timeout(bind_timeout, self.current.wait_until_bound()).await;
+        let endpoint = self.current.get().ok_or_else(|| {
+            if self.current.is_closed() {
+                transport_closed(addr)
             } else {
                 unreachable(addr, format!("this node has lost {}", self.local_addr))
             }
         })?;
-        let bounds = quic_config(&self.config, self.config.idle_timeout_ms);
-        let bounds = ConnectOptions::new().with_transport_config(bounds);
+        let options = quic_config(&self.config, self.config.idle_timeout_ms);
+        let options = ConnectOptions::new().with_transport_config(options);
         let connecting = async {
-            let connecting = endpoint.connect_with_opts(to, ALPN, bounds).await?;
+            let connecting = endpoint.connect_with_opts(remote, ALPN, options).await?;
             Ok::<_, ConnectError>(connecting.await?)
         };
-        let within = Duration::from_millis(self.config.handshake_timeout_ms);
-        let connected = match tokio::time::timeout(within, connecting).await {
-            Ok(connected) => connected.map_err(|err| dial_error(peer, addr, err)),
+        let handshake_timeout = Duration::from_millis(self.config.handshake_timeout_ms);
+        let result = match tokio::time::timeout(handshake_timeout, connecting).await {
+            Ok(result) => result.map_err(|err| dial_error(peer, addr, err)),
             Err(_) => Err(TransportError::TimedOut),
         };
-        let connection = connected.map_err(|error| match (error, &self.relay) {
+        let connection = result.map_err(|error| match (error, &self.relay) {
             (TransportError::TimedOut, Some(relay)) => relay.dial_error(&endpoint, tries_udp),
             (error, _) => error,
         })?;
-        // The handshake has checked it already; a second look costs nothing.
+        // Defense in depth: the handshake has already verified the key.
         if connection.remote_id() != id {
             connection.close(VarInt::from_u32(0), b"wrong key");
-            return Err(failed("the remote holds another key".into()));
+            return Err(handshake_error("the remote holds another key".into()));
         }
-        Ok(self.links.add(connection, tries_udp.then_some(addr)))
+        Ok(self.connections.add(connection, tries_udp.then_some(addr)))
     }
 }
 
@@ -212,46 +219,49 @@ impl Transport for IrohTransport {
 
     fn accept(&self) -> BoxFuture<'_, Option<Arc<dyn Connection>>> {
         Box::pin(async {
-            let connection = self.accepted.lock().await.recv().await?;
-            (!self.open.is_closed()).then_some(connection)
+            let connection = self.accepted_rx.lock().await.recv().await?;
+            (!self.current.is_closed()).then_some(connection)
         })
     }
 
     fn rebind_due(&self) -> RebindDue {
-        let accepted = self.open.accepted.load(Ordering::Relaxed);
+        let accepted = self.current.accepted.load(Ordering::Relaxed);
         match accepted / self.config.accepted_max.max(1) {
             0 => RebindDue::No,
-            1 => RebindDue::WhenCalm,
+            1 => RebindDue::WhenIdle,
             _ => RebindDue::Now,
         }
     }
 
     fn rebind(&self) -> BoxFuture<'_, ()> {
         Box::pin(async {
-            // Those who dial from now on wait for the new one.
-            self.open.set(EndpointState::Binding);
-            self.open.until_bound().await;
+            // From here on, dials wait for the new endpoint.
+            self.current.set(EndpointState::Binding);
+            self.current.wait_until_bound().await;
         })
     }
 
     fn close(&self) -> BoxFuture<'_, ()> {
         Box::pin(async {
             let mut acceptor = self.acceptor.lock().await;
-            let endpoint = self.open.get();
-            self.open.set(EndpointState::Closed);
-            let closed = match endpoint {
+            let endpoint = self.current.get();
+            self.current.set(EndpointState::Closed);
+            let is_closed = match endpoint {
                 Some(endpoint) => close_endpoint(endpoint).await,
                 None => true,
             };
             if let Some(acceptor) = acceptor.take() {
                 acceptor.abort();
-                // An error says that it was aborted or panicked: either way it is gone.
+                // An error means that the task was aborted or panicked. Either way it has ended.
                 let _ = acceptor.await;
             }
-            self.links.release();
-            let bound = Duration::from_millis(RELEASE_TIMEOUT_MS);
-            let released = closed && tokio::time::timeout(bound, self.released()).await.is_ok();
-            if !released {
+            self.connections.release();
+            let release_timeout = Duration::from_millis(RELEASE_TIMEOUT_MS);
+            let is_released = is_closed
+                && tokio::time::timeout(release_timeout, self.wait_for_socket_release())
+                    .await
+                    .is_ok();
+            if !is_released {
                 tracing::debug!(addr = %self.local_addr, "the socket closes in the background");
             }
         })
@@ -259,134 +269,145 @@ impl Transport for IrohTransport {
 }
 
 impl IrohTransport {
-    /// Waits until the socket is closed. iroh closes it on another thread, once its last handle is
-    /// gone, and tells nobody: so look whether the address is free.
-    async fn released(&self) {
+    /// Polls until the addresses can be bound. iroh closes its socket on another thread after the
+    /// last handle is dropped, without any notification.
+    async fn wait_for_socket_release(&self) {
         for addr in &self.local_addrs {
             while std::net::UdpSocket::bind(addr).is_err() {
-                tokio::time::sleep(Duration::from_millis(RELEASE_POLL_MS)).await;
+                tokio::time::sleep(Duration::from_millis(RELEASE_POLL_INTERVAL_MS)).await;
             }
         }
     }
 
     #[cfg(test)]
-    pub(super) fn bound(&self) -> Vec<SocketAddr> {
-        let open = self.open.get();
-        open.iter()
+    pub(super) fn bound_addrs(&self) -> Vec<SocketAddr> {
+        let current = self.current.get();
+        current
+            .iter()
             .flat_map(|endpoint| endpoint.bound_sockets())
             .collect()
     }
 }
 
-/// Accepts until the transport is closed, on one endpoint after the other.
+/// Accepts connections until the transport is closed, replacing the endpoint when necessary.
 ///
-/// iroh binds its socket anew when the addresses of the machine change. If its own is not among
-/// them at that moment, the endpoint ends for good, and so do its connections. An address that
-/// comes back must bring the node back with it. An endpoint that has met too many nodes is
-/// replaced, too.
-async fn keep_accepting(
+/// iroh rebinds its socket when the machine's addresses change. If the bound address is missing at
+/// that moment, the endpoint and its connections fail permanently, so a new endpoint is bound when
+/// the address returns. `rebind` also replaces the endpoint.
+async fn run_acceptor(
     mut endpoint: Endpoint,
-    open: Arc<OpenEndpoint>,
-    place: EndpointParts,
-    links: Arc<OpenConnections>,
-    queue: mpsc::Sender<Arc<dyn Connection>>,
+    current: Arc<CurrentEndpoint>,
+    parts: EndpointConfig,
+    connections: Arc<OpenConnections>,
+    accepted_tx: mpsc::Sender<Arc<dyn Connection>>,
 ) {
-    let handshake_timeout = Duration::from_millis(place.config.handshake_timeout_ms);
-    let addr = place.addrs[0];
+    let handshake_timeout = Duration::from_millis(parts.config.handshake_timeout_ms);
+    let addr = parts.addrs[0];
     loop {
-        let accepting = accept_all(&endpoint, handshake_timeout, &open.accepted, &links, &queue);
+        let accepting = accept_all(
+            &endpoint,
+            handshake_timeout,
+            &current.accepted,
+            &connections,
+            &accepted_tx,
+        );
         tokio::select! {
             () = accepting => {
-                if open.is_closed() {
+                if current.is_closed() {
                     return;
                 }
                 tracing::warn!(
                     %addr,
                     "the socket is gone: it is bound again when it can be"
                 );
-                open.set(EndpointState::Binding);
-                // All that is left of it goes first: it would take the address when that is back.
-                links.release();
+                current.set(EndpointState::Binding);
+                // Release the old endpoint first, or it would reclaim the address when that
+                // returns.
+                connections.release();
                 close_endpoint(endpoint).await;
             }
-            never = place.monitor_relay(&endpoint) => match never {},
-            () = open.until_binding() => {
+            never = parts.monitor_relay(&endpoint) => match never {},
+            () = current.wait_for_rebind_request() => {
                 tracing::debug!(%addr, "binds its socket anew");
                 close_endpoint(endpoint).await;
-                links.release();
+                connections.release();
             }
         }
-        let mut pause_ms = REBIND_MS;
+        let mut backoff_ms = REBIND_BACKOFF_MS;
         endpoint = loop {
-            match place.bind().await {
+            match parts.bind().await {
                 Ok(bound) => break bound,
                 Err(error) => tracing::debug!(%addr, %error, "not bound"),
             }
-            tokio::time::sleep(Duration::from_millis(pause_ms)).await;
-            pause_ms = (2 * pause_ms).min(REBIND_MS_MAX);
-            if open.is_closed() {
+            tokio::time::sleep(Duration::from_millis(backoff_ms)).await;
+            backoff_ms = (2 * backoff_ms).min(REBIND_BACKOFF_MS_MAX);
+            if current.is_closed() {
                 return;
             }
         };
         tracing::info!(%addr, "bound again");
-        open.accepted.store(0, Ordering::Relaxed);
-        open.set(EndpointState::Open(endpoint.clone()));
+        current.accepted.store(0, Ordering::Relaxed);
+        current.set(EndpointState::Open(endpoint.clone()));
     }
 }
 
-/// Returns whether it was closed in time.
+/// Closes the endpoint and returns whether that finished within the timeout.
 async fn close_endpoint(endpoint: Endpoint) -> bool {
-    // Not cancelled on timeout: iroh would neither finish nor abort a close cut short.
+    // Spawned so that the timeout does not cancel it: iroh neither finishes nor aborts an
+    // interrupted close.
     let closing = tokio::spawn(async move { endpoint.close().await });
-    let bound = Duration::from_millis(CLOSE_TIMEOUT_MS);
-    tokio::time::timeout(bound, closing).await.is_ok()
+    let close_timeout = Duration::from_millis(CLOSE_TIMEOUT_MS);
+    tokio::time::timeout(close_timeout, closing).await.is_ok()
 }
 
-/// Runs the handshakes of all dialers, side by side and bounded in number and time, until the
-/// endpoint is closed.
+/// Runs inbound handshakes concurrently, bounded in number and duration, until the endpoint is
+/// closed.
 async fn accept_all(
     endpoint: &Endpoint,
     handshake_timeout: Duration,
     accepted: &AtomicUsize,
-    links: &OpenConnections,
-    queue: &mpsc::Sender<Arc<dyn Connection>>,
+    connections: &OpenConnections,
+    accepted_tx: &mpsc::Sender<Arc<dyn Connection>>,
 ) {
     let mut handshakes = FuturesUnordered::new();
-    let places = NewcomerPermits::new(HANDSHAKES_MAX);
+    let slots = AdmissionSlots::new(HANDSHAKES_MAX);
     loop {
         let next = async {
-            sleep_until(places.free_at(HANDSHAKE_FAIR)).await;
+            sleep_until(slots.next_available_at(HANDSHAKE_GRACE_PERIOD)).await;
             endpoint.accept().await
         };
-        let dialer = tokio::select! {
+        let incoming = tokio::select! {
             biased;
             Some(()) = handshakes.next(), if !handshakes.is_empty() => continue,
-            dialer = next => dialer,
+            incoming = next => incoming,
         };
-        let Some(dialer) = dialer else { return };
-        if places.len() >= UNVALIDATED_HANDSHAKES_MAX && !dialer.remote_addr_validated() {
+        let Some(incoming) = incoming else { return };
+        if slots.len() >= UNVALIDATED_HANDSHAKES_MAX && !incoming.remote_addr_validated() {
             // Fails only for a validated address, which this is not.
-            let _ = dialer.retry();
+            let _ = incoming.retry();
             continue;
         }
-        let remote_addr = match dialer.remote_addr() {
+        let remote_addr = match incoming.remote_addr() {
             iroh::endpoint::IncomingAddr::Ip(addr) => Some(addr),
             _ => None,
         };
-        let place = places.take();
+        let slot = slots.acquire();
         handshakes.push(async move {
             let handshake = async {
-                match tokio::time::timeout(handshake_timeout, dialer).await {
+                match tokio::time::timeout(handshake_timeout, incoming).await {
                     Ok(Ok(connection)) => {
                         accepted.fetch_add(1, Ordering::Relaxed);
-                        // An error says that the transport is gone, and the connection with it.
-                        let _ = queue.send(links.add(connection, remote_addr)).await;
+                        // An error means that the transport was dropped, which also drops the
+                        // connection.
+                        let _ = accepted_tx
+                            .send(connections.add(connection, remote_addr))
+                            .await;
                     }
                     Ok(Err(err)) => tracing::debug!(?remote_addr, "handshake failed: {err:#}"),
                     Err(_) => tracing::debug!(?remote_addr, "handshake timed out"),
                 }
             };
-            if place.hold(handshake).await.is_none() {
+            if slot.run_until_evicted(handshake).await.is_none() {
                 tracing::debug!(?remote_addr, "handshake gave way to newer ones");
             }
         });
@@ -398,8 +419,8 @@ fn unreachable(addr: SocketAddr, reason: impl Into<String>) -> TransportError {
     TransportError::Unreachable { addr, reason }
 }
 
-/// A dial on a transport that is closed.
-fn closed(addr: SocketAddr) -> TransportError {
+/// Returns the error for a dial on a closed transport.
+fn transport_closed(addr: SocketAddr) -> TransportError {
     unreachable(addr, "this transport is closed")
 }
 
@@ -407,7 +428,7 @@ fn dial_error(peer: PeerKey, addr: SocketAddr, err: ConnectError) -> TransportEr
     let reason = format!("{err:#}");
     match err {
         ConnectError::Connect { source, .. } => match source {
-            ConnectWithOptsError::EndpointClosed { .. } => closed(addr),
+            ConnectWithOptsError::EndpointClosed { .. } => transport_closed(addr),
             _ => unreachable(addr, reason),
         },
         ConnectError::Connection { source, .. }
@@ -416,8 +437,9 @@ fn dial_error(peer: PeerKey, addr: SocketAddr, err: ConnectError) -> TransportEr
             ..
         } => match source {
             ConnectionError::TimedOut => TransportError::TimedOut,
-            ConnectionError::LocallyClosed => closed(addr),
-            // A node that stops refuses, too, and has the right key all the same.
+            ConnectionError::LocallyClosed => transport_closed(addr),
+            // Not a handshake error: a node that is shutting down also refuses, despite having the
+            // right key.
             ConnectionError::ConnectionClosed(_)
             | ConnectionError::ApplicationClosed(_)
             | ConnectionError::Reset => {

@@ -1,4 +1,4 @@
-//! One QUIC connection.
+//! The QUIC implementation of `Connection`.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock, RwLock};
@@ -7,7 +7,7 @@ use futures::future::BoxFuture;
 use iroh::endpoint::{ConnectionError, VarInt};
 
 use super::quic_stream::{
-    QuicIncoming, QuicReceiver, QuicSender, closed_by, closed_with_transport,
+    QuicIncoming, QuicReceiver, QuicSender, closed_with_transport, to_closed,
 };
 use super::stream::{Incoming, WireReceiver, WireSender, WireStream};
 use super::{Allowance, Closed, Connection, PeerKey, TransportError};
@@ -17,14 +17,14 @@ use crate::sync::{read, write};
 const BINDING_LABEL: &[u8] = b"raft-once admission v1";
 
 pub(super) struct QuicConnection {
-    /// A copy of it keeps the socket open, so nobody keeps one for long. `Err` once the transport
-    /// is closed.
+    /// Each clone keeps the socket open, so clones must be short-lived. `Err` once the transport is
+    /// closed.
     connection: RwLock<Result<Arc<iroh::endpoint::Connection>, Closed>>,
     remote_key: PeerKey,
-    /// As dialed or as first seen, and `None` if that was through the relay. Only for logs.
+    /// The address as dialed or first seen, or `None` for a relayed connection. Only for logs.
     remote_addr: Option<SocketAddr>,
-    /// What this side closed it with, which QUIC does not tell its own side again.
-    closed_here: OnceLock<Closed>,
+    /// The code and reason of a local close, which QUIC does not report to the closing side.
+    local_close: OnceLock<Closed>,
 }
 
 impl QuicConnection {
@@ -36,15 +36,15 @@ impl QuicConnection {
             remote_key: PeerKey(*connection.remote_id().as_bytes()),
             connection: RwLock::new(Ok(Arc::new(connection))),
             remote_addr,
-            closed_here: OnceLock::new(),
+            local_close: OnceLock::new(),
         }
     }
 
-    /// Lets go of the socket. The transport has closed the connection.
+    /// Drops this handle's reference to the socket, after the transport has closed the connection.
     pub(super) fn release(&self) {
         let mut connection = write(&self.connection);
         if let Ok(open) = &*connection {
-            let reason = open.close_reason().map(|err| self.closed_by(err));
+            let reason = open.close_reason().map(|err| self.close_reason(err));
             *connection = Err(reason.unwrap_or_else(closed_with_transport));
         }
     }
@@ -54,13 +54,13 @@ impl QuicConnection {
         connection.clone()
     }
 
-    fn closed_by(&self, err: ConnectionError) -> Closed {
-        self.own(closed_by(err))
+    fn close_reason(&self, err: ConnectionError) -> Closed {
+        self.prefer_local_reason(to_closed(err))
     }
 
     async fn open_stream(&self) -> Result<(QuicSender, QuicReceiver), TransportError> {
         let opened = self.connection()?.open_bi().await;
-        let (send, recv) = opened.map_err(|err| self.closed_by(err))?;
+        let (send, recv) = opened.map_err(|err| self.close_reason(err))?;
         Ok((QuicSender::new(send), QuicReceiver::new(recv)))
     }
 
@@ -69,27 +69,29 @@ impl QuicConnection {
         frame: Vec<u8>,
         reply_bytes_max: usize,
     ) -> Result<Vec<u8>, TransportError> {
-        // A drop before the reply is here resets the stream.
+        // Dropping this future before the reply arrives resets the stream.
         let (mut sender, mut receiver) = self.open_stream().await?;
         let exchange = async {
             sender.send(frame).await?;
-            sender.end();
-            let (reply, _) = receiver.frame(reply_bytes_max, None).await?;
-            receiver.end().await?;
+            sender.send_fin();
+            let (reply, _) = receiver.expect_frame(reply_bytes_max, None).await?;
+            receiver.expect_end().await?;
             Ok(reply)
         };
         let reply = exchange.await.map_err(|err| match err {
-            TransportError::Closed(closed) => TransportError::Closed(self.own(closed)),
+            TransportError::Closed(closed) => {
+                TransportError::Closed(self.prefer_local_reason(closed))
+            }
             err => err,
         })?;
         sender.finish();
         Ok(reply)
     }
 
-    /// The reason of our own close in place of "locally closed".
-    fn own(&self, closed: Closed) -> Closed {
-        let here = self.closed_here.get().filter(|_| !closed.by_peer);
-        here.cloned().unwrap_or(closed)
+    /// Replaces QUIC's generic "locally closed" with the reason that was passed to `close`.
+    fn prefer_local_reason(&self, closed: Closed) -> Closed {
+        let local = self.local_close.get().filter(|_| !closed.by_peer);
+        local.cloned().unwrap_or(closed)
     }
 }
 
@@ -102,7 +104,7 @@ impl Connection for QuicConnection {
         self.remote_addr
     }
 
-    fn binding(&self) -> Result<[u8; 32], TransportError> {
+    fn channel_binding(&self) -> Result<[u8; 32], TransportError> {
         let mut binding = [0; 32];
         self.connection()?
             .export_keying_material(&mut binding, BINDING_LABEL, b"")
@@ -131,7 +133,7 @@ impl Connection for QuicConnection {
     fn incoming(&self) -> BoxFuture<'_, Result<Incoming, TransportError>> {
         Box::pin(async {
             let accepted = self.connection()?.accept_bi().await;
-            let (send, recv) = accepted.map_err(|err| self.closed_by(err))?;
+            let (send, recv) = accepted.map_err(|err| self.close_reason(err))?;
             Ok(Incoming::Quic(QuicIncoming {
                 sender: QuicSender::new(send),
                 receiver: QuicReceiver::new(recv),
@@ -139,8 +141,8 @@ impl Connection for QuicConnection {
         })
     }
 
-    fn allow(&self, allowance: Allowance) {
-        // Nothing to allow on one that is released already.
+    fn set_allowance(&self, allowance: Allowance) {
+        // A released connection has no limits to raise.
         if let Ok(connection) = self.connection() {
             connection.set_receive_window(VarInt::from_u32(allowance.receive_window_bytes));
             connection.set_max_concurrent_bi_streams(VarInt::from_u32(allowance.streams_max));
@@ -152,8 +154,8 @@ impl Connection for QuicConnection {
             return;
         };
         if connection.close_reason().is_none() {
-            // Lost to another close of this side at the same moment: that one counts.
-            let _ = self.closed_here.set(Closed::locally(code, reason));
+            // If a concurrent local close has set it first, that one wins.
+            let _ = self.local_close.set(Closed::locally(code, reason));
         }
         connection.close(VarInt::from_u32(code), reason.as_bytes());
     }
@@ -161,7 +163,7 @@ impl Connection for QuicConnection {
     fn closed(&self) -> BoxFuture<'_, Closed> {
         Box::pin(async {
             match self.connection() {
-                Ok(connection) => self.closed_by(connection.closed().await),
+                Ok(connection) => self.close_reason(connection.closed().await),
                 Err(closed) => closed,
             }
         })

@@ -1,4 +1,5 @@
-//! The endpoints of a transport: one after the other, each with the same key and address.
+//! The lifecycle of a transport's iroh endpoint, which may be replaced by one with the same key and
+//! addresses.
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -16,24 +17,24 @@ use tracing::Dispatch;
 use tracing::dispatcher::with_default;
 
 use super::relay::Relay;
-use super::{ACCEPTED_IDLE_MS, LinkConfig};
+use super::{ACCEPTED_IDLE_TIMEOUT_MS, LinkConfig};
 
-/// The protocol that both sides must speak.
+/// The ALPN identifier of the protocol.
 pub(super) const ALPN: &[u8] = b"raft-once/1";
 
-/// What is assumed of a path before it is measured. It sets how soon a lost first packet is
-/// repeated (three times this), and how long the close of a half-open connection takes.
+/// The assumed round-trip time before it is measured. It determines when a lost initial packet is
+/// retransmitted (after three times this), and how long closing a half-open connection takes.
 const INITIAL_RTT_MS: u64 = 50;
 
-/// What one stream may have on the way; that of its connection counts besides. iroh gives a
-/// connection up when it holds more than 1,024 pieces of one unread stream, which lost packets can
-/// cause. So a window has fewer packets than that.
+/// The per-stream receive window, in addition to the connection's. iroh aborts a connection that
+/// buffers more than 1,024 fragments of one unread stream, which packet loss can cause, so the
+/// window holds fewer packets than that.
 const STREAM_WINDOW_BYTES: u32 = 1024 * 1024;
 
-/// The endpoint of a transport, which may be another one later.
-pub(super) struct OpenEndpoint {
-    now: watch::Sender<EndpointState>,
-    /// How many connections it has accepted.
+/// A transport's current endpoint, which a rebind replaces.
+pub(super) struct CurrentEndpoint {
+    state: watch::Sender<EndpointState>,
+    /// The number of connections that the current endpoint has accepted.
     pub(super) accepted: AtomicUsize,
 }
 
@@ -45,55 +46,56 @@ pub(super) enum EndpointState {
     Closed,
 }
 
-impl OpenEndpoint {
+impl CurrentEndpoint {
     pub(super) fn new(endpoint: Endpoint) -> Self {
         Self {
-            now: watch::Sender::new(EndpointState::Open(endpoint)),
+            state: watch::Sender::new(EndpointState::Open(endpoint)),
             accepted: AtomicUsize::new(0),
         }
     }
 
     pub(super) fn get(&self) -> Option<Endpoint> {
-        match &*self.now.borrow() {
+        match &*self.state.borrow() {
             EndpointState::Open(endpoint) => Some(endpoint.clone()),
             _ => None,
         }
     }
 
     pub(super) fn is_closed(&self) -> bool {
-        matches!(*self.now.borrow(), EndpointState::Closed)
+        matches!(*self.state.borrow(), EndpointState::Closed)
     }
 
-    /// Nothing comes after the end.
+    /// Changes the state, unless it is `Closed`, which is terminal.
     pub(super) fn set(&self, next: EndpointState) {
-        self.now.send_if_modified(|now| {
-            let is_open = !matches!(now, EndpointState::Closed);
-            if is_open {
-                *now = next;
+        self.state.send_if_modified(|state| {
+            let can_change = !matches!(state, EndpointState::Closed);
+            if can_change {
+                *state = next;
             }
-            is_open
+            can_change
         });
     }
 
-    /// Resolves when a new endpoint is needed.
-    pub(super) async fn until_binding(&self) {
-        let mut now = self.now.subscribe();
+    /// Waits until a new endpoint is needed.
+    pub(super) async fn wait_for_rebind_request(&self) {
+        let mut state = self.state.subscribe();
         let is_binding = |state: &EndpointState| matches!(state, EndpointState::Binding);
-        // It cannot fail: this is the sender.
-        let _ = now.wait_for(is_binding).await;
+        // Cannot fail, because `self` owns the sender.
+        let _ = state.wait_for(is_binding).await;
     }
 
-    /// Resolves when no endpoint is being bound.
-    pub(super) async fn until_bound(&self) {
-        let mut now = self.now.subscribe();
+    /// Waits until no rebind is in progress. The transport may then be open or closed.
+    pub(super) async fn wait_until_bound(&self) {
+        let mut state = self.state.subscribe();
         let is_bound = |state: &EndpointState| !matches!(state, EndpointState::Binding);
-        // It cannot fail: this is the sender.
-        let _ = now.wait_for(is_bound).await;
+        // Cannot fail, because `self` owns the sender.
+        let _ = state.wait_for(is_bound).await;
     }
 }
 
-/// A program may drop its network without a shutdown, or its runtime may end first. iroh calls that
-/// an error in the log, and there is nothing that anybody could do about it.
+/// An iroh endpoint that is dropped with tracing disabled. A program may drop its `Network` without
+/// a shutdown, or its runtime may end first, for which iroh would log an error that is not
+/// actionable.
 #[derive(Clone)]
 pub(super) struct Endpoint(Option<iroh::Endpoint>);
 
@@ -117,9 +119,9 @@ impl Drop for Endpoint {
     }
 }
 
-/// What an endpoint is made of.
+/// Everything needed to bind or rebind an endpoint.
 #[derive(Clone)]
-pub(super) struct EndpointParts {
+pub(super) struct EndpointConfig {
     pub(super) seed: [u8; 32],
     /// Never empty.
     pub(super) addrs: Vec<SocketAddr>,
@@ -127,7 +129,7 @@ pub(super) struct EndpointParts {
     pub(super) relay: Option<Arc<Relay>>,
 }
 
-impl EndpointParts {
+impl EndpointConfig {
     pub(super) async fn bind(&self) -> Result<Endpoint, String> {
         let mut builder = iroh::Endpoint::builder(presets::Minimal)
             .secret_key(SecretKey::from_bytes(&self.seed))
@@ -136,21 +138,21 @@ impl EndpointParts {
             .clear_address_lookup()
             .portmapper_config(PortmapperConfig::Disabled)
             .net_report_config(NetReportConfig::minimal())
-            .transport_config(quic_config(&self.config, ACCEPTED_IDLE_MS))
+            .transport_config(quic_config(&self.config, ACCEPTED_IDLE_TIMEOUT_MS))
             // Without this the IPv6 wildcard is bound next to an IPv4 address.
             .clear_ip_transports();
         if let Some(relay) = &self.relay {
             builder = relay.configure(builder);
         }
         for &addr in &self.addrs {
-            let added = builder.bind_addr_with_opts(addr, self.bind_options(addr));
-            builder = added.map_err(|err| format!("{err:#}"))?;
+            let result = builder.bind_addr_with_opts(addr, self.bind_options(addr));
+            builder = result.map_err(|err| format!("{err:#}"))?;
         }
-        let bound = builder.bind().await;
-        bound.map(Endpoint::from).map_err(|err| format!("{err:#}"))
+        let result = builder.bind().await;
+        result.map(Endpoint::from).map_err(|err| format!("{err:#}"))
     }
 
-    /// iroh dials from one socket of each family, which should not be a loopback socket. The
+    /// Selects one socket of each address family for dialing, preferably not a loopback socket. The
     /// others only accept.
     fn bind_options(&self, addr: SocketAddr) -> BindOpts {
         let family = self
@@ -178,12 +180,12 @@ pub(super) fn quic_config(config: &LinkConfig, idle_timeout_ms: u64) -> QuicTran
     let idle_timeout_ms = idle_timeout_ms.max(config.idle_timeout_ms);
     let idle = u32::try_from(idle_timeout_ms).unwrap_or(u32::MAX);
     let window = VarInt::from_u32(config.allowance.receive_window_bytes);
-    // Without `ack_frequency_config`: noq-proto 1.4 writes its frame into packets that have no room
-    // for it, and panics.
+    // `ack_frequency_config` stays unset, because noq-proto 1.4 panics when its frame does not fit
+    // into a packet.
     QuicTransportConfig::builder()
         .keep_alive_interval(keep_alive)
         .max_idle_timeout(Some(IdleTimeout::from(VarInt::from_u32(idle))))
-        // iroh ends a path after 15 s of silence by itself, which is too late to fail over.
+        // iroh's default path timeout of 15 s is too slow for failover.
         .default_path_max_idle_timeout(Duration::from_millis(idle_timeout_ms))
         .initial_rtt(Duration::from_millis(INITIAL_RTT_MS))
         .max_concurrent_bidi_streams(VarInt::from_u32(config.allowance.streams_max))

@@ -1,4 +1,4 @@
-//! The two halves of a QUIC stream, as frames.
+//! Framing over the two halves of a QUIC stream.
 
 use std::future::poll_fn;
 use std::pin::pin;
@@ -12,11 +12,11 @@ use iroh::endpoint::{
 use super::frame::{Frame, FrameReader, prefix};
 use super::{Budget, Closed, TransportError};
 
-/// The code of a stream that is given up. Nobody looks at it.
+/// The error code for resetting a stream. Receivers ignore its value.
 const ABANDONED: VarInt = VarInt::from_u32(1);
 
-/// The sending half. Dropped, it is reset: iroh alone would finish it, and a frame cut short would
-/// look like one that was meant so. `None` once it may be dropped in peace, or is broken.
+/// The sending half, which resets the stream on drop. iroh's default is to finish it, which would
+/// make a truncated message look intentional. `None` once the stream is finished or broken.
 pub(crate) struct QuicSender(Option<SendStream>);
 
 impl QuicSender {
@@ -26,42 +26,44 @@ impl QuicSender {
 
     pub(super) async fn send(&mut self, frame: Vec<u8>) -> Result<(), TransportError> {
         let prefix = prefix(frame.len())?;
-        // Half a frame breaks the stream: if this future is dropped, so is the stream.
-        let mut sending = Self(self.0.take());
-        let send = sending.0.as_mut().ok_or(TransportError::Reset)?;
-        // One write, so that a small frame is one packet, and no copy of the body.
-        let mut pieces = [prefix.to_vec().into(), frame.into()];
-        let mut rest = &mut pieces[..];
-        while !rest.is_empty() {
-            if let Poll::Ready(written) = poll!(pin!(send.write_many_chunks(&mut rest))) {
+        // A partial frame corrupts the stream, so move it into a guard that resets it if this
+        // future is dropped.
+        let mut guard = Self(self.0.take());
+        let send = guard.0.as_mut().ok_or(TransportError::Reset)?;
+        // A vectored write sends a small frame in one packet, without copying the body.
+        let mut chunks = [prefix.to_vec().into(), frame.into()];
+        let mut remaining = &mut chunks[..];
+        while !remaining.is_empty() {
+            if let Poll::Ready(written) = poll!(pin!(send.write_many_chunks(&mut remaining))) {
                 written.map_err(write_error)?;
                 continue;
             }
-            // iroh may never wake a writer that waits for room when the peer wants no more.
-            let until_stopped = send.stopped();
+            // Also wait for STOP_SENDING, because iroh may never wake a writer that is blocked on
+            // flow control when the peer stops the stream.
+            let stop_signal = send.stopped();
             tokio::select! {
-                written = send.write_many_chunks(&mut rest) => written.map_err(write_error)?,
-                stopped = until_stopped => return Err(match stopped {
-                    Err(StoppedError::ConnectionLost(err)) => TransportError::Closed(closed_by(err)),
+                written = send.write_many_chunks(&mut remaining) => written.map_err(write_error)?,
+                stopped = stop_signal => return Err(match stopped {
+                    Err(StoppedError::ConnectionLost(err)) => TransportError::Closed(to_closed(err)),
                     _ => TransportError::Reset,
                 }),
             };
         }
-        self.0 = sending.0.take();
+        self.0 = guard.0.take();
         Ok(())
     }
 
-    /// The peer gets the end of the stream after all that was sent, unless this is dropped before
-    /// it has: then it may get a reset.
-    pub(super) fn end(&mut self) {
+    /// Ends the stream after the data sent so far. If the sender is dropped before the peer has
+    /// received everything, the peer may see a reset instead.
+    pub(super) fn send_fin(&mut self) {
         if let Some(send) = &mut self.0 {
-            // An error says that the peer does not want it any more.
+            // An error means that the peer has stopped the stream.
             let _ = send.finish();
         }
     }
 
     pub(super) fn finish(mut self) {
-        self.end();
+        self.send_fin();
         self.0 = None;
     }
 }
@@ -69,13 +71,13 @@ impl QuicSender {
 impl Drop for QuicSender {
     fn drop(&mut self) {
         if let Some(mut send) = self.0.take() {
-            // An error says that all of it has arrived already.
+            // An error means that the stream is already complete.
             let _ = send.reset(ABANDONED);
         }
     }
 }
 
-/// The receiving half. Dropped before its end, it tells the peer to stop.
+/// The receiving half. Dropping it before the end of the stream sends STOP_SENDING.
 pub(crate) struct QuicReceiver {
     recv: RecvStream,
     reader: FrameReader,
@@ -96,13 +98,13 @@ impl QuicReceiver {
         budget: Option<&Budget>,
     ) -> Poll<Result<Option<Frame>, TransportError>> {
         loop {
-            let read = ready!(self.recv.poll_read(cx, self.reader.space()));
+            let read = ready!(self.recv.poll_read(cx, self.reader.unfilled()));
             let frame = match read.map_err(read_error)? {
-                0 if self.reader.has_begun() => {
+                0 if self.reader.is_mid_frame() => {
                     return Poll::Ready(Err(TransportError::Malformed("half a frame")));
                 }
                 0 => return Poll::Ready(Ok(None)),
-                bytes => self.reader.filled(bytes, bytes_max, budget)?,
+                bytes => self.reader.advance(bytes, bytes_max, budget)?,
             };
             if frame.is_some() {
                 return Poll::Ready(Ok(frame));
@@ -110,8 +112,8 @@ impl QuicReceiver {
         }
     }
 
-    /// The frame, where there must be one.
-    pub(super) async fn frame(
+    /// Reads a frame, and fails if the stream ends instead.
+    pub(super) async fn expect_frame(
         &mut self,
         bytes_max: usize,
         budget: Option<&Budget>,
@@ -120,8 +122,9 @@ impl QuicReceiver {
         frame.ok_or(TransportError::Malformed("no frame"))
     }
 
-    /// The end of the stream, where it must be. Without this iroh would tell the peer to stop.
-    pub(super) async fn end(&mut self) -> Result<(), TransportError> {
+    /// Reads the end of the stream, and fails if more bytes follow. Without this read, iroh would
+    /// send STOP_SENDING on drop.
+    pub(super) async fn expect_end(&mut self) -> Result<(), TransportError> {
         match self.recv.read(&mut [0]).await.map_err(read_error)? {
             None => Ok(()),
             Some(_) => Err(TransportError::Malformed("bytes behind the frame")),
@@ -129,7 +132,7 @@ impl QuicReceiver {
     }
 }
 
-/// What the peer began: its stream, both halves.
+/// Both halves of a stream that the peer opened.
 pub(crate) struct QuicIncoming {
     pub(super) sender: QuicSender,
     pub(super) receiver: QuicReceiver,
@@ -141,11 +144,11 @@ impl QuicIncoming {
         bytes_max: usize,
         budget: Option<&Budget>,
     ) -> Result<Frame, TransportError> {
-        self.receiver.frame(bytes_max, budget).await
+        self.receiver.expect_frame(bytes_max, budget).await
     }
 
     pub(super) async fn reply(mut self, frame: Vec<u8>) -> Result<(), TransportError> {
-        self.receiver.end().await?;
+        self.receiver.expect_end().await?;
         self.sender.send(frame).await?;
         self.sender.finish();
         Ok(())
@@ -154,7 +157,7 @@ impl QuicIncoming {
 
 fn read_error(err: ReadError) -> TransportError {
     match err {
-        ReadError::ConnectionLost(err) => TransportError::Closed(closed_by(err)),
+        ReadError::ConnectionLost(err) => TransportError::Closed(to_closed(err)),
         ReadError::Reset(_) | ReadError::ClosedStream | ReadError::ZeroRttRejected => {
             TransportError::Reset
         }
@@ -163,7 +166,7 @@ fn read_error(err: ReadError) -> TransportError {
 
 fn write_error(err: WriteError) -> TransportError {
     match err {
-        WriteError::ConnectionLost(err) => TransportError::Closed(closed_by(err)),
+        WriteError::ConnectionLost(err) => TransportError::Closed(to_closed(err)),
         WriteError::Stopped(_) | WriteError::ClosedStream | WriteError::ZeroRttRejected => {
             TransportError::Reset
         }
@@ -174,15 +177,15 @@ pub(super) fn closed_with_transport() -> Closed {
     Closed::locally(0, "this transport is closed")
 }
 
-pub(super) fn closed_by(err: ConnectionError) -> Closed {
+pub(super) fn to_closed(err: ConnectionError) -> Closed {
     match err {
         ConnectionError::ApplicationClosed(close) => Closed {
             code: u32::try_from(close.error_code.into_inner()).ok(),
             reason: String::from_utf8_lossy(&close.reason).into_owned(),
             by_peer: true,
         },
-        ConnectionError::TimedOut => Closed::silence(),
-        // Our own close says more, where it is known.
+        ConnectionError::TimedOut => Closed::idle_timeout(),
+        // `QuicConnection` substitutes the specific reason if it has one.
         ConnectionError::LocallyClosed => closed_with_transport(),
         err => Closed {
             code: None,

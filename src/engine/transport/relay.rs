@@ -1,4 +1,4 @@
-//! The relay that a user names: it forwards QUIC packets over TCP when UDP has no path.
+//! The optional, user-configured relay, which forwards QUIC packets over TCP when UDP has no path.
 //!
 //! iroh sends the first packets of a connection both directly and through the relay, and moves the
 //! connection to a direct path whenever it finds one.
@@ -38,10 +38,11 @@ pub struct RelayUrl(Url);
 impl FromStr for RelayUrl {
     type Err = String;
 
-    /// Refuses the parts that iroh would ignore. The error omits the text, which may hold a password.
+    /// Refuses the parts that iroh would ignore. The error omits the text, which may hold a
+    /// password.
     fn from_str(text: &str) -> Result<Self, String> {
-        let invalid = |why: &str| {
-            format!("invalid relay URL: {why}; use https://HOST[:PORT] or http://HOST[:PORT]")
+        let invalid = |reason: &str| {
+            format!("invalid relay URL: {reason}; use https://HOST[:PORT] or http://HOST[:PORT]")
         };
         let url = Url::parse(text).map_err(|error| invalid(&error.to_string()))?;
         if !matches!(url.scheme(), "http" | "https") {
@@ -64,7 +65,7 @@ impl fmt::Display for RelayUrl {
     }
 }
 
-/// What a transport keeps of its relay across rebinds.
+/// The relay's settings and status, which outlive rebinds.
 pub(super) struct Relay {
     url: RelayUrl,
     proxy: Option<Url>,
@@ -85,12 +86,14 @@ impl Relay {
             .chain([&url.0])
             .any(|url| url.scheme() == "https")
         {
-            let loaded = tokio::task::spawn_blocking(rustls_native_certs::load_native_certs).await;
-            let loaded = loaded.map_err(|error| TransportError::Relay(error.to_string()))?;
-            for error in loaded.errors {
+            let native_certs =
+                tokio::task::spawn_blocking(rustls_native_certs::load_native_certs).await;
+            let native_certs =
+                native_certs.map_err(|error| TransportError::Relay(error.to_string()))?;
+            for error in native_certs.errors {
                 tracing::warn!(%error, "cannot load CA certificates for the relay");
             }
-            roots = roots.with_extra_roots(loaded.certs);
+            roots = roots.with_extra_roots(native_certs.certs);
         }
         Ok(Self {
             url,
@@ -105,7 +108,8 @@ impl Relay {
         TransportAddr::Relay(self.url.0.clone().into())
     }
 
-    /// Leaves out QUIC address discovery, whose probes would have to time out wherever UDP is blocked.
+    /// Leaves out QUIC address discovery, whose probes would have to time out wherever UDP is
+    /// blocked.
     fn config(&self) -> RelayConfig {
         RelayConfig::new(self.url.0.clone().into(), None)
     }
@@ -156,7 +160,7 @@ impl Relay {
                 if lock(&self.error).take().is_some() {
                     tracing::warn!(relay = %self.url, "connected to the relay again");
                 }
-                until_disconnected(endpoint).await;
+                wait_for_disconnect(endpoint).await;
                 backoff = PROBE_BACKOFF;
                 continue;
             }
@@ -186,7 +190,7 @@ impl Relay {
             client = client.proxy_url(proxy.clone());
         }
         match timeout(PROBE_TIMEOUT, client.connect()).await {
-            Ok(connected) => connected.map(drop).map_err(|error| format!("{error:#}")),
+            Ok(result) => result.map(drop).map_err(|error| format!("{error:#}")),
             Err(_) => Err("timed out".into()),
         }
     }
@@ -197,7 +201,7 @@ fn is_connected(endpoint: &Endpoint) -> bool {
     relays.iter().any(|relay| relay.is_connected())
 }
 
-async fn until_disconnected(endpoint: &Endpoint) {
+async fn wait_for_disconnect(endpoint: &Endpoint) {
     let mut status = endpoint.home_relay_status();
     while is_connected(endpoint) {
         if status.updated().await.is_err() {
@@ -207,12 +211,9 @@ async fn until_disconnected(endpoint: &Endpoint) {
 }
 
 /// Selects the proxy by the relay's scheme. iroh's `proxy_from_env` ignores that and `NO_PROXY`.
-fn proxy_for(
-    relay: &Url,
-    variable: impl Fn(&str) -> Option<String>,
-) -> Result<Option<Url>, String> {
+fn proxy_for(relay: &Url, env_var: impl Fn(&str) -> Option<String>) -> Result<Option<Url>, String> {
     let either_case = |name: &str| {
-        let values = [name.to_uppercase(), name.into()].map(|name| variable(&name));
+        let values = [name.to_uppercase(), name.into()].map(|name| env_var(&name));
         values.into_iter().flatten().find(|value| !value.is_empty())
     };
     let name = format!("{}_proxy", relay.scheme());
@@ -248,7 +249,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn url_is_a_scheme_a_host_and_a_port() {
+    fn url_accepts_only_scheme_host_and_port() {
         for valid in [
             "https://relay.test",
             "http://relay.test:3340",
@@ -256,7 +257,7 @@ mod tests {
         ] {
             assert_eq!(valid.parse::<RelayUrl>().unwrap().to_string(), valid);
         }
-        for (invalid, why) in [
+        for (invalid, reason) in [
             ("", "invalid relay URL"),
             ("relay.test", "invalid relay URL"),
             ("https://", "empty host"),
@@ -268,7 +269,7 @@ mod tests {
             ("https://relay.test:0", "port"),
         ] {
             let error = invalid.parse::<RelayUrl>().unwrap_err();
-            assert!(error.contains(why), "{invalid}: {error}");
+            assert!(error.contains(reason), "{invalid}: {error}");
             assert!(!error.contains("hunter2"), "{error}");
         }
     }
@@ -276,11 +277,11 @@ mod tests {
     #[test]
     fn proxy_follows_the_scheme_and_no_proxy() {
         let proxy = |relay: &str, variables: &str| {
-            let variable = |name: &str| {
-                let mut all = variables.split(' ').filter_map(|pair| pair.split_once('='));
-                all.find(|pair| pair.0 == name).map(|pair| pair.1.into())
+            let env_var = |name: &str| {
+                let mut pairs = variables.split(' ').filter_map(|pair| pair.split_once('='));
+                pairs.find(|pair| pair.0 == name).map(|pair| pair.1.into())
             };
-            let proxy = proxy_for(&relay.parse().unwrap(), variable);
+            let proxy = proxy_for(&relay.parse().unwrap(), env_var);
             proxy.map(|proxy| proxy.map(String::from).unwrap_or_default())
         };
         let (secure, plain) = ("https://relay.test", "http://192.0.2.1");

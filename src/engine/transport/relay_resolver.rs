@@ -17,7 +17,7 @@ use crate::sync::lock;
 type Lookup = Shared<oneshot::Receiver<Result<Vec<IpAddr>, String>>>;
 type Records<T> = BoxFuture<'static, Result<BoxIter<T>, DnsError>>;
 
-/// Has the latest lookup of each name. iroh sends many queries concurrently, and they share it.
+/// Holds the latest lookup of each name, which iroh's many concurrent queries share.
 #[derive(Debug, Clone, Default)]
 pub(super) struct SystemResolver(Arc<Mutex<BTreeMap<String, Lookup>>>);
 
@@ -34,9 +34,9 @@ impl SystemResolver {
         // Not tokio's pool, whose shutdown would wait for a lookup that hangs. If the thread cannot
         // start, the dropped sender fails the lookup.
         let _ = std::thread::Builder::new().spawn(move || {
-            let found = (host.as_str(), 0).to_socket_addrs();
-            let found = found.map(|addrs| addrs.map(|addr| addr.ip()).collect());
-            let _ = tx.send(found.map_err(|error| error.to_string()));
+            let result = (host.as_str(), 0).to_socket_addrs();
+            let result = result.map(|addrs| addrs.map(|addr| addr.ip()).collect());
+            let _ = tx.send(result.map_err(|error| error.to_string()));
         });
         lookup
     }

@@ -1,11 +1,11 @@
-//! Keeps iroh's spans away from the program's trace exporter. iroh opens one at INFO level for every
-//! packet, which makes about 25 a second on an idle node.
+//! Hides iroh's spans from the application's trace exporter. iroh opens one at INFO level for every
+//! packet, about 25 per second on an idle node.
 
 use tracing::{Dispatch, Level, Metadata};
 
 use crate::log_filter::{Mute, muting};
 
-/// Returns the current subscriber without iroh's spans, unless it asks for iroh's debug output.
+/// Returns the current subscriber without iroh's spans, unless iroh's debug output is enabled.
 pub(crate) fn without_spans() -> Dispatch {
     muting(IrohSpans {
         is_debugging: tracing::enabled!(target: "iroh", Level::DEBUG),

@@ -1,4 +1,5 @@
-//! What travels over a connection: requests with one reply each, and long streams of frames.
+//! Streams on a connection: single request/response exchanges, and long-lived streams of frames.
+//! The enums dispatch to QUIC or to the simulator.
 
 #[cfg(any(test, feature = "testing"))]
 use std::future::poll_fn;
@@ -10,21 +11,21 @@ use super::quic_stream::{QuicIncoming, QuicReceiver, QuicSender};
 use super::sim::{SimIncoming, SimReceiver, SimSender};
 use super::{Budget, TransportError};
 
-/// Frames both ways, in order, any number of them. A frame that the other side has not read yet
-/// holds up those behind it, and in the end the sender.
+/// An ordered, bidirectional stream of frames. A slow reader applies backpressure to the sender.
 pub(crate) struct WireStream {
     pub(crate) sender: WireSender,
     pub(crate) receiver: WireReceiver,
 }
 
-/// Dropped without [`finish`](Self::finish), it breaks the stream: the peer gets an error.
+/// The sending half. Dropping it without [`finish`](Self::finish) resets the stream, and the peer
+/// gets an error.
 pub(crate) enum WireSender {
     Quic(QuicSender),
     #[cfg(any(test, feature = "testing"))]
     Sim(SimSender),
 }
 
-/// Dropped before the end of the stream, it makes the peer's next sends fail.
+/// The receiving half. Dropping it before the end of the stream makes the peer's later sends fail.
 pub(crate) enum WireReceiver {
     Quic(QuicReceiver),
     #[cfg(any(test, feature = "testing"))]
@@ -32,11 +33,11 @@ pub(crate) enum WireReceiver {
 }
 
 impl WireSender {
-    /// Waits until there is room for the frame on its way to the peer.
+    /// Sends a frame, waiting for flow-control credit.
     ///
     /// # Cancel safety
     ///
-    /// Not cancel safe: if the future is dropped, the stream is broken.
+    /// Not cancel safe: dropping the future resets the stream.
     pub(crate) async fn send(&mut self, frame: Vec<u8>) -> Result<(), TransportError> {
         match self {
             Self::Quic(sender) => sender.send(frame).await,
@@ -45,7 +46,7 @@ impl WireSender {
         }
     }
 
-    /// There will be no more frames.
+    /// Ends the stream gracefully.
     pub(crate) fn finish(self) {
         match self {
             Self::Quic(sender) => sender.finish(),
@@ -56,8 +57,8 @@ impl WireSender {
 }
 
 impl WireReceiver {
-    /// The next frame; `None` once the peer has finished. A frame of more than `bytes_max` bytes,
-    /// or one that the budget cannot pay for, is an error before there is any memory for it.
+    /// Polls for the next frame, or `None` once the peer has finished. A frame that exceeds
+    /// `bytes_max` or the budget is rejected before memory is allocated for it.
     pub(crate) fn poll_recv(
         &mut self,
         cx: &mut Context<'_>,
@@ -71,7 +72,7 @@ impl WireReceiver {
         }
     }
 
-    /// As [`poll_recv`](Self::poll_recv). Cancel safe.
+    /// Waits for the next frame, with the limits of [`poll_recv`](Self::poll_recv). Cancel safe.
     #[cfg(any(test, feature = "testing"))]
     pub(crate) async fn recv(
         &mut self,
@@ -82,8 +83,8 @@ impl WireReceiver {
     }
 }
 
-/// What the peer began: a request or a long stream. Its first frame says which, to those above.
-/// Dropped, it fails the peer's request at once.
+/// A stream that the peer opened. Its first frame tells the higher layer whether it is a request or
+/// a long-lived stream. Dropping it fails the peer's request immediately.
 pub(crate) enum Incoming {
     Quic(QuicIncoming),
     #[cfg(any(test, feature = "testing"))]
@@ -91,8 +92,7 @@ pub(crate) enum Incoming {
 }
 
 impl Incoming {
-    /// The first frame. To be called once. The limits are those of
-    /// [`WireReceiver::poll_recv`].
+    /// Reads the first frame, with the limits of [`WireReceiver::poll_recv`]. Call it only once.
     pub(crate) async fn read(
         &mut self,
         bytes_max: usize,
@@ -105,7 +105,7 @@ impl Incoming {
         }
     }
 
-    /// It is a request: hands the reply over for sending. `Ok` does not say that the peer got it.
+    /// Sends the reply to a request. `Ok` does not mean that the peer has received it.
     pub(crate) async fn reply(self, frame: Vec<u8>) -> Result<(), TransportError> {
         match self {
             Self::Quic(incoming) => incoming.reply(frame).await,
@@ -114,7 +114,7 @@ impl Incoming {
         }
     }
 
-    /// It is a long stream, which goes on after the first frame.
+    /// Continues as a long-lived stream after the first frame.
     pub(crate) fn into_stream(self) -> Result<WireStream, TransportError> {
         match self {
             Self::Quic(incoming) => Ok(WireStream {

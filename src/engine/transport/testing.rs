@@ -1,4 +1,4 @@
-//! A real network whose links tests can cut.
+//! A wrapper with which tests inject partitions into a real network.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -14,9 +14,9 @@ const REASON: &str = "cut by a test";
 
 pub(crate) struct CuttableTransport {
     inner: MultiTransport,
-    refused: Mutex<BTreeSet<PeerKey>>,
-    /// Every connection that someone may still hold.
-    open: Mutex<Vec<Weak<dyn Connection>>>,
+    blocked: Mutex<BTreeSet<PeerKey>>,
+    /// All live connections.
+    connections: Mutex<Vec<Weak<dyn Connection>>>,
 }
 
 impl CuttableTransport {
@@ -30,22 +30,22 @@ impl CuttableTransport {
     ) -> Result<Self, TransportError> {
         Ok(Self {
             inner: MultiTransport::bind(seed, first, others, config, relay).await?,
-            refused: Mutex::default(),
-            open: Mutex::default(),
+            blocked: Mutex::default(),
+            connections: Mutex::default(),
         })
     }
 
-    fn refuses(&self, peer: PeerKey) -> bool {
-        lock(&self.refused).contains(&peer)
+    fn is_blocked(&self, peer: PeerKey) -> bool {
+        lock(&self.blocked).contains(&peer)
     }
 
-    fn add(&self, connection: &Arc<dyn Connection>) {
-        let mut open = lock(&self.open);
-        open.retain(|known| known.strong_count() > 0);
-        open.push(Arc::downgrade(connection));
-        drop(open);
-        // It may have been cut while the two shook hands.
-        if self.refuses(connection.remote_key()) {
+    fn track(&self, connection: &Arc<dyn Connection>) {
+        let mut connections = lock(&self.connections);
+        connections.retain(|weak| weak.strong_count() > 0);
+        connections.push(Arc::downgrade(connection));
+        drop(connections);
+        // The peer may have been blocked during the handshake.
+        if self.is_blocked(connection.remote_key()) {
             connection.close(0, REASON);
         }
     }
@@ -70,12 +70,12 @@ impl Transport for CuttableTransport {
         addr: SocketAddr,
     ) -> BoxFuture<'_, Result<Arc<dyn Connection>, TransportError>> {
         Box::pin(async move {
-            if self.refuses(peer) {
+            if self.is_blocked(peer) {
                 let reason = REASON.into();
                 return Err(TransportError::Unreachable { addr, reason });
             }
             let connection = self.inner.dial(peer, addr).await?;
-            self.add(&connection);
+            self.track(&connection);
             Ok(connection)
         })
     }
@@ -84,8 +84,8 @@ impl Transport for CuttableTransport {
         Box::pin(async {
             loop {
                 let connection = self.inner.accept().await?;
-                if !self.refuses(connection.remote_key()) {
-                    self.add(&connection);
+                if !self.is_blocked(connection.remote_key()) {
+                    self.track(&connection);
                     return Some(connection);
                 }
             }
@@ -100,14 +100,17 @@ impl Transport for CuttableTransport {
         self.inner.rebind()
     }
 
-    fn refuse(&self, peer: PeerKey, refused: bool) {
-        if !refused {
-            lock(&self.refused).remove(&peer);
+    fn set_blocked(&self, peer: PeerKey, is_blocked: bool) {
+        if !is_blocked {
+            lock(&self.blocked).remove(&peer);
             return;
         }
-        lock(&self.refused).insert(peer);
-        let open: Vec<_> = lock(&self.open).iter().filter_map(Weak::upgrade).collect();
-        for connection in open {
+        lock(&self.blocked).insert(peer);
+        let connections: Vec<_> = lock(&self.connections)
+            .iter()
+            .filter_map(Weak::upgrade)
+            .collect();
+        for connection in connections {
             if connection.remote_key() == peer {
                 connection.close(0, REASON);
             }

@@ -1,4 +1,4 @@
-//! Calls to servers that answer what they are told to.
+//! Tests HTTP calls against scripted local servers.
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
@@ -13,35 +13,39 @@ use crate::job::document;
 
 type Heads = Arc<Mutex<Vec<String>>>;
 
-/// Answers each connection by what its path is given, and keeps the heads of the requests. With
-/// `tls` it speaks https.
+/// Starts a server that responds according to the request path and records the request heads.
+/// Serves HTTPS if `tls` is set.
 fn serve(
     tls: Option<Arc<ServerConfig>>,
-    answer: impl Fn(&str) -> String + Send + 'static,
+    respond: impl Fn(&str) -> String + Send + 'static,
 ) -> (SocketAddr, Heads) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let addr = listener.local_addr().unwrap();
     let heads = Heads::default();
-    let seen = heads.clone();
-    // It ends with the process of the tests.
+    let server_heads = heads.clone();
+    // The thread runs until the test process exits.
     std::thread::spawn(move || {
         while let Ok((stream, _)) = listener.accept() {
             let _ = match &tls {
                 Some(config) => {
                     let connection = ServerConnection::new(config.clone()).unwrap();
-                    talk(StreamOwned::new(connection, stream), &seen, &answer)
+                    serve_connection(
+                        StreamOwned::new(connection, stream),
+                        &server_heads,
+                        &respond,
+                    )
                 }
-                None => talk(stream, &seen, &answer),
+                None => serve_connection(stream, &server_heads, &respond),
             };
         }
     });
     (addr, heads)
 }
 
-fn talk(
+fn serve_connection(
     mut stream: impl Read + Write,
     heads: &Heads,
-    answer: impl Fn(&str) -> String,
+    respond: impl Fn(&str) -> String,
 ) -> std::io::Result<()> {
     let mut head = Vec::new();
     while !head.ends_with(b"\r\n\r\n") {
@@ -52,7 +56,7 @@ fn talk(
     let head = String::from_utf8_lossy(&head).to_ascii_lowercase();
     heads.lock().unwrap().push(head.clone());
     let path = head.split(' ').nth(1).unwrap_or_default();
-    stream.write_all(answer(path).as_bytes())?;
+    stream.write_all(respond(path).as_bytes())?;
     stream.flush()
 }
 
@@ -60,35 +64,36 @@ fn ok() -> String {
     "HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\nok".into()
 }
 
-fn to(status: &str, url: &str) -> String {
+fn redirect_to(status: &str, url: &str) -> String {
     format!("HTTP/1.1 {status}\r\nlocation: {url}\r\ncontent-length: 0\r\n\r\n")
 }
 
-/// What comes of a call, and why it failed.
-async fn call(caller: &Caller, url: &str, more: &str) -> Result<(), String> {
-    let ended = run(caller, url, more).await;
-    match ended.outcome {
-        Outcome::Failed(_) => Err(ended.reason()),
+/// Makes a call and returns its failure reason, if any.
+async fn call(runner: &ActionRunner, url: &str, extra_fields: &str) -> Result<(), String> {
+    let result = run(runner, url, extra_fields).await;
+    match result.outcome {
+        Outcome::Failed(_) => Err(result.reason()),
         Outcome::Succeeded { .. } => Ok(()),
     }
 }
 
-async fn run(caller: &Caller, url: &str, more: &str) -> EndedExecution {
-    let json =
-        format!(r#"{{"schedule": "0 0 12 * * *", "api": "{url}", "type": "AT_MOST_ONCE"{more}}}"#);
+async fn run(runner: &ActionRunner, url: &str, extra_fields: &str) -> AttemptResult {
+    let json = format!(
+        r#"{{"schedule": "0 0 12 * * *", "api": "{url}", "type": "AT_MOST_ONCE"{extra_fields}}}"#
+    );
     let now = "2024-01-01T00:00:00Z".parse().unwrap();
-    let spec = document::JobDocument::read(&json, now, None).unwrap().spec;
-    caller.run(&spec, "7-a-now-9", 1).await
+    let spec = document::JobDocument::parse(&json, now, None).unwrap().spec;
+    runner.run(&spec, "7-a-now-9", 1).await
 }
 
 #[tokio::test]
-async fn a_call_without_a_body_says_its_length_once() {
+async fn content_length_is_sent_once_for_methods_with_a_body() {
     let (addr, heads) = serve(None, |_| ok());
-    let caller = Caller::new(&JobRules::new().local_calls());
+    let runner = ActionRunner::new(&JobRules::new().local_calls());
     for method in ["POST", "PUT", "PATCH", "GET", "HEAD", "DELETE"] {
-        let more = format!(r#", "method": "{method}""#);
-        let called = call(&caller, &format!("http://{addr}/"), &more).await;
-        assert_eq!(called, Ok(()), "{method}");
+        let extra_fields = format!(r#", "method": "{method}""#);
+        let result = call(&runner, &format!("http://{addr}/"), &extra_fields).await;
+        assert_eq!(result, Ok(()), "{method}");
         let head = heads.lock().unwrap().pop().unwrap();
         let lengths: Vec<_> = head
             .lines()
@@ -99,90 +104,96 @@ async fn a_call_without_a_body_says_its_length_once() {
             _ => assert!(lengths.is_empty(), "{method}: {lengths:?}"),
         }
     }
-    let with_body = call(&caller, &format!("http://{addr}/"), r#", "body": "ab""#).await;
+    let with_body = call(&runner, &format!("http://{addr}/"), r#", "body": "ab""#).await;
     assert_eq!(with_body, Ok(()));
     let head = heads.lock().unwrap().pop().unwrap();
     assert_eq!(head.matches("content-length: 2\r\n").count(), 1, "{head}");
 }
 
 #[tokio::test]
-async fn a_redirect_is_followed_where_the_same_call_is_made_at_the_same_place() {
-    let (elsewhere, there) = serve(None, |_| ok());
+async fn redirect_is_followed_only_with_same_method_and_origin() {
+    let (other_addr, other_heads) = serve(None, |_| ok());
     let (addr, heads) = serve(None, move |path| match path {
-        "/302" => to("302 Found", "/ok"),
-        "/303" => to("303 See Other", "/ok"),
-        "/307" => to("307 Temporary Redirect", "/308"),
-        "/308" => to("308 Permanent Redirect", "/ok"),
-        "/away" => to("307 Temporary Redirect", &format!("http://{elsewhere}/")),
+        "/302" => redirect_to("302 Found", "/ok"),
+        "/303" => redirect_to("303 See Other", "/ok"),
+        "/307" => redirect_to("307 Temporary Redirect", "/308"),
+        "/308" => redirect_to("308 Permanent Redirect", "/ok"),
+        "/away" => redirect_to("307 Temporary Redirect", &format!("http://{other_addr}/")),
         "/same" => "HTTP/1.1 304 Not Modified\r\n\r\n".into(),
         _ => ok(),
     });
-    let caller = Caller::new(&JobRules::new().local_calls());
-    let said = |path: &'static str, more: &'static str| {
-        let (caller, url) = (caller.clone(), format!("http://{addr}{path}"));
-        async move { call(&caller, &url, more).await }
+    let runner = ActionRunner::new(&JobRules::new().local_calls());
+    let call_path = |path: &'static str, extra_fields: &'static str| {
+        let (runner, url) = (runner.clone(), format!("http://{addr}{path}"));
+        async move { call(&runner, &url, extra_fields).await }
     };
     let secret = r#", "headers": {"X-Api-Key": "k", "Authorization": "me"}, "body": {"a": 1}"#;
-    assert_eq!(said("/307", secret).await, Ok(()));
+    assert_eq!(call_path("/307", secret).await, Ok(()));
     {
         let heads = heads.lock().unwrap();
-        let all: Vec<_> = heads
+        let requests: Vec<_> = heads
             .iter()
             .map(|head| head.split(' ').take(2).collect::<Vec<_>>())
             .collect();
-        assert_eq!(all, [["post", "/307"], ["post", "/308"], ["post", "/ok"]]);
+        assert_eq!(
+            requests,
+            [["post", "/307"], ["post", "/308"], ["post", "/ok"]]
+        );
         assert!(heads.iter().all(|head| {
             head.contains("x-api-key: k")
                 && head.contains("idempotency-key: 7-a-now-9")
                 && !head.contains("referer")
         }));
     }
-    let error = said("/302", secret).await.unwrap_err();
+    let error = call_path("/302", secret).await.unwrap_err();
     assert!(
         error.contains("redirect not followed, because it would turn the POST into a GET"),
         "{error}"
     );
     for path in ["/302", "/303"] {
-        assert_eq!(said(path, r#", "method": "GET""#).await, Ok(()));
+        assert_eq!(call_path(path, r#", "method": "GET""#).await, Ok(()));
     }
-    let error = said("/away", secret).await.unwrap_err();
+    let error = call_path("/away", secret).await.unwrap_err();
     assert!(
         error.starts_with("HTTP 307 Temporary Redirect: redirect to another server"),
         "{error}"
     );
-    assert!(there.lock().unwrap().is_empty());
-    assert_eq!(said("/same", "").await, Err("HTTP 304 Not Modified".into()));
+    assert!(other_heads.lock().unwrap().is_empty());
+    assert_eq!(
+        call_path("/same", "").await,
+        Err("HTTP 304 Not Modified".into())
+    );
 }
 
-/// Each further call would send the same mail again.
+/// A retry would repeat the side effect, such as sending an email.
 #[tokio::test]
-async fn call_that_is_redirected_elsewhere_is_not_repeated() {
+async fn unfollowed_redirect_is_not_retried() {
     let (addr, heads) = serve(None, |path| match path {
-        "/303" => to("303 See Other", "/ok"),
-        "/302" => to("302 Found", "/ok"),
-        "/away" => to("307 Temporary Redirect", "http://127.0.0.1:1/"),
-        _ => to("307 Temporary Redirect", "/circle"),
+        "/303" => redirect_to("303 See Other", "/ok"),
+        "/302" => redirect_to("302 Found", "/ok"),
+        "/away" => redirect_to("307 Temporary Redirect", "http://127.0.0.1:1/"),
+        _ => redirect_to("307 Temporary Redirect", "/circle"),
     });
-    let caller = Caller::new(&JobRules::new().local_calls());
+    let runner = ActionRunner::new(&JobRules::new().local_calls());
     for path in ["/302", "/away", "/circle"] {
-        let ended = run(&caller, &format!("http://{addr}{path}"), "").await;
-        assert!(matches!(ended.outcome, Outcome::Failed(_)), "{path}");
-        assert_eq!(ended.retry, Some(Retry::Never), "{path}");
+        let result = run(&runner, &format!("http://{addr}{path}"), "").await;
+        assert!(matches!(result.outcome, Outcome::Failed(_)), "{path}");
+        assert_eq!(result.retry, Some(Retry::Never), "{path}");
     }
     heads.lock().unwrap().clear();
     for method in ["POST", "PUT", "PATCH", "DELETE"] {
-        let more = format!(r#", "method": "{method}""#);
-        let called = call(&caller, &format!("http://{addr}/303"), &more).await;
-        assert_eq!(called, Ok(()), "{method}");
+        let extra_fields = format!(r#", "method": "{method}""#);
+        let result = call(&runner, &format!("http://{addr}/303"), &extra_fields).await;
+        assert_eq!(result, Ok(()), "{method}");
     }
     assert_eq!(heads.lock().unwrap().len(), 4);
 }
 
 #[test]
-fn another_host_scheme_or_port_is_another_place_and_https_instead_of_http_is_not() {
-    let may = |from: &str, to: &str| {
+fn cross_origin_redirect_is_refused_except_https_upgrade() {
+    let is_followed = |from: &str, to: &str| {
         let from = Url::parse(from).unwrap();
-        redirect(
+        redirect_target(
             &Method::POST,
             &from,
             StatusCode::TEMPORARY_REDIRECT,
@@ -190,63 +201,73 @@ fn another_host_scheme_or_port_is_another_place_and_https_instead_of_http_is_not
         )
         .is_ok()
     };
-    assert!(may("http://a/x", "http://a/y"));
-    assert!(may("http://a/x", "http://a:80/y"));
-    assert!(may("http://a/x", "https://a/y"));
-    assert!(!may("https://a/x", "http://a/y"));
-    assert!(!may("http://a/x", "http://b/y"));
-    assert!(!may("http://a/x", "https://b/y"));
-    assert!(!may("http://a/x", "http://a:81/y"));
-    assert!(!may("http://a:81/x", "https://a/y"));
-    assert!(!may("http://a/x", "https://a:444/y"));
-    assert!(!may("http://a/x", "file:///etc/passwd"));
+    assert!(is_followed("http://a/x", "http://a/y"));
+    assert!(is_followed("http://a/x", "http://a:80/y"));
+    assert!(is_followed("http://a/x", "https://a/y"));
+    assert!(!is_followed("https://a/x", "http://a/y"));
+    assert!(!is_followed("http://a/x", "http://b/y"));
+    assert!(!is_followed("http://a/x", "https://b/y"));
+    assert!(!is_followed("http://a/x", "http://a:81/y"));
+    assert!(!is_followed("http://a:81/x", "https://a/y"));
+    assert!(!is_followed("http://a/x", "https://a:444/y"));
+    assert!(!is_followed("http://a/x", "file:///etc/passwd"));
 }
 
 #[tokio::test]
-async fn success_is_what_the_status_says_whatever_becomes_of_the_body() {
+async fn success_status_counts_even_if_body_stalls() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let addr = listener.local_addr().unwrap();
     std::thread::spawn(move || {
-        let mut kept: Vec<TcpStream> = Vec::new();
+        let mut open_streams: Vec<TcpStream> = Vec::new();
         while let Ok((mut stream, _)) = listener.accept() {
-            let begin = |_: &str| "HTTP/1.1 200 OK\r\ncontent-length: 100\r\n\r\nx".into();
-            let _ = talk(&mut stream, &Heads::default(), begin);
-            kept.push(stream);
+            let partial_response =
+                |_: &str| "HTTP/1.1 200 OK\r\ncontent-length: 100\r\n\r\nx".into();
+            let _ = serve_connection(&mut stream, &Heads::default(), partial_response);
+            open_streams.push(stream);
         }
     });
     let url = format!("http://{addr}/");
-    let more = r#", "timeout": "2s""#;
+    let extra_fields = r#", "timeout": "2s""#;
     assert_eq!(
-        call(&Caller::new(&JobRules::new().local_calls()), &url, more).await,
+        call(
+            &ActionRunner::new(&JobRules::new().local_calls()),
+            &url,
+            extra_fields
+        )
+        .await,
         Ok(())
     );
 }
 
-fn certified() -> (Arc<ServerConfig>, RootCertStore) {
-    let made = rcgen::generate_simple_self_signed(["localhost".to_string()]).unwrap();
-    let key = PrivateKeyDer::try_from(made.signing_key.serialize_der()).unwrap();
+fn self_signed_tls() -> (Arc<ServerConfig>, RootCertStore) {
+    let certified_key = rcgen::generate_simple_self_signed(["localhost".to_string()]).unwrap();
+    let key = PrivateKeyDer::try_from(certified_key.signing_key.serialize_der()).unwrap();
     let mut roots = RootCertStore::empty();
-    roots.add(made.cert.der().clone()).unwrap();
+    roots.add(certified_key.cert.der().clone()).unwrap();
     let config = ServerConfig::builder_with_provider(crypto::provider())
         .with_safe_default_protocol_versions()
         .unwrap()
         .with_no_client_auth()
-        .with_single_cert(vec![made.cert.der().clone()], key)
+        .with_single_cert(vec![certified_key.cert.der().clone()], key)
         .unwrap();
     (Arc::new(config), roots)
 }
 
 #[tokio::test]
-async fn a_call_by_https_is_made_to_whom_is_trusted_alone() {
-    let (config, roots) = certified();
+async fn https_call_requires_trusted_certificate() {
+    let (config, roots) = self_signed_tls();
     let (addr, heads) = serve(Some(config), |_| ok());
     let url = format!("https://localhost:{}/pay", addr.port());
-    let trusting = Caller::with(&JobRules::new().local_calls(), trusting_only(roots));
-    assert_eq!(call(&trusting, &url, "").await, Ok(()));
+    let runner =
+        ActionRunner::with_tls_config(&JobRules::new().local_calls(), tls_config_with_roots(roots));
+    assert_eq!(call(&runner, &url, "").await, Ok(()));
     assert!(heads.lock().unwrap()[0].starts_with("post /pay "));
-    let (_, others) = certified();
+    let (_, other_roots) = self_signed_tls();
     let error = call(
-        &Caller::with(&JobRules::new().local_calls(), trusting_only(others)),
+        &ActionRunner::with_tls_config(
+            &JobRules::new().local_calls(),
+            tls_config_with_roots(other_roots),
+        ),
         &url,
         "",
     )
@@ -257,26 +278,26 @@ async fn a_call_by_https_is_made_to_whom_is_trusted_alone() {
 }
 
 #[tokio::test]
-async fn where_nobody_is_trusted_only_https_fails() {
+async fn missing_trust_store_fails_only_https() {
     let (addr, _) = serve(None, |_| ok());
-    let mut caller = Caller::new(&JobRules::new().local_calls());
-    caller.trusts_nobody = Some("there are no CA certificates".into());
-    assert_eq!(call(&caller, &format!("http://{addr}/"), "").await, Ok(()));
-    let error = call(&caller, &format!("https://{addr}/"), "").await;
+    let mut runner = ActionRunner::new(&JobRules::new().local_calls());
+    runner.trust_store_error = Some("there are no CA certificates".into());
+    assert_eq!(call(&runner, &format!("http://{addr}/"), "").await, Ok(()));
+    let error = call(&runner, &format!("https://{addr}/"), "").await;
     assert_eq!(
         error,
         Err("no call by https can be made from here: there are no CA certificates".into())
     );
     let argv = ["true".to_string()];
-    let mut tail = Tail::default();
-    let ended = command(&argv, "k", &[], None, &mut tail).await;
-    assert_eq!(ended, Outcome::SUCCESS);
+    let mut tail = OutputTail::default();
+    let result = command(&argv, "k", &[], None, &mut tail).await;
+    assert_eq!(result, Outcome::SUCCESS);
 }
 
 #[tokio::test]
-async fn failed_call_says_what_the_server_said_and_when_to_call_again() {
+async fn failed_call_reports_body_and_retry_decision() {
     let (addr, _) = serve(None, |path| {
-        let (status, more, body) = match path {
+        let (status, extra_headers, body) = match path {
             "/busy" => (
                 "503 Service Unavailable",
                 "retry-after: 7\r\n",
@@ -285,14 +306,14 @@ async fn failed_call_says_what_the_server_said_and_when_to_call_again() {
             _ => ("404 Not Found", "", "{\"error\": \"no such customer\"}"),
         };
         let length = body.len();
-        format!("HTTP/1.1 {status}\r\n{more}content-length: {length}\r\n\r\n{body}")
+        format!("HTTP/1.1 {status}\r\n{extra_headers}content-length: {length}\r\n\r\n{body}")
     });
-    let caller = Caller::new(&JobRules::new().local_calls());
+    let runner = ActionRunner::new(&JobRules::new().local_calls());
     for (path, reason, retry) in [
         (
             "/busy",
             "HTTP 503 Service Unavailable: upstream connect error",
-            Retry::After { pause_ms: 7_000 },
+            Retry::After { delay_ms: 7_000 },
         ),
         (
             "/x",
@@ -304,24 +325,24 @@ async fn failed_call_says_what_the_server_said_and_when_to_call_again() {
             r#"{{"schedule": "@daily", "api": "http://{addr}{path}", "type": "AT_LEAST_ONCE"}}"#
         );
         let now = "2024-01-01T00:00:00Z".parse().unwrap();
-        let spec = document::JobDocument::read(&json, now, None).unwrap().spec;
-        let ended = caller.run(&spec, "k", 1).await;
+        let spec = document::JobDocument::parse(&json, now, None).unwrap().spec;
+        let result = runner.run(&spec, "k", 1).await;
         assert_eq!(
-            (ended.reason().as_str(), ended.retry),
+            (result.reason().as_str(), result.retry),
             (reason, Some(retry))
         );
     }
 }
 
 #[tokio::test]
-async fn failed_command_says_what_it_has_written_last() {
+async fn failed_command_reports_output_tail() {
     let script = "echo starting; echo 'disk full' >&2; exit 4";
     let json = format!(
         r#"{{"schedule": "@daily", "command": ["sh", "-c", "{script}"], "type": "AT_MOST_ONCE"}}"#
     );
     let now = "2024-01-01T00:00:00Z".parse().unwrap();
-    let spec = document::JobDocument::read(&json, now, None).unwrap().spec;
-    let caller = Caller::new(&JobRules::new().all_commands());
-    let ended = caller.run(&spec, "k", 1).await;
-    assert_eq!(ended.reason(), "exit code 4: starting disk full");
+    let spec = document::JobDocument::parse(&json, now, None).unwrap().spec;
+    let runner = ActionRunner::new(&JobRules::new().all_commands());
+    let result = runner.run(&spec, "k", 1).await;
+    assert_eq!(result.reason(), "exit code 4: starting disk full");
 }

@@ -1,4 +1,4 @@
-//! What is accepted of jobs, and what is refused with its field.
+//! Tests job validation: accepted documents, defaults, and the field that each error names.
 
 use serde_json::json;
 
@@ -8,12 +8,12 @@ fn now() -> Timestamp {
     "2024-01-01T00:00:00Z".parse().unwrap()
 }
 
-fn read(text: &str, now: Timestamp, name: Option<&str>) -> Result<JobSpec> {
-    JobDocument::read(text, now, name).map(|job| job.spec)
+fn parse(text: &str, now: Timestamp, name: Option<&str>) -> Result<JobSpec> {
+    JobDocument::parse(text, now, name).map(|job| job.spec)
 }
 
-/// A job that is sound, with some fields in place of its own; null takes one away.
-fn with(changes: Value) -> Result<JobSpec> {
+/// Parses a valid job with some fields overridden. A null removes the field.
+fn parse_with(changes: Value) -> Result<JobSpec> {
     let mut job = json!({
         "schedule": "0 0 12 * * *",
         "api": "https://example.com/send-notification",
@@ -26,11 +26,11 @@ fn with(changes: Value) -> Result<JobSpec> {
             value => drop(fields.insert(name.clone(), value.clone())),
         }
     }
-    read(&job.to_string(), now(), None)
+    parse(&job.to_string(), now(), None)
 }
 
 #[test]
-fn the_jobs_of_the_document_are_accepted_as_they_stand() {
+fn reference_examples_are_accepted() {
     let once = r#"{
       "schedule": "0 0 12 * * *",
       "api": "https://example.com/send-notification",
@@ -38,7 +38,7 @@ fn the_jobs_of_the_document_are_accepted_as_they_stand() {
       "isRecurring": false,
       "description": "Send one-time notification"
     }"#;
-    let once = read(once, now(), None).unwrap();
+    let once = parse(once, now(), None).unwrap();
     assert_eq!(
         (once.policy, once.is_recurring),
         (Policy::AtMostOnce, false)
@@ -56,14 +56,14 @@ fn the_jobs_of_the_document_are_accepted_as_they_stand() {
         ("0 0 1 1 * *", json!(null)),
         ("0 0 3 * * *", json!(null)),
     ] {
-        let job = with(json!({"schedule": schedule, "isRecurring": is_recurring})).unwrap();
+        let job = parse_with(json!({"schedule": schedule, "isRecurring": is_recurring})).unwrap();
         assert_eq!(job.is_recurring, is_recurring == json!(true));
     }
 }
 
 #[test]
-fn what_else_a_job_may_say() {
-    let job = with(json!({
+fn optional_fields_are_parsed() {
+    let job = parse_with(json!({
         "type": "AT_LEAST_ONCE", "maxRetryCount": 7, "timeout": "1m30s", "method": "PUT",
         "timezone": "Europe/Berlin", "headers": {"X-Team": "a"}, "body": {"userId": 123},
     }));
@@ -87,7 +87,8 @@ fn what_else_a_job_may_say() {
         (call.body.as_str(), call.headers.len()),
         (r#"{"userId":123}"#, 2)
     );
-    let job = with(json!({"api": null, "command": ["backup", "--all"], "timeout": 5})).unwrap();
+    let job =
+        parse_with(json!({"api": null, "command": ["backup", "--all"], "timeout": 5})).unwrap();
     assert_eq!(
         job.action,
         Action::Command(vec!["backup".into(), "--all".into()])
@@ -97,8 +98,8 @@ fn what_else_a_job_may_say() {
 
 #[test]
 #[expect(clippy::too_many_lines, reason = "one case after the other")]
-fn what_is_wrong_is_refused_with_its_field() {
-    for (changes, field, word) in [
+fn invalid_document_error_names_its_field() {
+    for (changes, field, expected) in [
         (json!({"schedule": "0 0 0 30 2 *"}), "schedule", "never due"),
         (
             json!({"schedule": "2016-12-31T23:59:60Z"}),
@@ -182,11 +183,11 @@ fn what_is_wrong_is_refused_with_its_field() {
         ),
         (json!({"body": "x".repeat(9_000)}), "", "8 KiB"),
     ] {
-        let error = with(changes.clone()).unwrap_err();
+        let error = parse_with(changes.clone()).unwrap_err();
         assert_eq!(error.field, field, "{changes}: {error}");
-        assert!(error.to_string().contains(word), "{changes}: {error}");
+        assert!(error.to_string().contains(expected), "{changes}: {error}");
     }
-    for (twice, field) in [
+    for (with_duplicate, field) in [
         (
             r#"{"type": "AT_MOST_ONCE", "api": "http://x/", "type": "AT_LEAST_ONCE"}"#,
             "type",
@@ -200,15 +201,20 @@ fn what_is_wrong_is_refused_with_its_field() {
             "body.user.id",
         ),
     ] {
-        let error = read(twice, now(), None).unwrap_err();
+        let error = parse(with_duplicate, now(), None).unwrap_err();
         assert_eq!(
             (error.field.as_str(), error.message.as_str()),
             (field, "this field appears twice")
         );
     }
-    assert!(read("{", now(), None).unwrap_err().message.contains("JSON"));
     assert!(
-        read("[]", now(), None)
+        parse("{", now(), None)
+            .unwrap_err()
+            .message
+            .contains("JSON")
+    );
+    assert!(
+        parse("[]", now(), None)
             .unwrap_err()
             .message
             .contains("object")
@@ -216,45 +222,45 @@ fn what_is_wrong_is_refused_with_its_field() {
 }
 
 #[test]
-fn command_has_no_limit_unless_one_is_given_and_a_call_has_30_seconds() {
-    let call = with(json!({})).unwrap();
+fn default_timeout_is_30_seconds_for_calls_and_none_for_commands() {
+    let call = parse_with(json!({})).unwrap();
     assert_eq!(call.timeout_ms, 30_000);
     let command = json!({"api": null, "command": ["backup"]});
-    assert_eq!(with(command).unwrap().timeout_ms, NO_TIMEOUT_MS);
+    assert_eq!(parse_with(command).unwrap().timeout_ms, NO_TIMEOUT_MS);
     let long = json!({"api": null, "command": ["backup"], "timeout": "12h"});
-    assert_eq!(with(long).unwrap().timeout_ms, 12 * 3_600_000);
+    assert_eq!(parse_with(long).unwrap().timeout_ms, 12 * 3_600_000);
 }
 
 #[test]
-fn body_is_sent_with_its_type() {
-    let kind_of = |changes: Value| {
-        let job = with(changes).unwrap();
+fn content_type_is_inferred_from_body() {
+    let content_type_of = |changes: Value| {
+        let job = parse_with(changes).unwrap();
         let Action::Call(call) = &job.action else {
             panic!("{job:?}")
         };
         let mut headers = call.headers.iter();
-        let kind = headers.find(|(name, _)| name.eq_ignore_ascii_case("content-type"));
-        kind.map(|(_, value)| value.clone())
+        let content_type = headers.find(|(name, _)| name.eq_ignore_ascii_case("content-type"));
+        content_type.map(|(_, value)| value.clone())
     };
     let json = Some("application/json".to_string());
-    assert_eq!(kind_of(json!({"body": {"a": 1}})), json);
-    assert_eq!(kind_of(json!({"body": "{\"a\": 1}"})), json);
+    assert_eq!(content_type_of(json!({"body": {"a": 1}})), json);
+    assert_eq!(content_type_of(json!({"body": "{\"a\": 1}"})), json);
     let text = Some("text/plain; charset=utf-8".to_string());
-    assert_eq!(kind_of(json!({"body": "hello"})), text);
-    let own =
+    assert_eq!(content_type_of(json!({"body": "hello"})), text);
+    let explicit =
         json!({"body": "a=1", "headers": {"content-type": "application/x-www-form-urlencoded"}});
     let form = Some("application/x-www-form-urlencoded".to_string());
-    assert_eq!(kind_of(own), form);
-    assert_eq!(kind_of(json!({})), None);
+    assert_eq!(content_type_of(explicit), form);
+    assert_eq!(content_type_of(json!({})), None);
 }
 
 #[test]
-fn name_of_the_document_wins_over_that_of_the_file() {
+fn document_name_overrides_file_name() {
     let job = json!({"schedule": "@daily", "api": "http://x/", "type": "AT_MOST_ONCE"});
-    let named = |text: String| read(&text, now(), Some("file")).unwrap().more.name;
-    assert_eq!(named(job.to_string()), "file");
+    let parsed_name = |text: String| parse(&text, now(), Some("file")).unwrap().extension.name;
+    assert_eq!(parsed_name(job.to_string()), "file");
     let mut other = job.clone();
     other["name"] = "report".into();
-    assert_eq!(named(other.to_string()), "report");
-    assert_eq!(read(&job.to_string(), now(), None).unwrap().name(), None);
+    assert_eq!(parsed_name(other.to_string()), "report");
+    assert_eq!(parse(&job.to_string(), now(), None).unwrap().name(), None);
 }

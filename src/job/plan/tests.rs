@@ -1,4 +1,4 @@
-//! What a worker decides to do, played on the real state machine.
+//! Tests the scheduling policy against the real state machine.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,52 +21,53 @@ fn group() -> GroupId {
     GroupId::of_jobs("tests")
 }
 
-/// A job, and what workers do about it; its rows are the whole cluster.
-struct Story {
+/// One job in an in-memory state machine, which stands in for the cluster.
+struct Fixture {
     rows: BTreeMap<Vec<u8>, Vec<u8>>,
     schedule: Schedule,
     version: u64,
     id: JobId,
-    /// Since when the worker has been there.
-    since_ms: u64,
+    /// When the worker started.
+    started_ms: u64,
 }
 
-impl Story {
-    /// The job is made a second before noon. `more` has further fields.
-    fn new(schedule: &str, kind: &str, more: &str) -> Self {
-        let json =
-            format!(r#"{{"schedule": "{schedule}", "api": "http://x/", "type": "{kind}"{more}}}"#);
+impl Fixture {
+    /// Creates the job one second before noon. `extra_fields` is appended to its JSON.
+    fn new(schedule: &str, kind: &str, extra_fields: &str) -> Self {
+        let json = format!(
+            r#"{{"schedule": "{schedule}", "api": "http://x/", "type": "{kind}"{extra_fields}}}"#
+        );
         let now = Timestamp::from_millisecond((NOON_MS - SECOND) as i64).unwrap();
-        let spec = document::JobDocument::read(&json, now, None).unwrap().spec;
+        let spec = document::JobDocument::parse(&json, now, None).unwrap().spec;
         let zone = jiff::tz::TimeZone::get(&spec.zone).unwrap();
-        let mut story = Self {
+        let mut fixture = Self {
             rows: BTreeMap::new(),
             schedule: Schedule::parse(&spec.schedule, zone).unwrap(),
             version: 0,
-            id: JobId::of(Version::new(1)),
-            since_ms: 0,
+            id: JobId::from_version(Version::new(1)),
+            started_ms: 0,
         };
-        story.put(0, NOON_MS, JobStep::Create(spec.into()));
-        story
+        fixture.apply(0, NOON_MS, JobStep::Create(spec.into()));
+        fixture
     }
 
     fn recurring(schedule: &str, kind: &str) -> Self {
         Self::new(schedule, kind, r#", "isRecurring": true"#)
     }
 
-    fn put(&mut self, n: u8, at_ms: u64, step: JobStep) -> bool {
+    fn apply(&mut self, n: u8, at_ms: u64, step: JobStep) -> bool {
         self.version += 1;
         let command = JobCommand {
             job: self.id,
             id: ClaimId([n; 16]),
             by: format!("node {n}"),
-            seen: Version::new(self.version),
+            read_version: Version::new(self.version),
             at_ms,
             step,
         };
         let version = Version::new(self.version);
-        let answer = job::apply(&mut self.rows, group(), version, &command);
-        answer.unwrap().refused.is_none()
+        let reply = job::apply(&mut self.rows, group(), version, &command);
+        reply.unwrap().refusal.is_none()
     }
 
     fn job(&self) -> Arc<JobRow> {
@@ -76,8 +77,8 @@ impl Story {
     fn plan(&self, now_ms: u64) -> Plan {
         let clock = LeaderClock {
             now_ms,
-            since_ms: self.since_ms,
-            delay_ms: 0,
+            started_ms: self.started_ms,
+            jitter_ms: 0,
         };
         plan(&self.job(), &self.schedule, clock)
     }
@@ -86,34 +87,37 @@ impl Story {
         let Plan::Claim(slot, attempt) = self.plan(now_ms) else {
             panic!("{:?}", self.plan(now_ms));
         };
-        assert!(self.put(n, now_ms, JobStep::Claim { slot, attempt }));
+        assert!(self.apply(n, now_ms, JobStep::Claim { slot, attempt }));
         slot
     }
 
-    /// Does all that there is to do at a time; what was called.
-    fn act(&mut self, now_ms: u64) -> Vec<String> {
-        let mut called = Vec::new();
+    /// Performs every step that is due at `now_ms`, and returns the slots that ran.
+    fn run_due(&mut self, now_ms: u64) -> Vec<String> {
+        let mut slots = Vec::new();
         loop {
             match self.plan(now_ms) {
                 Plan::Claim(..) => {
                     let n = (self.version % 90) as u8 + 1;
                     let slot = self.claim(n, now_ms);
-                    called.push(slot.to_string());
+                    slots.push(slot.to_string());
                     let outcome = Outcome::SUCCESS;
-                    assert!(self.put(n, now_ms, JobStep::Finish { slot, outcome }));
+                    assert!(self.apply(n, now_ms, JobStep::Finish { slot, outcome }));
                 }
-                Plan::Skip(skipped) => assert!(self.put(99, now_ms, JobStep::Skip(skipped))),
-                _ => return called,
+                Plan::Skip(skipped) => assert!(self.apply(99, now_ms, JobStep::Skip(skipped))),
+                _ => return slots,
             }
         }
     }
 
-    /// Which ticks were not run: how many in each record, and why.
-    fn skipped(&self) -> Vec<(u32, Why)> {
+    /// Returns the tick count and reason of each skip record.
+    fn skipped(&self) -> Vec<(u32, SkipReason)> {
         let job = self.job();
-        let ends = job.executions.iter().filter_map(|one| one.end.as_ref());
-        ends.filter_map(|end| match end.how {
-            ExecutionResult::Skipped { ticks, why } => Some((ticks, why)),
+        let ends = job
+            .executions
+            .iter()
+            .filter_map(|execution| execution.end.as_ref());
+        ends.filter_map(|end| match end.result {
+            ExecutionResult::Skipped { ticks, reason } => Some((ticks, reason)),
             _ => None,
         })
         .collect()
@@ -121,193 +125,207 @@ impl Story {
 }
 
 #[test]
-fn a_tick_is_run_when_it_is_due_and_the_next_one_is_waited_for() {
-    let mut story = Story::recurring("0 0 12 * * MON-FRI", "AT_MOST_ONCE");
-    assert_eq!(story.plan(NOON_MS - 1), Plan::At(NOON_MS));
+fn due_tick_runs_and_next_one_is_awaited() {
+    let mut fixture = Fixture::recurring("0 0 12 * * MON-FRI", "AT_MOST_ONCE");
+    assert_eq!(fixture.plan(NOON_MS - 1), Plan::WaitUntil(NOON_MS));
     // A Monday, and a Tuesday.
-    assert_eq!(story.act(NOON_MS), ["2024-01-01T12:00:00"]);
-    assert_eq!(story.plan(NOON_MS), Plan::At(NOON_MS + DAY));
-    assert_eq!(story.act(NOON_MS + DAY + 5_000), ["2024-01-02T12:00:00"]);
-    assert_eq!(story.skipped(), []);
+    assert_eq!(fixture.run_due(NOON_MS), ["2024-01-01T12:00:00"]);
+    assert_eq!(fixture.plan(NOON_MS), Plan::WaitUntil(NOON_MS + DAY));
+    assert_eq!(
+        fixture.run_due(NOON_MS + DAY + 5_000),
+        ["2024-01-02T12:00:00"]
+    );
+    assert_eq!(fixture.skipped(), []);
 }
 
 #[test]
-fn what_does_not_recur_is_run_once() {
-    let mut story = Story::new("0 0 12 * * *", "AT_MOST_ONCE", "");
-    assert_eq!(story.act(NOON_MS).len(), 1);
-    assert_eq!(story.plan(NOON_MS + 10 * DAY), Plan::Nothing);
+fn non_recurring_job_runs_once() {
+    let mut fixture = Fixture::new("0 0 12 * * *", "AT_MOST_ONCE", "");
+    assert_eq!(fixture.run_due(NOON_MS).len(), 1);
+    assert_eq!(fixture.plan(NOON_MS + 10 * DAY), Plan::Idle);
 }
 
 #[test]
-fn tick_without_a_worker_is_missed_once_no_worker_can_start_it_any_more() {
-    for more in ["", r#", "isRecurring": true"#] {
-        let mut story = Story::new("0 0 12 * * *", "AT_MOST_ONCE", more);
-        story.since_ms = NOON_MS + SECOND;
-        // A worker that was there may be about to start it.
-        let over_ms = NOON_MS + LATE_MS_MAX;
-        assert_eq!(story.plan(over_ms), Plan::At(over_ms + 1));
-        assert!(story.act(over_ms + 1).is_empty());
-        assert_eq!(story.skipped(), [(1, Why::Late)]);
+fn tick_without_worker_is_missed_after_its_deadline() {
+    for extra_fields in ["", r#", "isRecurring": true"#] {
+        let mut fixture = Fixture::new("0 0 12 * * *", "AT_MOST_ONCE", extra_fields);
+        fixture.started_ms = NOON_MS + SECOND;
+        // A worker that was running at noon may still start it.
+        let deadline_ms = NOON_MS + DEFAULT_START_WITHIN_MS;
+        assert_eq!(fixture.plan(deadline_ms), Plan::WaitUntil(deadline_ms + 1));
+        assert!(fixture.run_due(deadline_ms + 1).is_empty());
+        assert_eq!(fixture.skipped(), [(1, SkipReason::Late)]);
     }
 }
 
 #[test]
-fn tick_that_comes_while_the_worker_starts_is_run() {
-    let mut story = Story::new("0 0 12 * * *", "AT_MOST_ONCE", "");
-    story.since_ms = NOON_MS + STARTING_MS;
-    assert_eq!(story.act(story.since_ms), ["2024-01-01T12:00:00"]);
+fn tick_during_worker_startup_runs() {
+    let mut fixture = Fixture::new("0 0 12 * * *", "AT_MOST_ONCE", "");
+    fixture.started_ms = NOON_MS + STARTUP_GRACE_MS;
+    assert_eq!(fixture.run_due(fixture.started_ms), ["2024-01-01T12:00:00"]);
 }
 
 #[test]
-fn of_late_ticks_the_last_one_runs_and_the_rest_is_missed() {
+fn late_ticks_are_coalesced_into_the_latest() {
     // The worker was stopped for 45 seconds.
     for kind in ["AT_MOST_ONCE", "AT_LEAST_ONCE"] {
-        let mut story = Story::recurring("* * * * * *", kind);
-        assert_eq!(story.act(NOON_MS), ["2024-01-01T12:00:00"]);
-        assert_eq!(story.act(NOON_MS + 45 * SECOND), ["2024-01-01T12:00:45"]);
-        assert_eq!(story.skipped(), [(44, Why::Late)]);
+        let mut fixture = Fixture::recurring("* * * * * *", kind);
+        assert_eq!(fixture.run_due(NOON_MS), ["2024-01-01T12:00:00"]);
+        assert_eq!(
+            fixture.run_due(NOON_MS + 45 * SECOND),
+            ["2024-01-01T12:00:45"]
+        );
+        assert_eq!(fixture.skipped(), [(44, SkipReason::Late)]);
     }
 }
 
 #[test]
-fn ticks_of_a_short_pause_all_run() {
-    let mut story = Story::recurring("* * * * * *", "AT_MOST_ONCE");
-    assert_eq!(story.act(NOON_MS).len(), 1);
-    assert_eq!(story.act(NOON_MS + IN_TURN_MS).len(), 5);
-    assert_eq!(story.skipped(), []);
+fn all_ticks_run_after_short_stall() {
+    let mut fixture = Fixture::recurring("* * * * * *", "AT_MOST_ONCE");
+    assert_eq!(fixture.run_due(NOON_MS).len(), 1);
+    assert_eq!(fixture.run_due(NOON_MS + CATCH_UP_WINDOW_MS).len(), 5);
+    assert_eq!(fixture.skipped(), []);
 }
 
 #[test]
-fn very_many_missed_ticks_are_one_record() {
-    let mut story = Story::recurring("* * * * * *", "AT_MOST_ONCE");
-    story.since_ms = NOON_MS + 30 * DAY;
-    let now_ms = story.since_ms + SECOND;
-    assert_eq!(story.act(now_ms), ["2024-01-31T12:00:01"]);
-    assert_eq!(story.skipped(), [(COUNTED_MAX, Why::Late)]);
+fn many_missed_ticks_share_one_record() {
+    let mut fixture = Fixture::recurring("* * * * * *", "AT_MOST_ONCE");
+    fixture.started_ms = NOON_MS + 30 * DAY;
+    let now_ms = fixture.started_ms + SECOND;
+    assert_eq!(fixture.run_due(now_ms), ["2024-01-31T12:00:01"]);
+    assert_eq!(fixture.skipped(), [(SKIPPED_COUNT_MAX, SkipReason::Late)]);
 }
 
 #[test]
-fn job_that_runs_at_least_once_makes_up_for_its_last_missed_tick() {
-    let mut story = Story::recurring("0 0 12 * * *", "AT_LEAST_ONCE");
-    story.since_ms = NOON_MS + 3 * DAY + HOUR;
-    assert_eq!(story.act(story.since_ms), ["2024-01-04T12:00:00"]);
-    assert_eq!(story.skipped(), [(3, Why::Late)]);
-    assert_eq!(story.plan(story.since_ms), Plan::At(NOON_MS + 4 * DAY));
+fn at_least_once_job_runs_its_latest_missed_tick() {
+    let mut fixture = Fixture::recurring("0 0 12 * * *", "AT_LEAST_ONCE");
+    fixture.started_ms = NOON_MS + 3 * DAY + HOUR;
+    assert_eq!(fixture.run_due(fixture.started_ms), ["2024-01-04T12:00:00"]);
+    assert_eq!(fixture.skipped(), [(3, SkipReason::Late)]);
+    assert_eq!(
+        fixture.plan(fixture.started_ms),
+        Plan::WaitUntil(NOON_MS + 4 * DAY)
+    );
 }
 
 #[test]
-fn start_within_lets_a_tick_be_late_and_no_later() {
-    let more = r#", "isRecurring": true, "startWithin": "2h""#;
+fn start_within_bounds_lateness() {
+    let extra_fields = r#", "isRecurring": true, "startWithin": "2h""#;
     for kind in ["AT_MOST_ONCE", "AT_LEAST_ONCE"] {
         for (late_ms, runs) in [(2 * HOUR, 1), (2 * HOUR + 1, 0)] {
-            let mut story = Story::new("0 0 12 * * *", kind, more);
-            story.since_ms = NOON_MS + late_ms;
+            let mut fixture = Fixture::new("0 0 12 * * *", kind, extra_fields);
+            fixture.started_ms = NOON_MS + late_ms;
             assert_eq!(
-                story.act(NOON_MS + late_ms).len(),
+                fixture.run_due(NOON_MS + late_ms).len(),
                 runs,
                 "{kind}, {late_ms}"
             );
-            assert_eq!(story.skipped().len(), 1 - runs);
+            assert_eq!(fixture.skipped().len(), 1 - runs);
         }
     }
 }
 
 #[test]
-fn tick_during_an_execution_runs_beside_it_or_waits_or_is_skipped() {
+fn overlapping_tick_follows_overlap_policy() {
     let noon = "2024-01-01T12:00:00";
     for (overlap, during, later) in [
         ("allow", vec!["2024-01-01T12:01:00"], vec![]),
         ("forbid", vec![], vec!["2024-01-01T12:01:00"]),
         ("skip", vec![], vec![]),
     ] {
-        let more = format!(r#", "isRecurring": true, "overlap": "{overlap}""#);
-        let mut story = Story::new("0 * * * * *", "AT_MOST_ONCE", &more);
-        let slot = story.claim(1, NOON_MS);
+        let extra_fields = format!(r#", "isRecurring": true, "overlap": "{overlap}""#);
+        let mut fixture = Fixture::new("0 * * * * *", "AT_MOST_ONCE", &extra_fields);
+        let slot = fixture.claim(1, NOON_MS);
         assert_eq!(slot.to_string(), noon);
-        assert_eq!(story.act(NOON_MS + MINUTE), during, "{overlap}");
+        assert_eq!(fixture.run_due(NOON_MS + MINUTE), during, "{overlap}");
         let (outcome, end_ms) = (Outcome::SUCCESS, NOON_MS + 90 * SECOND);
-        assert!(story.put(1, end_ms, JobStep::Finish { slot, outcome }));
-        assert_eq!(story.act(end_ms), later, "{overlap}");
+        assert!(fixture.apply(1, end_ms, JobStep::Finish { slot, outcome }));
+        assert_eq!(fixture.run_due(end_ms), later, "{overlap}");
         let skipped = if overlap == "skip" { 1 } else { 0 };
-        assert_eq!(story.skipped(), vec![(1, Why::Overlap); skipped]);
-        assert_eq!(story.act(NOON_MS + 2 * MINUTE).len(), 1, "{overlap}");
+        assert_eq!(fixture.skipped(), vec![(1, SkipReason::Overlap); skipped]);
+        assert_eq!(fixture.run_due(NOON_MS + 2 * MINUTE).len(), 1, "{overlap}");
     }
 }
 
 #[test]
-fn tick_that_waits_for_a_long_execution_is_not_late() {
-    let more = r#", "isRecurring": true, "overlap": "forbid""#;
+fn tick_waiting_for_long_execution_is_not_late() {
+    let extra_fields = r#", "isRecurring": true, "overlap": "forbid""#;
     for (late_ms, runs) in [(MINUTE, 1), (MINUTE + 1, 0)] {
-        let mut story = Story::new("0 0 * * * *", "AT_MOST_ONCE", more);
-        let slot = story.claim(1, NOON_MS);
+        let mut fixture = Fixture::new("0 0 * * * *", "AT_MOST_ONCE", extra_fields);
+        let slot = fixture.claim(1, NOON_MS);
         let end_ms = NOON_MS + HOUR + 10 * MINUTE;
-        assert!(story.act(end_ms - SECOND).is_empty());
+        assert!(fixture.run_due(end_ms - SECOND).is_empty());
         let outcome = Outcome::SUCCESS;
-        assert!(story.put(1, end_ms, JobStep::Finish { slot, outcome }));
-        assert_eq!(story.act(end_ms + late_ms).len(), runs);
-        assert_eq!(story.skipped().len(), 1 - runs);
+        assert!(fixture.apply(1, end_ms, JobStep::Finish { slot, outcome }));
+        assert_eq!(fixture.run_due(end_ms + late_ms).len(), runs);
+        assert_eq!(fixture.skipped().len(), 1 - runs);
     }
 }
 
 #[test]
-fn ticks_that_a_long_execution_has_held_up_are_told_as_such() {
+fn ticks_blocked_by_long_execution_are_recorded_as_overlap() {
     let end_ms = NOON_MS + 5 * MINUTE + 40 * SECOND;
-    for (more, runs, skipped) in [("", 1, 4), (r#", "startWithin": "30s""#, 0, 5)] {
-        let more = format!(r#", "isRecurring": true{more}"#);
-        let mut story = Story::new("0 * * * * *", "AT_LEAST_ONCE", &more);
-        let slot = story.claim(1, NOON_MS);
+    for (extra_fields, runs, skipped) in [("", 1, 4), (r#", "startWithin": "30s""#, 0, 5)] {
+        let extra_fields = format!(r#", "isRecurring": true{extra_fields}"#);
+        let mut fixture = Fixture::new("0 * * * * *", "AT_LEAST_ONCE", &extra_fields);
+        let slot = fixture.claim(1, NOON_MS);
         let outcome = Outcome::SUCCESS;
-        assert!(story.put(1, end_ms, JobStep::Finish { slot, outcome }));
-        assert_eq!(story.act(end_ms).len(), runs);
-        assert_eq!(story.skipped(), [(skipped, Why::Overlap)]);
+        assert!(fixture.apply(1, end_ms, JobStep::Finish { slot, outcome }));
+        assert_eq!(fixture.run_due(end_ms).len(), runs);
+        assert_eq!(fixture.skipped(), [(skipped, SkipReason::Overlap)]);
     }
 }
 
 #[test]
-fn tick_during_a_run_that_somebody_asked_for_is_skipped() {
-    let more = r#", "isRecurring": true, "overlap": "skip""#;
-    let mut story = Story::new("0 * * * * *", "AT_MOST_ONCE", more);
-    assert_eq!(story.act(NOON_MS).len(), 1);
-    assert!(story.put(98, NOON_MS + 50 * SECOND, JobStep::RunNow));
-    let slot = story.claim(1, NOON_MS + 50 * SECOND);
+fn tick_during_manual_run_is_skipped() {
+    let extra_fields = r#", "isRecurring": true, "overlap": "skip""#;
+    let mut fixture = Fixture::new("0 * * * * *", "AT_MOST_ONCE", extra_fields);
+    assert_eq!(fixture.run_due(NOON_MS).len(), 1);
+    assert!(fixture.apply(98, NOON_MS + 50 * SECOND, JobStep::RunNow));
+    let slot = fixture.claim(1, NOON_MS + 50 * SECOND);
     let (outcome, end_ms) = (Outcome::SUCCESS, NOON_MS + 80 * SECOND);
-    assert!(story.put(1, end_ms, JobStep::Finish { slot, outcome }));
-    assert!(story.act(end_ms).is_empty());
-    assert_eq!(story.skipped(), [(1, Why::Overlap)]);
+    assert!(fixture.apply(1, end_ms, JobStep::Finish { slot, outcome }));
+    assert!(fixture.run_due(end_ms).is_empty());
+    assert_eq!(fixture.skipped(), [(1, SkipReason::Overlap)]);
 }
 
 #[test]
-fn resume_goes_on_from_now_after_a_clock_was_ahead() {
-    let mut story = Story::recurring("0 * * * * *", "AT_MOST_ONCE");
+fn resume_restarts_from_now_after_clock_was_ahead() {
+    let mut fixture = Fixture::recurring("0 * * * * *", "AT_MOST_ONCE");
     for minute in 0..=10 {
-        assert_eq!(story.act(NOON_MS + minute * MINUTE).len(), 1);
+        assert_eq!(fixture.run_due(NOON_MS + minute * MINUTE).len(), 1);
     }
-    // The clock is set right. No tick runs twice, so nothing happens for ten minutes.
-    assert_eq!(story.plan(NOON_MS), Plan::At(NOON_MS + 11 * MINUTE));
-    let after = Tick::of_utc(NOON_MS).unwrap();
-    assert!(story.put(98, NOON_MS, JobStep::ResumeFrom { after }));
-    assert_eq!(story.plan(NOON_MS), Plan::At(NOON_MS + MINUTE));
-    assert_eq!(story.act(NOON_MS + MINUTE), ["2024-01-01T12:01:00"]);
-    // What ran by the wrong clock is still in the history.
-    let all = job::past(&story.rows, group(), story.id, Version::new(u64::MAX)).unwrap();
-    assert_eq!(all.len() + story.job().executions.len(), 12);
+    // The clock is corrected. No tick runs twice, so nothing happens for ten minutes.
+    assert_eq!(
+        fixture.plan(NOON_MS),
+        Plan::WaitUntil(NOON_MS + 11 * MINUTE)
+    );
+    let after = Tick::from_unix_ms(NOON_MS).unwrap();
+    assert!(fixture.apply(98, NOON_MS, JobStep::ResumeFrom { after }));
+    assert_eq!(fixture.plan(NOON_MS), Plan::WaitUntil(NOON_MS + MINUTE));
+    assert_eq!(fixture.run_due(NOON_MS + MINUTE), ["2024-01-01T12:01:00"]);
+    // Executions under the skewed clock remain in the history.
+    let archived =
+        job::archived_executions(&fixture.rows, group(), fixture.id, Version::new(u64::MAX))
+            .unwrap();
+    assert_eq!(archived.len() + fixture.job().executions.len(), 12);
 }
 
 #[test]
-fn an_attempt_that_failed_is_followed_by_the_next_and_a_running_one_is_looked_after() {
-    let mut story = Story::recurring("0 0 12 * * *", "AT_LEAST_ONCE");
-    let slot = story.claim(1, NOON_MS);
-    assert_eq!(story.plan(NOON_MS + 2 * DAY), Plan::Look);
-    assert!(story.put(1, NOON_MS, JobStep::Expire { slot }));
-    assert_eq!(story.plan(NOON_MS), Plan::Claim(slot, 2));
-    story.put(9, NOON_MS, JobStep::Pause);
-    assert_eq!(story.plan(NOON_MS), Plan::Nothing);
+fn running_attempt_is_monitored_and_expired_one_is_retried() {
+    let mut fixture = Fixture::recurring("0 0 12 * * *", "AT_LEAST_ONCE");
+    let slot = fixture.claim(1, NOON_MS);
+    assert_eq!(fixture.plan(NOON_MS + 2 * DAY), Plan::CheckLiveness);
+    assert!(fixture.apply(1, NOON_MS, JobStep::Expire { slot }));
+    assert_eq!(fixture.plan(NOON_MS), Plan::Claim(slot, 2));
+    fixture.apply(9, NOON_MS, JobStep::Pause);
+    assert_eq!(fixture.plan(NOON_MS), Plan::Idle);
 }
 
 #[test]
-fn failure_that_would_come_again_is_not_retried() {
-    let mut story = Story::recurring("0 0 12 * * *", "AT_LEAST_ONCE");
-    let slot = story.claim(1, NOON_MS);
+fn permanent_failure_is_not_retried() {
+    let mut fixture = Fixture::recurring("0 0 12 * * *", "AT_LEAST_ONCE");
+    let slot = fixture.claim(1, NOON_MS);
     let failure = Failure::Error("HTTP 404 Not Found".into());
     let retry = job::Retry::Never;
     let fail = JobStep::Fail {
@@ -315,22 +333,22 @@ fn failure_that_would_come_again_is_not_retried() {
         failure,
         retry,
     };
-    assert!(story.put(1, NOON_MS, fail));
-    assert_eq!(story.plan(NOON_MS), Plan::At(NOON_MS + DAY));
-    let job = story.job();
+    assert!(fixture.apply(1, NOON_MS, fail));
+    assert_eq!(fixture.plan(NOON_MS), Plan::WaitUntil(NOON_MS + DAY));
+    let job = fixture.job();
     assert_eq!(job.phase(&job.executions[0]), ExecutionPhase::Failed);
 }
 
 #[test]
-fn worker_of_a_job_that_runs_once_is_looked_after() {
-    let mut story = Story::new("0 0 12 * * *", "AT_MOST_ONCE", "");
-    let slot = story.claim(1, NOON_MS);
-    assert_eq!(story.plan(NOON_MS), Plan::Look);
-    assert!(story.put(1, NOON_MS, JobStep::Abandon { slot }));
-    assert_eq!(story.plan(NOON_MS), Plan::Nothing);
-    // It was silent, and alive.
+fn worker_of_non_recurring_job_is_monitored() {
+    let mut fixture = Fixture::new("0 0 12 * * *", "AT_MOST_ONCE", "");
+    let slot = fixture.claim(1, NOON_MS);
+    assert_eq!(fixture.plan(NOON_MS), Plan::CheckLiveness);
+    assert!(fixture.apply(1, NOON_MS, JobStep::Abandon { slot }));
+    assert_eq!(fixture.plan(NOON_MS), Plan::Idle);
+    // The worker was unresponsive but alive, so its late outcome counts.
     let outcome = Outcome::SUCCESS;
-    assert!(story.put(1, NOON_MS, JobStep::Finish { slot, outcome }));
-    let job = story.job();
+    assert!(fixture.apply(1, NOON_MS, JobStep::Finish { slot, outcome }));
+    let job = fixture.job();
     assert_eq!(job.phase(&job.executions[0]), ExecutionPhase::Succeeded);
 }

@@ -1,4 +1,5 @@
-//! What the clocks of a zone show, and when: they skip times, and show others twice.
+//! Maps between ticks and instants in a time zone, across daylight saving transitions. A gap skips
+//! civil times. A fold repeats them, in a first and a second pass.
 
 use croner::{Cron, Direction};
 use jiff::civil::DateTime;
@@ -11,44 +12,44 @@ use crate::engine::state_machine::job::Tick;
 const SECOND: SignedDuration = SignedDuration::from_secs(1);
 
 #[derive(Debug, Clone)]
-pub(super) struct Clocks {
+pub(super) struct ZoneClock {
     zone: TimeZone,
 }
 
-/// A time that the clocks do not show: `from`, and all until `until`.
-pub(super) struct SkippedTime {
+/// The civil times that a transition skips: `from..until`.
+pub(super) struct Gap {
     pub(super) from: DateTime,
     pub(super) until: DateTime,
-    /// When the clocks are set forward.
+    /// The instant of the transition.
     at: Timestamp,
 }
 
-impl Clocks {
+impl ZoneClock {
     pub(super) fn new(zone: TimeZone) -> Self {
         Self { zone }
     }
 
-    /// The last tick that has come. All ticks after it are in the future.
+    /// Returns the latest tick that is not in the future at `now`.
     ///
-    /// The second pass has ticks of its own only if it is the end of one clock hour, since ticks
-    /// are ordered by their hour first. Where it is not, as in Antarctica/Troll (two hours), this
-    /// stays at the end of the first pass.
+    /// Ticks are ordered by hour first, so the second pass of a fold has its own ticks only if the
+    /// fold is the end of a single clock hour. Otherwise, as in Antarctica/Troll (two hours), the
+    /// result stays at the end of the first pass.
     pub(super) fn tick_at(&self, now: Timestamp) -> Option<Tick> {
-        let shown = self.zone.to_datetime(now);
-        let tick = civil::to_tick(shown)?;
+        let local = self.zone.to_datetime(now);
+        let tick = civil::to_tick(local)?;
         let AmbiguousOffset::Fold { before, after } =
-            self.zone.to_ambiguous_timestamp(shown).offset()
+            self.zone.to_ambiguous_timestamp(local).offset()
         else {
             return Some(tick);
         };
         if self.zone.to_offset(now) == before {
             return Some(tick);
         }
-        let first_pass = before.to_timestamp(shown).ok()?;
-        let Some(change) = self.last_change(first_pass, now) else {
+        let first_pass = before.to_timestamp(local).ok()?;
+        let Some(transition) = self.last_transition(first_pass, now) else {
             return Some(tick);
         };
-        let last = before.to_datetime(change) - SECOND;
+        let last = before.to_datetime(transition) - SECOND;
         let is_end_of_hour = (last.minute(), last.second()) == (59, 59);
         if is_end_of_hour && before.duration_since(after) <= SignedDuration::from_hours(1) {
             Some(tick.second_pass())
@@ -57,12 +58,12 @@ impl Clocks {
         }
     }
 
-    /// When a tick is due. What the clocks skip is due when they are set forward.
+    /// Returns when a tick is due. A tick in a gap is due at the transition.
     pub(super) fn due(&self, tick: Tick) -> Option<Timestamp> {
-        let at = civil::of_tick(tick)?;
+        let at = civil::from_tick(tick)?;
         let ambiguous = self.zone.to_ambiguous_timestamp(at);
         match ambiguous.offset() {
-            AmbiguousOffset::Gap { .. } => self.skipped(at).map(|skipped| skipped.at),
+            AmbiguousOffset::Gap { .. } => self.gap(at).map(|gap| gap.at),
             AmbiguousOffset::Fold { after, .. } if tick.is_second_pass() => {
                 after.to_timestamp(at).ok()
             }
@@ -70,23 +71,22 @@ impl Clocks {
         }
     }
 
-    /// The skipped time that this one is part of.
-    pub(super) fn skipped(&self, civil: DateTime) -> Option<SkippedTime> {
+    /// Returns the gap that contains a civil time, if any.
+    pub(super) fn gap(&self, civil: DateTime) -> Option<Gap> {
         let offset = self.zone.to_ambiguous_timestamp(civil).offset();
         let AmbiguousOffset::Gap { before, after } = offset else {
             return None;
         };
-        // By the clocks of afterwards it is before the change.
-        let at = self.next_change(after.to_timestamp(civil).ok()?)?;
-        Some(SkippedTime {
+        // Interpreted with the new offset, the time falls before the transition.
+        let at = self.next_transition(after.to_timestamp(civil).ok()?)?;
+        Some(Gap {
             from: before.to_datetime(at),
             until: after.to_datetime(at),
             at,
         })
     }
 
-    /// The first instant from this one on at which the clocks show a time of a schedule, or the
-    /// last one until this one.
+    /// Returns the nearest instant in `direction`, including `at`, whose civil time matches `cron`.
     pub(super) fn find(
         &self,
         cron: &Cron,
@@ -95,32 +95,37 @@ impl Clocks {
     ) -> Option<Timestamp> {
         loop {
             let offset = self.zone.to_offset(at);
-            let found = civil::find(cron, offset.to_datetime(at), direction)?;
-            let found = offset.to_timestamp(found).ok()?;
-            // Beyond a change the offset is another one.
+            let occurrence = civil::find(cron, offset.to_datetime(at), direction)?;
+            let occurrence = offset.to_timestamp(occurrence).ok()?;
+            // A match beyond a transition used the wrong offset, so search again from the
+            // transition.
             at = match direction {
-                Direction::Forward => match self.next_change(at) {
-                    Some(change) if found >= change => change,
-                    _ => return Some(found),
+                Direction::Forward => match self.next_transition(at) {
+                    Some(transition) if occurrence >= transition => transition,
+                    _ => return Some(occurrence),
                 },
-                Direction::Backward => match self.last_change(found, at) {
-                    Some(change) => change.checked_sub(SECOND).ok()?,
-                    None => return Some(found),
+                Direction::Backward => match self.last_transition(occurrence, at) {
+                    Some(transition) => transition.checked_sub(SECOND).ok()?,
+                    None => return Some(occurrence),
                 },
             };
         }
     }
 
-    /// When the clocks are changed next.
-    fn next_change(&self, after: Timestamp) -> Option<Timestamp> {
-        let change = self.zone.following(after).next();
-        change.map(|change| change.timestamp())
+    fn next_transition(&self, after: Timestamp) -> Option<Timestamp> {
+        let transition = self.zone.following(after).next();
+        transition.map(|transition| transition.timestamp())
     }
 
-    /// The last change between two instants. (`TimeZone::preceding` leaves out the last change that
-    /// is not by a zone's yearly rule.)
-    fn last_change(&self, after: Timestamp, until: Timestamp) -> Option<Timestamp> {
-        let changes = self.zone.following(after).map(|change| change.timestamp());
-        changes.take_while(|change| *change <= until).last()
+    /// Returns the last transition between two instants. `TimeZone::preceding` is unsuitable,
+    /// because it omits the last transition that does not follow the zone's yearly rule.
+    fn last_transition(&self, after: Timestamp, until: Timestamp) -> Option<Timestamp> {
+        let transitions = self
+            .zone
+            .following(after)
+            .map(|transition| transition.timestamp());
+        transitions
+            .take_while(|transition| *transition <= until)
+            .last()
     }
 }

@@ -1,10 +1,10 @@
-//! Texts that other tools read differently: crontab, Quartz and Spring.
+//! Detects schedules that crontab, Quartz or Spring would interpret differently.
 //!
-//! Stored jobs keep their meaning. Only a new schedule is refused.
+//! Only new schedules are rejected, so stored jobs keep their meaning.
 
 use super::syntax::EVERY_S_MAX;
 
-/// How many values each field has, and the unit that `@every` has for it.
+/// For each field: the number of values, and the matching `@every` unit with its length in seconds.
 const FIELDS: [(usize, &str, u64); 6] = [
     (60, "s", 1),
     (60, "m", 60),
@@ -14,7 +14,8 @@ const FIELDS: [(usize, &str, u64); 6] = [
     (7, "", 0),
 ];
 
-/// The fields of a text, the second first. `None`: it is a short form or a single time.
+/// Splits a schedule into six fields, seconds first. Returns `None` for a shorthand or a single
+/// time.
 fn fields(text: &str) -> Option<Vec<&str>> {
     let mut fields: Vec<&str> = text.split_ascii_whitespace().collect();
     if fields.len() == FIELDS.len() - 1 {
@@ -23,33 +24,33 @@ fn fields(text: &str) -> Option<Vec<&str>> {
     (fields.len() == FIELDS.len()).then_some(fields)
 }
 
-/// The two fields of days, if both choose some.
+/// Returns day of month and day of week if both are restricted and no `+` requires both to match.
 fn both_days<'a>(fields: &[&'a str]) -> Option<[&'a str; 2]> {
     let days = [fields[3], fields[5]];
-    let chooses = |day: &&str| !matches!(*day, "*" | "?");
-    (days.iter().all(chooses) && !days[1].contains('+')).then_some(days)
+    let is_restricted = |day: &&str| !matches!(*day, "*" | "?");
+    (days.iter().all(is_restricted) && !days[1].contains('+')).then_some(days)
 }
 
-/// Why no new job may have this schedule, if so.
+/// Returns the reason to reject this schedule for a new job, if any.
 pub(super) fn refusal(text: &str) -> Option<String> {
     let fields = fields(text)?;
-    // With such a star, crontab wants both to match. Kubernetes does not.
+    // If either field starts with a star, crontab requires both to match, but Kubernetes does not.
     if let Some([month, week]) = both_days(&fields)
         && (month.starts_with('*') || week.starts_with('*'))
     {
         return Some(format!(
-            "crontab runs a job with the days {month:?} and {week:?} only if both match, and other \
-             tools if one matches. For both, write a plus, as in +MON. For the first Monday of a month, \
-             write MON#1"
+            "crontab runs a job with the days {month:?} and {week:?} only if both match, and \
+             other tools if one matches. For both, write a plus, as in +MON. For the first Monday \
+             of a month, write MON#1"
         ));
     }
-    fields.iter().zip(FIELDS).find_map(|(field, of)| {
-        let (values, unit, seconds) = of;
+    fields.iter().zip(FIELDS).find_map(|(field, limits)| {
+        let (values, unit, seconds) = limits;
         let steps = field.split(',').filter_map(|part| part.split_once('/'));
         let mut steps = steps.filter_map(|(_, step)| step.parse::<u64>().ok());
         let step = steps.find(|step| *step > values as u64)?;
-        let is_known = seconds > 0 && step.saturating_mul(seconds) <= EVERY_S_MAX;
-        let advice = if is_known {
+        let fits_every = seconds > 0 && step.saturating_mul(seconds) <= EVERY_S_MAX;
+        let advice = if fits_every {
             format!("use \"@every {step}{unit}\"")
         } else {
             "name the times".into()
@@ -60,7 +61,7 @@ pub(super) fn refusal(text: &str) -> Option<String> {
     })
 }
 
-/// What somebody who knows another tool may not expect.
+/// Returns notes on behavior that may surprise users of other cron tools.
 pub(super) fn hints(text: &str) -> Vec<String> {
     let mut hints = Vec::new();
     if text.split_ascii_whitespace().count() == FIELDS.len() - 1 {
@@ -81,7 +82,7 @@ pub(super) fn hints(text: &str) -> Vec<String> {
         let day = day.split(['#', '/']).next().unwrap_or_default();
         day.contains(|c: char| c.is_ascii_digit())
     };
-    // Only Quartz needs the question mark.
+    // Only Quartz requires a question mark, so the schedule was probably written for it.
     if fields[3] == "?" && fields[5].split(',').any(has_number) {
         hints.push("day 1 is Monday here, and Sunday in Quartz: write names, as in MON".into());
     }
@@ -96,7 +97,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_crontab_and_others_read_differently_is_refused_with_a_way_out() {
+    fn ambiguous_schedule_is_rejected_with_advice() {
         for (text, advice) in [
             ("0 0 1-7 * */7", "MON#1"),
             ("0 9 */100,1-7 * MON", "MON#1"),
@@ -108,9 +109,9 @@ mod tests {
             ("0 0 */200 * * *", "name the times"),
             ("0 0 0 1 */13 *", "name the times"),
         ] {
-            let refused = refusal(text).unwrap_or_else(|| panic!("{text} is taken"));
-            assert!(refused.contains(advice), "{text}: {refused}");
-            // A stored job goes on.
+            let message = refusal(text).unwrap_or_else(|| panic!("{text} is taken"));
+            assert!(message.contains(advice), "{text}: {message}");
+            // A stored job with this schedule keeps running.
             assert!(Schedule::parse(text, TimeZone::UTC).is_ok(), "{text}");
         }
         for text in [
@@ -130,8 +131,8 @@ mod tests {
     }
 
     #[test]
-    fn what_spring_and_quartz_read_differently_is_explained() {
-        for (text, words) in [
+    fn spring_and_quartz_differences_produce_hints() {
+        for (text, expected) in [
             ("30 9 * * *", "five fields: minute, hour"),
             ("0 0 9 13 * FRI", "write +FRI"),
             ("0 0 9 ? * 2", "Sunday in Quartz"),
@@ -139,7 +140,7 @@ mod tests {
         ] {
             let hints = hints(text);
             assert!(
-                hints.len() == 1 && hints[0].contains(words),
+                hints.len() == 1 && hints[0].contains(expected),
                 "{text}: {hints:?}"
             );
         }

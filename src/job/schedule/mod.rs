@@ -1,18 +1,20 @@
-//! When a job is due.
+//! Computes when a job is due.
 //!
 //! ```text
 //! text --syntax--> times --civil (croner)--> civil times --clocks (jiff)--> instants
 //! ```
 //!
-//! A tick is named by the civil time of the job's zone. Ticks and their instants have one order.
-//! What happens when clocks change depends on the hours, as in Debian's cron:
+//! A tick is identified by its civil time in the job's zone. Invariant: ticks and their instants
+//! have the same order.
 //!
-//! - Fixed hours: a skipped time runs once, when the clocks are set forward. A repeated time runs the
-//!   first time.
-//! - `*` or a step: the schedule goes on with the clocks. A skipped hour has no ticks, and a repeated
+//! As in Debian's cron, the handling of daylight saving time depends on the hour field:
+//!
+//! - Fixed hours: a skipped time runs once, at the transition. A repeated time runs only in the
+//!   first pass.
+//! - `*` or a step: the schedule follows the clock. A skipped hour has no ticks, and a repeated
 //!   hour has them twice.
 //!
-//! Begin with [`Schedule::next`].
+//! Start reading at [`Schedule::next`].
 
 mod civil;
 mod clocks;
@@ -26,98 +28,98 @@ use jiff::civil::DateTime;
 use jiff::tz::TimeZone;
 use jiff::{SignedDuration, Timestamp};
 
-use self::clocks::Clocks;
+use self::clocks::ZoneClock;
 use self::syntax::Times;
 use crate::engine::state_machine::job::{JobSpec, Tick};
 
 const SECOND: SignedDuration = SignedDuration::from_secs(1);
 
-/// The most ticks that are looked at to find one, one a second: no change of clocks repeats more
-/// than a day.
-const REPEATED_MAX: usize = 2 * 24 * 60 * 60;
+/// Bounds the candidates examined in one search. There is at most one per second, and no transition
+/// repeats more than a day.
+const SEARCH_STEPS_MAX: usize = 2 * 24 * 60 * 60;
 
-/// The moment so many milliseconds after 1970, or the last one that there is.
+/// Converts Unix milliseconds to a timestamp, saturating at the maximum.
 pub(super) fn timestamp(ms: u64) -> Timestamp {
     let ms = i64::try_from(ms).unwrap_or(i64::MAX);
     Timestamp::from_millisecond(ms).unwrap_or(Timestamp::MAX)
 }
 
-/// A schedule in a zone.
+/// A parsed schedule and its time zone.
 #[derive(Debug, Clone)]
 pub(crate) struct Schedule {
     times: Times,
-    clocks: Clocks,
+    clock: ZoneClock,
 }
 
 impl Schedule {
-    /// That of a job.
-    pub(crate) fn of(spec: &JobSpec) -> Result<Self, String> {
+    pub(crate) fn from_spec(spec: &JobSpec) -> Result<Self, String> {
         let zone = TimeZone::get(&spec.zone).map_err(|error| error.to_string())?;
         Self::parse(&spec.schedule, zone)
     }
 
-    /// Reads a schedule; the error says what is wrong with it.
+    /// Parses a schedule. The error is a message for the user.
     pub(crate) fn parse(text: &str, zone: TimeZone) -> Result<Self, String> {
-        let clocks = Clocks::new(zone);
+        let clock = ZoneClock::new(zone);
         Ok(Self {
-            times: syntax::read(text, &clocks)?,
-            clocks,
+            times: syntax::parse(text, &clock)?,
+            clock,
         })
     }
 
-    /// It is a date and time, and no more than one tick.
+    /// Returns whether the schedule is a single date and time.
     pub(crate) fn is_single(&self) -> bool {
         matches!(self.times, Times::Single(_))
     }
 
-    /// The text as it is stored: older releases read it, too.
-    pub(crate) fn stored(text: &str) -> String {
+    /// Normalizes a schedule for storage, so that older releases can parse it too.
+    pub(crate) fn normalize(text: &str) -> String {
         syntax::without_fraction(text)
     }
 
-    /// Why no new job may have this text, though it can be read: other tools read it differently.
+    /// Returns the reason to reject a valid schedule for a new job: other cron tools interpret it
+    /// differently.
     pub(crate) fn refusal(text: &str) -> Option<String> {
         dialects::refusal(text)
     }
 
-    /// What people may not expect of a text, for them to read.
+    /// Returns a note on behavior of this schedule that may surprise the user.
     pub(crate) fn hint(text: &str) -> Option<String> {
         let hints = dialects::hints(text);
         (!hints.is_empty()).then(|| hints.join("; "))
     }
 
-    /// The first tick after this one.
+    /// Returns the first tick after `after`.
     pub(crate) fn next(&self, after: Tick) -> Option<Tick> {
         self.find(after, Direction::Forward, |tick| *tick > after)
     }
 
-    /// The last tick before this one.
+    /// Returns the last tick before `before`.
     pub(crate) fn previous(&self, before: Tick) -> Option<Tick> {
         self.find(before, Direction::Backward, |tick| *tick < before)
     }
 
-    /// The last tick that is due by now.
+    /// Returns the last tick that is due by `now`.
     pub(crate) fn last_due(&self, now: Timestamp) -> Option<Tick> {
-        let come = self.tick_at(now)?;
-        self.find(come, Direction::Backward, |tick| *tick <= come)
+        let current = self.tick_at(now)?;
+        self.find(current, Direction::Backward, |tick| *tick <= current)
     }
 
-    /// When a tick is due.
+    /// Returns the instant at which a tick is due.
     pub(crate) fn due(&self, tick: Tick) -> Option<Timestamp> {
-        self.clocks.due(tick)
+        self.clock.due(tick)
     }
 
-    /// The last time that has come, whether the schedule has it or not: all ticks after it are in
-    /// the future.
+    /// Returns `now` as a tick, whether or not the schedule contains it. All later ticks are in the
+    /// future.
     pub(crate) fn tick_at(&self, now: Timestamp) -> Option<Tick> {
-        let come = self.clocks.tick_at(now)?;
+        let current = self.clock.tick_at(now)?;
         match self.times {
-            Times::Fixed(_) => civil::to_tick(in_first_pass(come)?),
-            _ => Some(come),
+            Times::Fixed(_) => civil::to_tick(in_first_pass(current)?),
+            _ => Some(current),
         }
     }
 
-    /// The ticks after this one, with when they are due.
+    /// Iterates over the ticks after `after`, with their due times.
     pub(crate) fn upcoming(&self, after: Tick) -> impl Iterator<Item = (Tick, Timestamp)> {
         let ticks = iter::successors(self.next(after), |tick| self.next(*tick));
         ticks.map_while(|tick| Some((tick, self.due(tick)?)))
@@ -127,18 +129,18 @@ impl Schedule {
         &self,
         from: Tick,
         direction: Direction,
-        is_wanted: impl Fn(&Tick) -> bool,
+        predicate: impl Fn(&Tick) -> bool,
     ) -> Option<Tick> {
         match &self.times {
-            Times::Single(tick) => Some(*tick).filter(is_wanted),
-            Times::Fixed(cron) => self.fixed_ticks(cron, from, direction).find(is_wanted),
-            Times::Running(_) | Times::Every(_) => {
-                self.running_ticks(from, direction).find(is_wanted)
+            Times::Single(tick) => Some(*tick).filter(predicate),
+            Times::Fixed(cron) => self.fixed_ticks(cron, from, direction).find(predicate),
+            Times::Periodic(_) | Times::Every(_) => {
+                self.periodic_ticks(from, direction).find(predicate)
             }
         }
     }
 
-    /// Ticks in civil time, from about this one on.
+    /// Iterates over the ticks of a fixed-hour schedule in civil time, starting near `from`.
     fn fixed_ticks(
         &self,
         cron: &Cron,
@@ -147,51 +149,51 @@ impl Schedule {
     ) -> impl Iterator<Item = Tick> {
         let mut at = in_first_pass(from);
         iter::from_fn(move || {
-            let found = civil::find(cron, at?, direction)?;
-            let skipped = self.clocks.skipped(found);
-            // All that are skipped at once are one run, with the name of the first.
-            let tick = match &skipped {
-                Some(skipped) => civil::find(cron, skipped.from, Direction::Forward)?,
-                None => found,
+            let occurrence = civil::find(cron, at?, direction)?;
+            let gap = self.clock.gap(occurrence);
+            // All matches within a gap collapse into one run, named after the first.
+            let tick = match &gap {
+                Some(gap) => civil::find(cron, gap.from, Direction::Forward)?,
+                None => occurrence,
             };
             at = match direction {
-                Direction::Forward => skipped
-                    .map(|skipped| skipped.until)
-                    .or_else(|| found.checked_add(SECOND).ok()),
+                Direction::Forward => gap
+                    .map(|gap| gap.until)
+                    .or_else(|| occurrence.checked_add(SECOND).ok()),
                 Direction::Backward => tick.checked_sub(SECOND).ok(),
             };
             civil::to_tick(tick)
         })
     }
 
-    /// Ticks by their instants, from about this one on.
-    fn running_ticks(&self, from: Tick, direction: Direction) -> impl Iterator<Item = Tick> {
-        let mut at = self.clocks.due(from);
+    /// Iterates over the ticks of a periodic schedule by instant, starting near `from`.
+    fn periodic_ticks(&self, from: Tick, direction: Direction) -> impl Iterator<Item = Tick> {
+        let mut at = self.clock.due(from);
         let instants = iter::from_fn(move || {
-            let due = self.running_due(at?, direction)?;
+            let due = self.periodic_due(at?, direction)?;
             at = match direction {
                 Direction::Forward => due.checked_add(SECOND).ok(),
                 Direction::Backward => due.checked_sub(SECOND).ok(),
             };
             Some(due)
         });
-        let ticks = instants.map_while(|due| Some((self.clocks.tick_at(due)?, due)));
+        let ticks = instants.map_while(|due| Some((self.clock.tick_at(due)?, due)));
         ticks
-            .take(REPEATED_MAX)
+            .take(SEARCH_STEPS_MAX)
             // Some repeated times have no ticks of their own.
-            .filter(|(tick, due)| self.clocks.due(*tick) == Some(*due))
+            .filter(|(tick, due)| self.clock.due(*tick) == Some(*due))
             .map(|(tick, _)| tick)
     }
 
-    /// The first instant of a running schedule from this one on, or the last one until this one.
-    fn running_due(&self, at: Timestamp, direction: Direction) -> Option<Timestamp> {
+    /// Returns the nearest due instant of a periodic schedule in `direction`, including `at`.
+    fn periodic_due(&self, at: Timestamp, direction: Direction) -> Option<Timestamp> {
         match &self.times {
-            Times::Running(cron) => self.clocks.find(cron, at, direction),
+            Times::Periodic(cron) => self.clock.find(cron, at, direction),
             Times::Every(seconds) => {
-                let behind = at.as_second().rem_euclid(*seconds);
+                let remainder = at.as_second().rem_euclid(*seconds);
                 let due = match direction {
-                    Direction::Forward if behind > 0 => at.as_second() - behind + seconds,
-                    _ => at.as_second() - behind,
+                    Direction::Forward if remainder > 0 => at.as_second() - remainder + seconds,
+                    _ => at.as_second() - remainder,
                 };
                 Timestamp::from_second(due).ok()
             }
@@ -200,10 +202,10 @@ impl Schedule {
     }
 }
 
-/// The civil time of a tick, for fixed hours. They have no second pass: the whole hour has come
-/// before.
+/// Returns the civil time of a tick for a fixed-hour schedule. Such a schedule has no second pass,
+/// so a second-pass tick maps to the end of its hour.
 fn in_first_pass(tick: Tick) -> Option<DateTime> {
-    let at = civil::of_tick(tick)?;
+    let at = civil::from_tick(tick)?;
     if tick.is_second_pass() {
         at.with().minute(59).second(59).build().ok()
     } else {

@@ -1,21 +1,21 @@
-//! How a schedule is written: fields as in a crontab, a short form, or a single date and time.
+//! Parses a schedule: crontab fields, a shorthand such as `@daily`, or a single date and time.
 
 use croner::Cron;
 use croner::parser::{CronParser, Seconds, Year};
 use jiff::Timestamp;
 
-use super::clocks::Clocks;
+use super::clocks::ZoneClock;
 use crate::engine::state_machine::job::{Tick, TickError};
 use crate::job::duration;
 
-/// What a text says.
+/// A parsed schedule, without its time zone.
 #[derive(Debug, Clone)]
 pub(super) enum Times {
-    /// Fixed hours: each time once a day, whatever the clocks do.
+    /// Fixed hours: each time runs once per day, even across a daylight saving transition.
     Fixed(Cron),
-    /// `*` or a step in the hours: goes on with the clocks.
-    Running(Cron),
-    /// Whole multiples of so many seconds since the Unix epoch.
+    /// `*` or a step in the hour field: follows the clock across a transition.
+    Periodic(Cron),
+    /// Every multiple of this many seconds since the Unix epoch.
     Every(i64),
     Single(Tick),
 }
@@ -24,18 +24,18 @@ pub(super) enum Times {
 struct Field {
     min: usize,
     max: usize,
-    /// How many different numbers there are: Sunday has two.
+    /// The number of distinct values. Sunday counts once, although it is both 0 and 7.
     count: usize,
-    /// What its numbers are called, from `min` on.
+    /// The names of the values, starting at `min`.
     names: &'static [&'static str],
 }
 
-const SECONDS: Field = Field::of_numbers(0, 59);
+const SECONDS: Field = Field::numeric(0, 59);
 const FIELDS: [Field; 6] = [
     SECONDS,
     SECONDS,
-    Field::of_numbers(0, 23),
-    Field::of_numbers(1, 31),
+    Field::numeric(0, 23),
+    Field::numeric(1, 31),
     Field {
         min: 1,
         max: 12,
@@ -57,7 +57,7 @@ const DAY_OF_WEEK: usize = 5;
 
 const FIELD_NAMES: &str = "second, minute, hour, day of month, month, day of week";
 
-const SHORT_FORMS: [(&str, &str); 7] = [
+const SHORTHANDS: [(&str, &str); 7] = [
     ("@yearly", "0 0 0 1 1 *"),
     ("@annually", "0 0 0 1 1 *"),
     ("@monthly", "0 0 0 1 * *"),
@@ -67,11 +67,11 @@ const SHORT_FORMS: [(&str, &str); 7] = [
     ("@hourly", "0 0 * * * *"),
 ];
 
-/// The longest time between two ticks of `@every`, in seconds.
+/// The maximum interval of `@every`, in seconds.
 pub(super) const EVERY_S_MAX: u64 = 7 * 24 * 60 * 60;
 
-/// Reads a schedule; the error says what is wrong with it.
-pub(super) fn read(text: &str, clocks: &Clocks) -> Result<Times, String> {
+/// Parses a schedule. The error is a message for the user.
+pub(super) fn parse(text: &str, clock: &ZoneClock) -> Result<Times, String> {
     if !text.is_ascii() {
         return Err(format!(
             "invalid schedule {text:?}: write six fields, {FIELD_NAMES}"
@@ -84,10 +84,10 @@ pub(super) fn read(text: &str, clocks: &Clocks) -> Result<Times, String> {
         ));
     }
     match words[..] {
-        [form, ..] if form.starts_with('@') => short_form(&words),
-        [date, ..] if is_date(date) => single(&words.join("T"), clocks).map(Times::Single),
-        [_, _, _, _, _] => fields(&[&["0"], &words[..]].concat()),
-        [_, _, _, _, _, _] => fields(&words),
+        [form, ..] if form.starts_with('@') => parse_shorthand(&words),
+        [date, ..] if is_date(date) => parse_single(&words.join("T"), clock).map(Times::Single),
+        [_, _, _, _, _] => parse_fields(&[&["0"], &words[..]].concat()),
+        [_, _, _, _, _, _] => parse_fields(&words),
         _ => Err(format!(
             "{text:?} has {} fields: write six, {FIELD_NAMES}; or five, without the second",
             words.len()
@@ -95,10 +95,10 @@ pub(super) fn read(text: &str, clocks: &Clocks) -> Result<Times, String> {
     }
 }
 
-fn short_form(words: &[&str]) -> Result<Times, String> {
+fn parse_shorthand(words: &[&str]) -> Result<Times, String> {
     let form = words.join(" ").to_ascii_lowercase();
-    if let Some((_, text)) = SHORT_FORMS.iter().find(|(name, _)| *name == form) {
-        return fields(&text.split(' ').collect::<Vec<_>>());
+    if let Some((_, text)) = SHORTHANDS.iter().find(|(name, _)| *name == form) {
+        return parse_fields(&text.split(' ').collect::<Vec<_>>());
     }
     match form.split_once(' ').unwrap_or((&form, "")) {
         ("@every", "") => Err("@every needs a duration, as in \"@every 5m\"".into()),
@@ -117,20 +117,20 @@ fn short_form(words: &[&str]) -> Result<Times, String> {
                 .into(),
         ),
         _ => {
-            let known = SHORT_FORMS.map(|(name, _)| name).join(", ");
-            Err(format!("{form:?} is not one of {known}, @every 5m"))
+            let supported = SHORTHANDS.map(|(name, _)| name).join(", ");
+            Err(format!("{form:?} is not one of {supported}, @every 5m"))
         }
     }
 }
 
-/// It begins with a year.
+/// Returns whether `word` starts with a four-digit year and a hyphen.
 fn is_date(word: &str) -> bool {
     let year = word.split_once('-').map_or("", |(year, _)| year);
     year.len() == 4 && year.bytes().all(|byte| byte.is_ascii_digit())
 }
 
-/// A date and time: civil, or with an offset from UTC.
-fn single(text: &str, clocks: &Clocks) -> Result<Tick, String> {
+/// Parses a date and time, either civil or with a UTC offset.
+fn parse_single(text: &str, clock: &ZoneClock) -> Result<Tick, String> {
     let time = text.find('T').map_or(text.len(), |at| at + 1);
     let offset = text[time..].find(['Z', 'z', '+', '-']);
     let (civil, offset) = text.split_at(offset.map_or(text.len(), |at| time + at));
@@ -150,30 +150,32 @@ fn single(text: &str, clocks: &Clocks) -> Result<Tick, String> {
         return Ok(tick);
     }
     let at: Timestamp = format!("{tick}{offset}").parse().map_err(|_| malformed())?;
-    let in_zone = clocks
+    let in_zone = clock
         .tick_at(at)
-        .filter(|told| clocks.due(*told) == Some(at));
+        .filter(|tick| clock.due(*tick) == Some(at));
     in_zone.ok_or_else(|| {
         format!("the clocks of the job's time zone do not tell {text:?} from another time: use UTC")
     })
 }
 
-/// A single time without parts of a second, which JavaScript always writes: `09:00:00.000Z`.
+/// Removes fractional seconds from a single time. JavaScript always writes them: `09:00:00.000Z`.
 pub(super) fn without_fraction(text: &str) -> String {
     let is_digit = |c: char| c.is_ascii_digit();
     match text.split_once('.') {
-        Some((whole, rest))
-            if is_date(whole) && whole.matches(':').count() == 2 && rest.starts_with(is_digit) =>
+        Some((prefix, fraction))
+            if is_date(prefix)
+                && prefix.matches(':').count() == 2
+                && fraction.starts_with(is_digit) =>
         {
-            format!("{whole}{}", rest.trim_start_matches(is_digit))
+            format!("{prefix}{}", fraction.trim_start_matches(is_digit))
         }
         _ => text.into(),
     }
 }
 
-fn fields(words: &[&str]) -> Result<Times, String> {
-    for (at, word) in words.iter().enumerate() {
-        check_names(at, word)?;
+fn parse_fields(words: &[&str]) -> Result<Times, String> {
+    for (index, word) in words.iter().enumerate() {
+        check_names(index, word)?;
     }
     if words[0].split([',', '-', '/']).any(|part| part == "60") {
         return Err(
@@ -183,26 +185,29 @@ fn fields(words: &[&str]) -> Result<Times, String> {
     let parser = CronParser::builder()
         .seconds(Seconds::Required)
         .year(Year::Disallowed);
-    let plain = FIELDS
-        .iter()
-        .zip(words)
-        .enumerate()
-        .map(|(at, (field, word))| match at {
-            DAY_OF_MONTH => field.unwrapped(&without_rest(word)),
-            _ => field.unwrapped(word),
-        });
-    let cron = parser.build().parse(&plain.collect::<Vec<_>>().join(" "));
+    let normalized =
+        FIELDS
+            .iter()
+            .zip(words)
+            .enumerate()
+            .map(|(index, (field, word))| match index {
+                DAY_OF_MONTH => field.expand_wraparound(&truncate_after_w(word)),
+                _ => field.expand_wraparound(word),
+            });
+    let cron = parser
+        .build()
+        .parse(&normalized.collect::<Vec<_>>().join(" "));
     let cron = cron.map_err(|error| format!("invalid schedule {:?}: {error}", words.join(" ")))?;
     if words[HOUR].contains(['*', '/']) {
-        Ok(Times::Running(cron))
+        Ok(Times::Periodic(cron))
     } else {
         Ok(Times::Fixed(cron))
     }
 }
 
-/// The days without what stands after a `W`. It never meant anything, and croner refuses it since
-/// 5.1. But stored jobs may have it.
-fn without_rest(days: &str) -> String {
+/// Removes anything after a `W` in the day-of-month field. It never had an effect and croner 5.1
+/// rejects it, but stored jobs may contain it.
+fn truncate_after_w(days: &str) -> String {
     let days = days.split(',').map(|day| match day.find(['W', 'w']) {
         Some(at) => &day[..=at],
         None => day,
@@ -210,13 +215,13 @@ fn without_rest(days: &str) -> String {
     days.collect::<Vec<_>>().join(",")
 }
 
-/// Names stand alone, and where they belong.
-fn check_names(at: usize, word: &str) -> Result<(), String> {
-    let names = FIELDS[at].names;
+/// Checks that every name is a whole word that is valid in field `index`.
+fn check_names(index: usize, word: &str) -> Result<(), String> {
+    let names = FIELDS[index].names;
     for part in word.split([',', '-', '/']) {
         let part = part.to_ascii_uppercase();
-        let plain = match at {
-            // The last day, the nearest weekday; the last one of the month, the nth.
+        let value = match index {
+            // Strip the modifiers: `L` (last), `W` (nearest weekday), `#` (nth) and `+`.
             DAY_OF_MONTH => part.trim_matches(['L', 'W']),
             DAY_OF_WEEK => part
                 .split('#')
@@ -226,7 +231,7 @@ fn check_names(at: usize, word: &str) -> Result<(), String> {
                 .trim_start_matches('+'),
             _ => &part,
         };
-        if plain.bytes().any(|byte| byte.is_ascii_alphabetic()) && !names.contains(&plain) {
+        if value.bytes().any(|byte| byte.is_ascii_alphabetic()) && !names.contains(&value) {
             return Err(match names {
                 [] => format!("{word:?} has letters in a field of numbers"),
                 _ => format!(
@@ -240,7 +245,7 @@ fn check_names(at: usize, word: &str) -> Result<(), String> {
 }
 
 impl Field {
-    const fn of_numbers(min: usize, max: usize) -> Self {
+    const fn numeric(min: usize, max: usize) -> Self {
         Self {
             min,
             max,
@@ -249,23 +254,24 @@ impl Field {
         }
     }
 
-    /// Writes ranges that go on at the start, as `FRI-MON` or `22-2`, as lists: croner has none.
-    fn unwrapped(&self, word: &str) -> String {
-        // Day of month and day of week together.
-        let (both, list) = word.split_at(usize::from(word.starts_with('+')));
+    /// Expands wraparound ranges such as `FRI-MON` or `22-2` into lists, because croner does not
+    /// support them.
+    fn expand_wraparound(&self, word: &str) -> String {
+        // A leading `+` requires both day of month and day of week to match.
+        let (prefix, list) = word.split_at(usize::from(word.starts_with('+')));
         let parts = list.split(',').map(|part| {
-            let numbers = self.wrapped(part).into_iter().flatten();
+            let numbers = self.wraparound_values(part).into_iter().flatten();
             let numbers: Vec<String> = numbers.map(|number| number.to_string()).collect();
             match numbers[..] {
                 [] => part.to_string(),
                 _ => numbers.join(","),
             }
         });
-        both.to_string() + &parts.collect::<Vec<_>>().join(",")
+        prefix.to_string() + &parts.collect::<Vec<_>>().join(",")
     }
 
-    /// The numbers of such a range.
-    fn wrapped(&self, part: &str) -> Option<impl Iterator<Item = usize>> {
+    /// Returns the values of `part` if it is a wraparound range.
+    fn wraparound_values(&self, part: &str) -> Option<impl Iterator<Item = usize>> {
         let (range, step) = part.split_once('/').unwrap_or((part, "1"));
         let (from, to) = range.split_once('-')?;
         let (from, to) = (self.number(from)?, self.number(to)?);
@@ -278,8 +284,8 @@ impl Field {
 
     fn number(&self, text: &str) -> Option<usize> {
         let is_name = |name: &&str| name.eq_ignore_ascii_case(text);
-        if let Some(at) = self.names.iter().position(is_name) {
-            return Some(self.min + at);
+        if let Some(index) = self.names.iter().position(is_name) {
+            return Some(self.min + index);
         }
         let is_number = text.bytes().all(|byte| byte.is_ascii_digit());
         let number = text.parse().ok().filter(|_| is_number)?;

@@ -1,113 +1,119 @@
-//! Jobs that are changed, paused and resumed.
+//! Tests changing, pausing and resuming jobs.
 
 use std::time::Duration;
 
 use super::super::cluster::JobCluster;
-use super::super::{Applied, ClaimedTick, JobsError, Slot, State};
+use super::super::{Applied, ClaimResult, JobsError, Slot, State};
 use super::cluster::{create, failed, jobs, tick};
 use crate::engine::state_machine::job::{JobRefusal, JobStep};
 use crate::engine::state_machine::task::{ClaimId, Outcome};
 
-/// A document of a job that is due once, at `tick(1)`.
+/// Returns the document of a job that is due once, at `tick(1)`.
 fn single(api: &str) -> String {
     let at = tick(1);
     format!(r#"{{"schedule": "{at}", "api": "{api}", "type": "AT_LEAST_ONCE"}}"#)
 }
 
-/// Each deployment applies the same files again.
+/// Every deployment applies the same files again.
 #[tokio::test(start_paused = true)]
-async fn document_of_a_job_that_is_over_changes_nothing() {
+async fn reapplying_expired_document_changes_nothing() {
     let cluster = JobCluster::start(10).await;
-    let there = jobs(cluster.node(0));
-    let due = there.leader().now() + Duration::from_secs(60);
+    let handle = jobs(cluster.node(0));
+    let due = handle.client().now() + Duration::from_secs(60);
     let due = due.strftime("%Y-%m-%dT%H:%M:%S");
     let action = r#""api": "https://example.com/", "type": "AT_MOST_ONCE""#;
     let json = format!(r#"{{"schedule": "{due}", {action}}}"#);
-    let applied = there.apply("report", &json).await;
+    let applied = handle.apply("report", &json).await;
     assert_eq!(applied.unwrap().1, Applied::Created);
-    let once = there.create_once("key", &json).await.unwrap();
+    let created = handle.create_once("key", &json).await.unwrap();
     tokio::time::sleep(Duration::from_secs(120)).await;
-    let applied = there.apply("report", &json).await;
+    let applied = handle.apply("report", &json).await;
     assert_eq!(applied.unwrap().1, Applied::Unchanged);
-    // The answer was lost, and the program asks again.
-    let again = there.create_once("key", &json).await.unwrap();
-    assert_eq!(again.id(), once.id());
-    match there.apply("another", &json).await {
+    // The response was lost, so the client retries.
+    let retried = handle.create_once("key", &json).await.unwrap();
+    assert_eq!(retried.id(), created.id());
+    match handle.apply("another", &json).await {
         Err(JobsError::Refused(error)) => assert_eq!(error.field, "schedule"),
         other => panic!("{other:?}"),
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn job_that_waits_for_a_worker_can_be_changed_after_its_only_time() {
+async fn unclaimed_job_can_be_changed_after_its_only_tick() {
     let cluster = JobCluster::start(12).await;
-    let there = jobs(cluster.node(0));
-    let old = there.apply("job", &single("https://example.com/")).await;
+    let handle = jobs(cluster.node(0));
+    let old = handle.apply("job", &single("https://example.com/")).await;
     assert_eq!(old.unwrap().1, Applied::Created);
     tokio::time::sleep(Duration::from_secs(90)).await;
     let new = single("https://example.com/new");
-    let (job, applied) = there.apply("job", &new).await.unwrap();
+    let (job, applied) = handle.apply("job", &new).await.unwrap();
     assert_eq!(applied, Applied::Changed);
-    let worker = there.job(job.id());
+    let worker = handle.job(job.id());
     let claim = worker.claim(ClaimId([1; 16]), tick(1), 1).await;
-    assert!(matches!(claim, Ok(ClaimedTick::Here(..))), "{claim:?}");
-    // But not to another time that is over.
+    assert!(matches!(claim, Ok(ClaimResult::Won(..))), "{claim:?}");
+    // Changing it to another time in the past is still refused.
     let other = new.replace(&tick(1).to_string(), &tick(2).to_string());
-    match there.apply("job", &other).await {
+    match handle.apply("job", &other).await {
         Err(JobsError::Refused(error)) => assert_eq!(error.field, "schedule"),
         other => panic!("{other:?}"),
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn old_failures_are_not_retried_when_a_job_gets_retries() {
+async fn old_failures_are_not_retried_when_job_gains_retries() {
     let cluster = JobCluster::start(16).await;
-    let there = jobs(cluster.node(0));
+    let handle = jobs(cluster.node(0));
     let json = |kind: &str| {
         let action = r#""api": "https://example.com/", "isRecurring": true"#;
         format!(r#"{{"schedule": "* * * * * *", "type": "{kind}", {action}}}"#)
     };
-    let (job, _) = there.apply("job", &json("AT_MOST_ONCE")).await.unwrap();
-    let worker = there.job(job.id());
-    // More than the job itself has room for.
+    let (job, _) = handle.apply("job", &json("AT_MOST_ONCE")).await.unwrap();
+    let worker = handle.job(job.id());
+    // More executions than the job's row holds.
     for n in 1..=20 {
         let claim = ClaimId([n; 16]);
         let claimed = worker.claim(claim, tick(n.into()), 1).await;
-        assert!(matches!(claimed, Ok(ClaimedTick::Here(..))), "{claimed:?}");
-        let ended = worker.finish(claim, tick(n.into()), failed().into());
-        assert!(ended.await.unwrap(), "{n}");
+        assert!(matches!(claimed, Ok(ClaimResult::Won(..))), "{claimed:?}");
+        let finish = worker.finish(claim, tick(n.into()), failed().into());
+        assert!(finish.await.unwrap(), "{n}");
     }
-    let changed = there.apply("job", &json("AT_LEAST_ONCE")).await;
+    let changed = handle.apply("job", &json("AT_LEAST_ONCE")).await;
     assert_eq!(changed.unwrap().1, Applied::Changed);
-    let all = there.executions(job.id(), None, 100).await.unwrap();
-    let failures = all.iter().filter(|one| one.state == State::Failed);
-    assert_eq!((all.len(), failures.count()), (20, 20), "{all:?}");
+    let executions = handle.executions(job.id(), None, 100).await.unwrap();
+    let failures = executions
+        .iter()
+        .filter(|execution| execution.state == State::Failed);
+    assert_eq!(
+        (executions.len(), failures.count()),
+        (20, 20),
+        "{executions:?}"
+    );
     let next = worker.claim(ClaimId([21; 16]), tick(21), 1).await;
-    assert!(matches!(next, Ok(ClaimedTick::Here(..))), "{next:?}");
+    assert!(matches!(next, Ok(ClaimResult::Won(..))), "{next:?}");
 }
 
 #[tokio::test(start_paused = true)]
-async fn job_that_was_paused_at_its_only_time_says_so() {
+async fn job_paused_over_its_only_tick_has_note() {
     let cluster = JobCluster::start(15).await;
-    let there = jobs(cluster.node(0));
+    let handle = jobs(cluster.node(0));
     let json = single("https://example.com/");
-    let id = there.create(&json).await.unwrap().id();
-    there.pause(id).await.unwrap();
+    let id = handle.create(&json).await.unwrap().id();
+    handle.pause(id).await.unwrap();
     tokio::time::sleep(Duration::from_secs(90)).await;
-    let resumed = there.resume(id).await.unwrap();
+    let resumed = handle.resume(id).await.unwrap();
     let note = resumed.note().unwrap_or_default();
     assert!(note.contains("its only time has passed"), "{note}");
 }
 
 #[tokio::test(start_paused = true)]
-async fn past_ticks_are_not_due_if_the_creator_has_a_slow_clock() {
+async fn past_ticks_are_not_due_when_creator_clock_lags() {
     let cluster = JobCluster::start(13).await;
     let operator = cluster.observer(300_000).await;
     tokio::time::sleep(Duration::from_secs(90)).await;
     let id = create(&operator, "tests", "AT_MOST_ONCE").await;
     let worker = jobs(cluster.node(0)).job(id);
     let claim = worker.claim(ClaimId([1; 16]), tick(1), 1).await;
-    assert!(matches!(claim, Ok(ClaimedTick::Elsewhere(_))), "{claim:?}");
+    assert!(matches!(claim, Ok(ClaimResult::Lost(_))), "{claim:?}");
     let json = single("https://example.com/");
     match jobs(&operator).create(&json).await {
         Err(JobsError::Refused(error)) => assert_eq!(error.field, "schedule"),
@@ -115,9 +121,9 @@ async fn past_ticks_are_not_due_if_the_creator_has_a_slow_clock() {
     }
 }
 
-/// It would go on after the tick that is open: five hours later.
+/// The job would continue after the open tick, which is five hours later in the new zone.
 #[tokio::test(start_paused = true)]
-async fn zone_of_a_running_job_is_not_set_to_one_further_west() {
+async fn running_job_cannot_move_to_western_zone() {
     let cluster = JobCluster::start(41).await;
     let jobs = jobs(cluster.node(0));
     let json = |zone: &str| {
@@ -130,7 +136,7 @@ async fn zone_of_a_running_job_is_not_set_to_one_further_west() {
     let claim = ClaimId([1; 16]);
     assert!(matches!(
         job.claim(claim, tick(1), 1).await,
-        Ok(ClaimedTick::Here(..))
+        Ok(ClaimResult::Won(..))
     ));
     match jobs.apply("job", &json("America/New_York")).await {
         Err(JobsError::Refused(error)) => assert_eq!(error.field, "timezone"),
@@ -142,18 +148,18 @@ async fn zone_of_a_running_job_is_not_set_to_one_further_west() {
     jobs.apply("job", &json("America/New_York")).await.unwrap();
 }
 
-/// A tick was claimed and has ended since the operator looked.
+/// A tick was claimed and finished after the operator read the job.
 #[tokio::test(start_paused = true)]
-async fn operator_who_has_not_seen_the_last_tick_does_not_run_it_again() {
+async fn stale_resume_does_not_rerun_last_tick() {
     let cluster = JobCluster::start(42).await;
     let node = cluster.node(0);
     let id = create(node, "tests", "AT_MOST_ONCE").await;
     let (jobs, claim) = (jobs(node), ClaimId([1; 16]));
     let job = jobs.job(id);
-    let seen = jobs.get(id).await.unwrap().unwrap().version();
+    let base_version = jobs.get(id).await.unwrap().unwrap().version();
     assert!(matches!(
         job.claim(claim, tick(1), 1).await,
-        Ok(ClaimedTick::Here(..))
+        Ok(ClaimResult::Won(..))
     ));
     job.finish(claim, tick(1), Outcome::SUCCESS.into())
         .await
@@ -162,7 +168,9 @@ async fn operator_who_has_not_seen_the_last_tick_does_not_run_it_again() {
         unreachable!()
     };
     let step = JobStep::ResumeFrom { after };
-    let late = jobs.leader().command(id, ClaimId([2; 16]), seen, step);
-    let refused = jobs.leader().commit(late).await.unwrap().refused;
+    let stale_command = jobs
+        .client()
+        .command(id, ClaimId([2; 16]), base_version, step);
+    let refused = jobs.client().commit(stale_command).await.unwrap().refusal;
     assert_eq!(refused, Some(JobRefusal::Changed));
 }

@@ -1,8 +1,8 @@
-//! Random crashes, power cuts, slow disks, lost answers and cut links under voters and workers: of
-//! a job that is run at most once no tick is started twice, attempts of the others are told apart,
-//! and each of their ticks ends.
+//! Randomized fault injection with crashes, power failures, slow disks, lost responses and
+//! partitions. No tick of an at-most-once job may start twice. Every tick of an at-least-once job
+//! must finish, and its attempts must have distinct numbers.
 //!
-//! `RAFT_ONCE_CRASH_SEEDS=500` runs more seeds than the few of an ordinary run.
+//! Set `RAFT_ONCE_CRASH_SEEDS=500` to run more seeds than the default.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
@@ -12,7 +12,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
 use super::super::cluster::{JobCluster, addr};
-use super::super::{ClaimedTick, JobId, Jobs, Slot, State};
+use super::super::{ClaimResult, JobId, Jobs, Slot, State};
 use super::cluster::{create, tick};
 use crate::engine::state_machine::task::{ClaimId, Failure, Outcome};
 use crate::node::Network;
@@ -21,53 +21,53 @@ const SEEDS: u64 = 1;
 const STEPS: usize = 80;
 
 #[derive(Default)]
-struct Seen {
-    /// By job and slot: the attempts that were started, and their versions.
+struct ClaimLog {
+    /// The number and version of each started attempt, by job and slot.
     started: BTreeMap<(JobId, Slot), Vec<(u32, u64)>>,
     in_doubt: usize,
-    elsewhere: usize,
+    lost: usize,
 }
 
-type Claims = Arc<Mutex<Seen>>;
+type Claims = Arc<Mutex<ClaimLog>>;
 
-/// Claims a slot and runs it, as a worker does that gives up when it is in doubt.
+/// Claims a slot and runs it, like a worker that gives up on an unconfirmed claim.
 async fn work(
     jobs: Jobs,
     (id, slot, attempt): (JobId, Slot, u32),
     claim: ClaimId,
-    (takes, fails): (Duration, bool),
-    seen: Claims,
+    (duration, fails): (Duration, bool),
+    log: Claims,
 ) {
     let job = jobs.job(id);
     match job.claim(claim, slot, attempt).await {
-        Ok(ClaimedTick::Here(execution, _)) => {
-            let mut seen = seen.lock().unwrap();
-            let started = seen.started.entry((id, slot)).or_default();
+        Ok(ClaimResult::Won(execution, _)) => {
+            let mut log = log.lock().unwrap();
+            let started = log.started.entry((id, slot)).or_default();
             started.push((execution.attempt, execution.version.as_u64()));
         }
-        Ok(_) => return seen.lock().unwrap().elsewhere += 1,
-        Err(_) => return seen.lock().unwrap().in_doubt += 1,
+        Ok(_) => return log.lock().unwrap().lost += 1,
+        Err(_) => return log.lock().unwrap().in_doubt += 1,
     }
-    tokio::time::sleep(takes).await;
+    tokio::time::sleep(duration).await;
     let outcome = if fails {
         Outcome::Failed(Failure::Error("HTTP 503".into()))
     } else {
         Outcome::SUCCESS
     };
-    // Whether it was recorded, is known by what becomes of it.
+    // Ignore the result: the job's final state shows whether the outcome was recorded.
     let _ = job.finish(claim, slot, outcome.into()).await;
 }
 
-async fn fault(cluster: &mut JobCluster, chance: &mut StdRng) {
-    let n = chance.random_range(0..3);
-    match chance.random_range(0..7) {
+async fn inject_fault(cluster: &mut JobCluster, rng: &mut StdRng) {
+    let n = rng.random_range(0..3);
+    match rng.random_range(0..7) {
         0 if cluster.is_up(n) => cluster.cut_power(n),
         1 if cluster.is_up(n) => cluster.kill(n),
         0..3 if !cluster.is_up(n) => cluster.power_up(n).await,
         2 if cluster.is_up(n) => cluster.disks[n].hold_syncs(),
         3 => {
-            let other = chance.random_range(0..3);
-            match chance.random_range(0..4) {
+            let other = rng.random_range(0..3);
+            match rng.random_range(0..4) {
                 0 => cluster.net.isolate(addr(n)),
                 1 => cluster.net.cut_one_way(addr(n), addr(other)),
                 2 => cluster.net.drop_replies(addr(n), addr(other)),
@@ -82,8 +82,8 @@ async fn fault(cluster: &mut JobCluster, chance: &mut StdRng) {
     }
 }
 
-/// Has whatever is open of a job that is run at least once end.
-async fn settle(node: &Network, id: JobId, seen: &Claims) {
+/// Drives every open execution of an at-least-once job to completion.
+async fn finish_open_executions(node: &Network, id: JobId, log: &Claims) {
     let jobs = Jobs::new(node, "crashes");
     for _ in 0..200 {
         let status = jobs
@@ -106,7 +106,7 @@ async fn settle(node: &Network, id: JobId, seen: &Claims) {
             next,
             claim,
             (Duration::ZERO, false),
-            seen.clone(),
+            log.clone(),
         )
         .await;
         tokio::time::sleep(Duration::from_millis(500)).await;
@@ -114,37 +114,44 @@ async fn settle(node: &Network, id: JobId, seen: &Claims) {
     panic!("job {id} does not end");
 }
 
-async fn play(seed: u64) -> (usize, usize) {
+async fn run_seed(seed: u64) -> (usize, usize) {
     let mut cluster = JobCluster::start(seed).await;
-    let mut chance = StdRng::seed_from_u64(seed);
-    let most = chance.random_range(3..30);
-    cluster
-        .net
-        .set_delay(Duration::from_millis(1), Duration::from_millis(most));
+    let mut rng = StdRng::seed_from_u64(seed);
+    let max_delay_ms = rng.random_range(3..30);
+    cluster.net.set_delay(
+        Duration::from_millis(1),
+        Duration::from_millis(max_delay_ms),
+    );
     let claims = Claims::default();
-    let once = create(cluster.node(0), "crashes", "AT_MOST_ONCE").await;
-    let often = create(cluster.node(0), "crashes", "AT_LEAST_ONCE").await;
+    let at_most_once = create(cluster.node(0), "crashes", "AT_MOST_ONCE").await;
+    let at_least_once = create(cluster.node(0), "crashes", "AT_LEAST_ONCE").await;
     let mut running = Vec::new();
     for step in 0..STEPS {
-        for _ in 0..chance.random_range(0..6) {
-            let n = chance.random_range(0..3);
+        for _ in 0..rng.random_range(0..6) {
+            let n = rng.random_range(0..3);
             if !cluster.is_up(n) {
                 continue;
             }
-            let at = (step as u64 / 4).saturating_sub(chance.random_range(0..3));
-            let of = match chance.random_range(0..3) {
-                0 => (often, tick(at), chance.random_range(1..4)),
-                _ => (once, tick(at), 1),
+            let at = (step as u64 / 4).saturating_sub(rng.random_range(0..3));
+            let attempt = match rng.random_range(0..3) {
+                0 => (at_least_once, tick(at), rng.random_range(1..4)),
+                _ => (at_most_once, tick(at), 1),
             };
-            let takes_ms = [0, 10, 500, 8_000][chance.random_range(0..4)];
-            let how = (Duration::from_millis(takes_ms), chance.random_bool(0.5));
-            let claim = ClaimId(chance.random());
+            let duration_ms = [0, 10, 500, 8_000][rng.random_range(0..4)];
+            let behavior = (Duration::from_millis(duration_ms), rng.random_bool(0.5));
+            let claim = ClaimId(rng.random());
             let jobs = Jobs::new(cluster.node(n), "crashes");
-            running.push(tokio::spawn(work(jobs, of, claim, how, claims.clone())));
+            running.push(tokio::spawn(work(
+                jobs,
+                attempt,
+                claim,
+                behavior,
+                claims.clone(),
+            )));
         }
-        fault(&mut cluster, &mut chance).await;
-        let pause = [0, 1, 5, 40, 400, 2_000, 12_000][chance.random_range(0..7)];
-        tokio::time::sleep(Duration::from_millis(pause)).await;
+        inject_fault(&mut cluster, &mut rng).await;
+        let delay_ms = [0, 1, 5, 40, 400, 2_000, 12_000][rng.random_range(0..7)];
+        tokio::time::sleep(Duration::from_millis(delay_ms)).await;
     }
     cluster.net.heal_all();
     for n in 0..3 {
@@ -154,12 +161,12 @@ async fn play(seed: u64) -> (usize, usize) {
         }
     }
     cluster.ready().await;
-    settle(cluster.node(seed as usize % 3), often, &claims).await;
+    finish_open_executions(cluster.node(seed as usize % 3), at_least_once, &claims).await;
     for running in running {
         running.abort();
     }
-    let seen = claims.lock().unwrap();
-    for ((id, slot), started) in &seen.started {
+    let log = claims.lock().unwrap();
+    for ((id, slot), started) in &log.started {
         let numbers: BTreeSet<_> = started.iter().map(|(number, _)| *number).collect();
         assert_eq!(
             numbers.len(),
@@ -167,31 +174,31 @@ async fn play(seed: u64) -> (usize, usize) {
             "seed {seed}: {id} {slot}: {started:?}"
         );
         assert!(
-            *id == often || started.len() == 1,
+            *id == at_least_once || started.len() == 1,
             "seed {seed}: {slot}: {started:?}"
         );
     }
-    // Whatever was started at all was started in the order of its ticks.
-    for id in [once, often] {
-        let first = |((of, _), started): (&(JobId, Slot), &Vec<(u32, u64)>)| {
+    // First attempts must have started in tick order.
+    for id in [at_most_once, at_least_once] {
+        let first = |((job, _), started): (&(JobId, Slot), &Vec<(u32, u64)>)| {
             let first = started.iter().find(|(number, _)| *number == 1)?;
-            (*of == id).then_some(first.1)
+            (*job == id).then_some(first.1)
         };
-        let versions: Vec<_> = seen.started.iter().filter_map(first).collect();
+        let versions: Vec<_> = log.started.iter().filter_map(first).collect();
         assert!(versions.is_sorted(), "seed {seed}: {id}: {versions:?}");
     }
-    (seen.started.len(), seen.in_doubt)
+    (log.started.len(), log.in_doubt)
 }
 
 #[tokio::test(start_paused = true)]
-async fn no_crash_starts_a_tick_twice_and_what_is_run_at_least_once_ends() {
+async fn crashes_preserve_at_most_once_and_at_least_once() {
     let seeds = std::env::var("RAFT_ONCE_CRASH_SEEDS").ok();
     let seeds = seeds.map_or(SEEDS, |seeds| seeds.parse().expect("a number of seeds"));
     let (mut started, mut in_doubt) = (0, 0);
     for seed in 0..seeds {
-        let of_seed = play(seed).await;
-        started += of_seed.0;
-        in_doubt += of_seed.1;
+        let totals = run_seed(seed).await;
+        started += totals.0;
+        in_doubt += totals.1;
     }
     eprintln!("{seeds} seeds: {started} slots were started, {in_doubt} claims in doubt");
     assert!(started as u64 >= 5 * seeds && in_doubt > 0);

@@ -1,4 +1,5 @@
-//! Workers and a server that counts what it is called for. Real time: jobs are due each second.
+//! End-to-end tests of workers against a local server that records its calls. They run in real
+//! time, with jobs due every second.
 
 mod change;
 mod cluster;
@@ -19,7 +20,7 @@ use crate::engine::transport::sim::SimNet;
 use crate::limits::JobRules;
 use crate::node::Network;
 
-/// What was called: by path the idempotency keys, in order.
+/// The idempotency keys received for each path, in order.
 type Calls = Arc<Mutex<BTreeMap<String, Vec<String>>>>;
 
 struct Server {
@@ -34,11 +35,11 @@ impl Server {
         let addr = listener.local_addr().unwrap();
         let calls = Calls::default();
         let mut serving = JoinSet::new();
-        let counted = calls.clone();
+        let server_calls = calls.clone();
         serving.spawn(async move {
-            let mut answering = JoinSet::new();
+            let mut connections = JoinSet::new();
             while let Ok((stream, _)) = listener.accept().await {
-                answering.spawn(answer(stream, counted.clone()));
+                connections.spawn(serve_connection(stream, server_calls.clone()));
             }
         });
         Self {
@@ -58,13 +59,13 @@ impl Server {
     }
 }
 
-async fn answer(mut stream: TcpStream, calls: Calls) {
+async fn serve_connection(mut stream: TcpStream, calls: Calls) {
     let mut head = Vec::new();
     while !head.windows(4).any(|end| end == b"\r\n\r\n") {
-        let mut piece = [0; 1024];
-        match stream.read(&mut piece).await {
+        let mut chunk = [0; 1024];
+        match stream.read(&mut chunk).await {
             Ok(0) | Err(_) => return,
-            Ok(count) => head.extend(&piece[..count]),
+            Ok(count) => head.extend(&chunk[..count]),
         }
     }
     let head = String::from_utf8_lossy(&head).into_owned();
@@ -72,7 +73,7 @@ async fn answer(mut stream: TcpStream, calls: Calls) {
     let key = head
         .lines()
         .find_map(|line| line.strip_prefix("idempotency-key: "));
-    let times = {
+    let call_count = {
         let mut calls = calls.lock().unwrap();
         let keys = calls.entry(path.clone()).or_default();
         keys.push(key.unwrap_or("").to_string());
@@ -82,11 +83,11 @@ async fn answer(mut stream: TcpStream, calls: Calls) {
         "/slow" => return std::future::pending().await,
         "/gone" => return,
         "/fail" => "HTTP/1.1 503 Service Unavailable\r\ncontent-length: 0\r\n\r\n",
-        "/twice" if times < 3 => "HTTP/1.1 500 Oh\r\ncontent-length: 0\r\n\r\n",
+        "/twice" if call_count < 3 => "HTTP/1.1 500 Oh\r\ncontent-length: 0\r\n\r\n",
         "/loop" => "HTTP/1.1 307 Again\r\nlocation: /loop\r\ncontent-length: 0\r\n\r\n",
         "/big" => {
             let _ = stream.write_all(b"HTTP/1.1 200 OK\r\n\r\n").await;
-            // More than can be under way.
+            // More than the socket buffers can hold.
             for _ in 0..4_000 {
                 if stream.write_all(&[b'x'; 8192]).await.is_err() {
                     return;
@@ -107,7 +108,8 @@ async fn create(jobs: &Jobs, job: Value) -> JobId {
     jobs.create(&job.to_string()).await.unwrap().id()
 }
 
-/// Only what never answers runs out of time, however slow this machine is.
+/// Returns a short timeout only for an action that hangs, so that a slow machine cannot time out
+/// the others.
 fn timeout(is_stuck: bool) -> &'static str {
     if is_stuck { "300ms" } else { "10m" }
 }
@@ -121,23 +123,23 @@ fn job(api: String, kind: &str) -> Value {
     job
 }
 
-/// The job, once it is so.
-async fn until(jobs: &Jobs, id: JobId, is_so: impl Fn(&Status) -> bool) -> Status {
+/// Polls a job until `predicate` holds, and returns its status.
+async fn wait_for_status(jobs: &Jobs, id: JobId, predicate: impl Fn(&Status) -> bool) -> Status {
     let wait = async {
         loop {
             if let Ok(Some(status)) = jobs.get(id).await
-                && is_so(&status)
+                && predicate(&status)
             {
                 return status;
             }
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
-    let waited = tokio::time::timeout(Duration::from_secs(60), wait).await;
-    waited.expect("it becomes so within a minute")
+    let result = tokio::time::timeout(Duration::from_secs(60), wait).await;
+    result.expect("it becomes so within a minute")
 }
 
-/// It was run, and nothing of it is open.
+/// Returns whether the job has run and has no open execution.
 fn has_ended(status: &Status) -> bool {
     let open = [State::Running, State::Retrying];
     let history = status.history();
@@ -151,37 +153,37 @@ fn has_succeeded(execution: &Execution) -> bool {
     execution.state == State::Succeeded
 }
 
-async fn ended(jobs: &Jobs, id: JobId) -> Execution {
-    let status = until(jobs, id, has_ended).await;
+async fn wait_for_last_execution(jobs: &Jobs, id: JobId) -> Execution {
+    let status = wait_for_status(jobs, id, has_ended).await;
     status.history().pop().unwrap()
 }
 
 #[tokio::test]
-async fn what_does_not_recur_is_called_once_whatever_comes_of_it() {
+async fn non_recurring_job_is_called_once_for_any_outcome() {
     let (network, server) = (
         node(JobRules::new().local_calls()).await,
         Server::start().await,
     );
     let jobs = Jobs::new(&network, "tests");
-    let working = tokio::spawn({
+    let worker_task = tokio::spawn({
         let jobs = jobs.clone();
         async move { jobs.work().await }
     });
-    let mut made = Vec::new();
+    let mut created = Vec::new();
     for path in ["/ok", "/fail", "/slow", "/gone", "/big"] {
-        made.push((
+        created.push((
             path,
             create(&jobs, job(server.url(path), "AT_MOST_ONCE")).await,
         ));
     }
-    for (path, id) in &made {
-        let last = ended(&jobs, *id).await;
+    for (path, id) in &created {
+        let last = wait_for_last_execution(&jobs, *id).await;
         let (state, error) = (last.state, last.error.unwrap_or_default());
         match *path {
             "/ok" => assert_eq!((state, &*error), (State::Succeeded, ""), "{path}"),
             "/big" => {
                 assert_eq!((state, &*error), (State::Succeeded, ""), "{path}");
-                // Some servers stop their work when nobody listens.
+                // Some servers abort their work when the client disconnects.
                 let calls = server.calls.lock().unwrap();
                 assert!(calls.contains_key("/big, all of it"));
             }
@@ -196,10 +198,10 @@ async fn what_does_not_recur_is_called_once_whatever_comes_of_it() {
         );
         assert_eq!(json["last"]["retryCount"], 0);
     }
-    // Another tick comes, and nothing is called for it.
-    let again = create(&jobs, job(server.url("/again"), "AT_MOST_ONCE")).await;
-    ended(&jobs, again).await;
-    for (path, id) in &made {
+    // Let another tick pass, which must not call the finished jobs again.
+    let later_job = create(&jobs, job(server.url("/again"), "AT_MOST_ONCE")).await;
+    wait_for_last_execution(&jobs, later_job).await;
+    for (path, id) in &created {
         let status = jobs.get(*id).await.unwrap().unwrap();
         let Slot::Tick(tick) = status.history()[0].slot else {
             panic!("{status:?}");
@@ -208,48 +210,49 @@ async fn what_does_not_recur_is_called_once_whatever_comes_of_it() {
         let [key] = &keys[..] else {
             panic!("{path} is called {} times", keys.len());
         };
-        let is_ours = key.starts_with(&format!("{id}-")) && key.ends_with(&format!("-{tick}"));
-        assert!(is_ours, "{path}: {key}");
+        let is_expected_key =
+            key.starts_with(&format!("{id}-")) && key.ends_with(&format!("-{tick}"));
+        assert!(is_expected_key, "{path}: {key}");
         assert_eq!(status.history().len(), 1);
     }
-    let figures = network.status().metrics;
+    let metrics = network.status().metrics;
     assert_eq!(
         (
-            figures.job_executions_succeeded,
-            figures.job_executions_failed
+            metrics.job_executions_succeeded,
+            metrics.job_executions_failed
         ),
         (3, 3)
     );
     network.shutdown().await;
-    assert!(working.await.unwrap().is_err());
+    assert!(worker_task.await.unwrap().is_err());
 }
 
 #[tokio::test]
-async fn a_redirect_is_followed_a_few_times_and_a_refused_connection_is_a_failure() {
+async fn redirect_loop_and_refused_connection_fail() {
     let (network, server) = (
         node(JobRules::new().local_calls()).await,
         Server::start().await,
     );
     let jobs = Jobs::new(&network, "tests");
     let worker = jobs.clone();
-    let working = tokio::spawn(async move { worker.work().await });
-    let around = create(&jobs, job(server.url("/loop"), "AT_MOST_ONCE")).await;
-    let nobody = create(&jobs, job("http://127.0.0.1:1/".into(), "AT_MOST_ONCE")).await;
-    let last = ended(&jobs, around).await;
+    let worker_task = tokio::spawn(async move { worker.work().await });
+    let looping = create(&jobs, job(server.url("/loop"), "AT_MOST_ONCE")).await;
+    let unreachable = create(&jobs, job("http://127.0.0.1:1/".into(), "AT_MOST_ONCE")).await;
+    let last = wait_for_last_execution(&jobs, looping).await;
     assert!(last.error.unwrap().contains("redirects"));
     assert!(server.keys("/loop").len() <= 6);
     assert!(
-        ended(&jobs, nobody)
+        wait_for_last_execution(&jobs, unreachable)
             .await
             .error
             .unwrap()
             .contains("cannot connect")
     );
     network.shutdown().await;
-    assert!(working.await.unwrap().is_err());
+    assert!(worker_task.await.unwrap().is_err());
 }
 
-/// One voter, in memory.
+/// Starts a single in-memory voter.
 async fn node(rules: JobRules) -> Network {
     let builder = Network::builder("demo").voters([("a", "127.0.0.1:0")]);
     let builder = builder.name("a").in_memory();
@@ -258,11 +261,11 @@ async fn node(rules: JobRules) -> Network {
 }
 
 #[tokio::test]
-async fn a_command_is_run_and_its_exit_code_recorded() {
+async fn command_runs_and_records_exit_code() {
     let network = node(JobRules::new().all_commands()).await;
     let jobs = Jobs::new(&network, "tests");
     let worker = jobs.clone();
-    let working = tokio::spawn(async move { worker.work().await });
+    let worker_task = tokio::spawn(async move { worker.work().await });
     for (script, error) in [
         ("test -n \"$ONCE_IDEMPOTENCY_KEY\"", None),
         ("exit 3", Some("exit code 3")),
@@ -271,43 +274,47 @@ async fn a_command_is_run_and_its_exit_code_recorded() {
     ] {
         let job = json!({"schedule": "* * * * * *", "command": ["sh", "-c", script], "type": "AT_MOST_ONCE", "timeout": timeout(script.starts_with("sleep"))});
         let id = create(&jobs, job).await;
-        assert_eq!(ended(&jobs, id).await.error.as_deref(), error, "{script}");
+        assert_eq!(
+            wait_for_last_execution(&jobs, id).await.error.as_deref(),
+            error,
+            "{script}"
+        );
     }
     network.shutdown().await;
-    assert!(working.await.unwrap().is_err());
+    assert!(worker_task.await.unwrap().is_err());
 }
 
 #[tokio::test]
-async fn what_is_run_at_least_once_is_called_until_it_succeeds() {
+async fn at_least_once_job_retries_until_success() {
     let (network, server) = (
         node(JobRules::new().local_calls()).await,
         Server::start().await,
     );
     let jobs = Jobs::new(&network, "tests");
     let worker = jobs.clone();
-    let working = tokio::spawn(async move { worker.work().await });
+    let worker_task = tokio::spawn(async move { worker.work().await });
     let id = create(&jobs, job(server.url("/twice"), "AT_LEAST_ONCE")).await;
-    let last = ended(&jobs, id).await;
+    let last = wait_for_last_execution(&jobs, id).await;
     assert_eq!((last.state, last.retries), (State::Succeeded, 2));
     let keys = server.keys("/twice");
     assert!(
         keys.len() == 3 && keys.iter().all(|key| *key == keys[0]),
         "{keys:?}"
     );
-    // And once more, because somebody asks for it.
+    // A manual run makes one more call.
     jobs.run_now(id).await.unwrap();
-    let status = until(&jobs, id, |status| {
+    let status = wait_for_status(&jobs, id, |status| {
         status.history().len() == 2 && has_ended(status)
     })
     .await;
     assert!(matches!(status.history()[1].slot, Slot::Now(_)));
     assert_eq!(server.keys("/twice").len(), 4);
     network.shutdown().await;
-    assert!(working.await.unwrap().is_err());
+    assert!(worker_task.await.unwrap().is_err());
 }
 
 #[tokio::test]
-async fn of_three_workers_one_makes_the_call_of_each_tick() {
+async fn one_of_three_workers_calls_each_tick() {
     let (net, server) = (SimNet::new(5), Server::start().await);
     let names = ["a", "b", "c"];
     let voters = [
@@ -325,51 +332,51 @@ async fn of_three_workers_one_makes_the_call_of_each_tick() {
             .simulated(&net);
         nodes.push(builder.start().await.unwrap());
     }
-    let mut working = JoinSet::new();
+    let mut workers = JoinSet::new();
     for node in &nodes {
         let jobs = Jobs::new(node, "tests");
-        working.spawn(async move { jobs.work().await });
+        workers.spawn(async move { jobs.work().await });
     }
     let jobs = Jobs::new(&nodes[0], "tests");
-    let mut made = Vec::new();
+    let mut created = Vec::new();
     for n in 0..20 {
         let mut job = job(server.url(&format!("/{n}")), "AT_MOST_ONCE");
         job["isRecurring"] = true.into();
-        made.push(create(&jobs, job).await);
+        created.push(create(&jobs, job).await);
     }
-    for id in &made {
-        let is_so = |status: &Status| {
+    for id in &created {
+        let predicate = |status: &Status| {
             let history = status.history();
             history.len() >= 4 && history.iter().any(has_succeeded)
         };
-        until(&jobs, *id, is_so).await;
+        wait_for_status(&jobs, *id, predicate).await;
         jobs.pause(*id).await.unwrap();
     }
-    for (n, id) in made.iter().enumerate() {
-        let status = until(&jobs, *id, has_ended).await;
+    for (n, id) in created.iter().enumerate() {
+        let status = wait_for_status(&jobs, *id, has_ended).await;
         let history = status.history();
-        let called = server.keys(&format!("/{n}"));
+        let keys = server.keys(&format!("/{n}"));
         for execution in &history {
-            // A slow machine misses ticks, and nothing is called for them.
+            // A slow machine may miss ticks, which must not be called.
             let is_missed = execution.state == State::Missed;
             assert!(is_missed || has_succeeded(execution), "{execution:?}");
             let tick = format!("-{}", execution.slot);
-            let calls = called.iter().filter(|key| key.ends_with(&tick)).count();
-            assert_eq!(calls, usize::from(!is_missed), "{execution:?}: {called:?}");
+            let calls = keys.iter().filter(|key| key.ends_with(&tick)).count();
+            assert_eq!(calls, usize::from(!is_missed), "{execution:?}: {keys:?}");
         }
         let mut ticks: Vec<_> = history.iter().map(|execution| execution.slot).collect();
         ticks.sort();
         ticks.dedup();
         assert_eq!(ticks.len(), history.len());
-        let mut once = called.clone();
-        once.sort();
-        once.dedup();
-        assert_eq!(once.len(), called.len(), "{called:?}");
+        let mut unique_keys = keys.clone();
+        unique_keys.sort();
+        unique_keys.dedup();
+        assert_eq!(unique_keys.len(), keys.len(), "{keys:?}");
     }
     for node in nodes {
         node.shutdown().await;
     }
-    while let Some(worked) = working.join_next().await {
-        assert!(worked.unwrap().is_err(), "it works until the end");
+    while let Some(result) = workers.join_next().await {
+        assert!(result.unwrap().is_err(), "it works until the end");
     }
 }

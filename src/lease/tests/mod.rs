@@ -1,3 +1,3 @@
-//! Unit tests of `lease`, one subject in each file.
+//! Unit tests of `lease`.
 
 mod released;

@@ -1,12 +1,13 @@
-//! Two releases divide a share alike, or their members would take slots from each other without end.
-//! See `codec/released.rs`.
+//! Golden test of share rebalancing. All releases must compute the same assignment, or their
+//! members would move slots back and forth forever. See `codec/released.rs`.
 //!
-//! A line says who takes part, in the order of joining, and who holds which slot. `a2` is the node `a`
-//! after its second start. Behind the colon stands what each member is to give and to take.
+//! Each line lists the members in joining order, then the holder of each slot. `a2` is node `a`
+//! after its second start. The part after the colon is the slots that each member releases and
+//! acquires.
 
 use std::ops::Range;
 
-use super::super::assignment::{divide, member_name};
+use super::super::assignment::{member_name, rebalance};
 use crate::codec::released::{Line, check};
 use crate::engine::state_machine::lease::{HeldLease, LeaseRow, SessionId};
 use crate::engine::state_machine::task::ClaimId;
@@ -23,8 +24,8 @@ fn session(name: &str) -> SessionId {
     }
 }
 
-/// Computes what is behind the colon.
-fn division(members: &[&str], slots: &[(u32, &str)]) -> String {
+/// Formats every member's moves, as they appear after the colon.
+fn format_moves(members: &[&str], slots: &[(u32, &str)]) -> String {
     let (first, last) = (slots[0].0, slots[slots.len() - 1].0);
     let range: Range<u32> = first..last + 1;
     let joined = members
@@ -32,29 +33,29 @@ fn division(members: &[&str], slots: &[(u32, &str)]) -> String {
         .map(|member| (member_name(&range, member), *member));
     let held = slots.iter().filter(|(_, holder)| *holder != "-");
     let held = held.map(|(slot, holder)| (slot.to_string(), *holder));
-    let lease = |((name, holder), at): ((String, &str), u64)| {
+    let lease = |((name, holder), version): ((String, &str), u64)| {
         let held = HeldLease {
             session: session(holder),
             claim: ClaimId([0; 16]),
             holder: holder.into(),
         };
-        let changed = Version::new(at);
+        let changed = Version::new(version);
         let held = Some(held);
         (name, LeaseRow { changed, held })
     };
     let mut leases: Vec<_> = joined.chain(held).zip(1..).map(lease).collect();
-    leases.sort_by(|(one, _), (other, _)| one.cmp(other));
+    leases.sort_by(|(left, _), (right, _)| left.cmp(right));
     let moves = members.iter().map(|member| {
-        let moves = divide(&range, &leases, session(member));
-        let give = moves.give.iter().map(|slot| format!(" -{slot}"));
-        let take = moves.take.iter().map(|slot| format!(" +{slot}"));
-        format!("{member}{}", give.chain(take).collect::<String>())
+        let moves = rebalance(&range, &leases, session(member));
+        let releases = moves.release.iter().map(|slot| format!(" -{slot}"));
+        let acquires = moves.acquire.iter().map(|slot| format!(" +{slot}"));
+        format!("{member}{}", releases.chain(acquires).collect::<String>())
     });
     moves.collect::<Vec<_>>().join(", ")
 }
 
 #[test]
-fn members_of_all_releases_divide_a_share_alike() {
+fn rebalancing_matches_earlier_releases() {
     let text = include_str!("../released.txt");
     let lines = text.lines().map(|line| -> Line {
         let (case, _) = line.split_once(": ").unwrap();
@@ -64,7 +65,7 @@ fn members_of_all_releases_divide_a_share_alike() {
             (slot.parse().unwrap(), holder)
         });
         let members: Vec<&str> = members.split(' ').collect();
-        let moves = division(&members, &slots.collect::<Vec<_>>());
+        let moves = format_moves(&members, &slots.collect::<Vec<_>>());
         (case.into(), moves)
     });
     let lines: Vec<Line> = lines.collect();

@@ -1,4 +1,4 @@
-//! A node as the environment of its process describes it.
+//! Configures a node from the `RAFT_ONCE_*` environment variables.
 
 use std::net::SocketAddr;
 use std::str::FromStr;
@@ -24,12 +24,12 @@ const RELAY: &str = "RAFT_ONCE_RELAY";
 
 const VOTERS_EXAMPLE: &str = "list the voters as a=10.0.0.1:7400,b=10.0.0.2:7400,c=10.0.0.3:7400";
 
-/// The name of a network whose environment names none.
+/// The cluster name if `RAFT_ONCE_NETWORK` is not set.
 const DEFAULT_NETWORK: &str = "once";
 
 pub(super) fn builder() -> Result<NetworkBuilder, NetworkError> {
-    let value = |variable: &str| std::env::var(variable).ok();
-    describe(value, host_name())
+    let lookup = |variable: &str| std::env::var(variable).ok();
+    configure(lookup, host_name())
 }
 
 /// Returns the relay for a node that joins with a ticket.
@@ -51,7 +51,8 @@ fn invalid(variable: &'static str, reason: impl ToString) -> NetworkError {
     NetworkError::Environment { variable, reason }
 }
 
-/// Reads variables. Empty ones count as missing, because templates can hardly leave one out.
+/// Reads environment variables. Empty ones count as unset, because templates often cannot omit a
+/// variable.
 struct Variables<F>(F);
 
 impl<F: Fn(&str) -> Option<String>> Variables<F> {
@@ -70,8 +71,8 @@ impl<F: Fn(&str) -> Option<String>> Variables<F> {
         expected: &str,
     ) -> Result<Option<T>, NetworkError> {
         let parsed = self.get(variable).map(|value| value.trim().parse());
-        let wrong = |_| invalid(variable, format!("expected {expected}"));
-        parsed.transpose().map_err(wrong)
+        let parse_error = |_| invalid(variable, format!("expected {expected}"));
+        parsed.transpose().map_err(parse_error)
     }
 
     /// Returns the trimmed contents of the file that `variable` names.
@@ -81,7 +82,7 @@ impl<F: Fn(&str) -> Option<String>> Variables<F> {
         };
         let contents = std::fs::read_to_string(&file);
         let contents = contents.map_err(|error| invalid(variable, format!("{file}: {error}")))?;
-        warn_if_open(&file);
+        warn_if_readable_by_others(&file);
         Ok(Some(contents.trim().into()))
     }
 
@@ -102,8 +103,8 @@ impl<F: Fn(&str) -> Option<String>> Variables<F> {
     }
 }
 
-fn parse_voters(listed: &str) -> Result<Vec<(&str, &str)>, NetworkError> {
-    let voters = listed.split(',').map(|voter| {
+fn parse_voters(voter_list: &str) -> Result<Vec<(&str, &str)>, NetworkError> {
+    let voters = voter_list.split(',').map(|voter| {
         let parts = voter.trim().split_once('=');
         let parts = parts.filter(|(name, addr)| !name.is_empty() && addr.contains(':'));
         parts.ok_or_else(|| invalid(VOTERS, format!("{voter:?} is no voter: {VOTERS_EXAMPLE}")))
@@ -111,14 +112,15 @@ fn parse_voters(listed: &str) -> Result<Vec<(&str, &str)>, NetworkError> {
     voters.collect()
 }
 
-/// All replicas may share one environment, so each takes the variables that its role needs.
-fn describe(
-    value: impl Fn(&str) -> Option<String>,
+/// Builds the configuration. All replicas may share one environment, so each reads only the
+/// variables that its role needs.
+fn configure(
+    lookup: impl Fn(&str) -> Option<String>,
     host: Option<String>,
 ) -> Result<NetworkBuilder, NetworkError> {
-    let variables = Variables(value);
-    let listed = variables.get(VOTERS);
-    let voters = listed.as_deref().map(parse_voters).transpose()?;
+    let variables = Variables(lookup);
+    let voter_list = variables.get(VOTERS);
+    let voters = voter_list.as_deref().map(parse_voters).transpose()?;
     let name = variables.get(NAME).or(host);
     let is_voter = (voters.iter().flatten()).any(|(voter, _)| Some(*voter) == name.as_deref());
     let relay = parse_relay(variables.get(RELAY))?.map(Ok);
@@ -153,7 +155,7 @@ fn describe(
     } else {
         tracing::info!(
             name,
-            voters = listed,
+            voters = voter_list,
             "this replica is no voter, so it observes"
         );
     }
@@ -166,11 +168,12 @@ fn describe(
     Ok(builder)
 }
 
-/// `once` refuses such a file. A service only says so: release 0.1.0 took the file, and Kubernetes
-/// mounts secrets with these rights if nobody says otherwise.
+/// Warns about a credential file that other users can read. The `once` command rejects such a file,
+/// but the library only warns, because release 0.1.0 accepted it and Kubernetes mounts secrets with
+/// these permissions by default.
 #[cfg(unix)]
-fn warn_if_open(file: &str) {
-    if std::fs::metadata(file).is_ok_and(|about| permissions::is_open_to_others(&about)) {
+fn warn_if_readable_by_others(file: &str) {
+    if std::fs::metadata(file).is_ok_and(|metadata| permissions::is_open_to_others(&metadata)) {
         tracing::warn!(
             file,
             "other users can read a credential of this cluster: run `chmod 600` on this file; in \
@@ -180,7 +183,7 @@ fn warn_if_open(file: &str) {
 }
 
 #[cfg(not(unix))]
-fn warn_if_open(_: &str) {}
+fn warn_if_readable_by_others(_: &str) {}
 
 fn host_name() -> Option<String> {
     let name = std::fs::read_to_string("/proc/sys/kernel/hostname").ok();
@@ -192,7 +195,7 @@ fn host_name() -> Option<String> {
 mod tests {
     use super::*;
 
-    const ALL: [(&str, &str); 3] = [
+    const DEFAULTS: [(&str, &str); 3] = [
         (
             VOTERS,
             "a=127.0.0.1:7400, b=127.0.0.2:7400,c=127.0.0.3:7400",
@@ -201,26 +204,26 @@ mod tests {
         (BIND, "127.0.0.1:0"),
     ];
 
-    fn described(more: &[(&str, &str)], host: &str) -> Result<String, NetworkError> {
-        let value = |variable: &str| {
-            let mut all = more.iter().chain(&ALL);
-            let found = all.find(|(known, _)| *known == variable);
-            found.map(|(_, value)| value.to_string())
+    fn configured(overrides: &[(&str, &str)], host: &str) -> Result<String, NetworkError> {
+        let lookup = |variable: &str| {
+            let mut variables = overrides.iter().chain(&DEFAULTS);
+            let entry = variables.find(|(name, _)| *name == variable);
+            entry.map(|(_, value)| value.to_string())
         };
         let host = Some(host.to_owned()).filter(|host| !host.is_empty());
-        Ok(format!("{:?}", describe(value, host)?))
+        Ok(format!("{:?}", configure(lookup, host)?))
     }
 
     #[test]
-    fn a_listed_replica_votes_and_any_other_one_observes() {
-        let voter = described(&[], "b").unwrap();
+    fn listed_replica_is_voter_and_others_are_observers() {
+        let voter = configured(&[], "b").unwrap();
         assert!(
             voter.contains("/tmp/data") && voter.contains("127.0.0.1:0"),
             "{voter}"
         );
-        let named = described(&[(NAME, "a")], "web-7").unwrap();
+        let named = configured(&[(NAME, "a")], "web-7").unwrap();
         assert!(named.contains("/tmp/data"), "{named}");
-        let observer = described(&[], "web-7").unwrap();
+        let observer = configured(&[], "web-7").unwrap();
         assert!(!observer.contains("/tmp/data"), "{observer}");
         assert!(observer.contains("web-7"), "{observer}");
     }
@@ -230,12 +233,12 @@ mod tests {
         let cluster = Network::builder("orders").voters([("a", "127.0.0.1:7400")]);
         let ticket = cluster.secret("a secret of the tests").ticket().unwrap();
         let text = ticket.to_string();
-        for (more, host, joins) in [
+        for (overrides, host, joins) in [
             (&[(TICKET, &*text), (VOTERS, "")][..], "", true),
             (&[(TICKET, &text)], "web-7", true),
             (&[(TICKET, &text)], "a", false),
         ] {
-            let node = described(more, host).unwrap();
+            let node = configured(overrides, host).unwrap();
             assert_eq!(!node.contains("joins_with: None"), joins, "{node}");
             assert_eq!(node.contains("/tmp/data"), !joins, "{node}");
         }
@@ -246,7 +249,7 @@ mod tests {
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(&file, "the next secret of the tests\n").unwrap();
         let path = file.path().to_str().unwrap();
-        let node = described(&[(OTHER_SECRET_FILE, path), (ROUND_TRIP_MS, "80")], "a").unwrap();
+        let node = configured(&[(OTHER_SECRET_FILE, path), (ROUND_TRIP_MS, "80")], "a").unwrap();
         assert!(node.contains("other_secret: Some(Ok("), "{node}");
         assert!(node.contains("heartbeat_ms: 320"), "{node}");
     }
@@ -254,37 +257,37 @@ mod tests {
     #[test]
     fn voters_and_observers_take_the_relay() {
         for host in ["a", "web-7"] {
-            let node = described(&[(RELAY, "https://relay.test")], host).unwrap();
+            let node = configured(&[(RELAY, "https://relay.test")], host).unwrap();
             assert!(node.contains("relay.test"), "{node}");
-            let node = described(&[(RELAY, "")], host).unwrap();
+            let node = configured(&[(RELAY, "")], host).unwrap();
             assert!(node.contains("relay: None"), "{node}");
         }
     }
 
-    /// Services of 0.1.0 start with such a file.
+    /// Services built with 0.1.0 accept such a file, so it must keep working.
     #[cfg(unix)]
     #[test]
-    fn secret_that_others_can_read_is_taken_with_a_warning() {
+    fn world_readable_secret_is_accepted_with_warning() {
         use std::fs::{self, File, Permissions};
         use std::os::unix::fs::PermissionsExt;
 
-        let folder = tempfile::tempdir().unwrap();
-        let (secret, log) = (folder.path().join("secret"), folder.path().join("log"));
+        let dir = tempfile::tempdir().unwrap();
+        let (secret, log) = (dir.path().join("secret"), dir.path().join("log"));
         fs::write(&secret, "a secret of the tests").unwrap();
         for (mode, is_open) in [(0o600, false), (0o644, true)] {
             fs::set_permissions(&secret, Permissions::from_mode(mode)).unwrap();
             let subscriber = tracing_subscriber::fmt().with_writer(File::create(&log).unwrap());
             tracing::subscriber::with_default(subscriber.finish(), || {
-                described(&[(SECRET_FILE, secret.to_str().unwrap())], "a").unwrap();
+                configured(&[(SECRET_FILE, secret.to_str().unwrap())], "a").unwrap();
             });
-            let said = fs::read_to_string(&log).unwrap();
-            assert_eq!(said.contains("chmod 600"), is_open, "{mode:o}: {said}");
+            let output = fs::read_to_string(&log).unwrap();
+            assert_eq!(output.contains("chmod 600"), is_open, "{mode:o}: {output}");
         }
     }
 
     #[test]
-    fn an_error_names_the_variable() {
-        for (more, host, variable) in [
+    fn error_names_the_variable() {
+        for (overrides, host, variable) in [
             (&[(VOTERS, " ")], "a", VOTERS),
             (&[(VOTERS, "a=1,b")], "a", VOTERS),
             (&[(DATA_DIR, "")], "a", DATA_DIR),
@@ -301,7 +304,7 @@ mod tests {
             (&[(ROUND_TRIP_MS, "80ms")], "a", ROUND_TRIP_MS),
             (&[(NAME, "")], "", NAME),
         ] {
-            let error = described(more, host).unwrap_err().to_string();
+            let error = configured(overrides, host).unwrap_err().to_string();
             assert!(error.starts_with(variable), "{variable}: {error}");
         }
     }

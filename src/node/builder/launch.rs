@@ -1,20 +1,22 @@
-//! Turns a builder into a running node: checks its settings, binds its sockets and starts its thread.
+//! Turns a builder into a running node: checks its settings, binds its sockets and starts its
+//! thread.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use super::{NetworkBuilder, ticket_of};
+use super::{NetworkBuilder, build_ticket};
 use crate::engine::peer::voter_list::{VoterList, check_network_name};
 use crate::engine::peer::{Access, Secret, Ticket, TicketScope};
 use crate::engine::transport::{MultiTransport, Transport, public_key};
 use crate::id::NodeId;
-use crate::metrics::Counts;
-use crate::node::start::{Node, StartPlan};
+use crate::metrics::NodeMetrics;
+use crate::node::start::{Node, NodeConfig};
 use crate::node::thread::{NodeThread, dropped_nodes_closed};
 use crate::node::voter_store::DataLocation;
 use crate::node::{Network, NetworkError, addresses};
 
-/// What a network without a secret uses. It keeps nobody out, so it works on loopback only.
+/// The well-known secret of a cluster that has none. It authenticates nothing, so it is allowed
+/// only on loopback.
 const LOOPBACK_SECRET: &[u8] = b"raft-once: loopback, no secret";
 
 pub(super) async fn start(builder: NetworkBuilder) -> Result<Network, NetworkError> {
@@ -25,7 +27,7 @@ pub(super) async fn start(builder: NetworkBuilder) -> Result<Network, NetworkErr
             closed.await;
             try_start(builder).await
         }
-        (started, _) => started,
+        (result, _) => result,
     }
 }
 
@@ -36,7 +38,7 @@ async fn try_start(mut builder: NetworkBuilder) -> Result<Network, NetworkError>
     }
 }
 
-/// Starts a node that has the list of voters and the secret.
+/// Starts a node that is configured with a voter list rather than a ticket.
 async fn start_listed(builder: NetworkBuilder) -> Result<Network, NetworkError> {
     check_network_name(&builder.network)?;
     builder.limits.check()?;
@@ -53,18 +55,18 @@ async fn start_listed(builder: NetworkBuilder) -> Result<Network, NetworkError> 
             return Err(NetworkError::UnknownVoter { name, names });
         }
         (Some(name), None) => return Err(NetworkError::NoStorage { name: name.clone() }),
-        (Some(name), Some(place)) => Some((name.clone(), place.clone())),
+        (Some(name), Some(location)) => Some((name.clone(), location.clone())),
     };
     let addrs = addrs_to_bind(&builder, &voters).await?;
-    let open = addrs.iter().find(|addr| !addr.ip().is_loopback());
-    let secret = match (secret, open) {
+    let exposed = addrs.iter().find(|addr| !addr.ip().is_loopback());
+    let secret = match (secret, exposed) {
         (Some(secret), _) => secret,
         // Through a relay, other machines reach even a loopback address.
         (None, _) if builder.relay.is_some() => return Err(NetworkError::relay_needs_secret()),
         (None, None) => {
             tracing::warn!(
                 "this network has no secret, so every user of this machine can read, write and \
-                     vote: give all its nodes a secret"
+                 vote: give all its nodes a secret"
             );
             Secret::try_from(LOOPBACK_SECRET)?
         }
@@ -72,35 +74,35 @@ async fn start_listed(builder: NetworkBuilder) -> Result<Network, NetworkError> 
     };
     let seed = match &voter {
         Some((name, _)) => secret.voter_key_seed(&builder.network, name),
-        None => random(&builder),
+        None => random_bytes(&builder),
     };
-    let other = builder.other_secret.clone().transpose()?;
-    let access = Access::Secret(secret.clone(), other.clone());
+    let other_secret = builder.other_secret.clone().transpose()?;
+    let access = Access::Secret(secret.clone(), other_secret.clone());
     let (network, name) = (builder.network.clone(), builder.name.clone());
     let is_voter = voter.is_some();
-    let ticket = move |bound| {
+    let make_ticket = move |bound| {
         if let Some(name) = name.filter(|_| is_voter) {
-            voters.bound(&name, bound);
+            voters.set_bound_addr(&name, bound);
         }
-        ticket_of(
+        build_ticket(
             &network,
             &voters,
             &secret,
-            other.as_ref(),
+            other_secret.as_ref(),
             TicketScope::run(),
         )
     };
-    run(
+    spawn_node(
         builder,
         voter,
         access,
         EndpointConfig { seed, addrs },
-        ticket,
+        make_ticket,
     )
     .await
 }
 
-/// Joins as an observer with what a ticket says.
+/// Starts an observer that joins with a ticket.
 async fn join(builder: NetworkBuilder, ticket: Ticket) -> Result<Network, NetworkError> {
     let settings = [
         ("voters", !builder.voters.is_empty()),
@@ -118,8 +120,8 @@ async fn join(builder: NetworkBuilder, ticket: Ticket) -> Result<Network, Networ
     builder.limits.check()?;
     let addrs = addrs_to_bind(&builder, &ticket.voter_list()?).await?;
     let access = Access::Ticket(ticket.key, ticket.scope.clone());
-    let seed = random(&builder);
-    run(
+    let seed = random_bytes(&builder);
+    spawn_node(
         builder,
         None,
         access,
@@ -136,37 +138,38 @@ struct EndpointConfig {
     addrs: Vec<SocketAddr>,
 }
 
-/// Starts the node on a thread of its own. `ticket`: that of a node that is bound there.
-async fn run(
+/// Starts the node on its own thread. `make_ticket` receives the bound address, which is unknown
+/// beforehand if the port is 0.
+async fn spawn_node(
     builder: NetworkBuilder,
     voter: Option<(String, DataLocation)>,
     access: Access,
     EndpointConfig { seed, addrs }: EndpointConfig,
-    ticket: impl FnOnce(SocketAddr) -> Ticket + Send + 'static,
+    make_ticket: impl FnOnce(SocketAddr) -> Ticket + Send + 'static,
 ) -> Result<Network, NetworkError> {
     let label = match &voter {
         Some((name, _)) => name.clone(),
         None => NodeId::of_key(&public_key(&seed).0).to_string(),
     };
-    // Here, since the program may count by thread.
-    let counts = Arc::new(Counts::new(&builder.network, &label));
-    // A network of one voter in memory is one for tests, and nobody waits for its heartbeats.
+    // Register the metrics on the caller's thread, because its recorder may be thread-local.
+    let metrics = Arc::new(NodeMetrics::new(&builder.network, &label));
+    // A single in-memory voter is a test setup, and no peer depends on its heartbeats.
     let is_for_tests =
         matches!(voter, Some((_, DataLocation::Memory))) && builder.voters.len() == 1;
     let addr = addrs[0];
-    let no_thread = |reason: String| NetworkError::Bind { addr, reason };
+    let thread_error = |reason: String| NetworkError::Bind { addr, reason };
     let thread = if is_for_tests || is_simulated(&builder) {
-        NodeThread::here()
+        NodeThread::current()
     } else {
         let thread = NodeThread::start().await;
-        thread.map_err(|error| no_thread(format!("there is no thread for it: {error}")))?
+        thread.map_err(|error| thread_error(format!("there is no thread for it: {error}")))?
     };
-    let there = thread.clone();
+    let node_thread = thread.clone();
     let start = async move {
         let transport = bind_at(&builder, seed, &addrs).await?;
-        let random = random(&builder);
-        let ticket = ticket(transport.local_addr());
-        let started = Node::start(StartPlan {
+        let random = random_bytes(&builder);
+        let ticket = make_ticket(transport.local_addr());
+        let result = Node::start(NodeConfig {
             network: builder.network,
             voter,
             voters: ticket.voters.clone(),
@@ -179,21 +182,21 @@ async fn run(
             limits: builder.limits,
             job_rules: builder.job_rules,
             clock: builder.clock,
-            counts,
-            thread: there,
+            metrics,
+            thread: node_thread,
             random,
         });
-        if started.is_err() {
+        if result.is_err() {
             transport.close().await;
         }
-        Ok::<_, NetworkError>(Network { node: started? })
+        Ok::<_, NetworkError>(Network { node: result? })
     };
-    let started = thread.run(start).await;
-    let started = started.unwrap_or_else(|| Err(no_thread("its thread has ended".into())));
-    if started.is_err() {
+    let result = thread.run(start).await;
+    let result = result.unwrap_or_else(|| Err(thread_error("its thread has ended".into())));
+    if result.is_err() {
         thread.close().await;
     }
-    started
+    result
 }
 
 #[cfg_attr(not(any(test, feature = "testing")), expect(unused_variables))]
@@ -204,9 +207,10 @@ fn is_simulated(builder: &NetworkBuilder) -> bool {
     false
 }
 
-/// Seeded where the network is simulated: one seed, one history.
+/// Returns random bytes, which come from the seed on a simulated network so that runs are
+/// deterministic.
 #[cfg_attr(not(any(test, feature = "testing")), expect(unused_variables))]
-fn random(builder: &NetworkBuilder) -> [u8; 32] {
+fn random_bytes(builder: &NetworkBuilder) -> [u8; 32] {
     #[cfg(any(test, feature = "testing"))]
     if let Some(net) = &builder.sim {
         return net.random();
@@ -223,33 +227,33 @@ async fn bind_at(
         unreachable!("`addrs_to_bind` returns at least one");
     };
     let first = *first;
-    let failed = |error| NetworkError::of_bind(first, error);
+    let bind_error = |error| NetworkError::from_bind_error(first, error);
     let relay = builder.relay.clone().transpose();
     let relay = relay.map_err(|reason| NetworkError::Relay { reason })?;
     #[cfg(any(test, feature = "testing"))]
     if let Some(net) = &builder.sim {
         // A simulated node has one address.
-        let bound = net.bind(seed, first).map_err(failed)?;
-        // Elections, too, follow from the seed of the network.
+        let bound = net.bind(seed, first).map_err(bind_error)?;
+        // Derive election timeouts from the simulation's seed too.
         let [a, b, c, d, e, f, g, h, ..] = net.random();
         crate::engine::raft::seed_elections(u64::from_le_bytes([a, b, c, d, e, f, g, h]));
         return Ok(Arc::new(bound));
     }
     let bound = MultiTransport::bind(seed, first, others, builder.link_config, relay).await;
-    Ok(Arc::new(bound.map_err(failed)?))
+    Ok(Arc::new(bound.map_err(bind_error)?))
 }
 
-/// What was asked for, or else the voter's own addresses, or any port of an observer. There is
-/// at least one address.
+/// Returns the explicit bind address if there is one, and otherwise a voter's own addresses or an
+/// observer's ephemeral ports. Never empty.
 async fn addrs_to_bind(
     builder: &NetworkBuilder,
     voters: &VoterList,
 ) -> Result<Vec<SocketAddr>, NetworkError> {
     if let Some(addr) = builder.bind {
-        return Ok(addresses::of_bind(addr));
+        return Ok(addresses::for_explicit_bind(addr));
     }
     match builder.name.as_ref().and_then(|name| voters.by_name(name)) {
-        Some(own) => addresses::of_voter(&own.addr, voters).await,
-        None => Ok(addresses::of_observer(voters).await),
+        Some(voter) => addresses::for_voter(&voter.addr, voters).await,
+        None => Ok(addresses::for_observer(voters).await),
     }
 }

@@ -1,4 +1,4 @@
-//! Describing a node before it starts.
+//! `NetworkBuilder`: the configuration of a node.
 
 mod environment;
 mod launch;
@@ -19,7 +19,7 @@ use crate::engine::transport::{LinkConfig, RelayUrl, public_key};
 use crate::executor::boxed_in_runtime;
 use crate::limits::{JobRules, Limits};
 
-/// Describes a node and starts it. Made by [`Network::builder`], [`from_env`](Self::from_env) or
+/// Configures and starts a node. Created by [`Network::builder`], [`from_env`](Self::from_env) or
 /// [`from_ticket`](Self::from_ticket).
 ///
 /// ```
@@ -82,7 +82,8 @@ impl NetworkBuilder {
         }
     }
 
-    /// Describes the node that [`Network::from_env`] would start, so that settings can be added.
+    /// Creates a builder from the environment variables of [`Network::from_env`], so that you can
+    /// add settings.
     ///
     /// ```no_run
     /// // no_run: it needs the environment.
@@ -93,16 +94,16 @@ impl NetworkBuilder {
     ///
     /// # Errors
     ///
-    /// [`NetworkError::Environment`] names the variable that is missing or wrong.
+    /// [`NetworkError::Environment`] names the variable that is missing or invalid.
     pub fn from_env() -> Result<Self, NetworkError> {
         environment::builder()
     }
 
-    /// Describes an observer that joins with a ticket, and so needs no disk, name or secret. Unlike
-    /// [`Network::join`], this reads no environment variable.
+    /// Creates a builder for an observer that joins with a ticket, and so needs no disk, name or
+    /// secret. Unlike [`Network::join`], this reads no environment variable.
     ///
-    /// [`start`](Self::start) refuses the settings that a ticket replaces: voters, name, secrets and
-    /// data directory.
+    /// [`start`](Self::start) rejects the settings that a ticket replaces: voters, name, secrets
+    /// and data directory.
     pub fn from_ticket(ticket: impl Borrow<Ticket>) -> Self {
         let ticket = ticket.borrow();
         Self {
@@ -116,33 +117,35 @@ impl NetworkBuilder {
         environment::relay()
     }
 
-    /// The voters: 1, 3 or 5 names, each with the `host:port` at which the others reach it. Start
-    /// all nodes with the same names. Their order does not matter, and addresses may differ from
-    /// node to node. Host names are resolved at each connect.
+    /// Sets the voters: 1, 3 or 5 names, each with the `host:port` at which other nodes reach it.
+    /// Start all nodes with the same names. Their order does not matter, and addresses may differ
+    /// from node to node. Host names are resolved on every connection attempt.
     ///
-    /// The list decides at the first start of the network. From then on the network knows its
-    /// members, and the list says where to look first.
+    /// The list defines the membership only at bootstrap. After that the cluster stores its
+    /// members, and the list only provides seed addresses.
     pub fn voters<N, A>(mut self, voters: impl IntoIterator<Item = (N, A)>) -> Self
     where
         N: Into<String>,
         A: Into<String>,
     {
         let voters = voters.into_iter();
-        self.voters = voters.map(|(n, a)| (n.into(), a.into())).collect();
+        self.voters = voters
+            .map(|(name, addr)| (name.into(), addr.into()))
+            .collect();
         self
     }
 
-    /// The name of this node. If it is in the list of [`voters`](Self::voters), this node votes;
-    /// any other node is an observer, and keeps nothing.
+    /// Sets the name of this node. If the name is among the [`voters`](Self::voters), the node is a
+    /// voter. Otherwise it is an observer and stores nothing.
     pub fn name(mut self, name: impl Into<String>) -> Self {
         self.name = Some(name.into());
         self
     }
 
-    /// The secret that all nodes of the network share. Without one, only loopback addresses are
-    /// bound, and any process of this machine may join.
+    /// Sets the secret that all nodes of the cluster share. Without one, the node binds only
+    /// loopback addresses, and any local process can join.
     ///
-    /// A secret that is too weak is reported by [`start`](Self::start).
+    /// [`start`](Self::start) rejects a secret that is too weak.
     pub fn secret<S>(mut self, secret: S) -> Self
     where
         S: TryInto<Secret>,
@@ -152,15 +155,14 @@ impl NetworkBuilder {
         self
     }
 
-    /// A second secret that this node accepts, so that the secret can be changed while the network
-    /// runs:
+    /// Sets a second secret that this node accepts, for rotating the secret without downtime:
     ///
-    /// 1. Restart all voters, one after the other, with the old secret and the new one as the
-    ///    other. Wait some seconds between two restarts, here and below.
-    /// 2. Give the applications new [`ticket`](Self::ticket)s. Make them with the new secret, and
-    ///    the old one as the other: `secret(new).other_secret(old).ticket()`.
-    /// 3. Restart all voters with the new secret, and the old one as the other.
-    /// 4. Restart all voters with the new secret alone. Old tickets are void then.
+    /// 1. Restart the voters one at a time, with the old secret and the new one as `other_secret`.
+    ///    Wait a few seconds between restarts, here and below.
+    /// 2. Give the applications new [`ticket`](Self::ticket)s, created with
+    ///    `secret(new).other_secret(old).ticket()`.
+    /// 3. Restart the voters with the new secret, and the old one as `other_secret`.
+    /// 4. Restart the voters with only the new secret, which invalidates the old tickets.
     pub fn other_secret<S>(mut self, secret: S) -> Self
     where
         S: TryInto<Secret>,
@@ -170,42 +172,42 @@ impl NetworkBuilder {
         self
     }
 
-    /// Where this voter keeps its log, on a local disk. It is created if it is missing, and it
-    /// belongs to this voter alone: never copy, restore or share it.
+    /// Sets the directory, on a local disk, in which this voter stores its log and state. It is
+    /// created if missing. It belongs to this voter alone: never copy, restore or share it.
     pub fn data_dir(mut self, dir: impl Into<PathBuf>) -> Self {
-        self.storage = Some(DataLocation::Folder(dir.into()));
+        self.storage = Some(DataLocation::Dir(dir.into()));
         self
     }
 
-    /// This voter keeps its log in memory. A restart counts as a lost disk: for tests, and for
-    /// networks whose voters start and stop together.
+    /// Keeps this voter's data in memory, so that a restart counts as a lost disk. This suits
+    /// tests, and clusters whose voters start and stop together.
     pub fn in_memory(mut self) -> Self {
         self.storage = Some(DataLocation::Memory);
         self
     }
 
-    /// The address to bind, if it is not this voter's own in the list of voters: `0.0.0.0:7400`
-    /// behind address translation, say, which also binds `[::]:7400`. An observer binds a free port
-    /// by itself.
+    /// Sets the address to bind if it differs from this voter's address in the voter list, for
+    /// example `0.0.0.0:7400` behind NAT, which also binds `[::]:7400`. An observer binds an
+    /// ephemeral port by default.
     pub fn bind(mut self, addr: SocketAddr) -> Self {
         self.bind = Some(addr);
         self
     }
 
-    /// Sets the `https://` or `http://` URL of an `iroh-relay` server, through which nodes reach each
-    /// other over TCP when UDP has no direct path. Give all nodes the same relay and a
+    /// Sets the `https://` or `http://` URL of an `iroh-relay` server, through which nodes reach
+    /// each other over TCP when UDP has no direct path. Give all nodes the same relay and a
     /// [`secret`](Self::secret). By default, no relay is contacted.
     ///
-    /// The connection trusts Mozilla's and the machine's CA certificates (`SSL_CERT_FILE`), and honors
-    /// `HTTPS_PROXY`, `HTTP_PROXY` and `NO_PROXY`. [`start`](Self::start) reports an invalid URL; an
-    /// unreachable relay is logged and retried.
+    /// The connection trusts Mozilla's and the machine's CA certificates (`SSL_CERT_FILE`), and
+    /// honors `HTTPS_PROXY`, `HTTP_PROXY` and `NO_PROXY`. [`start`](Self::start) reports an invalid
+    /// URL; an unreachable relay is logged and retried.
     pub fn relay(mut self, url: impl AsRef<str>) -> Self {
         self.relay = Some(url.as_ref().parse());
         self
     }
 
-    /// After how many milliseconds a write, a claim or a linearizable read that cannot be
-    /// confirmed ends with `Offline`. The default is 5,000.
+    /// Sets the write timeout in milliseconds: how long a write, claim or linearizable read waits
+    /// for a quorum before it fails with `Offline`. The default is 5,000.
     pub fn write_timeout_ms(mut self, ms: u64) -> Self {
         self.write_timeout = Duration::from_millis(ms);
         self
@@ -221,44 +223,44 @@ impl NetworkBuilder {
         self
     }
 
-    /// The wall clock of this node, for tests of what depends on the time.
+    /// Replaces this node's wall clock, for tests.
     #[cfg(any(test, feature = "testing"))]
     pub(crate) fn clock(mut self, clock: Clock) -> Self {
         self.clock = clock;
         self
     }
 
-    /// How much this voter keeps, and how much of it others may make it keep.
+    /// Sets this voter's resource limits.
     ///
-    /// A limit that is out of its range is reported by [`start`](Self::start).
+    /// [`start`](Self::start) rejects a limit that is out of range.
     pub fn limits(mut self, limits: Limits) -> Self {
         self.limits = limits;
         self
     }
 
-    /// What jobs may do on this node. By default they run no commands.
+    /// Sets what jobs may do on this node. By default they cannot run commands.
     pub fn job_rules(mut self, rules: JobRules) -> Self {
         self.job_rules = rules;
         self
     }
 
-    /// How big a segment of the log grows, in bytes. A test with small ones sees the log continued
-    /// and checkpoints taken within seconds.
+    /// Sets the maximum size of a log segment in bytes. Small segments let a test exercise segment
+    /// rotation and checkpoints within seconds.
     #[cfg(any(test, feature = "testing"))]
     pub fn segment_bytes_max(mut self, bytes: u64) -> Self {
         self.log_config.segment_bytes_max = bytes;
         self
     }
 
-    /// The same as [`data_dir`](Self::data_dir), and the process aborts after so many changes of
-    /// the files: for tests of crashes.
+    /// Works like [`data_dir`](Self::data_dir), but aborts the process after `changes` file
+    /// operations, for crash tests.
     #[cfg(feature = "testing")]
     pub fn aborting_data_dir(mut self, dir: impl Into<PathBuf>, changes: u64) -> Self {
         self.storage = Some(DataLocation::Aborting(dir.into(), changes));
         self
     }
 
-    /// After so many accepted connections, this voter binds its socket anew. By default this takes
+    /// Sets after how many accepted connections this voter rebinds its socket. The default is
     /// 100,000.
     #[cfg(feature = "testing")]
     pub fn accepted_max(mut self, connections: usize) -> Self {
@@ -266,7 +268,7 @@ impl NetworkBuilder {
         self
     }
 
-    /// This voter keeps its log on a simulated disk.
+    /// Stores this voter's data on a simulated disk.
     #[cfg(any(test, feature = "testing"))]
     pub(crate) fn on_disk(mut self, disk: &crate::engine::storage::SimDisk) -> Self {
         self.storage = Some(DataLocation::Simulated(disk.clone()));
@@ -280,29 +282,29 @@ impl NetworkBuilder {
         self
     }
 
-    /// Starts the node. It returns once the address is bound and the data directory is read; it
-    /// does not wait for other nodes.
+    /// Starts the node. Returns once the address is bound and the data directory is loaded, without
+    /// waiting for other nodes.
     ///
     /// # Errors
     ///
-    /// A [`NetworkError`] that says what to change. Nothing is left running.
+    /// Returns a [`NetworkError`] that says what to change. Nothing is left running.
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future stops what was started. A data directory may be in use until a
-    /// recovery that had begun has ended.
+    /// Dropping the future stops the node. Its data directory may stay locked until a recovery in
+    /// progress has finished.
     pub async fn start(self) -> Result<Network, NetworkError> {
         boxed_in_runtime(launch::start(self)).await
     }
 
-    /// A ticket of the network that is described, for applications: with [`TicketScope::run`].
-    /// Nothing is started: the list of voters and the secret are enough. A builder that was made
-    /// from a ticket returns that ticket.
+    /// Creates a ticket for applications, with [`TicketScope::run`]. This needs only the voter list
+    /// and the secret, and starts no node. A builder that was created from a ticket returns that
+    /// ticket.
     ///
     /// # Errors
     ///
-    /// A [`NetworkError`] that says what is wrong with them; without a secret,
-    /// [`SecretMissing`](NetworkError::SecretMissing).
+    /// Returns a [`NetworkError`] if the voter list or secret is invalid, and
+    /// [`SecretMissing`](NetworkError::SecretMissing) if there is no secret.
     pub fn ticket(&self) -> Result<Ticket, NetworkError> {
         match &self.joins_with {
             Some(ticket) => Ok(ticket.clone()),
@@ -310,11 +312,11 @@ impl NetworkBuilder {
         }
     }
 
-    /// A ticket that allows more, or less.
+    /// Creates a ticket with the given scope.
     ///
     /// # Errors
     ///
-    /// As [`ticket`](Self::ticket), and if the name or the namespace is impossible.
+    /// Fails like [`ticket`](Self::ticket), and if the scope's name or namespace is invalid.
     pub fn ticket_for(&self, scope: TicketScope) -> Result<Ticket, NetworkError> {
         scope.check()?;
         if self.joins_with.is_some() {
@@ -324,31 +326,32 @@ impl NetworkBuilder {
         let secret = self.secret.clone().transpose()?;
         let addr = SocketAddr::from(([0, 0, 0, 0], 0));
         let secret = secret.ok_or(NetworkError::SecretMissing { addr })?;
-        let other = self.other_secret.clone().transpose()?;
-        Ok(ticket_of(
+        let other_secret = self.other_secret.clone().transpose()?;
+        Ok(build_ticket(
             &self.network,
             &voters,
             &secret,
-            other.as_ref(),
+            other_secret.as_ref(),
             scope,
         ))
     }
 }
 
-fn ticket_of(
+fn build_ticket(
     network: &str,
     voters: &VoterList,
     secret: &Secret,
-    other: Option<&Secret>,
+    other_secret: Option<&Secret>,
     scope: TicketScope,
 ) -> Ticket {
-    let secrets = [Some(secret), other].into_iter().flatten();
-    let contacts = secrets.flat_map(|of_keys| {
+    // Voters' keys derive from the secret, so list them under both secrets to survive a rotation.
+    let secrets = [Some(secret), other_secret].into_iter().flatten();
+    let contacts = secrets.flat_map(|key_secret| {
         let voters = voters.voters().iter();
         voters.map(|voter| Contact {
             name: voter.name.clone(),
             addr: voter.addr.clone(),
-            key: public_key(&of_keys.voter_key_seed(network, &voter.name)),
+            key: public_key(&key_secret.voter_key_seed(network, &voter.name)),
         })
     });
     Ticket::new(network, secret, scope, contacts.collect())

@@ -1,4 +1,4 @@
-//! Clocks that are wrong.
+//! Tests of clock skew.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -16,16 +16,16 @@ use crate::task::{Claimed, Outcome, Tasks};
 const DAY_MS: u64 = 24 * 3_600_000;
 const NOW_MS: u64 = 20_000 * DAY_MS;
 
-/// Three voters, and how far the clock of each is ahead, in days.
-async fn voters(net: &SimNet) -> Vec<(Network, Arc<AtomicU64>)> {
-    let began = Instant::now();
+/// Starts three voters, each with a handle that sets its clock ahead by some days.
+async fn start_skewable_voters(net: &SimNet) -> Vec<(Network, Arc<AtomicU64>)> {
+    let started_at = Instant::now();
     let mut nodes = Vec::new();
     for name in "abc".chars() {
-        let ahead = Arc::<AtomicU64>::default();
-        let days = ahead.clone();
+        let days_ahead = Arc::<AtomicU64>::default();
+        let days = days_ahead.clone();
         let clock = Clock::new(move || {
             let ahead_ms = days.load(Ordering::Relaxed) * DAY_MS;
-            NOW_MS + ahead_ms + began.elapsed().as_millis() as u64
+            NOW_MS + ahead_ms + started_at.elapsed().as_millis() as u64
         });
         let node = Network::builder("test")
             .voters("abc".chars().map(|name| (name, addr_of(name).to_string())))
@@ -34,13 +34,13 @@ async fn voters(net: &SimNet) -> Vec<(Network, Arc<AtomicU64>)> {
             .in_memory()
             .clock(clock)
             .simulated(net);
-        nodes.push((node.start().await.unwrap(), ahead));
+        nodes.push((node.start().await.unwrap(), days_ahead));
     }
     nodes
 }
 
-/// Whether the task is to be started here, now.
-async fn is_started(node: &Network) -> bool {
+/// Claims and finishes the task, and returns whether it ran here.
+async fn runs_task(node: &Network) -> bool {
     let task = Tasks::new(node, "shop").task("mail");
     let task = task.ttl(Duration::from_millis(DAY_MS));
     match task.claim().await.unwrap() {
@@ -55,37 +55,41 @@ async fn is_started(node: &Network) -> bool {
 }
 
 #[tokio::test(start_paused = true)]
-async fn one_clock_that_is_33_days_ahead_runs_no_finished_task_again() {
+async fn one_skewed_clock_does_not_expire_finished_task() {
     let net = SimNet::new(1);
-    let nodes = voters(&net).await;
+    let nodes = start_skewable_voters(&net).await;
     assert!(nodes[0].0.ready().await);
-    assert!(is_started(&nodes[0].0).await);
-    assert!(!is_started(&nodes[1].0).await);
-    for (node, ahead) in &nodes {
-        // Each voter in turn, the leader among them: before the clocks are compared again, and
-        // after.
-        ahead.store(33, Ordering::Relaxed);
-        assert!(!is_started(node).await);
+    assert!(runs_task(&nodes[0].0).await);
+    assert!(!runs_task(&nodes[1].0).await);
+    for (node, days_ahead) in &nodes {
+        // Skew each voter in turn, including the leader, and check before and after the next clock
+        // comparison.
+        days_ahead.store(33, Ordering::Relaxed);
+        assert!(!runs_task(node).await);
         sleep(Duration::from_secs(15)).await;
-        assert!(!is_started(node).await);
-        ahead.store(0, Ordering::Relaxed);
+        assert!(!runs_task(node).await);
+        days_ahead.store(0, Ordering::Relaxed);
         sleep(Duration::from_secs(15)).await;
     }
-    assert!(nodes.iter().any(|(node, _)| raft(node).unwrap().leads()));
-    // Two days pass for everybody.
-    for (_, ahead) in &nodes {
-        ahead.store(2, Ordering::Relaxed);
+    assert!(
+        nodes
+            .iter()
+            .any(|(node, _)| raft(node).unwrap().is_leader())
+    );
+    // Advance all clocks by two days.
+    for (_, days_ahead) in &nodes {
+        days_ahead.store(2, Ordering::Relaxed);
     }
     sleep(Duration::from_secs(15)).await;
-    assert!(is_started(&nodes[0].0).await);
+    assert!(runs_task(&nodes[0].0).await);
 }
 
-/// Seed 3084875 of the simulator: a leader knew no time for ten seconds, and so nothing about
-/// tasks.
+/// Regression test for simulator seed 3084875: a leader had no cluster time for ten seconds, and so
+/// could not serve tasks.
 #[tokio::test(start_paused = true)]
-async fn leader_compares_its_clock_again_soon_after_a_failure() {
-    // Slower than the question for the time allows, and faster than an election needs.
-    const SLOW: Duration = Duration::from_millis(1_100);
+async fn leader_retries_failed_clock_comparison_promptly() {
+    // Slow enough for the clock query to time out, but fast enough for an election.
+    const SLOW_DELAY: Duration = Duration::from_millis(1_100);
     let net = SimNet::new(1);
     let list = "abc".chars().map(|name| (name, addr_of(name).to_string()));
     let mut nodes = Vec::new();
@@ -95,13 +99,13 @@ async fn leader_compares_its_clock_again_soon_after_a_failure() {
         let node = node.round_trip_ms(2_500).simulated(&net);
         nodes.push(node.start().await.unwrap());
     }
-    let is_there = |node: &Network| raft(node).is_some();
-    while !nodes.iter().any(is_there) {
+    let has_raft = |node: &Network| raft(node).is_some();
+    while !nodes.iter().any(has_raft) {
         sleep(Duration::from_millis(1)).await;
     }
-    net.set_delay(SLOW, SLOW);
-    let leads = |node: &Network| raft(node).is_some_and(Raft::leads);
-    while !nodes.iter().any(leads) {
+    net.set_delay(SLOW_DELAY, SLOW_DELAY);
+    let is_leader = |node: &Network| raft(node).is_some_and(Raft::is_leader);
+    while !nodes.iter().any(is_leader) {
         sleep(Duration::from_millis(1)).await;
     }
     sleep(Duration::from_secs(2)).await;

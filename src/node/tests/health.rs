@@ -1,4 +1,4 @@
-//! What operators learn about voters that lag, or whose links or disks are slow.
+//! Tests of health reports for voters that lag or have slow links or disks.
 
 use std::io::{self, Write};
 use std::sync::{Arc, Mutex};
@@ -6,15 +6,18 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
-use super::machines::{Machines, raft};
+use super::machines::{SimCluster, raft};
 use super::slow::{set_transfer_ms_per_mb, write_80_mb};
-use super::tuned::Tuned;
+use super::tuned::TunedCluster;
 use crate::node::{MembersError, Network, NetworkStatus, VoterHealth};
 use crate::once::Once;
 use crate::sync::lock;
 
 fn health(status: &NetworkStatus, name: char) -> VoterHealth {
-    let voter = status.voters.iter().find(|v| v.name == name.to_string());
+    let voter = status
+        .voters
+        .iter()
+        .find(|voter| voter.name == name.to_string());
     let health = voter.and_then(|voter| voter.health);
     health.unwrap_or_else(|| panic!("no health of {name}: {:#?}", status.voters))
 }
@@ -27,9 +30,9 @@ fn faulty(status: &NetworkStatus) -> String {
         .collect()
 }
 
-async fn observer(machines: &Machines, voter: char) -> Network {
-    let ticket = machines.nodes[&voter].ticket();
-    let observer = Network::join_simulated(ticket, &machines.net).await;
+async fn join_observer(cluster: &SimCluster, voter: char) -> Network {
+    let ticket = cluster.nodes[&voter].ticket();
+    let observer = Network::join_simulated(ticket, &cluster.net).await;
     let observer = observer.unwrap();
     while !observer.status().voters.iter().all(|voter| voter.linked) {
         sleep(Duration::from_millis(10)).await;
@@ -39,18 +42,18 @@ async fn observer(machines: &Machines, voter: char) -> Network {
 
 #[tokio::test(start_paused = true)]
 async fn probe_finds_the_stalled_disk_of_any_voter_in_an_idle_cluster() {
-    let machines = Machines::voters(1, "abc").await;
-    let observer = observer(&machines, 'a').await;
-    // The last writes of the bootstrap and the idle snapshot are over.
+    let cluster = SimCluster::voters(1, "abc").await;
+    let observer = join_observer(&cluster, 'a').await;
+    // Wait for the last bootstrap writes and the idle snapshot.
     sleep(Duration::from_secs(20)).await;
-    let synced = || raft(&machines.nodes[&'a']).unwrap().synced();
+    let synced = || raft(&cluster.nodes[&'a']).unwrap().synced();
     let before = synced();
     for name in "abc".chars() {
-        machines.disks[&name].hold_syncs();
+        cluster.disks[&name].hold_syncs();
         let status = NetworkStatus::probe(&observer).await.unwrap();
         assert_eq!(faulty(&status), name.to_string());
         assert!(health(&status, name).is_disk_stalled);
-        machines.disks[&name].release_syncs();
+        cluster.disks[&name].release_syncs();
         assert_eq!(faulty(&NetworkStatus::probe(&observer).await.unwrap()), "");
         sleep(Duration::from_secs(2)).await;
     }
@@ -59,50 +62,50 @@ async fn probe_finds_the_stalled_disk_of_any_voter_in_an_idle_cluster() {
 
 #[tokio::test(start_paused = true)]
 async fn status_shows_a_leader_that_commits_without_its_own_disk() {
-    let machines = Machines::voters(1, "abc").await;
-    let leader = machines.leader().await;
-    machines.disks[&leader].hold_syncs();
-    machines.write(leader, "cell", 1).await;
+    let cluster = SimCluster::voters(1, "abc").await;
+    let leader = cluster.leader().await;
+    cluster.disks[&leader].hold_syncs();
+    cluster.write(leader, "cell", 1).await;
     sleep(Duration::from_secs(10)).await;
-    for node in machines.nodes.values() {
+    for node in cluster.nodes.values() {
         assert_eq!(faulty(&node.status()), leader.to_string());
         assert!(health(&node.status(), leader).fsync >= Some(Duration::from_secs(3)));
     }
-    let metrics = machines.nodes[&leader].status().metrics;
+    let metrics = cluster.nodes[&leader].status().metrics;
     assert!((6..=8).contains(&metrics.store_stalled_seconds));
 }
 
-/// It lacks few entries, but large ones: the state takes 40 s to arrive.
+/// It lacks only a few entries, but they are large: the snapshot takes 40 s to arrive.
 #[tokio::test(start_paused = true)]
 async fn voter_is_behind_and_shows_progress_until_it_has_the_state() {
-    let mut machines = Machines::voters(1, "abc").await;
-    let leader = machines.leader().await;
-    let away = "abc".chars().find(|name| *name != leader).unwrap();
-    machines.kill(away);
-    write_80_mb(&machines.nodes[&leader].clone()).await;
-    set_transfer_ms_per_mb(&machines, 500);
-    let node = machines.start(away, "abc").await;
-    let observer = observer(&machines, leader).await;
+    let mut cluster = SimCluster::voters(1, "abc").await;
+    let leader = cluster.leader().await;
+    let lagging = "abc".chars().find(|name| *name != leader).unwrap();
+    cluster.kill(lagging);
+    write_80_mb(&cluster.nodes[&leader].clone()).await;
+    set_transfer_ms_per_mb(&cluster, 500);
+    let node = cluster.start(lagging, "abc").await;
+    let observer = join_observer(&cluster, leader).await;
     let mut received = 0;
     for _ in 0..3 {
         sleep(Duration::from_secs(4)).await;
         let status = NetworkStatus::probe(&observer).await.unwrap();
-        assert_eq!(faulty(&status), away.to_string());
-        let behind = health(&status, away);
-        assert!(behind.is_behind && behind.lag >= 80, "{behind:?}");
-        assert!(behind.received_bytes > received, "{behind:?}");
-        received = behind.received_bytes;
+        assert_eq!(faulty(&status), lagging.to_string());
+        let report = health(&status, lagging);
+        assert!(report.is_behind && report.lag >= 80, "{report:?}");
+        assert!(report.received_bytes > received, "{report:?}");
+        received = report.received_bytes;
     }
-    assert!(health(&node.status(), away).is_behind);
+    assert!(health(&node.status(), lagging).is_behind);
     sleep(Duration::from_secs(60)).await;
     let status = NetworkStatus::probe(&observer).await.unwrap();
-    assert_eq!((&*faulty(&status), health(&status, away).lag), ("", 0));
+    assert_eq!((&*faulty(&status), health(&status, lagging).lag), ("", 0));
 }
 
 #[tokio::test(start_paused = true)]
 async fn busy_cluster_with_slow_links_and_disks_stays_healthy_and_is_measured() {
     let slow = Duration::from_millis(300);
-    let voters = Tuned::voters("abc").await;
+    let voters = TunedCluster::voters("abc").await;
     voters.set_delay(slow / 2);
     for name in "abc".chars() {
         voters.disk(name).set_sync_ms(300, 300);
@@ -123,11 +126,11 @@ async fn busy_cluster_with_slow_links_and_disks_stays_healthy_and_is_measured() 
     let is_slow = |time: Option<Duration>| (slow..slow * 11 / 10).contains(&time.unwrap());
     let mut has_seen_lag = false;
     for _ in 0..20 {
-        let checked = NetworkStatus::probe(voters.node(followers[0]))
+        let probed = NetworkStatus::probe(voters.node(followers[0]))
             .await
             .unwrap();
         let polled = voters.node(followers[1]).status();
-        for status in [&checked, &polled] {
+        for status in [&probed, &polled] {
             assert_eq!(faulty(status), "");
             for health in "abc".chars().map(|name| health(status, name)) {
                 assert!(is_slow(health.round_trip), "{health:?}");
@@ -140,12 +143,12 @@ async fn busy_cluster_with_slow_links_and_disks_stays_healthy_and_is_measured() 
 
     let status = voters.node(leader).status();
     let reason = status.reason();
-    for words in [
+    for phrase in [
         "all voters are connected",
         "c: a round trip takes 30",
         "an fsync takes 30",
     ] {
-        assert!(reason.contains(words), "{reason}");
+        assert!(reason.contains(phrase), "{reason}");
     }
     let metrics = status.metrics;
     assert!((300_000..330_000).contains(&metrics.sync_us.max));
@@ -156,10 +159,10 @@ async fn busy_cluster_with_slow_links_and_disks_stays_healthy_and_is_measured() 
 
 #[tokio::test(start_paused = true)]
 async fn probe_without_a_leader_fails_but_shows_the_cause() {
-    let machines = Machines::voters(1, "abc").await;
-    let observer = observer(&machines, 'a').await;
+    let cluster = SimCluster::voters(1, "abc").await;
+    let observer = join_observer(&cluster, 'a').await;
     sleep(Duration::from_secs(1)).await;
-    for disk in machines.disks.values() {
+    for disk in cluster.disks.values() {
         disk.hold_syncs();
     }
     let cell = Once::<u64>::writer(&observer, "cell");
@@ -198,11 +201,11 @@ async fn slow_and_stalled_fsyncs_are_logged_twice_a_minute() {
     let _guard = tracing::subscriber::set_default(subscriber.finish());
     let count = |text| String::from_utf8_lossy(&lock(&log.0)).matches(text).count();
 
-    let machines = Machines::voters(1, "a").await;
+    let cluster = SimCluster::voters(1, "a").await;
     let write_for_50_s = async |sync_ms| {
-        machines.disks[&'a'].set_sync_ms(sync_ms, sync_ms);
+        cluster.disks[&'a'].set_sync_ms(sync_ms, sync_ms);
         for n in 0..50 {
-            machines.write('a', &format!("{sync_ms}/{n}"), n).await;
+            cluster.write('a', &format!("{sync_ms}/{n}"), n).await;
             sleep(Duration::from_millis(1_000 - sync_ms)).await;
         }
     };
@@ -211,8 +214,8 @@ async fn slow_and_stalled_fsyncs_are_logged_twice_a_minute() {
     write_for_50_s(200).await;
     assert_eq!((count("slow fsync"), count("the disk is stalled")), (2, 0));
 
-    machines.disks[&'a'].hold_syncs();
-    let cell = Once::<u64>::writer(&machines.nodes[&'a'], "stalled");
+    cluster.disks[&'a'].hold_syncs();
+    let cell = Once::<u64>::writer(&cluster.nodes[&'a'], "stalled");
     let _ = tokio::join!(cell.write(1), sleep(Duration::from_secs(50)));
     assert_eq!(count("the disk is stalled"), 2);
 }

@@ -1,35 +1,37 @@
-//! Nodes that keep to no rule. Voters refuse what they say, and serve all others meanwhile.
+//! Tests with misbehaving peers. Voters must reject their messages and keep serving other nodes.
 
 use std::time::Duration;
 
 use futures::future::join_all;
 use tokio::time::{sleep, timeout};
 
-use super::machines::{Machines, addr_of, raft};
+use super::machines::{SimCluster, addr_of, raft};
 use super::*;
 use crate::codec::{self, AtMost, VALUE_BYTES_CAP};
-use crate::engine::protocol::{AsOf, Ask, Follow, PLACES_A_FRAME, Request, Response, StateQuery};
+use crate::engine::protocol::{
+    AsOf, FRAME_KEYS_MAX, Request, RequestBody, Response, StateQuery, WatchRequest,
+};
 use crate::engine::raft::StreamKind;
-use crate::engine::state_machine::{Command, Op, Place, SLOT_BYTES_MAX, generate, task};
+use crate::engine::state_machine::{Command, Op, SLOT_BYTES_MAX, WatchKey, generate, task};
 use crate::engine::storage::ENTRY_BYTES_MAX;
 use crate::fuzzing;
 use crate::id::{GroupId, Version};
 use crate::once::{Once, OnceReader};
 
-/// A voter alone, and an observer that attacks it.
+/// A single voter, and an observer that attacks it.
 struct Attack {
-    machines: Machines,
+    cluster: SimCluster,
     voter: Network,
     attacker: Network,
 }
 
 impl Attack {
     async fn new() -> Self {
-        let machines = Machines::voters(1, "a").await;
-        let voter = machines.nodes[&'a'].clone();
-        let attacker = join(&machines, &voter).await;
+        let cluster = SimCluster::voters(1, "a").await;
+        let voter = cluster.nodes[&'a'].clone();
+        let attacker = join(&cluster, &voter).await;
         Self {
-            machines,
+            cluster,
             voter,
             attacker,
         }
@@ -37,45 +39,45 @@ impl Attack {
 
     async fn send(&self, frame: Vec<u8>) -> Vec<u8> {
         let call = self.attacker.node.links.call(self.voter.node_id(), frame);
-        let answer = timeout(Duration::from_secs(100), call).await;
-        answer.expect("an answer").expect("the link lives on")
+        let response = timeout(Duration::from_secs(100), call).await;
+        response.expect("an answer").expect("the link lives on")
     }
 
-    async fn ask(&self, ask: Ask) -> Response {
-        let request = Request {
-            ask,
+    async fn request(&self, request: RequestBody) -> Response {
+        let envelope = Request {
+            body: request,
             hops_left: u8::MAX,
-            within_ms: u64::MAX,
+            timeout_ms: u64::MAX,
             ticket: None,
         };
-        Response::decode(&self.send(request.encode()).await).unwrap()
+        Response::decode(&self.send(envelope.encode()).await).unwrap()
     }
 
-    async fn is_refused(&self, ask: Ask) -> String {
-        match self.ask(ask).await {
+    async fn refusal_reason(&self, body: RequestBody) -> String {
+        match self.request(body).await {
             Response::Refused { reason } => reason,
-            answer => panic!("{answer:?}"),
+            response => panic!("{response:?}"),
         }
     }
 
-    /// Another observer writes and is told.
-    async fn serves_others(&self, cell: &str) {
-        let honest = join(&self.machines, &self.voter).await;
-        let told = Once::<u64>::reader(&self.voter, cell);
+    /// Asserts that another observer can write, and that the voter sees the value.
+    async fn assert_serves_others(&self, cell: &str) {
+        let honest = join(&self.cluster, &self.voter).await;
+        let reader = Once::<u64>::reader(&self.voter, cell);
         let cell = Once::<u64>::writer(&honest, cell);
-        let written = timeout(Duration::from_secs(1), cell.write(7)).await;
-        assert!(matches!(written, Ok(Ok(_))), "{written:?}");
+        let result = timeout(Duration::from_secs(1), cell.write(7)).await;
+        assert!(matches!(result, Ok(Ok(_))), "{result:?}");
         assert_eq!(
-            timeout(Duration::from_secs(1), told.wait()).await,
+            timeout(Duration::from_secs(1), reader.wait()).await,
             Ok(Ok(&7))
         );
         honest.shutdown().await;
     }
 }
 
-async fn join(machines: &Machines, voter: &Network) -> Network {
-    let joined = Network::join_simulated(voter.ticket(), &machines.net).await;
-    let observer = joined.unwrap();
+async fn join(cluster: &SimCluster, voter: &Network) -> Network {
+    let result = Network::join_simulated(voter.ticket(), &cluster.net).await;
+    let observer = result.unwrap();
     assert!(observer.ready().await);
     observer
 }
@@ -83,36 +85,36 @@ async fn join(machines: &Machines, voter: &Network) -> Network {
 #[tokio::test(start_paused = true)]
 async fn raft_messages_of_an_observer_change_nothing() {
     let attack = Attack::new().await;
-    attack.machines.write('a', "cell", 1).await;
-    let standing = || {
+    attack.cluster.write('a', "cell", 1).await;
+    let raft_state = || {
         let status = raft(&attack.voter).unwrap().status().borrow().clone();
         (status, attack.voter.status().metrics.commands_applied)
     };
-    let before = standing();
+    let before = raft_state();
     for frame in crate::engine::raft::fuzzing::samples::all() {
         assert!(attack.send(frame.clone()).await.is_empty(), "{frame:?}");
         let links = &attack.attacker.node.links;
         let mut stream = links.open(attack.voter.node_id()).await.unwrap();
         stream.send(StreamKind::Appends.encode()).await.unwrap();
-        // The voter may have ended the stream already.
+        // The voter may already have closed the stream.
         let _ = stream.send(frame).await;
         assert!(
             !matches!(stream.recv().await, Ok(Some(_))),
             "it is answered"
         );
     }
-    assert_eq!(standing(), before);
-    attack.serves_others("other").await;
+    assert_eq!(raft_state(), before);
+    attack.assert_serves_others("other").await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn requests_that_no_honest_node_makes_are_refused() {
+async fn invalid_requests_are_refused() {
     let attack = Attack::new().await;
     let cell = generate::cell_name(&mut rand::make_rng()).group();
     let touch = |group, slot| {
         let id = attack.attacker.proposal_id(&[]);
         let op = Op::Touch { slot, id };
-        Ask::Commit(Command { group, op }.encode())
+        RequestBody::Commit(Command { group, op }.encode())
     };
     let value = vec![7; VALUE_BYTES_CAP + 1];
     let set = Op::Set {
@@ -128,15 +130,15 @@ async fn requests_that_no_honest_node_makes_are_refused() {
         task: "t".into(),
         id: task::ClaimId([1; 16]),
         by: "host".into(),
-        seen: Version::ZERO,
+        read_version: Version::ZERO,
         at_ms: 0,
         step: task::TaskStep::Expire,
     });
-    let commit = |group, op| Ask::Commit(Command { group, op }.encode());
-    for (ask, reason) in [
-        (Ask::Commit([].into()), "the command is malformed"),
+    let commit = |group, op| RequestBody::Commit(Command { group, op }.encode());
+    for (body, reason) in [
+        (RequestBody::Commit([].into()), "the command is malformed"),
         (
-            Ask::Commit(vec![1; ENTRY_BYTES_MAX + 1].into()),
+            RequestBody::Commit(vec![1; ENTRY_BYTES_MAX + 1].into()),
             "the command is too large",
         ),
         (
@@ -152,97 +154,100 @@ async fn requests_that_no_honest_node_makes_are_refused() {
             "only a leader judges tasks",
         ),
     ] {
-        assert_eq!(attack.is_refused(ask).await, reason);
+        assert_eq!(attack.refusal_reason(body).await, reason);
     }
-    let touched = attack.ask(touch(cell, vec![])).await;
-    assert!(matches!(touched, Response::Committed { .. }), "{touched:?}");
-    attack.serves_others("other").await;
+    let response = attack.request(touch(cell, vec![])).await;
+    assert!(
+        matches!(response, Response::Committed { .. }),
+        "{response:?}"
+    );
+    attack.assert_serves_others("other").await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn damaged_requests_are_answered() {
+async fn corrupt_requests_get_a_response() {
     let attack = Attack::new().await;
-    for frame in fuzzing::damaged_requests(2_000) {
+    for frame in fuzzing::corrupt_requests(2_000) {
         let is_raft = frame.first() != Some(&2);
-        let answer = attack.send(frame).await;
-        assert_eq!(answer.is_empty(), is_raft);
-        assert!(is_raft || Response::decode(&answer).is_ok());
+        let response = attack.send(frame).await;
+        assert_eq!(response.is_empty(), is_raft);
+        assert!(is_raft || Response::decode(&response).is_ok());
     }
     assert!(attack.voter.status().metrics.refused_malformed > 100);
     assert_eq!(attack.voter.status().failure, None);
-    attack.serves_others("other").await;
+    attack.assert_serves_others("other").await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn damaged_messages_of_many_requests_are_refused() {
+async fn corrupt_request_batches_are_refused() {
     let attack = Attack::new().await;
     let too_many = codec::encode(3, &vec![Vec::<u8>::new(); 65]);
     for message in [vec![3], b"\x03nonsense".to_vec(), too_many] {
         assert!(attack.send(message).await.is_empty());
     }
     assert_eq!(attack.voter.status().metrics.refused_malformed, 3);
-    // One bad request does not harm the others of its message.
+    // One malformed request does not affect the rest of its batch.
     let touch = Op::Touch {
         slot: vec![],
         id: attack.attacker.proposal_id(&[]),
     };
     let group = generate::cell_name(&mut rand::make_rng()).group();
-    let good = Request {
-        ask: Ask::Commit(Command { group, op: touch }.encode()),
+    let valid = Request {
+        body: RequestBody::Commit(Command { group, op: touch }.encode()),
         hops_left: 1,
-        within_ms: 10_000,
+        timeout_ms: 10_000,
         ticket: None,
     };
-    // It would keep the answers to the others in the memory for as long as it waits.
-    let waits = Request {
-        ask: Ask::Read {
+    // A blocking read would pin the batch's other responses in memory while it waits.
+    let blocking_read = Request {
+        body: RequestBody::Read {
             as_of: AsOf::AtLeast(Version::new(u64::MAX)),
             query: StateQuery::Count(generate::map()),
         },
-        ..good.clone()
+        ..valid.clone()
     };
-    let message = [b"nonsense".to_vec(), good.encode(), waits.encode()];
+    let message = [b"nonsense".to_vec(), valid.encode(), blocking_read.encode()];
     let message = codec::encode(3, &message.to_vec());
-    let answers: Vec<Vec<u8>> = codec::decode(3, &attack.send(message).await).unwrap();
-    let answers: Vec<_> = answers
+    let responses: Vec<Vec<u8>> = codec::decode(3, &attack.send(message).await).unwrap();
+    let responses: Vec<_> = responses
         .iter()
         .map(|frame| Response::decode(frame))
         .collect();
     assert!(
-        matches!(answers[1], Ok(Response::Committed { .. })),
-        "{answers:?}"
+        matches!(responses[1], Ok(Response::Committed { .. })),
+        "{responses:?}"
     );
     assert!(
-        matches!(answers[2], Ok(Response::Refused { .. })),
-        "{answers:?}"
+        matches!(responses[2], Ok(Response::Refused { .. })),
+        "{responses:?}"
     );
-    attack.serves_others("other").await;
+    attack.assert_serves_others("other").await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn requests_that_wait_for_ever_end_after_a_minute() {
+async fn unsatisfiable_requests_time_out_after_a_minute() {
     let attack = Attack::new().await;
-    let never = || Ask::Read {
+    let never = || RequestBody::Read {
         as_of: AsOf::AtLeast(Version::new(u64::MAX)),
         query: StateQuery::Count(generate::map()),
     };
-    let waiting = join_all((0..200).map(|_| attack.ask(never())));
+    let waiting = join_all((0..200).map(|_| attack.request(never())));
     let others = async {
         for n in 0..10 {
-            attack.serves_others(&n.to_string()).await;
+            attack.assert_serves_others(&n.to_string()).await;
         }
     };
-    let (answers, ()) = tokio::join!(waiting, others);
-    let elsewhere = |answer: &Response| matches!(answer, Response::Elsewhere { .. });
-    assert!(answers.iter().all(elsewhere));
+    let (responses, ()) = tokio::join!(waiting, others);
+    let is_redirect = |response: &Response| matches!(response, Response::Redirect { .. });
+    assert!(responses.iter().all(is_redirect));
 }
 
-/// Each stream alone keeps to the limit.
+/// Each stream on its own stays within the limit.
 #[tokio::test(start_paused = true)]
-async fn many_watch_streams_follow_no_more_than_one() {
+async fn extra_watch_streams_do_not_bypass_subscription_limit() {
     let attack = Attack::new().await;
-    let figures = || attack.voter.status().metrics;
-    let follow = async |frame: Vec<u8>| {
+    let metrics = || attack.voter.status().metrics;
+    let open_watch = async |frame: Vec<u8>| {
         let links = &attack.attacker.node.links;
         let mut stream = links.open(attack.voter.node_id()).await.unwrap();
         stream.send(StreamKind::Watch.encode()).await.unwrap();
@@ -250,36 +255,36 @@ async fn many_watch_streams_follow_no_more_than_one() {
         sleep(Duration::from_millis(10)).await;
         stream
     };
-    let (mut streams, mut most) = (Vec::new(), 0);
+    let (mut streams, mut peak) = (Vec::new(), 0);
     for n in 0..40_u8 {
-        let place = |m: usize| Place::new(generate::map(), vec![n, m as u8]);
-        let places = (0..PLACES_A_FRAME).map(place).collect();
-        let places = Follow::Add(AtMost::new(places));
-        streams.push(follow(places.encode()).await);
-        // None, when the attacker's own program has come with its stream again.
-        most = most.max(figures().subscriptions);
+        let key = |m: usize| WatchKey::new(generate::map(), vec![n, m as u8]);
+        let keys = (0..FRAME_KEYS_MAX).map(key).collect();
+        let keys = WatchRequest::Add(AtMost::new(keys));
+        streams.push(open_watch(keys.encode()).await);
+        // The count is zero whenever the attacker's own client has reopened its stream.
+        peak = peak.max(metrics().subscriptions);
     }
-    assert_eq!(most, PLACES_A_FRAME as u64);
-    let long = Place::new(generate::map(), vec![7; SLOT_BYTES_MAX + 1]);
-    let long = Follow::Add(AtMost::new(vec![long])).encode();
+    assert_eq!(peak, FRAME_KEYS_MAX as u64);
+    let long = WatchKey::new(generate::map(), vec![7; SLOT_BYTES_MAX + 1]);
+    let long = WatchRequest::Add(AtMost::new(vec![long])).encode();
     for (refused, frame) in (1..).zip([b"nonsense".to_vec(), long]) {
-        streams.push(follow(frame).await);
-        let figures = figures();
-        let counted = (figures.subscriptions, figures.refused_malformed);
+        streams.push(open_watch(frame).await);
+        let metrics = metrics();
+        let counted = (metrics.subscriptions, metrics.refused_malformed);
         assert_eq!(counted, (0, refused));
     }
-    attack.serves_others("other").await;
+    attack.assert_serves_others("other").await;
 }
 
-/// More than fits into one frame.
+/// The values do not fit into one frame.
 #[tokio::test(start_paused = true)]
-async fn many_large_values_reach_a_node_that_follows_all_of_them() {
+async fn many_large_values_reach_their_subscriber() {
     let attack = Attack::new().await;
     let cells = |node: &Network| -> Vec<OnceReader<String>> {
         let cells = (0..40).map(|n| OnceReader::reader(node, format!("cell {n}")));
         cells.collect()
     };
-    let told = cells(&attack.attacker);
+    let readers = cells(&attack.attacker);
     let large = "x".repeat(1_000_000);
     let writes = (0..40).map(|n| {
         let cell = Once::<String>::writer(&attack.voter, format!("cell {n}"));
@@ -287,37 +292,37 @@ async fn many_large_values_reach_a_node_that_follows_all_of_them() {
         async move { cell.write(value).await.unwrap() }
     });
     join_all(writes).await;
-    let late = join(&attack.machines, &attack.voter).await;
-    for cell in told.iter().chain(&cells(&late)) {
+    let late = join(&attack.cluster, &attack.voter).await;
+    for cell in readers.iter().chain(&cells(&late)) {
         let value = timeout(Duration::from_secs(10), cell.wait()).await;
         assert_eq!(value.unwrap().unwrap().len(), large.len());
     }
 }
 
-/// It never hears of the change, and wants to lead.
+/// The removed voter never learns of the change, and campaigns for leadership.
 #[tokio::test(start_paused = true)]
 async fn removed_voter_does_not_disturb_the_others() {
-    let mut machines = Machines::voters(1, "abc").await;
-    machines.start('d', "abcde").await;
-    let leader = machines.leader().await;
-    let out = "abc".chars().find(|name| *name != leader).unwrap();
-    let voters = "abcd".replace(out, "");
-    machines.net.isolate(addr_of(out));
+    let mut cluster = SimCluster::voters(1, "abc").await;
+    cluster.start('d', "abcde").await;
+    let leader = cluster.leader().await;
+    let removed_name = "abc".chars().find(|name| *name != leader).unwrap();
+    let voters = "abcd".replace(removed_name, "");
+    cluster.net.isolate(addr_of(removed_name));
     sleep(Duration::from_secs(3)).await;
-    machines.change(&voters).await.unwrap();
-    let standing = || {
-        let status = raft(&machines.nodes[&leader]).unwrap().status();
+    cluster.set_voters(&voters).await.unwrap();
+    let raft_state = || {
+        let status = raft(&cluster.nodes[&leader]).unwrap().status();
         let status = status.borrow();
         (status.leader, status.term)
     };
-    let before = standing();
-    machines.net.heal_all();
+    let before = raft_state();
+    cluster.net.heal_all();
     for n in 0..20 {
         sleep(Duration::from_secs(1)).await;
-        machines.write('d', &n.to_string(), n).await;
+        cluster.write('d', &n.to_string(), n).await;
     }
-    assert_eq!(standing(), before);
-    let removed = &machines.nodes[&out];
+    assert_eq!(raft_state(), before);
+    let removed = &cluster.nodes[&removed_name];
     let members = raft(removed).unwrap().status().borrow().members.clone();
     assert!(members.is_voter(removed.node_id()), "it was told");
 }

@@ -1,4 +1,4 @@
-//! Machines of a simulated network, whose disks outlive their processes.
+//! A test fixture of simulated voters whose disks outlive their processes.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -12,8 +12,8 @@ use crate::engine::storage::SimDisk;
 use crate::engine::transport::sim::SimNet;
 use crate::once::Once;
 
-/// Voters are called by a letter.
-pub(crate) struct Machines {
+/// Simulated voters, each named by a letter.
+pub(crate) struct SimCluster {
     pub(crate) net: SimNet,
     seed: u64,
     pub(crate) disks: BTreeMap<char, SimDisk>,
@@ -24,7 +24,7 @@ pub(crate) fn addr_of(name: char) -> SocketAddr {
     SocketAddr::from(([127, 0, 0, 1], name as u16))
 }
 
-impl Machines {
+impl SimCluster {
     pub(super) fn new(seed: u64) -> Self {
         Self {
             net: SimNet::new(seed),
@@ -34,19 +34,19 @@ impl Machines {
         }
     }
 
-    /// Voters with each other in their lists, ready to write.
+    /// Bootstraps a cluster of these voters, and waits until all can write.
     pub(crate) async fn voters(seed: u64, names: &str) -> Self {
-        let mut machines = Self::new(seed);
+        let mut cluster = Self::new(seed);
         for name in names.chars() {
-            machines.start(name, names).await;
+            cluster.start(name, names).await;
         }
         for name in names.chars() {
-            machines.ready(name).await;
+            cluster.ready(name).await;
         }
-        machines
+        cluster
     }
 
-    /// Starts a voter with the disk that it had, or a new one.
+    /// Starts a voter on its previous disk, or on a new one. `listed` is its voter list.
     pub(crate) async fn start(&mut self, name: char, listed: &str) -> Network {
         self.try_start(name, listed).await.unwrap()
     }
@@ -57,8 +57,8 @@ impl Machines {
         listed: &str,
     ) -> Result<Network, NetworkError> {
         self.seed += 1;
-        let new = SimDisk::new(self.seed);
-        let disk = self.disks.entry(name).or_insert(new);
+        let new_disk = SimDisk::new(self.seed);
+        let disk = self.disks.entry(name).or_insert(new_disk);
         let listed = listed.chars();
         let listed = listed.map(|name| (name.to_string(), addr_of(name).to_string()));
         let node = Network::builder("test")
@@ -77,21 +77,21 @@ impl Machines {
         assert_eq!(ready, Ok(true), "{:#?}", self.nodes[&name].status());
     }
 
-    fn end(&mut self, name: char) {
+    fn stop_process(&mut self, name: char) {
         self.net.kill(addr_of(name));
         if let Some(node) = self.nodes.remove(&name) {
-            node.down().cancel();
+            node.stop_token().cancel();
         }
     }
 
     pub(crate) fn kill(&mut self, name: char) {
-        self.end(name);
+        self.stop_process(name);
         let disk = self.disks[&name].kill();
         self.disks.insert(name, disk);
     }
 
     pub(super) fn cut_power(&mut self, name: char) {
-        self.end(name);
+        self.stop_process(name);
         let disk = self.disks[&name].cut_power();
         self.disks.insert(name, disk);
     }
@@ -101,34 +101,35 @@ impl Machines {
         self.disks.remove(&name);
     }
 
-    /// The voter that leads, as most of those that run say.
+    /// Waits until exactly one running voter considers itself the leader, and returns it.
     pub(crate) async fn leader(&self) -> char {
-        let began = Instant::now();
+        let started_at = Instant::now();
         loop {
-            let leads = |(_, node): &(&char, &Network)| raft(node).is_some_and(Raft::leads);
-            let mut leaders = self.nodes.iter().filter(leads);
+            let is_leader = |(_, node): &(&char, &Network)| raft(node).is_some_and(Raft::is_leader);
+            let mut leaders = self.nodes.iter().filter(is_leader);
             if let (Some((name, _)), None) = (leaders.next(), leaders.next()) {
                 return *name;
             }
-            assert!(began.elapsed() < Duration::from_secs(30), "no leader");
+            assert!(started_at.elapsed() < Duration::from_secs(30), "no leader");
             sleep(Duration::from_millis(10)).await;
         }
     }
 
-    /// Makes these the voters, as an operator would at the leader.
-    pub(crate) async fn change(&self, names: &str) -> Result<(), MembersError> {
+    /// Changes the voters through the leader, as an operator would.
+    pub(crate) async fn set_voters(&self, names: &str) -> Result<(), MembersError> {
         let list = names.chars();
         let list = list.map(|name| (name, addr_of(name).to_string()));
         let leader = &self.nodes[&self.leader().await];
-        // New voters that never catch up would be waited for without end.
-        let changed = timeout(Duration::from_secs(60), leader.set_voters(list)).await;
-        changed.expect("the change ends").map(drop)
+        // Without a timeout, a new voter that never catches up would hang the test.
+        let result = timeout(Duration::from_secs(60), leader.set_voters(list)).await;
+        result.expect("the change ends").map(drop)
     }
 
-    pub(crate) async fn write(&self, at: char, cell: &str, value: u64) -> u64 {
-        let cell = Once::<u64>::writer(&self.nodes[&at], cell);
-        let written = timeout(Duration::from_secs(30), cell.write(value)).await;
-        written.unwrap().unwrap();
+    /// Writes `value` through `voter`, and returns the value that the cell ends up with.
+    pub(crate) async fn write(&self, voter: char, cell: &str, value: u64) -> u64 {
+        let cell = Once::<u64>::writer(&self.nodes[&voter], cell);
+        let result = timeout(Duration::from_secs(30), cell.write(value)).await;
+        result.unwrap().unwrap();
         cell.read().unwrap()
     }
 }

@@ -4,28 +4,28 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::voters;
-use crate::engine::client::NoAnswer;
-use crate::engine::protocol::Ask;
+use super::start_voters;
+use crate::engine::client::RequestError;
+use crate::engine::protocol::RequestBody;
 use crate::engine::transport::sim::SimNet;
 use crate::node::Network;
 use crate::task::{TaskError, Tasks};
 
 #[tokio::test(start_paused = true)]
-async fn retry_loop_on_a_refused_request_backs_off_and_the_status_names_the_cause() {
+async fn refused_request_backs_off_and_status_names_cause() {
     let net = SimNet::new(1);
-    let mut nodes = voters(&net).await;
+    let mut nodes = start_voters(&net).await;
     let observer = Network::join_simulated(nodes[0].ticket(), &net);
     nodes.push(observer.await.unwrap());
     for node in &nodes {
         assert!(node.ready().await);
         assert_eq!(node.status().last_refusal, None);
         for timeout in [Duration::from_millis(100), Duration::from_secs(5)] {
-            let started = Instant::now();
-            let malformed = Ask::Commit([0xff].into());
-            let response = node.client().ask(malformed, started + timeout).await;
-            assert_eq!(response, Err(NoAnswer::Offline));
-            let waited = started.elapsed();
+            let started_at = Instant::now();
+            let malformed = RequestBody::Commit([0xff].into());
+            let response = node.client().request(malformed, started_at + timeout).await;
+            assert_eq!(response, Err(RequestError::Offline));
+            let waited = started_at.elapsed();
             assert!(waited >= timeout.min(Duration::from_secs(1)), "{waited:?}");
             assert!(waited <= timeout, "{waited:?}");
         }
@@ -36,7 +36,7 @@ async fn retry_loop_on_a_refused_request_backs_off_and_the_status_names_the_caus
 
 #[tokio::test(start_paused = true)]
 async fn page_from_an_overlong_name_is_invalid_rather_than_offline() {
-    let nodes = voters(&SimNet::new(1)).await;
+    let nodes = start_voters(&SimNet::new(1)).await;
     assert!(nodes[0].ready().await);
     let tasks = Tasks::new(&nodes[0], "tests");
     assert_eq!(tasks.page(&"x".repeat(1_024), 1).await, Ok((vec![], None)));

@@ -1,4 +1,4 @@
-//! What requests and commit notices cost on the network.
+//! Tests of the message cost and latency of requests and commit notifications.
 
 use std::time::Duration;
 
@@ -8,31 +8,31 @@ use tokio::time::Instant;
 use super::*;
 
 #[tokio::test(start_paused = true)]
-async fn a_follower_learns_a_lone_value_before_the_next_heartbeat() {
+async fn follower_sees_single_write_before_next_heartbeat() {
     let net = SimNet::new(1);
-    let nodes = voters(&net).await;
+    let nodes = start_voters(&net).await;
     for n in 0..20 {
         let readers = nodes
             .iter()
             .map(|node| Once::<u64>::reader(node, n.to_string()));
         let readers: Vec<_> = readers.collect();
-        let written = Once::<u64>::writer(&nodes[0], n.to_string()).write(7).await;
-        assert!(written.is_ok());
-        let decided = Instant::now();
+        let result = Once::<u64>::writer(&nodes[0], n.to_string()).write(7).await;
+        assert!(result.is_ok());
+        let decided_at = Instant::now();
         join_all(readers.iter().map(|reader| reader.wait())).await;
         assert!(
-            decided.elapsed() < Duration::from_millis(20),
+            decided_at.elapsed() < Duration::from_millis(20),
             "{:?}",
-            decided.elapsed()
+            decided_at.elapsed()
         );
     }
 }
 
-/// The leader does not send the winner its own value back.
+/// The leader omits the value from its response to the winner.
 #[tokio::test(start_paused = true)]
-async fn claims_at_other_voters_learn_who_has_won() {
+async fn forwarded_claims_learn_the_winner() {
     let net = SimNet::new(1);
-    let mut nodes = voters(&net).await;
+    let mut nodes = start_voters(&net).await;
     nodes.push(
         Network::join_simulated(nodes[0].ticket(), &net)
             .await
@@ -44,7 +44,7 @@ async fn claims_at_other_voters_learn_who_has_won() {
             .map(|node| Once::<u64>::writer(node, n.to_string()));
         let cells: Vec<_> = cells.collect();
         let claims = cells.iter().zip(0..).map(|(cell, value)| async move {
-            // Some at once, and some later.
+            // Send some claims concurrently, and others later.
             tokio::time::sleep(Duration::from_millis(n % 3 * value)).await;
             (value, cell.claim(value).await.unwrap())
         });
@@ -59,14 +59,14 @@ async fn claims_at_other_voters_learn_who_has_won() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn many_requests_to_one_voter_share_messages() {
+async fn requests_to_one_voter_are_batched() {
     let net = SimNet::new(1);
-    let nodes = voters(&net).await;
+    let nodes = start_voters(&net).await;
     let join = async || {
-        let joined = Network::join_simulated(nodes[0].ticket(), &net).await;
-        joined.unwrap()
+        let result = Network::join_simulated(nodes[0].ticket(), &net).await;
+        result.unwrap()
     };
-    // The voters record the first use of a ticket: that is not to be counted.
+    // The voters record a ticket's first use, so get that out of the way before counting.
     let _first = join().await;
     tokio::time::sleep(Duration::from_secs(1)).await;
     let observer = join().await;
@@ -74,19 +74,20 @@ async fn many_requests_to_one_voter_share_messages() {
     let cells = (0..1_000u64).map(|n| (n, Once::<u64>::writer(&observer, n.to_string())));
     let cells: Vec<_> = cells.collect();
     let before = net.counts();
-    let written = join_all(cells.iter().map(|(n, cell)| cell.write(*n))).await;
-    assert!(written.iter().all(Result::is_ok));
+    let results = join_all(cells.iter().map(|(n, cell)| cell.write(*n))).await;
+    assert!(results.iter().all(Result::is_ok));
     assert!(cells.iter().all(|(n, cell)| cell.read() == Some(*n)));
     let messages = net.counts().delivered - before.delivered;
-    // One request and one answer for each cell would be 2,000 alone.
+    // Without batching, the requests and responses alone would be 2,000 messages.
     assert!(messages < 700, "{messages} messages for 1,000 cells");
 }
 
-/// The voter would do all of them after the outage, and live requests would wait behind them.
+/// Otherwise the voter would process them after the outage, and live requests would queue behind
+/// them.
 #[tokio::test(start_paused = true)]
-async fn requests_that_were_given_up_are_not_sent() {
+async fn timed_out_requests_are_not_sent() {
     let net = SimNet::new(1);
-    let nodes = voters(&net).await;
+    let nodes = start_voters(&net).await;
     assert!(nodes[0].ready().await);
     let observer = Network::join_simulated(nodes[0].ticket(), &net);
     let observer = observer.await.unwrap();
@@ -94,7 +95,7 @@ async fn requests_that_were_given_up_are_not_sent() {
     for node in &nodes[1..] {
         net.isolate(node.local_addr());
     }
-    // Not all at once: they would share a few messages.
+    // Stagger the writes, or they would be batched into a few messages.
     let writes = (0..3_000).map(|n| {
         let cell = Once::<u64>::writer(&observer, n.to_string());
         async move {
@@ -103,8 +104,8 @@ async fn requests_that_were_given_up_are_not_sent() {
         }
     });
     assert!(join_all(writes).await.into_iter().all(|failed| failed));
-    let taken = || nodes[0].client().counts.metrics().proposals_of_others;
-    let before = taken();
+    let received = || nodes[0].client().metrics.metrics().proposals_of_others;
+    let before = received();
     tokio::time::sleep(Duration::from_secs(10)).await;
-    assert_eq!(taken(), before);
+    assert_eq!(received(), before);
 }

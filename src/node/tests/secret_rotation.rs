@@ -1,4 +1,4 @@
-//! The secret is changed while the network runs.
+//! Tests of secret rotation in a running cluster.
 
 use std::time::Duration;
 
@@ -14,9 +14,9 @@ use crate::{NetworkBuilder, Ticket};
 const OLD: &str = "the old secret of the tests";
 const NEW: &str = "the new secret of the tests";
 
-fn describe(net: &SimNet, own: &str, other: Option<&str>) -> NetworkBuilder {
+fn builder_with_secrets(net: &SimNet, secret: &str, other: Option<&str>) -> NetworkBuilder {
     let voters = "abc".chars().map(|name| (name, addr_of(name).to_string()));
-    let builder = Network::builder("test").voters(voters).secret(own);
+    let builder = Network::builder("test").voters(voters).secret(secret);
     let builder = builder.simulated(net);
     match other {
         Some(other) => builder.other_secret(other),
@@ -26,8 +26,8 @@ fn describe(net: &SimNet, own: &str, other: Option<&str>) -> NetworkBuilder {
 
 async fn write(network: &Network, value: u64) {
     let cell = Once::<u64>::writer(network, value.to_string());
-    let written = timeout(Duration::from_secs(10), cell.write(value)).await;
-    assert!(matches!(written, Ok(Ok(_))), "{:#?}", network.status());
+    let result = timeout(Duration::from_secs(10), cell.write(value)).await;
+    assert!(matches!(result, Ok(Ok(_))), "{:#?}", network.status());
 }
 
 async fn join(ticket: &Ticket, net: &SimNet) -> Network {
@@ -35,40 +35,47 @@ async fn join(ticket: &Ticket, net: &SimNet) -> Network {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_secret_is_changed_without_an_outage() {
+async fn secret_is_rotated_without_outage() {
     let net = SimNet::new(1);
     let disks = [1, 2, 3].map(SimDisk::new);
     let mut nodes = Vec::new();
     for (name, disk) in "abc".chars().zip(&disks) {
-        let node = describe(&net, OLD, None).name(name).on_disk(disk);
+        let node = builder_with_secrets(&net, OLD, None)
+            .name(name)
+            .on_disk(disk);
         nodes.push(node.start().await.unwrap());
     }
-    let old_ticket = describe(&net, OLD, None).ticket().unwrap();
-    let old = join(&old_ticket, &net).await;
-    write(&old, 0).await;
-    let new_ticket = describe(&net, NEW, Some(OLD)).ticket().unwrap();
-    // People keep tickets in files.
+    let old_ticket = builder_with_secrets(&net, OLD, None).ticket().unwrap();
+    let old_observer = join(&old_ticket, &net).await;
+    write(&old_observer, 0).await;
+    let new_ticket = builder_with_secrets(&net, NEW, Some(OLD)).ticket().unwrap();
+    // Round-trip through text, as a ticket file would.
     let new_ticket: Ticket = new_ticket.to_string().parse().unwrap();
-    let mut new = None;
+    let mut new_observer = None;
     let mut value = 1;
-    for (own, other) in [(OLD, Some(NEW)), (NEW, Some(OLD)), (NEW, None)] {
-        for (at, name) in "abc".chars().enumerate() {
-            nodes[at].shutdown().await;
-            let node = describe(&net, own, other).name(name).on_disk(&disks[at]);
-            nodes[at] = node.start().await.unwrap();
-            assert!(nodes[at].ready().await);
-            // The others learn its new key.
+    for (secret, other) in [(OLD, Some(NEW)), (NEW, Some(OLD)), (NEW, None)] {
+        for (index, name) in "abc".chars().enumerate() {
+            nodes[index].shutdown().await;
+            let node = builder_with_secrets(&net, secret, other)
+                .name(name)
+                .on_disk(&disks[index]);
+            nodes[index] = node.start().await.unwrap();
+            assert!(nodes[index].ready().await);
+            // Let the other voters learn its new key.
             tokio::time::sleep(Duration::from_secs(1)).await;
-            for client in [&old, &nodes[at]].into_iter().chain(&new) {
-                // Until the last step, both tickets are good.
-                if other.is_some() || !std::ptr::eq(client, &old) {
+            for client in [&old_observer, &nodes[index]]
+                .into_iter()
+                .chain(&new_observer)
+            {
+                // Both tickets are valid until the last step.
+                if other.is_some() || !std::ptr::eq(client, &old_observer) {
                     write(client, value).await;
                     value += 1;
                 }
             }
         }
-        if new.is_none() {
-            new = Some(join(&new_ticket, &net).await);
+        if new_observer.is_none() {
+            new_observer = Some(join(&new_ticket, &net).await);
         }
     }
     let late = join(&new_ticket, &net).await;

@@ -1,4 +1,4 @@
-//! What the holder of a ticket gets, and what the voters refuse.
+//! Tests of ticket authorization, revocation and expiry.
 
 use std::time::SystemTime;
 
@@ -6,9 +6,11 @@ use tokio::time::{Instant, timeout};
 
 use super::*;
 use crate::engine::peer::{Denied, Permission, TicketScope};
-use crate::engine::protocol::{AsOf, Ask, HOPS_MAX, LeasesQuery, Request, Response, StateQuery};
+use crate::engine::protocol::{
+    AsOf, HOPS_MAX, LeasesQuery, Request, RequestBody, Response, StateQuery,
+};
 use crate::engine::server::tickets;
-use crate::engine::state_machine::{Command, Op, Place, Range, lease, task};
+use crate::engine::state_machine::{Command, Op, Range, WatchKey, lease, task};
 use crate::id::{GroupId, Version};
 use crate::once::{ClaimError, Error, Observed, ReadError};
 use crate::task::{ClaimId, TaskError, Tasks};
@@ -17,25 +19,25 @@ const NEEDS_ADMIN: Denied = Denied::Permission(Permission::Admin);
 
 async fn join(net: &SimNet, nodes: &[Network], scope: TicketScope) -> Network {
     let ticket = nodes[0].ticket_for(scope).unwrap();
-    // People keep tickets in files.
+    // Round-trip through text, as a ticket file would.
     let ticket: Ticket = ticket.to_string().parse().unwrap();
     Network::join_simulated(ticket, net).await.unwrap()
 }
 
-async fn until(what: &str, mut reached: impl FnMut() -> bool) {
-    let reached = async {
-        while !reached() {
+async fn wait_until(description: &str, mut condition: impl FnMut() -> bool) {
+    let polling = async {
+        while !condition() {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
-    let reached = timeout(Duration::from_secs(120), reached).await;
-    assert!(reached.is_ok(), "in vain awaited: {what}");
+    let result = timeout(Duration::from_secs(120), polling).await;
+    assert!(result.is_ok(), "in vain awaited: {description}");
 }
 
 #[tokio::test(start_paused = true)]
-async fn application_decides_and_runs_but_deletes_nothing() {
+async fn run_ticket_writes_but_cannot_administer() {
     let net = SimNet::new(1);
-    let nodes = voters(&net).await;
+    let nodes = start_voters(&net).await;
     let web = join(&net, &nodes, TicketScope::run()).await;
     let cell = Once::<u64>::writer(&web, "seed");
     assert!(cell.write(7).await.is_ok());
@@ -56,9 +58,9 @@ async fn application_decides_and_runs_but_deletes_nothing() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn reader_reads_and_gets_its_values_back() {
+async fn read_ticket_cannot_write_and_gets_values_back() {
     let net = SimNet::new(1);
-    let nodes = voters(&net).await;
+    let nodes = start_voters(&net).await;
     Once::<u64>::writer(&nodes[0], "seed")
         .write(7)
         .await
@@ -69,21 +71,21 @@ async fn reader_reads_and_gets_its_values_back() {
     let other = Once::<u64>::writer(&dashboard, "other");
     let needs_run = Denied::Permission(Permission::Run);
     assert!(matches!(other.write(8).await, Err(Error::Denied(8, denied)) if denied == needs_run));
-    let claimed = other.claim(9).await;
-    assert!(matches!(claimed, Err(ClaimError::Denied(Some(9), denied)) if denied == needs_run));
+    let result = other.claim(9).await;
+    assert!(matches!(result, Err(ClaimError::Denied(Some(9), denied)) if denied == needs_run));
 }
 
 #[tokio::test(start_paused = true)]
-async fn ticket_of_a_namespace_reaches_nothing_outside() {
+async fn namespace_ticket_is_confined_to_its_namespace() {
     let net = SimNet::new(1);
-    let nodes = voters(&net).await;
+    let nodes = start_voters(&net).await;
     let shop = join(&net, &nodes, TicketScope::run().namespace("shop")).await;
     assert!(Tasks::new(&shop, "shop").task("t").create().await.is_ok());
     let other = Tasks::new(&shop, "bank");
     let denied = TaskError::Denied(Denied::Namespace);
     assert_eq!(other.list().await, Err(denied));
     let cell = Once::<u64>::reader(&shop, "seed");
-    // Nobody waits for what is never told.
+    // Waits fail immediately, because no update would ever arrive.
     assert_eq!(cell.wait().await, Err(ReadError::Denied(Denied::Namespace)));
     assert_eq!(cell.when().online().await, Observed::Denied);
     let map = OnceMap::<u64, u64>::reader(&shop, "map");
@@ -93,11 +95,11 @@ async fn ticket_of_a_namespace_reaches_nothing_outside() {
     assert_eq!(changes.next().await, None);
 }
 
-/// The attack: a program that does not check its own ticket.
+/// Models a client that skips the local permission check.
 #[tokio::test(start_paused = true)]
 async fn voters_refuse_what_a_ticket_does_not_allow() {
     let net = SimNet::new(1);
-    let nodes = voters(&net).await;
+    let nodes = start_voters(&net).await;
     assert!(nodes[0].ready().await);
     let (shop, bank) = (GroupId::of_tasks("shop"), GroupId::of_tasks("bank"));
     let delete = |group| {
@@ -105,55 +107,59 @@ async fn voters_refuse_what_a_ticket_does_not_allow() {
             task: "t".into(),
             id: ClaimId([1; 16]),
             by: "root".into(),
-            seen: Version::ZERO,
+            read_version: Version::ZERO,
             at_ms: 0,
             step: task::TaskStep::Delete,
         };
         let op = Op::Task(step);
-        Ask::Commit(Command { group, op }.encode())
+        RequestBody::Commit(Command { group, op }.encode())
     };
     let read = |query| {
         let as_of = AsOf::Now;
-        Ask::Read { as_of, query }
+        RequestBody::Read { as_of, query }
     };
-    let place = |group| read(StateQuery::Place(Place::of_group(group)));
+    let read_group = |group| read(StateQuery::Key(WatchKey::for_group(group)));
     let (group, range) = (tickets::group(), Range::default());
     let run = TicketScope::run();
-    for (scope, ask, is_allowed) in [
+    for (scope, body, is_allowed) in [
         (run.clone(), delete(shop), false),
         (TicketScope::admin(), delete(shop), true),
         (TicketScope::admin().namespace("shop"), delete(shop), true),
         (TicketScope::admin().namespace("shop"), delete(bank), false),
-        (run.clone(), place(bank), true),
-        (run.clone().namespace("shop"), place(bank), false),
-        (run.clone(), place(GroupId::of_jobs("shop")), false),
+        (run.clone(), read_group(bank), true),
+        (run.clone().namespace("shop"), read_group(bank), false),
+        (run.clone(), read_group(GroupId::of_jobs("shop")), false),
         (run.clone(), read(StateQuery::Page { group, range }), false),
         (
             run.clone(),
             read(StateQuery::Cells { from: Vec::new() }),
             false,
         ),
-        (run, Ask::Members(MembersAsk::Replace("a".into())), false),
+        (
+            run,
+            RequestBody::Members(MembersRequest::Replace("a".into())),
+            false,
+        ),
     ] {
-        let what = format!("{scope}: {ask:?}");
+        let case = format!("{scope}: {body:?}");
         let observer = join(&net, &nodes, scope).await;
         assert!(observer.ready().await);
         let voter = observer.node.links.linked_voters()[0];
         let deadline = Instant::now() + Duration::from_secs(5);
-        let request = Request::new(ask, HOPS_MAX, deadline);
-        let answer = observer.node.links.call(voter, request.encode()).await;
-        let answer = Response::decode(&answer.unwrap()).unwrap();
-        let is_refused = matches!(answer, Response::Refused { .. });
-        assert_eq!(is_refused, !is_allowed, "{what}: {answer:?}");
+        let request = Request::new(body, HOPS_MAX, deadline);
+        let response = observer.node.links.call(voter, request.encode()).await;
+        let response = Response::decode(&response.unwrap()).unwrap();
+        let is_refused = matches!(response, Response::Refused { .. });
+        assert_eq!(is_refused, !is_allowed, "{case}: {response:?}");
         observer.shutdown().await;
     }
 }
 
-/// The attack: a program ends the session of another one, and takes its leases.
+/// Models a client that ends another node's session to take its leases.
 #[tokio::test(start_paused = true)]
-async fn holder_of_a_ticket_cannot_speak_for_the_session_of_another_node() {
+async fn ticket_holder_cannot_use_session_of_another_node() {
     let net = SimNet::new(1);
-    let nodes = voters(&net).await;
+    let nodes = start_voters(&net).await;
     let web = join(&net, &nodes, TicketScope::run()).await;
     assert!(web.ready().await);
     let group = GroupId::of_leases("shop");
@@ -163,34 +169,34 @@ async fn holder_of_a_ticket_cannot_speak_for_the_session_of_another_node() {
         let step = lease::LeaseStep::End;
         let op = Op::Lease(lease::LeaseCommand { session, step });
         let query = LeasesQuery::Renew(session);
-        for ask in [
-            Ask::Commit(Command { group, op }.encode()),
-            Ask::Leases { group, query },
+        for body in [
+            RequestBody::Commit(Command { group, op }.encode()),
+            RequestBody::Leases { group, query },
         ] {
             let deadline = Instant::now() + Duration::from_secs(5);
-            let answer = web.client().ask(ask, deadline).await;
-            assert_eq!(answer.is_ok(), is_allowed, "{answer:?}");
+            let response = web.client().request(body, deadline).await;
+            assert_eq!(response.is_ok(), is_allowed, "{response:?}");
         }
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn history_names_the_ticket_whatever_its_holder_says() {
+async fn history_records_ticket_name_instead_of_claimed_identity() {
     let net = SimNet::new(1);
-    let nodes = voters(&net).await;
+    let nodes = start_voters(&net).await;
     let ops = join(&net, &nodes, TicketScope::admin().name("maria")).await;
     let tasks = Tasks::new(&ops, "shop").identity("somebody else");
-    let made = tasks.task("t").create().await.unwrap();
-    assert_eq!(made.created_by, "maria");
+    let status = tasks.task("t").create().await.unwrap();
+    assert_eq!(status.created_by, "maria");
     tasks.task("t").delete().await.unwrap();
     let history = Tasks::new(&nodes[1], "shop").history().await.unwrap();
     assert_eq!(history[0].by, "maria");
 }
 
 #[tokio::test(start_paused = true)]
-async fn revoked_ticket_ends_its_links_and_comes_back_under_no_name() {
+async fn revocation_disconnects_holders_and_bans_the_name() {
     let net = SimNet::new(1);
-    let nodes = voters(&net).await;
+    let nodes = start_voters(&net).await;
     let ops = join(&net, &nodes, TicketScope::admin().name("ops")).await;
     let web = join(&net, &nodes, TicketScope::run().name("web")).await;
     assert!(ops.ready().await && web.ready().await);
@@ -204,43 +210,43 @@ async fn revoked_ticket_ends_its_links_and_comes_back_under_no_name() {
     }
     ops.revoke_ticket("web").await.unwrap();
     assert_eq!(names().await, [("ops".into(), false), ("web".into(), true)]);
-    until("the links end", || !web.status().is_connected).await;
-    let again = join(&net, &nodes, TicketScope::admin().name("web")).await;
-    until("both hear why", || {
-        let hear = |node: &Network| node.status().reason().contains("was revoked");
-        hear(&web) && hear(&again)
+    wait_until("the links end", || !web.status().is_connected).await;
+    let reissued = join(&net, &nodes, TicketScope::admin().name("web")).await;
+    wait_until("both hear why", || {
+        let reports_revocation = |node: &Network| node.status().reason().contains("was revoked");
+        reports_revocation(&web) && reports_revocation(&reissued)
     })
     .await;
-    assert!(!again.status().is_connected && ops.status().is_connected);
-    // The attack: a voter that has not heard of it yet forwards for the holder.
+    assert!(!reissued.status().is_connected && ops.status().is_connected);
+    // A voter that has not applied the revocation yet forwards a request for the holder.
     let leader = nodes[0].status().leader.unwrap();
-    let behind = nodes.iter().find(|node| node.node_id() != leader).unwrap();
+    let follower = nodes.iter().find(|node| node.node_id() != leader).unwrap();
     let deadline = Instant::now() + Duration::from_secs(5);
-    for (ticket, is_good) in [("web", false), ("ops", true)] {
-        let mut request = Request::new(Ask::ReadIndex, 0, deadline);
+    for (ticket, is_valid) in [("web", false), ("ops", true)] {
+        let mut request = Request::new(RequestBody::ReadIndex, 0, deadline);
         request.ticket = Some(ticket.into());
-        let answer = behind.node.links.call(leader, request.encode()).await;
-        let answer = Response::decode(&answer.unwrap()).unwrap();
+        let response = follower.node.links.call(leader, request.encode()).await;
+        let response = Response::decode(&response.unwrap()).unwrap();
         assert_eq!(
-            matches!(answer, Response::ReadIndex(_)),
-            is_good,
-            "{answer:?}"
+            matches!(response, Response::ReadIndex(_)),
+            is_valid,
+            "{response:?}"
         );
     }
-    // Also after all of them have lost it from memory, and of a ticket that was never used.
+    // Revocation also applies to a ticket that was never used.
     ops.revoke_ticket("later").await.unwrap();
     let later = join(&net, &nodes, TicketScope::run().name("later")).await;
-    until("it hears why", || {
+    wait_until("it hears why", || {
         later.status().reason().contains("was revoked")
     })
     .await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn expired_ticket_ends_its_links() {
+async fn expired_ticket_is_disconnected() {
     let net = SimNet::new(1);
-    let began = Instant::now();
-    let clock = Clock::new(move || 1_000_000 + began.elapsed().as_millis() as u64);
+    let started_at = Instant::now();
+    let clock = Clock::new(move || 1_000_000 + started_at.elapsed().as_millis() as u64);
     let node = Network::builder("test")
         .voters([("a", "127.0.0.1:100")])
         .name("a")
@@ -249,15 +255,15 @@ async fn expired_ticket_ends_its_links() {
         .in_memory()
         .simulated(&net);
     let nodes = [node.start().await.unwrap()];
-    let at = SystemTime::UNIX_EPOCH + Duration::from_secs(1_000 + 300);
-    let web = join(&net, &nodes, TicketScope::run().expires_at(at)).await;
+    let expires_at = SystemTime::UNIX_EPOCH + Duration::from_secs(1_000 + 300);
+    let web = join(&net, &nodes, TicketScope::run().expires_at(expires_at)).await;
     assert!(web.ready().await);
     tokio::time::sleep(Duration::from_secs(290)).await;
     assert!(web.status().is_connected);
-    until("it hears why", || {
+    wait_until("it hears why", || {
         web.status().reason().contains("has expired")
     })
     .await;
-    assert!(began.elapsed() >= Duration::from_secs(300));
+    assert!(started_at.elapsed() >= Duration::from_secs(300));
     assert!(!web.status().is_connected);
 }

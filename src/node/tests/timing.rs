@@ -1,10 +1,10 @@
-//! Default settings on distant links, slow disks and pausing machines.
+//! Tests of the default timers with high latency, slow disks and process pauses.
 
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep, timeout};
 
-use super::machines::{Machines, addr_of};
+use super::machines::{SimCluster, addr_of};
 use crate::engine::storage::SimDisk;
 use crate::lease::Leases;
 use crate::once::Once;
@@ -14,77 +14,77 @@ fn ms(ms: u64) -> Duration {
 }
 
 /// Bootstraps voters whose links and disks are slow from the start.
-async fn slow_voters(seed: u64, names: &str, round_trip_ms: u64, sync_ms: u64) -> Machines {
-    let mut machines = Machines::new(seed);
+async fn slow_voters(seed: u64, names: &str, round_trip_ms: u64, sync_ms: u64) -> SimCluster {
+    let mut cluster = SimCluster::new(seed);
     let delay = ms(round_trip_ms / 2);
-    machines.net.set_delay(delay, delay);
+    cluster.net.set_delay(delay, delay);
     for name in names.chars() {
         let disk = SimDisk::new(seed);
         disk.set_sync_ms(sync_ms, sync_ms);
-        machines.disks.insert(name, disk);
-        machines.start(name, names).await;
+        cluster.disks.insert(name, disk);
+        cluster.start(name, names).await;
     }
     for name in names.chars() {
-        machines.ready(name).await;
+        cluster.ready(name).await;
     }
-    machines.write('a', "first", 1).await;
-    machines
+    cluster.write('a', "first", 1).await;
+    cluster
 }
 
-fn term(machines: &Machines) -> u64 {
-    let terms = machines.nodes.values().map(|node| node.status().term);
+fn term(cluster: &SimCluster) -> u64 {
+    let terms = cluster.nodes.values().map(|node| node.status().term);
     terms.max().unwrap()
 }
 
 /// Kills the leader, and returns the time until another voter has written.
-async fn failover(machines: &mut Machines) -> Duration {
-    machines.kill(machines.leader().await);
-    let began = Instant::now();
-    let cell = Once::<u64>::writer(machines.nodes.values().next().unwrap(), "failover");
+async fn failover(cluster: &mut SimCluster) -> Duration {
+    cluster.kill(cluster.leader().await);
+    let started_at = Instant::now();
+    let cell = Once::<u64>::writer(cluster.nodes.values().next().unwrap(), "failover");
     let write = async { while cell.write(1).await.is_err() {} };
     timeout(ms(60_000), write).await.expect("a new leader");
-    began.elapsed()
+    started_at.elapsed()
 }
 
-/// Messages from and to the leader are held for 800 ms.
-async fn pause_leader(machines: &Machines) {
-    machines.net.isolate(addr_of(machines.leader().await));
+/// Holds back all messages to and from the leader for 800 ms.
+async fn pause_leader(cluster: &SimCluster) {
+    cluster.net.isolate(addr_of(cluster.leader().await));
     sleep(ms(800)).await;
-    machines.net.heal_all();
+    cluster.net.heal_all();
     sleep(ms(2_000)).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn quiet_leader_that_becomes_distant_stays_and_accepts_writes() {
+async fn idle_leader_survives_latency_increase() {
     for round_trip_ms in [120, 400] {
-        let machines = Machines::voters(1, "abc").await;
-        let (leader, before) = (machines.leader().await, term(&machines));
+        let cluster = SimCluster::voters(1, "abc").await;
+        let (leader, before) = (cluster.leader().await, term(&cluster));
         for other in "abc".chars().filter(|name| *name != leader) {
             let (a, b) = (addr_of(leader), addr_of(other));
-            machines.net.set_latency(a, b, ms(round_trip_ms / 2));
-            machines.net.set_latency(b, a, ms(round_trip_ms / 2));
+            cluster.net.set_latency(a, b, ms(round_trip_ms / 2));
+            cluster.net.set_latency(b, a, ms(round_trip_ms / 2));
         }
         for name in "abc".chars() {
             sleep(ms(8_000)).await;
-            machines.write(name, &name.to_string(), 1).await;
+            cluster.write(name, &name.to_string(), 1).await;
         }
-        assert_eq!(term(&machines), before, "at {round_trip_ms} ms");
+        assert_eq!(term(&cluster), before, "at {round_trip_ms} ms");
     }
 }
 
-/// Without an order among rivals, most of these elections would begin with a split vote.
+/// Without a tie-break between candidates, most of these elections would begin with a split vote.
 #[tokio::test(start_paused = true)]
 async fn slow_cluster_bootstraps_and_fails_over_in_one_term_each() {
     for (round_trip_ms, sync_ms) in [(80, 50), (2, 200), (300, 0), (300, 300), (400, 400)] {
         for (seed, names) in [(1, "abc"), (2, "abc"), (3, "abcde")] {
             let case = format!("{names}, seed {seed}, {round_trip_ms} + {sync_ms} ms");
-            let mut machines = slow_voters(seed, names, round_trip_ms, sync_ms).await;
-            assert_eq!(term(&machines), 1, "{case}");
-            let took = failover(&mut machines).await;
-            assert_eq!(term(&machines), 2, "{case}");
+            let mut cluster = slow_voters(seed, names, round_trip_ms, sync_ms).await;
+            assert_eq!(term(&cluster), 1, "{case}");
+            let elapsed = failover(&mut cluster).await;
+            assert_eq!(term(&cluster), 2, "{case}");
             // Detection, then the pre-vote, the vote, the new leader's first entry and the write.
             let bound = ms(700 + 6 * round_trip_ms + 7 * sync_ms);
-            assert!(took < bound, "{case}: {took:?}");
+            assert!(elapsed < bound, "{case}: {elapsed:?}");
         }
     }
 }
@@ -92,26 +92,26 @@ async fn slow_cluster_bootstraps_and_fails_over_in_one_term_each() {
 /// Resending one of these values takes a second.
 #[tokio::test(start_paused = true)]
 async fn new_leader_resends_nothing_that_its_voters_have() {
-    let mut machines = slow_voters(1, "abc", 100, 0).await;
+    let mut cluster = slow_voters(1, "abc", 100, 0).await;
     for n in 0..8 {
-        let cell = Once::<String>::writer(&machines.nodes[&'a'], n.to_string());
+        let cell = Once::<String>::writer(&cluster.nodes[&'a'], n.to_string());
         cell.write("x".repeat(500_000)).await.unwrap();
     }
     sleep(ms(1_000)).await;
-    machines.net.set_bytes_per_ms(500);
-    let took = failover(&mut machines).await;
-    assert!(took < ms(700 + 6 * 100), "{took:?}");
+    cluster.net.set_bytes_per_ms(500);
+    let elapsed = failover(&mut cluster).await;
+    assert!(elapsed < ms(700 + 6 * 100), "{elapsed:?}");
 }
 
 /// No single attempt fits into the initial timeouts.
 #[tokio::test(start_paused = true)]
 async fn leader_is_elected_and_commits_when_an_fsync_takes_seconds() {
-    let mut machines = Machines::voters(1, "abc").await;
-    for disk in machines.disks.values() {
+    let mut cluster = SimCluster::voters(1, "abc").await;
+    for disk in cluster.disks.values() {
         disk.set_sync_ms(2_500, 2_500);
     }
-    machines.kill(machines.leader().await);
-    let cell = Once::<u64>::writer(machines.nodes.values().next().unwrap(), "failover");
+    cluster.kill(cluster.leader().await);
+    let cell = Once::<u64>::writer(cluster.nodes.values().next().unwrap(), "failover");
     // A write that waits behind another fsync takes the whole write timeout, so it may commit
     // without returning `Ok`.
     let commit = async { while cell.write(1).await.is_err() && cell.read().is_none() {} };
@@ -120,57 +120,57 @@ async fn leader_is_elected_and_commits_when_an_fsync_takes_seconds() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn cluster_learns_that_its_leaders_pause() {
+async fn election_timeout_adapts_to_leader_pauses() {
     for (seed, names) in [(1, "abc"), (2, "abcde")] {
-        let mut machines = Machines::voters(seed, names).await;
-        let before = term(&machines);
+        let mut cluster = SimCluster::voters(seed, names).await;
+        let before = term(&cluster);
         for _ in 0..10 {
-            pause_leader(&machines).await;
+            pause_leader(&cluster).await;
         }
-        assert_eq!(term(&machines) - before, 1, "{names}");
-        assert!(failover(&mut machines).await < ms(1_700), "{names}");
+        assert_eq!(term(&cluster) - before, 1, "{names}");
+        assert!(failover(&mut cluster).await < ms(1_700), "{names}");
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn leaders_that_crash_and_restart_do_not_slow_down_failover() {
-    let mut machines = Machines::voters(1, "abc").await;
+    let mut cluster = SimCluster::voters(1, "abc").await;
     for _ in 0..4 {
-        let leader = machines.leader().await;
-        let took = failover(&mut machines).await;
-        assert!(took < ms(700), "{took:?}");
-        machines.start(leader, "abc").await;
-        machines.ready(leader).await;
+        let leader = cluster.leader().await;
+        let elapsed = failover(&mut cluster).await;
+        assert!(elapsed < ms(700), "{elapsed:?}");
+        cluster.start(leader, "abc").await;
+        cluster.ready(leader).await;
         sleep(ms(2_000)).await;
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn distant_voters_that_keep_up_are_ready() {
-    let machines = slow_voters(1, "abc", 300, 300).await;
-    for (name, node) in &machines.nodes {
+    let cluster = slow_voters(1, "abc", 300, 300).await;
+    for (name, node) in &cluster.nodes {
         assert!(node.client().has_caught_up(ms(300)).await, "{name}");
     }
-    machines.net.isolate(addr_of('a'));
-    assert!(!machines.nodes[&'a'].client().has_caught_up(ms(300)).await);
+    cluster.net.isolate(addr_of('a'));
+    assert!(!cluster.nodes[&'a'].client().has_caught_up(ms(300)).await);
 }
 
 /// The new voter's list does not name the leader, so the leader has to dial.
 #[tokio::test(start_paused = true)]
 async fn distant_voter_can_be_added() {
-    let mut machines = slow_voters(1, "abc", 400, 50).await;
-    let leader = machines.leader().await;
+    let mut cluster = slow_voters(1, "abc", 400, 50).await;
+    let leader = cluster.leader().await;
     let follower = "abc".chars().find(|name| *name != leader).unwrap();
-    machines.start('d', &format!("{follower}de")).await;
+    cluster.start('d', &format!("{follower}de")).await;
     let voters = format!("{leader}{follower}d");
-    assert_eq!(machines.change(&voters).await, Ok(()));
+    assert_eq!(cluster.set_voters(&voters).await, Ok(()));
 }
 
 /// One commit takes longer than the leader works on a request.
 #[tokio::test(start_paused = true)]
 async fn voters_can_be_changed_under_load_on_slow_links_and_disks() {
-    let mut machines = slow_voters(1, "abc", 400, 400).await;
-    let node = machines.nodes[&'a'].clone();
+    let mut cluster = slow_voters(1, "abc", 400, 400).await;
+    let node = cluster.nodes[&'a'].clone();
     tokio::spawn(async move {
         for n in 0.. {
             let cell = Once::<u64>::writer(&node, format!("load {n}"));
@@ -178,20 +178,20 @@ async fn voters_can_be_changed_under_load_on_slow_links_and_disks() {
             sleep(ms(100)).await;
         }
     });
-    machines.start('d', "abcde").await;
-    machines.start('e', "abcde").await;
+    cluster.start('d', "abcde").await;
+    cluster.start('e', "abcde").await;
     for voters in ["abc", "abcde", "abc"] {
-        assert_eq!(machines.change(voters).await, Ok(()), "{voters}");
+        assert_eq!(cluster.set_voters(voters).await, Ok(()), "{voters}");
     }
 }
 
 /// A renewal takes longer than the interval at which it is repeated.
 #[tokio::test(start_paused = true)]
 async fn short_lease_is_kept_on_distant_links() {
-    let machines = slow_voters(1, "abc", 300, 0).await;
-    let leader = machines.leader().await;
+    let cluster = slow_voters(1, "abc", 300, 0).await;
+    let leader = cluster.leader().await;
     let follower = "abc".chars().find(|name| *name != leader).unwrap();
-    let leases = Leases::new(&machines.nodes[&follower], "leases").ttl(ms(3_000));
+    let leases = Leases::new(&cluster.nodes[&follower], "leases").ttl(ms(3_000));
     let lease = leases.acquire("one").await.unwrap();
     assert!(timeout(ms(30_000), lease.lost()).await.is_err());
 }

@@ -1,4 +1,4 @@
-//! Voters with settings of their own, for tests that ask their servers directly.
+//! A test fixture of voters with custom settings, for tests that call their servers directly.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -6,26 +6,26 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 use super::super::{Network, NetworkBuilder};
-use super::machines::{Machines, addr_of, raft};
+use super::machines::{SimCluster, addr_of, raft};
 use crate::clock::Clock;
-use crate::engine::protocol::{Ask, Response};
+use crate::engine::protocol::{RequestBody, Response};
 use crate::engine::raft::Raft;
 use crate::engine::server::Server;
 use crate::engine::state_machine::Command;
 use crate::engine::storage::SimDisk;
 
-/// What the clocks say when the voters start.
+/// The wall-clock time at which the voters start.
 pub(crate) const START_MS: u64 = 1_704_067_200_000;
 
-/// It goes with the paused time.
+/// Returns a wall clock that starts at `ms` and follows tokio's paused time.
 pub(crate) fn clock_from(ms: u64) -> Clock {
-    let began = Instant::now();
-    Clock::new(move || ms + began.elapsed().as_millis() as u64)
+    let started_at = Instant::now();
+    Clock::new(move || ms + started_at.elapsed().as_millis() as u64)
 }
 
-pub(crate) struct Tuned(Machines);
+pub(crate) struct TunedCluster(SimCluster);
 
-impl Tuned {
+impl TunedCluster {
     pub(crate) async fn voters(names: &str) -> Self {
         Self::with(names, |_, node| node).await
     }
@@ -34,31 +34,32 @@ impl Tuned {
         names: &str,
         tune: impl Fn(char, NetworkBuilder) -> NetworkBuilder,
     ) -> Self {
-        let mut this = Self(Machines::new(1));
+        let mut cluster = Self(SimCluster::new(1));
         for name in names.chars() {
-            this.0.disks.insert(name, SimDisk::new(name.into()));
-            this.start(name, names, |node| tune(name, node)).await;
+            cluster.0.disks.insert(name, SimDisk::new(name.into()));
+            cluster.start(name, names, |node| tune(name, node)).await;
         }
-        this.settle().await;
-        this
+        cluster.settle().await;
+        cluster
     }
 
-    /// The voter `a` of a network at the first level: it lost power before it could raise that.
+    /// Starts a single voter `a` whose cluster is at the first feature level, because it lost power
+    /// before it could raise it.
     pub(crate) async fn not_finalized() -> Self {
-        let mut this = Self(Machines::new(1));
-        this.0.disks.insert('a', SimDisk::new(1));
-        this.disk('a').set_sync_ms(100, 100);
-        this.start('a', "a", |node| node).await;
-        while !raft(this.node('a')).is_some_and(Raft::leads) {
+        let mut cluster = Self(SimCluster::new(1));
+        cluster.0.disks.insert('a', SimDisk::new(1));
+        cluster.disk('a').set_sync_ms(100, 100);
+        cluster.start('a', "a", |node| node).await;
+        while !raft(cluster.node('a')).is_some_and(Raft::is_leader) {
             sleep(Duration::from_millis(1)).await;
         }
         sleep(Duration::from_millis(10)).await;
-        this.restart_alone().await;
-        this
+        cluster.restart_sole_voter().await;
+        cluster
     }
 
-    /// Starts the only voter, `a`, again, with the usual settings.
-    pub(crate) async fn restart_alone(&mut self) {
+    /// Restarts the only voter, `a`, with default settings.
+    pub(crate) async fn restart_sole_voter(&mut self) {
         self.0.cut_power('a');
         self.start('a', "a", |node| node).await;
         self.settle().await;
@@ -80,7 +81,7 @@ impl Tuned {
         self.0.nodes.insert(name, tune(node).start().await.unwrap());
     }
 
-    /// Voters compare their clocks and raise the level right after their start.
+    /// Waits for the clock comparison and the feature level raise that follow a start.
     async fn settle(&self) {
         for name in self.0.nodes.keys() {
             self.0.ready(*name).await;
@@ -100,7 +101,7 @@ impl Tuned {
         &self.0.disks[&name]
     }
 
-    /// The leader, and the other voters.
+    /// Returns the leader and the followers.
     pub(crate) async fn roles(&self) -> (char, Vec<char>) {
         let leader = self.0.leader().await;
         let others = self.0.nodes.keys().copied().filter(|name| *name != leader);
@@ -111,24 +112,25 @@ impl Tuned {
         self.0.net.isolate(addr_of(name));
     }
 
-    /// Of each message, one way.
+    /// Sets the one-way delay of every message.
     pub(crate) fn set_delay(&self, delay: Duration) {
         self.0.net.set_delay(delay, delay);
     }
 
-    /// Asks this voter once.
-    pub(crate) async fn ask(&self, name: char, ask: Ask) -> Response {
+    /// Sends one request directly to this voter's server, without retries.
+    pub(crate) async fn request(&self, name: char, request: RequestBody) -> Response {
         let deadline = Instant::now() + Duration::from_secs(1);
-        self.server(name).ask(ask, deadline).await
+        self.server(name).handle(request, deadline).await
     }
 
     pub(crate) async fn commit(&self, name: char, command: Command) -> Response {
-        self.ask(name, Ask::Commit(command.encode())).await
+        self.request(name, RequestBody::Commit(command.encode()))
+            .await
     }
 
-    /// The index of the last entry that is committed.
+    /// Returns the commit index.
     pub(crate) async fn committed(&self, name: char) -> u64 {
-        match self.ask(name, Ask::ReadIndex).await {
+        match self.request(name, RequestBody::ReadIndex).await {
             Response::ReadIndex(index) => index.as_u64(),
             other => panic!("{other:?}"),
         }

@@ -1,10 +1,10 @@
-//! The level of a network: from its first start to the end of an upgrade.
+//! Tests of a cluster's feature level, from bootstrap to the end of an upgrade.
 
 use super::*;
 use crate::engine::state_machine::level::LEVEL;
 use crate::node::{UpgradeError, UpgradeStatus};
 
-async fn has_begun(network: &Network) -> UpgradeStatus {
+async fn wait_for_current_level(network: &Network) -> UpgradeStatus {
     loop {
         match network.upgrade_status().await {
             Ok(status) if status.level == LEVEL => return status,
@@ -14,14 +14,14 @@ async fn has_begun(network: &Network) -> UpgradeStatus {
 }
 
 #[tokio::test(start_paused = true)]
-async fn new_network_begins_at_the_level_of_its_voters() {
+async fn new_cluster_starts_at_level_of_its_voters() {
     let net = SimNet::new(1);
-    let nodes = voters(&net).await;
+    let nodes = start_voters(&net).await;
     let observer = Network::join_simulated(nodes[0].ticket(), &net);
     let observer = observer.await.unwrap();
     for node in nodes.iter().chain([&observer]) {
-        let begun = tokio::time::timeout(Duration::from_secs(20), has_begun(node));
-        let status = begun.await.expect("nobody has to finalize an upgrade");
+        let waiting = tokio::time::timeout(Duration::from_secs(20), wait_for_current_level(node));
+        let status = waiting.await.expect("nobody has to finalize an upgrade");
         let levels: Vec<_> = status.voters.into_iter().collect();
         assert_eq!(levels, NAMES.map(|name| (name.to_string(), Some(LEVEL))));
     }
@@ -30,10 +30,10 @@ async fn new_network_begins_at_the_level_of_its_voters() {
 #[tokio::test(start_paused = true)]
 async fn upgrade_is_not_finalized_while_a_voter_is_down() {
     let net = SimNet::new(1);
-    let mut nodes = voters(&net).await;
-    has_begun(&nodes[0]).await;
+    let mut nodes = start_voters(&net).await;
+    wait_for_current_level(&nodes[0]).await;
     assert_eq!(nodes[0].finalize_upgrade().await.unwrap().level, LEVEL);
     nodes.pop().unwrap().shutdown().await;
-    let refused = UpgradeError::Missing(vec!["c".into()]);
-    assert_eq!(nodes[0].finalize_upgrade().await, Err(refused));
+    let expected = UpgradeError::Missing(vec!["c".into()]);
+    assert_eq!(nodes[0].finalize_upgrade().await, Err(expected));
 }

@@ -1,5 +1,5 @@
-//! Short histories of one cell: those of a register, those somebody has tampered with, and ones
-//! that no register comes near to.
+//! Generators of short single-cell histories: valid ones from a model register, mutated ones, and
+//! arbitrary ones.
 
 use std::collections::BTreeSet;
 
@@ -10,33 +10,34 @@ use rand::seq::IndexedRandom;
 use super::super::history::{History, OpId};
 use super::super::operation::{Call, Operation, Outcome};
 
-/// The search is exponential in it.
+/// Kept small, because the reference search is exponential in the number of operations.
 const OPERATIONS_MAX: usize = 8;
-/// Leaves room between the times of a history for what is planted later.
-const TICKS: u64 = 3;
+/// Spreads timestamps apart, so that mutations can insert operations between them.
+const TIME_SCALE: u64 = 3;
 
-/// A call that has begun and not ended.
+/// A call that was invoked and has not returned.
 struct Pending {
     op: OpId,
     client: u32,
     call: Call,
-    /// What it will return: it took effect.
+    /// The outcome that it will return, once it has taken effect.
     effect: Option<Outcome>,
 }
 
-/// A register with its clients, and the log that versions count.
+/// A model write-once register with its clients.
 struct Register {
     value: Option<u64>,
-    log: u64,
+    /// The last log index, which serves as the version.
+    log_index: u64,
     history: History,
-    /// Unused so far. A client that gave a call up is replaced.
+    /// The next unused client ID. A client that abandons a call is replaced.
     next_client: u32,
     idle: Vec<u32>,
     pending: Vec<Pending>,
-    /// Given up. They may take effect yet.
+    /// Calls that their clients gave up on, which may still take effect.
     abandoned: Vec<Pending>,
-    /// What each client knows: these have seen the cell decided.
-    knowing: BTreeSet<u32>,
+    /// The clients that have seen the cell decided.
+    informed_clients: BTreeSet<u32>,
 }
 
 impl Register {
@@ -53,7 +54,7 @@ impl Register {
             6..=7 => Call::ReadLinearizable,
             8 => Call::Wait,
             _ => {
-                self.look(rng, client);
+                self.read_locally(rng, client);
                 self.idle.push(client);
                 return;
             }
@@ -67,33 +68,33 @@ impl Register {
         });
     }
 
-    /// A local read: the value, or nothing if it has not come to this handle yet.
-    fn look(&mut self, rng: &mut StdRng, client: u32) {
-        let lags = !self.knowing.contains(&client) && rng.random_bool(0.4);
+    /// Records a local read, which may be stale unless the client has already seen the value.
+    fn read_locally(&mut self, rng: &mut StdRng, client: u32) {
+        let lags = !self.informed_clients.contains(&client) && rng.random_bool(0.4);
         let value = self.value.filter(|_| !lags);
         if value.is_some() {
-            self.knowing.insert(client);
+            self.informed_clients.insert(client);
         }
-        self.history.observe(client, 0, value, self.log);
+        self.history.observe(client, 0, value, self.log_index);
     }
 
-    /// The moment at which the call takes effect.
-    fn effect(&mut self, rng: &mut StdRng, call: Call) -> Option<Outcome> {
+    /// Applies a call at its linearization point. Returns `None` if it must keep waiting.
+    fn apply(&mut self, rng: &mut StdRng, call: Call) -> Option<Outcome> {
         let Some(proposed) = call.proposes() else {
             let can_return = call == Call::ReadLinearizable || self.value.is_some();
             return can_return.then_some(Outcome::Saw {
                 value: self.value,
-                version: self.log,
+                version: self.log_index,
             });
         };
         if let (Call::GetOrInit(_), Some(_)) = (call, self.value) {
             return Some(Outcome::Saw {
                 value: self.value,
-                version: self.log,
+                version: self.log_index,
             });
         }
-        self.log += rng.random_range(1..=2);
-        let version = self.log;
+        self.log_index += rng.random_range(1..=2);
+        let version = self.log_index;
         let winner = *self.value.get_or_insert(proposed);
         Some(match call {
             Call::Write(_) => Outcome::Acknowledged { version },
@@ -104,19 +105,24 @@ impl Register {
 
     fn take_effect(&mut self, rng: &mut StdRng) {
         let late = !self.abandoned.is_empty() && rng.random_bool(0.3);
-        let from = if late { &self.abandoned } else { &self.pending };
-        let waiting = from.iter().enumerate().filter(|(_, p)| p.effect.is_none());
-        let waiting: Vec<(usize, Call)> = waiting.map(|(index, p)| (index, p.call)).collect();
+        let calls = if late { &self.abandoned } else { &self.pending };
+        let waiting = calls
+            .iter()
+            .enumerate()
+            .filter(|(_, pending)| pending.effect.is_none());
+        let waiting: Vec<(usize, Call)> = waiting
+            .map(|(index, pending)| (index, pending.call))
+            .collect();
         let Some(&(index, call)) = waiting.choose(rng) else {
             return;
         };
-        let effect = self.effect(rng, call);
-        let from = if late {
+        let effect = self.apply(rng, call);
+        let calls = if late {
             &mut self.abandoned
         } else {
             &mut self.pending
         };
-        from[index].effect = effect;
+        calls[index].effect = effect;
     }
 
     fn finish(&mut self, rng: &mut StdRng) {
@@ -141,25 +147,25 @@ impl Register {
         self.history.finish(pending.op, outcome);
         let is_empty = matches!(outcome, Outcome::Saw { value: None, .. });
         if !is_empty {
-            self.knowing.insert(pending.client);
+            self.informed_clients.insert(pending.client);
         }
         self.idle.push(pending.client);
     }
 }
 
-/// What clients of a register may have recorded.
+/// Generates a linearizable history by running the model register.
 pub(super) fn valid(rng: &mut StdRng) -> History {
     let clients = rng.random_range(2..=4);
     let length = rng.random_range(1..=OPERATIONS_MAX);
     let mut register = Register {
         value: None,
-        log: 0,
+        log_index: 0,
         history: History::new(),
         next_client: clients,
         idle: (0..clients).collect(),
         pending: vec![],
         abandoned: vec![],
-        knowing: BTreeSet::new(),
+        informed_clients: BTreeSet::new(),
     };
     while register.history.len() < length {
         match rng.random_range(0..3) {
@@ -168,26 +174,26 @@ pub(super) fn valid(rng: &mut StdRng) -> History {
             _ => register.finish(rng),
         }
     }
-    // Most calls still come to an end.
+    // Let most calls return.
     for _ in 0..rng.random_range(0..4 * OPERATIONS_MAX) {
         register.take_effect(rng);
         register.finish(rng);
     }
     let mut history = register.history;
     for operation in &mut history.operations {
-        operation.invoked *= TICKS;
+        operation.invoked *= TIME_SCALE;
         operation.returned = operation
             .returned
-            .map(|(at, outcome)| (at * TICKS, outcome));
+            .map(|(at, outcome)| (at * TIME_SCALE, outcome));
     }
     history
 }
 
-/// Changes one thing, which may or may not make the history wrong, and keeps it well-formed.
-pub(super) fn tamper(rng: &mut StdRng, operations: &mut Vec<Operation>) {
+/// Applies one random mutation. The history stays well-formed but may become invalid.
+pub(super) fn mutate(rng: &mut StdRng, operations: &mut Vec<Operation>) {
     let index = rng.random_range(0..operations.len());
     match rng.random_range(0..7) {
-        // Times: a call that is moved, or takes shorter or longer.
+        // Move an operation in time, or change its duration.
         0 => {
             let end = end_of(operations);
             let op = &mut operations[index];
@@ -201,22 +207,22 @@ pub(super) fn tamper(rng: &mut StdRng, operations: &mut Vec<Operation>) {
         }
         2 => {
             let other = rng.random_range(0..operations.len());
-            let (one, two) = (operations[index], operations[other]);
-            operations[index].invoked = two.invoked;
-            operations[other].invoked = one.invoked;
-            let times = (one.returned, two.returned);
-            if let (Some((first, mine)), Some((second, theirs))) = times {
-                operations[index].returned = Some((second, mine));
-                operations[other].returned = Some((first, theirs));
+            let (original, other_original) = (operations[index], operations[other]);
+            operations[index].invoked = other_original.invoked;
+            operations[other].invoked = original.invoked;
+            let times = (original.returned, other_original.returned);
+            if let (Some((first, outcome)), Some((second, other_outcome))) = times {
+                operations[index].returned = Some((second, outcome));
+                operations[other].returned = Some((first, other_outcome));
             }
-            for op in [index, other].map(|at| operations[at]) {
+            for op in [index, other].map(|position| operations[position]) {
                 if op.returned.is_some_and(|(at, _)| at < op.invoked) {
-                    (operations[index], operations[other]) = (one, two);
+                    (operations[index], operations[other]) = (original, other_original);
                     return;
                 }
             }
         }
-        // Answers: another one that the call could have had.
+        // Replace the outcome with another that the call could return.
         3 | 4 => {
             let outcome = any_outcome(rng, operations, operations[index].call);
             let end = end_of(operations);
@@ -224,12 +230,12 @@ pub(super) fn tamper(rng: &mut StdRng, operations: &mut Vec<Operation>) {
             let at = op.returned.map_or(end.max(op.invoked), |(at, _)| at);
             op.returned = Some((at, outcome));
         }
-        // What was known is forgotten.
+        // Make the outcome indeterminate.
         5 => {
             let op = &mut operations[index];
             op.returned = op.returned.map(|(at, _)| (at, Outcome::Unclear));
         }
-        // Somebody else was there: mostly one who found nothing.
+        // Add a read by another client, usually of an empty cell.
         _ if operations.len() < OPERATIONS_MAX => {
             let call = match rng.random_range(0..4) {
                 0 => Call::Read,
@@ -254,7 +260,7 @@ pub(super) fn tamper(rng: &mut StdRng, operations: &mut Vec<Operation>) {
     }
 }
 
-/// Calls and answers at random times, few enough that some fit together.
+/// Generates random calls, outcomes and times. The history is short enough to be valid sometimes.
 pub(super) fn arbitrary(rng: &mut StdRng) -> Vec<Operation> {
     let length = rng.random_range(1..=5);
     let mut operations = vec![];
@@ -292,7 +298,7 @@ fn end_of(operations: &[Operation]) -> u64 {
     ends.max().unwrap_or_default()
 }
 
-/// One that was proposed, seldom none that was; or none.
+/// Picks a value that was proposed, or occasionally `None` or a value that was not.
 fn any_value(rng: &mut StdRng, operations: &[Operation]) -> Option<u64> {
     let proposed: Vec<u64> = operations
         .iter()
@@ -305,7 +311,7 @@ fn any_value(rng: &mut StdRng, operations: &[Operation]) -> Option<u64> {
     }
 }
 
-/// An outcome that this call can have, true or not.
+/// Picks an outcome that is well-formed for `call`, whether or not it is correct.
 fn any_outcome(rng: &mut StdRng, operations: &[Operation], call: Call) -> Outcome {
     let version = 1;
     let value = any_value(rng, operations);

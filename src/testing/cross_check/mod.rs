@@ -1,5 +1,5 @@
-//! The checker is not its own judge: on many thousand short histories its verdict is compared with
-//! that of stateright's search through all orders.
+//! Differential tests of the checker: on thousands of short histories, its verdict must match that
+//! of stateright's exhaustive search.
 
 mod generate;
 mod oracles;
@@ -9,38 +9,50 @@ use std::collections::BTreeMap;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
-use super::cell::Cell;
+use super::cell::CellHistory;
 use super::check;
 use super::history::History;
 use super::operation::Operation;
 use super::violation::Violation;
 
-/// Our verdict on the values that were seen, and when. What is more than linearizability, versions
-/// and what a local read of nothing means to its own handle, stateright's register does not know.
-fn ours(operations: &[Operation]) -> Result<(), Violation> {
-    Cell::split(operations).iter().try_for_each(check::values)
+/// Runs only our linearizability checks, because stateright's register models neither versions nor
+/// the stability of local reads.
+fn check_linearizable(operations: &[Operation]) -> Result<(), Violation> {
+    CellHistory::split(operations)
+        .iter()
+        .try_for_each(check::check_values)
 }
 
-/// How often we refused, by the reason, and how often we did not.
+/// Counts our verdicts by reason.
 #[derive(Default)]
 struct Verdicts(BTreeMap<&'static str, u64>);
 
 impl Verdicts {
-    /// All three judge `operations`.
+    /// Asserts that all three checkers agree on `operations`.
     fn compare(&mut self, seed: u64, operations: &[Operation]) {
-        let ours = ours(operations);
-        let by_search = oracles::by_our_spec(operations);
-        let by_register = oracles::by_their_register(operations);
-        let text = || {
+        let verdict = check_linearizable(operations);
+        let by_search = oracles::check_with_cell_spec(operations);
+        let by_register = oracles::check_with_wo_register(operations);
+        let context = || {
             let lines: String = operations.iter().map(|op| format!("{op}\n")).collect();
-            format!("seed {seed}, we say {ours:?} of\n{lines}")
+            format!("seed {seed}, we say {verdict:?} of\n{lines}")
         };
-        assert_eq!(ours.is_ok(), by_search, "our specification: {}", text());
-        assert_eq!(ours.is_ok(), by_register, "their register: {}", text());
-        *self.0.entry(reason(&ours)).or_default() += 1;
+        assert_eq!(
+            verdict.is_ok(),
+            by_search,
+            "our specification: {}",
+            context()
+        );
+        assert_eq!(
+            verdict.is_ok(),
+            by_register,
+            "their register: {}",
+            context()
+        );
+        *self.0.entry(reason(&verdict)).or_default() += 1;
     }
 
-    /// Few cases show little.
+    /// Asserts that each reason occurred often enough for the comparison to be meaningful.
     fn assert_at_least(&self, minimum: u64, reasons: &[&'static str]) {
         println!("{:?}", self.0);
         for reason in reasons {
@@ -63,7 +75,7 @@ fn reason(verdict: &Result<(), Violation>) -> &'static str {
 }
 
 #[test]
-fn what_a_register_did_is_accepted_by_all() {
+fn valid_histories_pass_all_checkers() {
     let mut verdicts = Verdicts::default();
     for seed in 0..4_000 {
         let history = generate::valid(&mut StdRng::seed_from_u64(seed));
@@ -76,13 +88,13 @@ fn what_a_register_did_is_accepted_by_all() {
 }
 
 #[test]
-fn what_was_tampered_with_is_judged_alike() {
+fn checkers_agree_on_mutated_histories() {
     let mut verdicts = Verdicts::default();
     for seed in 0..12_000 {
         let mut rng = StdRng::seed_from_u64(seed);
         let mut operations = generate::valid(&mut rng).operations;
         for _ in 0..rng.random_range(1..=3) {
-            generate::tamper(&mut rng, &mut operations);
+            generate::mutate(&mut rng, &mut operations);
         }
         verdicts.compare(seed, &operations);
     }
@@ -101,7 +113,7 @@ fn what_was_tampered_with_is_judged_alike() {
 }
 
 #[test]
-fn what_never_was_a_history_is_judged_alike() {
+fn checkers_agree_on_arbitrary_histories() {
     let mut verdicts = Verdicts::default();
     for seed in 0..12_000 {
         let operations = generate::arbitrary(&mut StdRng::seed_from_u64(seed));
@@ -113,24 +125,23 @@ fn what_never_was_a_history_is_judged_alike() {
     );
 }
 
-/// The other judges are worth something: they refuse what they must.
 #[test]
-fn the_judges_tell_right_from_wrong() {
-    let judge = |lines: &str| {
+fn reference_checkers_reject_invalid_histories() {
+    let is_linearizable = |lines: &str| {
         let operations = History::from_lines(lines).unwrap().operations;
-        let verdict = oracles::by_our_spec(&operations);
-        assert_eq!(oracles::by_their_register(&operations), verdict);
+        let verdict = oracles::check_with_cell_spec(&operations);
+        assert_eq!(oracles::check_with_wo_register(&operations), verdict);
         verdict
     };
     let claim = "1..4 client 1 cell 0 claim 10: won at 1\n";
-    assert!(judge(claim));
+    assert!(is_linearizable(claim));
     let overlapping = "3..5 client 2 cell 0 read_linearizable: saw nothing at 0\n";
-    assert!(judge(&format!("{claim}{overlapping}")));
+    assert!(is_linearizable(&format!("{claim}{overlapping}")));
     let touching = "4..5 client 2 cell 0 read_linearizable: saw nothing at 0\n";
-    assert!(judge(&format!("{claim}{touching}")));
+    assert!(is_linearizable(&format!("{claim}{touching}")));
     let later = "5..6 client 2 cell 0 read_linearizable: saw nothing at 0\n";
-    assert!(!judge(&format!("{claim}{later}")));
+    assert!(!is_linearizable(&format!("{claim}{later}")));
     let lost = "2..3 client 2 cell 0 claim 20: lost to 10\n";
-    assert!(judge(&format!("{claim}{lost}")));
-    assert!(!judge(lost));
+    assert!(is_linearizable(&format!("{claim}{lost}")));
+    assert!(!is_linearizable(lost));
 }

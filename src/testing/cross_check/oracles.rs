@@ -1,16 +1,17 @@
-//! Two judges that search through all orders: stateright's `LinearizabilityTester`, once with a
-//! specification of just our calls, and once with its own write-once register.
+//! Two reference checkers that search all interleavings with stateright's `LinearizabilityTester`:
+//! one with a sequential specification of our calls, and one with stateright's own write-once
+//! register.
 //!
-//! Each operation is a thread of its own, so that only time orders them. Of equal times,
-//! invocations come first: such operations overlap.
+//! Each operation is its own thread, so only real time orders them. At equal times invocations sort
+//! first, which makes the operations concurrent.
 
 use stateright::semantics::write_once_register::{WORegister, WORegisterOp, WORegisterRet};
 use stateright::semantics::{ConsistencyTester, LinearizabilityTester, SequentialSpec};
 
 use super::super::operation::{Call, Operation, Outcome};
 
-/// The operations that say anything about the register, with their begins and ends in order. A
-/// local read of nothing may be stale and says nothing.
+/// Returns the invocations and returns in time order, as `(time, is_return, index)`. Empty local
+/// reads are omitted, because they may be stale.
 fn events(operations: &[Operation]) -> Vec<(u64, bool, usize)> {
     let mut events = vec![];
     for (index, op) in operations.iter().enumerate() {
@@ -31,12 +32,12 @@ fn events(operations: &[Operation]) -> Vec<(u64, bool, usize)> {
     events
 }
 
-/// A cell as calls see it, but for versions.
+/// The sequential specification of a cell, ignoring versions.
 #[derive(Clone, Debug)]
 struct OnceCell(Option<u64>);
 
 #[derive(Clone, Debug, PartialEq)]
-enum Answer {
+enum Return {
     Acknowledged,
     Won,
     Lost(u64),
@@ -45,35 +46,35 @@ enum Answer {
 
 impl SequentialSpec for OnceCell {
     type Op = Call;
-    type Ret = Answer;
+    type Ret = Return;
 
-    /// Of an operation without an answer. Its effect is all that matters.
-    fn invoke(&mut self, call: &Call) -> Answer {
+    /// Applies an operation that never returned, so only its effect matters.
+    fn invoke(&mut self, call: &Call) -> Return {
         if let Some(value) = call.proposes() {
             self.0.get_or_insert(value);
         }
-        Answer::Saw(self.0)
+        Return::Saw(self.0)
     }
 
-    fn is_valid_step(&mut self, call: &Call, answer: &Answer) -> bool {
+    fn is_valid_step(&mut self, call: &Call, returned: &Return) -> bool {
         let before = self.0;
-        match (*call, answer) {
-            (Call::Write(value), Answer::Acknowledged) => {
+        match (*call, returned) {
+            (Call::Write(value), Return::Acknowledged) => {
                 self.0.get_or_insert(value);
                 true
             }
-            (Call::Claim(value) | Call::GetOrInit(value), Answer::Won) => {
+            (Call::Claim(value) | Call::GetOrInit(value), Return::Won) => {
                 self.0 = Some(value);
                 before.is_none()
             }
-            (Call::Claim(_), Answer::Lost(winner)) => before == Some(*winner),
-            (Call::GetOrInit(value), Answer::Saw(seen)) => {
+            (Call::Claim(_), Return::Lost(winner)) => before == Some(*winner),
+            (Call::GetOrInit(value), Return::Saw(seen)) => {
                 if *seen == Some(value) {
                     self.0.get_or_insert(value);
                 }
                 self.0 == *seen
             }
-            (Call::Read | Call::ReadLinearizable | Call::Wait, Answer::Saw(seen)) => {
+            (Call::Read | Call::ReadLinearizable | Call::Wait, Return::Saw(seen)) => {
                 before == *seen
             }
             _ => false,
@@ -81,31 +82,32 @@ impl SequentialSpec for OnceCell {
     }
 }
 
-/// Malformed operations aside, of which there are none.
-pub(super) fn by_our_spec(operations: &[Operation]) -> bool {
+/// Returns whether a well-formed history is linearizable under our specification.
+pub(super) fn check_with_cell_spec(operations: &[Operation]) -> bool {
     let mut tester = LinearizabilityTester::new(OnceCell(None));
     for (_, is_return, index) in events(operations) {
         let op = &operations[index];
-        let recorded = if is_return {
-            let answer = match op.outcome() {
-                Outcome::Acknowledged { .. } => Answer::Acknowledged,
-                Outcome::Won { .. } => Answer::Won,
-                Outcome::Lost { winner } => Answer::Lost(winner),
-                Outcome::Saw { value, .. } => Answer::Saw(value),
+        let result = if is_return {
+            let returned = match op.outcome() {
+                Outcome::Acknowledged { .. } => Return::Acknowledged,
+                Outcome::Won { .. } => Return::Won,
+                Outcome::Lost { winner } => Return::Lost(winner),
+                Outcome::Saw { value, .. } => Return::Saw(value),
                 Outcome::Unclear => unreachable!("it has no return"),
             };
-            tester.on_return(index, answer)
+            tester.on_return(index, returned)
         } else {
             tester.on_invoke(index, op.call)
         };
-        recorded.unwrap();
+        result.unwrap();
     }
     tester.is_consistent()
 }
 
-/// The register tells each write whether it won, which an acknowledged one does not know: the
-/// history is accepted if it is with any one of them as the winner, or with none.
-pub(super) fn by_their_register(operations: &[Operation]) -> bool {
+/// Returns whether a history is linearizable as stateright's write-once register. That register
+/// reports whether each write won, which `Acknowledged` does not, so each acknowledged write is
+/// tried as the winner, and also none.
+pub(super) fn check_with_wo_register(operations: &[Operation]) -> bool {
     let acknowledged = operations
         .iter()
         .enumerate()
@@ -113,22 +115,22 @@ pub(super) fn by_their_register(operations: &[Operation]) -> bool {
         .map(|(index, _)| Some(index));
     std::iter::once(None)
         .chain(acknowledged)
-        .any(|winner| with_winner(operations, winner))
+        .any(|winner| check_with_winner(operations, winner))
 }
 
-fn with_winner(operations: &[Operation], winner: Option<usize>) -> bool {
+fn check_with_winner(operations: &[Operation], winner: Option<usize>) -> bool {
     let mut tester = LinearizabilityTester::new(WORegister(None));
     for (_, is_return, index) in events(operations) {
         let op = &operations[index];
-        let recorded = if is_return {
+        let result = if is_return {
             match op.outcome() {
                 Outcome::Acknowledged { .. } if winner == Some(index) => {
                     tester.on_return(index, WORegisterRet::WriteOk)
                 }
                 Outcome::Acknowledged { .. } => tester.on_return(index, WORegisterRet::WriteFail),
                 Outcome::Won { .. } => tester.on_return(index, WORegisterRet::WriteOk),
-                // A lost claim is a write that fails and a read that tells why, one after the
-                // other, both until the return.
+                // Model a lost claim as a failed write followed by a read of the winner, both
+                // before the claim returns.
                 Outcome::Lost { winner } => tester
                     .on_return(index, WORegisterRet::WriteFail)
                     .and_then(|tester| tester.on_invoke(index, WORegisterOp::Read))
@@ -149,12 +151,13 @@ fn with_winner(operations: &[Operation], winner: Option<usize>) -> bool {
             };
             tester.on_invoke(index, call)
         };
-        recorded.unwrap();
+        result.unwrap();
     }
     tester.is_consistent()
 }
 
-/// It writes: all proposals do but for an initialiser that was spared by another value.
+/// Returns whether `op` is modeled as a write: every proposal except a `get_or_init` that returned
+/// another value.
 fn is_write(op: &Operation) -> bool {
     match (op.call, op.outcome()) {
         (Call::GetOrInit(own), Outcome::Saw { value, .. }) => value == Some(own),

@@ -1,12 +1,12 @@
-//! What the checks accept and what they refuse, by name.
+//! Hand-written histories that each check must accept or reject.
 
 use super::super::{Checked, History, Violation};
 
-/// The verdict on a history in lines; `client 1 cell 0` may be left out.
+/// Checks a history given as lines. A line may omit `client 1 cell 0`.
 fn check(lines: &[&str]) -> Result<Checked, Violation> {
     let lines = lines.iter().map(|line| match line.split_once(' ') {
-        Some((times, rest)) if !rest.starts_with("client") => {
-            format!("{times} client 1 cell 0 {rest}\n")
+        Some((times, operation)) if !operation.starts_with("client") => {
+            format!("{times} client 1 cell 0 {operation}\n")
         }
         _ => format!("{line}\n"),
     });
@@ -15,7 +15,7 @@ fn check(lines: &[&str]) -> Result<Checked, Violation> {
         .check()
 }
 
-macro_rules! refused {
+macro_rules! assert_violation {
     ($kind:ident, $lines:expr) => {
         let verdict = check(&$lines);
         assert!(
@@ -26,7 +26,7 @@ macro_rules! refused {
 }
 
 #[test]
-fn an_ordinary_history_is_accepted_and_counted() {
+fn valid_history_is_accepted_and_counted() {
     let checked = check(&[
         "1..2 client 1 cell 0 read_linearizable: saw nothing at 0",
         "3..10 client 1 cell 0 claim 10: won at 2",
@@ -55,20 +55,20 @@ fn an_ordinary_history_is_accepted_and_counted() {
 }
 
 #[test]
-fn nothing_at_all_is_accepted() {
+fn empty_history_is_accepted() {
     assert_eq!(check(&[]), Ok(Checked::default()));
 }
 
 #[test]
-fn cells_are_judged_each_by_itself() {
+fn cells_are_checked_independently() {
     let history = [
         "1..2 client 1 cell 0 claim 10: won at 1",
         "1..2 client 1 cell 1 claim 20: won at 1",
         "3..4 client 1 cell 2 read_linearizable: saw nothing at 0",
     ];
     assert_eq!(check(&history).map(|checked| checked.cells), Ok(3));
-    // A value of the neighbour was not proposed here.
-    refused!(
+    // A value proposed for another cell is not valid here.
+    assert_violation!(
         Validity,
         [
             history[0],
@@ -79,53 +79,53 @@ fn cells_are_judged_each_by_itself() {
 }
 
 #[test]
-fn what_no_handle_can_answer_is_malformed() {
-    refused!(Malformed, ["2..1 claim 10: won at 1"]);
-    refused!(Malformed, ["1..2 write 10: won at 1"]);
-    refused!(Malformed, ["1..2 write 10: lost to 11"]);
-    refused!(Malformed, ["1..2 claim 10: acknowledged at 1"]);
-    refused!(Malformed, ["1..2 claim 10: saw 10 at 1"]);
-    refused!(Malformed, ["1..2 get_or_init 10: lost to 11"]);
-    refused!(Malformed, ["1..2 get_or_init 10: saw nothing at 1"]);
-    refused!(Malformed, ["1..2 wait: saw nothing at 1"]);
-    refused!(Malformed, ["1..2 read: won at 1"]);
-    refused!(
+fn impossible_response_is_malformed() {
+    assert_violation!(Malformed, ["2..1 claim 10: won at 1"]);
+    assert_violation!(Malformed, ["1..2 write 10: won at 1"]);
+    assert_violation!(Malformed, ["1..2 write 10: lost to 11"]);
+    assert_violation!(Malformed, ["1..2 claim 10: acknowledged at 1"]);
+    assert_violation!(Malformed, ["1..2 claim 10: saw 10 at 1"]);
+    assert_violation!(Malformed, ["1..2 get_or_init 10: lost to 11"]);
+    assert_violation!(Malformed, ["1..2 get_or_init 10: saw nothing at 1"]);
+    assert_violation!(Malformed, ["1..2 wait: saw nothing at 1"]);
+    assert_violation!(Malformed, ["1..2 read: won at 1"]);
+    assert_violation!(
         Malformed,
         ["1..2 write 10: acknowledged at 1", "3.. claim 10: unclear"]
     );
 }
 
 #[test]
-fn a_value_must_have_been_proposed_before_it_is_seen() {
-    refused!(Validity, ["1..2 read_linearizable: saw 10 at 1"]);
-    refused!(Validity, ["1..1 read: saw 10 at 1"]);
-    refused!(Validity, ["1..2 claim 11: lost to 10"]);
+fn value_seen_before_its_proposal_violates_validity() {
+    assert_violation!(Validity, ["1..2 read_linearizable: saw 10 at 1"]);
+    assert_violation!(Validity, ["1..1 read: saw 10 at 1"]);
+    assert_violation!(Validity, ["1..2 claim 11: lost to 10"]);
     let early = ["1..1 read: saw 10 at 1", "2..3 claim 10: won at 1"];
-    refused!(Validity, early);
-    // An unclear proposal, and one that only began, is one.
+    assert_violation!(Validity, early);
+    // A proposal counts even if it never returned.
     let unclear = ["1.. write 10: unclear", "2..2 read: saw 10 at 1"];
     assert_eq!(check(&unclear).map(|checked| checked.unclear), Ok(1));
 }
 
 #[test]
-fn at_most_one_is_told_that_it_won() {
-    refused!(
+fn two_winners_are_rejected() {
+    assert_violation!(
         Winners,
         ["1..3 claim 10: won at 1", "2..4 claim 20: won at 2"]
     );
-    refused!(
+    assert_violation!(
         Winners,
         ["1..3 claim 10: won at 1", "2..4 get_or_init 20: won at 1"]
     );
 }
 
 #[test]
-fn nobody_is_told_that_it_lost_to_itself() {
-    refused!(Winners, ["1..3 claim 10: lost to 10"]);
+fn losing_to_own_value_is_rejected() {
+    assert_violation!(Winners, ["1..3 claim 10: lost to 10"]);
 }
 
 #[test]
-fn the_values_seen_of_a_cell_are_one() {
+fn two_observed_values_violate_agreement() {
     let proposed = ["1.. write 10: unclear", "2.. write 20: unclear"];
     for other in [
         "5..6 read: saw 20 at 1",
@@ -135,7 +135,7 @@ fn the_values_seen_of_a_cell_are_one() {
         "3..6 claim 30: won at 1",
         "3..6 get_or_init 30: saw 20 at 1",
     ] {
-        refused!(
+        assert_violation!(
             Agreement,
             [proposed[0], proposed[1], "3..4 read: saw 10 at 1", other]
         );
@@ -143,39 +143,39 @@ fn the_values_seen_of_a_cell_are_one() {
 }
 
 #[test]
-fn the_winner_may_learn_it_as_any_other_reader() {
+fn winner_may_observe_its_value_like_a_reader() {
     let own = ["1..2 get_or_init 10: saw 10 at 1"];
     assert_eq!(check(&own).map(|checked| checked.cells_decided), Ok(1));
 }
 
 #[test]
-fn a_handle_that_knew_a_value_is_never_empty_again() {
-    for knew in [
+fn empty_read_after_value_on_same_handle_violates_stability() {
+    for earlier in [
         "1..4 client 1 cell 0 claim 10: won at 1",
         "1..4 client 1 cell 0 write 10: acknowledged at 1",
         "1..4 client 1 cell 0 get_or_init 10: won at 1",
     ] {
         let empty = "5..5 client 1 cell 0 read: saw nothing at 1";
-        refused!(Stability, [knew, empty]);
-        // It may be that the look came first.
-        let meanwhile = "4..5 client 1 cell 0 read: saw nothing at 1";
-        assert!(check(&[knew, meanwhile]).is_ok());
+        assert_violation!(Stability, [earlier, empty]);
+        // A concurrent read may have come first.
+        let concurrent = "4..5 client 1 cell 0 read: saw nothing at 1";
+        assert!(check(&[earlier, concurrent]).is_ok());
         // Another handle may lag.
-        let elsewhere = "5..5 client 2 cell 0 read: saw nothing at 0";
-        assert!(check(&[knew, elsewhere]).is_ok());
+        let other_handle = "5..5 client 2 cell 0 read: saw nothing at 0";
+        assert!(check(&[earlier, other_handle]).is_ok());
     }
-    for knew in [
+    for earlier in [
         "2..4 client 1 cell 0 read: saw 10 at 1",
         "2..4 client 1 cell 0 wait: saw 10 at 1",
         "2..4 client 1 cell 0 claim 20: lost to 10",
     ] {
-        refused!(
+        assert_violation!(
             Stability,
             [
                 "1.. client 2 cell 0 write 10: unclear",
-                // The earliest of what it was told counts.
+                // The earliest response counts.
                 "2..9 client 1 cell 0 wait: saw 10 at 1",
-                knew,
+                earlier,
                 "5..5 client 1 cell 0 read: saw nothing at 1"
             ]
         );
@@ -183,8 +183,8 @@ fn a_handle_that_knew_a_value_is_never_empty_again() {
 }
 
 #[test]
-fn once_acknowledged_no_later_linearizable_read_is_empty() {
-    refused!(
+fn empty_linearizable_read_after_acknowledged_write_is_rejected() {
+    assert_violation!(
         Linearizability,
         [
             "1..2 client 1 cell 0 write 10: acknowledged at 1",
@@ -196,7 +196,7 @@ fn once_acknowledged_no_later_linearizable_read_is_empty() {
         "2..4 client 2 cell 0 read_linearizable: saw nothing at 0",
     ];
     assert!(check(&overlapping).is_ok());
-    // What ends and begins at one time may have overlapped.
+    // Equal return and invocation times count as concurrent.
     let touching = [
         "1..3 client 1 cell 0 write 10: acknowledged at 1",
         "3..4 client 2 cell 0 read_linearizable: saw nothing at 0",
@@ -205,18 +205,18 @@ fn once_acknowledged_no_later_linearizable_read_is_empty() {
 }
 
 #[test]
-fn once_seen_by_anyone_no_later_linearizable_read_is_empty() {
-    for seen in [
+fn empty_linearizable_read_after_observed_value_is_rejected() {
+    for observation in [
         "2..3 client 2 cell 0 claim 20: lost to 10",
         "3..3 client 2 cell 0 read: saw 10 at 1",
         "2..3 client 2 cell 0 wait: saw 10 at 1",
         "2..3 client 2 cell 0 read_linearizable: saw 10 at 1",
     ] {
-        refused!(
+        assert_violation!(
             Linearizability,
             [
                 "1..9 client 1 cell 0 claim 10: won at 1",
-                seen,
+                observation,
                 "4..5 client 3 cell 0 read_linearizable: saw nothing at 0"
             ]
         );
@@ -224,15 +224,15 @@ fn once_seen_by_anyone_no_later_linearizable_read_is_empty() {
 }
 
 #[test]
-fn a_winner_cannot_be_later_than_an_acknowledged_loser() {
-    refused!(
+fn winner_invoked_after_acknowledged_write_is_rejected() {
+    assert_violation!(
         Linearizability,
         [
             "1..2 client 1 cell 0 write 10: acknowledged at 1",
             "3..4 client 2 cell 0 claim 20: won at 2"
         ]
     );
-    refused!(
+    assert_violation!(
         Linearizability,
         [
             "1..2 client 1 cell 0 write 10: acknowledged at 1",
@@ -243,7 +243,7 @@ fn a_winner_cannot_be_later_than_an_acknowledged_loser() {
 }
 
 #[test]
-fn an_unclear_write_may_win_long_after_its_client_gave_up() {
+fn indeterminate_write_may_win_after_its_timeout() {
     let late = [
         "1..2 client 1 cell 0 write 10: unclear",
         "3..4 client 2 cell 0 read_linearizable: saw nothing at 0",
@@ -254,7 +254,7 @@ fn an_unclear_write_may_win_long_after_its_client_gave_up() {
 }
 
 #[test]
-fn an_unclear_read_says_nothing() {
+fn indeterminate_read_imposes_no_constraint() {
     let unclear = [
         "1..2 client 1 cell 0 write 10: acknowledged at 1",
         "3..4 client 2 cell 0 read_linearizable: unclear",
@@ -264,7 +264,7 @@ fn an_unclear_read_says_nothing() {
 }
 
 #[test]
-fn a_refusal_names_the_check_the_cell_and_the_operations() {
+fn violation_names_check_cell_and_operations() {
     let Err(violation) = check(&[
         "1..2 client 1 cell 7 write 10: acknowledged at 1",
         "3..4 client 2 cell 7 read_linearizable: saw nothing at 0",
@@ -280,15 +280,15 @@ fn a_refusal_names_the_check_the_cell_and_the_operations() {
 }
 
 #[test]
-fn no_two_commands_have_one_version() {
-    refused!(
+fn two_commands_with_same_version_are_rejected() {
+    assert_violation!(
         Versions,
         [
             "1..3 write 10: acknowledged at 5",
             "2..4 write 20: acknowledged at 5"
         ]
     );
-    refused!(
+    assert_violation!(
         Versions,
         [
             "1..3 claim 10: won at 5",
@@ -298,14 +298,14 @@ fn no_two_commands_have_one_version() {
 }
 
 #[test]
-fn no_command_is_where_the_log_was_born() {
-    refused!(Versions, ["1..3 write 10: acknowledged at 0"]);
-    refused!(Versions, ["1..3 claim 10: won at 0"]);
+fn command_at_version_zero_is_rejected() {
+    assert_violation!(Versions, ["1..3 write 10: acknowledged at 0"]);
+    assert_violation!(Versions, ["1..3 claim 10: won at 0"]);
 }
 
 #[test]
 fn acknowledged_writes_in_real_time_have_increasing_versions() {
-    refused!(
+    assert_violation!(
         Versions,
         [
             "1..2 client 1 cell 0 write 10: acknowledged at 5",
@@ -325,16 +325,16 @@ fn acknowledged_writes_in_real_time_have_increasing_versions() {
 }
 
 #[test]
-fn a_command_is_behind_what_any_handle_knew_when_it_was_invoked() {
+fn command_version_exceeds_versions_seen_before_invocation() {
     for version in [5, 6] {
-        refused!(
+        assert_violation!(
             Versions,
             [
                 "1..1 client 1 cell 0 read: saw nothing at 6",
                 &format!("2..3 client 2 cell 0 write 10: acknowledged at {version}")
             ]
         );
-        refused!(
+        assert_violation!(
             Versions,
             [
                 "1..1 client 1 cell 0 read: saw nothing at 6",
@@ -342,52 +342,52 @@ fn a_command_is_behind_what_any_handle_knew_when_it_was_invoked() {
             ]
         );
     }
-    let behind = [
+    let valid = [
         "1..1 client 1 cell 0 read: saw nothing at 6",
         "2..3 client 2 cell 0 write 10: acknowledged at 7",
     ];
-    assert!(check(&behind).is_ok());
+    assert!(check(&valid).is_ok());
 }
 
 #[test]
-fn the_version_of_a_handle_never_runs_backwards() {
+fn handle_version_never_decreases() {
     let earlier = "1..1 client 1 cell 0 read: saw nothing at 6";
-    refused!(
+    assert_violation!(
         Versions,
         [earlier, "2..2 client 1 cell 0 read: saw nothing at 5"]
     );
-    refused!(
+    assert_violation!(
         Versions,
         [
             "1..2 client 1 cell 0 write 10: acknowledged at 6",
             "3..3 client 1 cell 0 read: saw 10 at 5"
         ]
     );
-    // Another handle may lag, another cell has a log of its own, and the same version is fine.
-    let elsewhere = [
+    // Another handle may lag, another cell has its own versions, and a version may repeat.
+    let valid = [
         earlier,
         "2..2 client 2 cell 0 read: saw nothing at 5",
         "2..2 client 1 cell 1 read: saw nothing at 5",
         "2..2 client 1 cell 0 read: saw nothing at 6",
     ];
-    assert!(check(&elsewhere).is_ok());
+    assert!(check(&valid).is_ok());
 }
 
 #[test]
-fn a_cell_is_won_at_its_smallest_acknowledged_version() {
-    refused!(
+fn cell_is_won_at_smallest_acknowledged_version() {
+    assert_violation!(
         Versions,
         [
             "1..3 client 1 cell 0 claim 10: won at 5",
             "2..4 client 2 cell 0 write 20: acknowledged at 4"
         ]
     );
-    let behind = [
+    let valid = [
         "1..3 client 1 cell 0 claim 10: won at 5",
         "2..4 client 2 cell 0 write 20: acknowledged at 6",
     ];
-    assert!(check(&behind).is_ok());
-    // A winner that repeated its write may be told a later version.
+    assert!(check(&valid).is_ok());
+    // A winning write that was retried may be acknowledged at a later version.
     let repeated = [
         "1..3 client 1 cell 0 write 10: acknowledged at 5",
         "2..4 client 2 cell 0 write 20: acknowledged at 4",
@@ -397,16 +397,16 @@ fn a_cell_is_won_at_its_smallest_acknowledged_version() {
 }
 
 #[test]
-fn no_handle_knows_a_value_below_the_version_at_which_it_won() {
-    refused!(
+fn value_seen_below_winning_version_is_rejected() {
+    assert_violation!(
         Versions,
         [
             "1..3 client 1 cell 0 claim 10: won at 5",
             "4..4 client 2 cell 0 read: saw 10 at 4"
         ]
     );
-    // Nor below all that can be one.
-    refused!(
+    // No command can have version 0 either.
+    assert_violation!(
         Versions,
         [
             "1.. client 1 cell 0 write 10: unclear",
@@ -416,9 +416,9 @@ fn no_handle_knows_a_value_below_the_version_at_which_it_won() {
 }
 
 #[test]
-fn a_cell_is_decided_behind_what_was_committed_while_it_was_empty() {
-    // The winner was invoked when 6 was committed, and somebody knows it won by 5.
-    refused!(
+fn decision_version_exceeds_versions_seen_while_empty() {
+    // The winner was invoked after version 6 was committed, yet a read sees its value at version 6.
+    assert_violation!(
         Versions,
         [
             "1..1 client 1 cell 0 read: saw nothing at 6",
@@ -426,17 +426,17 @@ fn a_cell_is_decided_behind_what_was_committed_while_it_was_empty() {
             "3..3 client 3 cell 0 read: saw 10 at 6"
         ]
     );
-    // So too if the winner began early, but the cell was empty late.
+    // The bound also applies if the winner was invoked early but the cell was found empty later.
     let early = "1..5 client 2 cell 0 write 10: acknowledged at 3";
-    let known = "2..2 client 1 cell 0 read: saw nothing at 6";
+    let version_read = "2..2 client 1 cell 0 read: saw nothing at 6";
     let empty = "3..4 client 3 cell 0 read_linearizable: saw nothing at 6";
-    refused!(Versions, [early, known, empty]);
-    assert!(check(&[early, known]).is_ok());
-    // A write after it leaves no room for the winner.
-    refused!(
+    assert_violation!(Versions, [early, version_read, empty]);
+    assert!(check(&[early, version_read]).is_ok());
+    // A losing write at version 7 leaves no version for the winner.
+    assert_violation!(
         Versions,
         [
-            known,
+            version_read,
             "3.. client 2 cell 0 write 10: unclear",
             "2..5 client 3 cell 0 write 20: acknowledged at 7",
             "6..6 client 3 cell 0 read: saw 10 at 9"

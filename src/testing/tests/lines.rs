@@ -1,8 +1,8 @@
-//! Histories as text, and what recorders do with them.
+//! Tests of the history's text format and of recording.
 
 use super::super::{Call, History, LineError, Outcome};
 
-/// One operation of each kind, and each outcome.
+/// Returns a history with every kind of call and outcome.
 fn all_kinds() -> History {
     let mut history = History::new();
     let claim = history.invoke(1, 0, Call::Claim(10));
@@ -10,44 +10,44 @@ fn all_kinds() -> History {
     let lost = history.invoke(3, u32::MAX, Call::Claim(u64::MAX));
     let init = history.invoke(4, 0, Call::GetOrInit(30));
     let wait = history.invoke(5, 0, Call::Wait);
-    let asked = history.invoke(6, 0, Call::ReadLinearizable);
+    let linearizable_read = history.invoke(6, 0, Call::ReadLinearizable);
     history.invoke(7, 0, Call::Write(40));
     let read = history.invoke(8, 0, Call::Read);
-    let given_up = history.invoke(9, 0, Call::ReadLinearizable);
+    let timed_out = history.invoke(9, 0, Call::ReadLinearizable);
     history.finish(claim, Outcome::Won { version: 3 });
     history.finish(write, Outcome::Acknowledged { version: 4 });
     history.finish(lost, Outcome::Lost { winner: 0 });
     let saw = |value, version| Outcome::Saw { value, version };
     history.finish(init, saw(Some(10), 3));
     history.finish(wait, saw(Some(10), 4));
-    history.finish(asked, saw(None, 0));
+    history.finish(linearizable_read, saw(None, 0));
     history.finish(read, saw(None, u64::MAX));
-    history.finish(given_up, Outcome::Unclear);
+    history.finish(timed_out, Outcome::Unclear);
     history.observe(1, 0, Some(10), 4);
     history
 }
 
 #[test]
-fn a_history_reads_as_it_was_written() {
+fn history_round_trips_through_lines() {
     let history = all_kinds();
     let lines = history.to_lines();
     assert_eq!(lines.lines().count(), history.len());
-    let again = History::from_lines(&lines).unwrap();
-    assert_eq!(again, history);
-    assert_eq!(again.digest(), history.digest());
+    let parsed = History::from_lines(&lines).unwrap();
+    assert_eq!(parsed, history);
+    assert_eq!(parsed.digest(), history.digest());
     assert_eq!(format!("{history}"), lines);
     assert_eq!(format!("{history:?}"), lines);
 }
 
 #[test]
-fn a_history_can_be_gone_on_with_after_it_was_read() {
+fn parsed_history_can_be_extended() {
     let mut history = History::from_lines(&all_kinds().to_lines()).unwrap();
     let op = history.invoke(1, 0, Call::Read);
     assert_eq!(history.line(op), "19.. client 1 cell 0 read: unclear");
 }
 
 #[test]
-fn the_lines_are_these() {
+fn line_format_is_pinned() {
     let expected = "\
 1..10 client 1 cell 0 claim 10: won at 3
 2..11 client 2 cell 0 write 20: acknowledged at 4
@@ -71,7 +71,7 @@ fn any_difference_changes_the_digest() {
         let mut other = lines.clone();
         let changed = if digit == '1' { "2" } else { "1" };
         other.replace_range(index..=index, changed);
-        // What is no number of its kind any more is refused, which also is no collision.
+        // A number that overflows fails to parse, which is not a collision either.
         if let Ok(history) = History::from_lines(&other) {
             assert_ne!(history.digest(), digest, "{other}");
         }
@@ -79,7 +79,7 @@ fn any_difference_changes_the_digest() {
 }
 
 #[test]
-fn a_line_that_is_no_operation_is_refused_by_its_number() {
+fn malformed_line_is_rejected_with_its_number() {
     for text in [
         "",
         "1..2",
@@ -110,7 +110,7 @@ fn a_line_that_is_no_operation_is_refused_by_its_number() {
 }
 
 #[test]
-fn a_finished_line_takes_the_place_of_its_invocation() {
+fn finished_line_replaces_its_invocation() {
     let lines = "\
 1.. client 1 cell 0 write 10: unclear
 2.. client 2 cell 0 write 20: unclear
@@ -124,7 +124,7 @@ fn a_finished_line_takes_the_place_of_its_invocation() {
 }
 
 #[test]
-fn two_finished_calls_of_one_time_stay_two() {
+fn identical_finished_calls_are_not_merged() {
     let lines = "\
 1..2 client 1 cell 0 read: saw nothing at 0
 1..2 client 1 cell 0 read: saw nothing at 0
@@ -133,7 +133,7 @@ fn two_finished_calls_of_one_time_stay_two() {
 }
 
 #[test]
-fn a_line_that_was_torn_by_a_crash_is_left_out() {
+fn torn_last_line_is_ignored() {
     let mut recorded = String::new();
     let mut history = History::new();
     let op = history.invoke_at(100, 1, 0, Call::Write(10));
@@ -145,35 +145,35 @@ fn a_line_that_was_torn_by_a_crash_is_left_out() {
         let file = format!("{recorded}{}", &line[..torn]);
         assert_eq!(History::from_lines(&file).unwrap(), before);
     }
-    let whole = History::from_lines(&format!("{recorded}{line}"));
-    assert_eq!(whole.unwrap(), history);
+    let complete = History::from_lines(&format!("{recorded}{line}"));
+    assert_eq!(complete.unwrap(), history);
 }
 
 #[test]
 fn merging_orders_by_time_and_then_by_recorder() {
-    let mut one = History::new();
-    let op = one.invoke_at(30, 1, 0, Call::Write(10));
-    one.finish_at(90, op, Outcome::Unclear);
-    one.invoke_at(20, 1, 0, Call::Write(11));
-    let mut other = History::new();
-    other.invoke_at(30, 2, 0, Call::Write(12));
-    other.observe_at(10, 2, 0, None, 0);
+    let mut first = History::new();
+    let op = first.invoke_at(30, 1, 0, Call::Write(10));
+    first.finish_at(90, op, Outcome::Unclear);
+    first.invoke_at(20, 1, 0, Call::Write(11));
+    let mut second = History::new();
+    second.invoke_at(30, 2, 0, Call::Write(12));
+    second.observe_at(10, 2, 0, None, 0);
     let expected = "\
 10..10 client 2 cell 0 read: saw nothing at 0
 20.. client 1 cell 0 write 11: unclear
 30..90 client 1 cell 0 write 10: unclear
 30.. client 2 cell 0 write 12: unclear
 ";
-    let mut merged = History::merge([one, other]);
+    let mut merged = History::merge([first, second]);
     assert_eq!(merged.to_lines(), expected);
-    // It goes on after the latest time of all.
+    // The merged clock continues after the latest time of both.
     let op = merged.invoke(3, 0, Call::Wait);
     assert_eq!(merged.line(op), "91.. client 3 cell 0 wait: unclear");
 }
 
 #[test]
 #[should_panic(expected = "finished already")]
-fn a_call_is_finished_once() {
+fn finishing_twice_panics() {
     let mut history = History::new();
     let op = history.invoke(1, 0, Call::Wait);
     history.finish(op, Outcome::Unclear);

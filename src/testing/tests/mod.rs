@@ -1,4 +1,4 @@
-//! Unit tests of `testing`, one subject in each file.
+//! Unit tests of `testing`.
 
 mod check;
 mod lines;

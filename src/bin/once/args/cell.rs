@@ -1,4 +1,4 @@
-//! The command line of `once cell`.
+//! The arguments of `once cell`.
 
 use std::ffi::OsString;
 use std::time::Duration;
@@ -8,9 +8,10 @@ use raft_once::internal::job::duration::parse as duration;
 
 /// Write a value once, or read it.
 ///
-/// The first value stays for good, and `once` prints it: byte by byte, with no line break after it.
+/// The first write wins permanently. `once` prints the winning value verbatim, without a trailing
+/// newline.
 ///
-/// Cells belong to no namespace. A Rust program reads the same cell as `Once::<String>`.
+/// Cells are not namespaced. A Rust program reads the same cell as `Once::<String>`.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -21,8 +22,8 @@ Examples:
 pub(crate) struct CellArgs {
     /// The name of the cell.
     pub(crate) name: String,
-    /// The value. `-` reads it from the standard input: other users can see arguments, so do that
-    /// with secrets.
+    /// The value to write, or `-` to read it from standard input. Use `-` for secrets, because
+    /// other users can see arguments.
     #[arg(conflicts_with = "wait")]
     pub(crate) value: Option<OsString>,
     /// Wait until the cell has a value.

@@ -1,4 +1,5 @@
-//! The command line of what is about a cluster: its voters, its secret, its tickets.
+//! The arguments of the subcommands that run and administer a cluster. Doc comments here are the
+//! `--help` text.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -21,19 +22,19 @@ pub(crate) struct ClusterArgs {
         env = "ONCE_CLUSTER"
     )]
     pub(crate) cluster: String,
-    /// All voters, 1, 3 or 5 of them, with their addresses.
-    #[arg(long, value_name = "NAME=HOST:PORT", value_delimiter = ',', default_value = "a=127.0.0.1:7400", env = "ONCE_VOTERS", value_parser = voter)]
+    /// All voters (1, 3 or 5) with their addresses.
+    #[arg(long, value_name = "NAME=HOST:PORT", value_delimiter = ',', default_value = "a=127.0.0.1:7400", env = "ONCE_VOTERS", value_parser = parse_voter)]
     pub(crate) voters: Vec<(String, String)>,
-    /// The file with the secret of the cluster. The secret itself can also be in ONCE_SECRET. A
-    /// single voter makes its own secret.
+    /// The file that contains the cluster secret; alternatively, put the secret in ONCE_SECRET. A
+    /// single voter generates its own secret.
     #[arg(long, value_name = "FILE", env = "ONCE_SECRET_FILE")]
     pub(crate) secret_file: Option<PathBuf>,
-    /// The file with a second secret. Use it to change the secret without an outage.
+    /// The file that contains a second secret, for secret rotation without downtime.
     #[arg(long, value_name = "FILE", env = "ONCE_OTHER_SECRET_FILE")]
     pub(crate) other_secret_file: Option<PathBuf>,
 }
 
-fn voter(text: &str) -> Result<(String, String), String> {
+fn parse_voter(text: &str) -> Result<(String, String), String> {
     let parts = text
         .split_once('=')
         .filter(|(name, addr)| !name.is_empty() && addr.contains(':'));
@@ -52,37 +53,36 @@ Example, on one machine:
 Example, on each of three hosts with its own name:
   once serve --voter a --voters a=10.0.0.1:7400,b=10.0.0.2:7400,c=10.0.0.3:7400 \\
     --secret-file /etc/once/secret --data-dir /var/lib/once --health 127.0.0.1:7401")]
-pub(crate) struct Serve {
+pub(crate) struct ServeArgs {
     #[command(flatten)]
     pub(crate) cluster: ClusterArgs,
-    /// The name of this voter, as in the list of voters. A single voter needs no name.
+    /// The name of this voter in --voters. Optional for a single voter.
     #[arg(long, value_name = "NAME", env = "ONCE_VOTER")]
     pub(crate) voter: Option<String>,
-    /// The folder for the data of this voter. It must survive restarts. Give each voter its own
-    /// folder. If you give none: `serve` in this user's state directory.
+    /// The data directory of this voter. It must survive restarts, and each voter needs its own
+    /// [default: `serve` in this user's state directory]
     #[arg(long, value_name = "FOLDER", env = "ONCE_DATA_DIR")]
     pub(crate) data_dir: Option<PathBuf>,
-    /// The address to bind, if it differs from the address in the list.
+    /// The address to bind, if it differs from this voter's address in --voters.
     #[arg(long, value_name = "IP:PORT", env = "ONCE_BIND")]
     pub(crate) bind: Option<SocketAddr>,
     /// A hint of the round-trip time between voters. The timers adapt without it; a higher value
-    /// means fewer heartbeats and slower failover. If you give none: 25ms.
+    /// means fewer heartbeats and slower failover [default: 25ms]
     #[arg(long, value_name = "DURATION", value_parser = duration, env = "ONCE_ROUND_TRIP")]
     pub(crate) round_trip: Option<Duration>,
-    /// How many programs can be linked to this voter at once, each running `once` included. If you
-    /// give none: 1024.
+    /// Maximum concurrent observer connections; each running `once` uses one [default: 1024]
     #[arg(long, value_name = "NUMBER", env = "ONCE_OBSERVER_LINKS_MAX")]
     pub(crate) observer_links_max: Option<usize>,
-    /// Run the jobs of this namespace. They can make HTTP calls, and with --allow-commands run
-    /// commands.
+    /// Run the jobs of this namespace. Jobs can send HTTP requests, and run commands if
+    /// --allow-commands is set.
     #[arg(long, value_name = "NAMESPACE", env = "ONCE_JOBS")]
     pub(crate) jobs: Option<String>,
-    /// Allow jobs to run these programs here, with any arguments. Write absolute paths, with
-    /// commas between them. Without a list, jobs can run all commands. Give the same flag to all
+    /// Allow jobs to run these programs on this voter, with any arguments. List absolute paths,
+    /// separated by commas; without a list, all commands are allowed. Set the same value on all
     /// voters.
     ///
-    /// Everybody who has an admin ticket or the token of the API can create jobs. So do not list a
-    /// program that runs other programs, such as a shell. Without a list, use --command-user.
+    /// Anyone with an admin ticket or the API token can create jobs, so do not list a program that
+    /// runs other programs, such as a shell. Without a list, use --command-user.
     #[arg(
         long,
         value_name = "PROGRAMS",
@@ -92,18 +92,19 @@ pub(crate) struct Serve {
         env = "ONCE_ALLOW_COMMANDS"
     )]
     pub(crate) allow_commands: Option<String>,
-    /// Run the commands of jobs as this user. Only root can do that.
+    /// Run job commands as this user. Requires root.
     #[arg(long, value_name = "USER", env = "ONCE_COMMAND_USER")]
     pub(crate) command_user: Option<String>,
-    /// Allow jobs to call this machine and link-local addresses. The metadata service of a cloud
-    /// has such an address.
+    /// Allow jobs to send requests to this machine and to link-local addresses, which include cloud
+    /// metadata services.
     #[arg(long, env = "ONCE_ALLOW_LOCAL_CALLS", value_parser = BoolishValueParser::new())]
     pub(crate) allow_local_calls: bool,
-    /// Allow jobs to use files of this directory as headers and webhook URLs. A job names the file: {"file": "NAME"}.
+    /// Allow jobs to use files of this directory as headers and webhook URLs. A job names the file:
+    /// {"file": "NAME"}.
     #[arg(long, value_name = "FOLDER", env = "ONCE_JOB_SECRETS")]
     pub(crate) job_secrets: Option<PathBuf>,
-    /// Send failure notifications to this webhook, for jobs and namespaces without `onFailure`. Other
-    /// users can see arguments, so prefer the environment variable.
+    /// Send failure notifications to this webhook, for jobs and namespaces without `onFailure`.
+    /// Other users can see arguments, so prefer the environment variable.
     #[arg(
         long,
         value_name = "URL",
@@ -111,15 +112,15 @@ pub(crate) struct Serve {
         hide_env_values = true
     )]
     pub(crate) on_failure: Option<Url>,
-    /// After SIGTERM, SIGINT or SIGHUP, wait this long for the running jobs. The voter begins no new jobs then.
-    /// A second signal ends it at once.
+    /// After SIGTERM, SIGINT or SIGHUP, start no new jobs and wait this long for running ones. A
+    /// second signal stops the voter immediately.
     #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = duration, env = "ONCE_DRAIN")]
     pub(crate) drain: Duration,
-    /// Serve the HTTP API here, and a page that shows nodes, cells, tasks and jobs. Clients need
-    /// the token: it is in the file `http.token` of the data directory.
+    /// Serve the HTTP API and the web dashboard on this address. Clients need the API token from
+    /// the file `http.token` in the data directory.
     #[arg(long, value_name = "IP:PORT", env = "ONCE_HTTP")]
     pub(crate) http: Option<SocketAddr>,
-    /// Read the token from this file instead.
+    /// Read the API token from this file instead of `http.token`.
     #[arg(
         long,
         value_name = "FILE",
@@ -127,8 +128,8 @@ pub(crate) struct Serve {
         requires = "http"
     )]
     pub(crate) http_token_file: Option<PathBuf>,
-    /// Let the API server of a Kubernetes cluster forward what `kubectl` asks about tasks. The folder is
-    /// that of a service account, with the files `token` and `ca.crt`. In a pod it is
+    /// Accept `kubectl` requests for tasks forwarded by the Kubernetes API server. The value is a
+    /// service account directory with the files `token` and `ca.crt`; in a pod it is
     /// /var/run/secrets/kubernetes.io/serviceaccount.
     #[arg(
         long,
@@ -148,22 +149,23 @@ pub(crate) struct Serve {
         requires = "service_account"
     )]
     pub(crate) front_proxy_names: Vec<String>,
-    /// Answer probes by HTTP here: /livez, /readyz, /status as JSON, and /metrics for Prometheus.
+    /// Serve health checks on this address: /livez, /readyz, /status (JSON) and /metrics
+    /// (Prometheus).
     #[arg(long, value_name = "IP:PORT", env = "ONCE_HEALTH")]
     pub(crate) health: Option<SocketAddr>,
 }
 
-/// Print a link that opens the page of a voter on this machine.
+/// Print a URL that opens the web dashboard of a voter on this machine.
 ///
-/// The link leads to a file that only the user of the voter can read. The token is in this file.
+/// The URL points to a file that contains the API token and is readable only by the voter's user.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Example:
   once serve --http 127.0.0.1:7402 &
   xdg-open $(once page)")]
 pub(crate) struct PageArgs {
-    /// Print a link with the token, for a browser that cannot read the file. Treat the link like a
-    /// password. Paste it into the browser: every user of a machine can see arguments.
+    /// Include the API token in the URL, for a browser that cannot read the file. Treat the URL
+    /// like a password, and paste it into the browser, because other users can see arguments.
     #[arg(long)]
     pub(crate) with_token: bool,
     /// The data directory of the voter, if `once serve` was started with --data-dir.
@@ -171,44 +173,45 @@ pub(crate) struct PageArgs {
     pub(crate) data_dir: Option<PathBuf>,
 }
 
-/// Print a configuration for `kubectl`, so that it can use the tasks of a voter on this machine.
-/// Treat it like a password.
+/// Print a kubeconfig that gives `kubectl` access to the tasks of a voter on this machine. Treat it
+/// like a password.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Example:
   once serve --http 127.0.0.1:7402 &
   (umask 077; once kubeconfig > once.kubeconfig)
   kubectl --kubeconfig once.kubeconfig get once")]
-pub(crate) struct Kubeconfig {
+pub(crate) struct KubeconfigArgs {
     /// The data directory of the voter, if `once serve` was started with --data-dir.
     #[arg(long, value_name = "FOLDER", env = "ONCE_DATA_DIR")]
     pub(crate) data_dir: Option<PathBuf>,
-    /// Where kubectl finds the voter, if it runs on another machine.
+    /// The voter's address, if kubectl runs on another machine.
     #[arg(long, value_name = "HOST:PORT")]
     pub(crate) server: Option<String>,
 }
 
-/// Print an APIService, so that the API server of a Kubernetes cluster forwards `kubectl get once` to
-/// the voters in it.
+/// Print an APIService that makes the Kubernetes API server forward `kubectl get once` to the
+/// voters.
 ///
-/// This needs the secret of the cluster, but no running voter. With --namespace, name the namespace of
-/// the voters' pods. If you change the secret, apply the new output.
+/// This needs the cluster secret, but no running voter. Set --namespace to the namespace of the
+/// voters' pods. After rotating the secret, apply the new output.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Example:
   kubectl exec once-0 -- /once apiservice | kubectl apply -f -")]
-pub(crate) struct ApiService {
+pub(crate) struct ApiServiceArgs {
     #[command(flatten)]
     pub(crate) cluster: ClusterArgs,
-    /// The Service of the voters' API.
+    /// The Kubernetes Service that exposes the voters' API.
     #[arg(long, value_name = "NAME", default_value = "once-api")]
     pub(crate) service: String,
 }
 
-/// Print a ticket. Applications and operators use the cluster with it. Treat it like a password.
+/// Print a ticket, the credential with which applications and operators use the cluster. Treat it
+/// like a password.
 ///
-/// This needs the secret of the cluster, but no running voter. With --namespace, the ticket allows
-/// only the tasks, locks and jobs of this namespace, and no cells.
+/// This needs the cluster secret, but no running voter. With --namespace, the ticket is limited to
+/// the tasks, locks and jobs of that namespace, and cannot access cells.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -218,33 +221,33 @@ Examples:
 pub(crate) struct TicketArgs {
     #[command(flatten)]
     pub(crate) cluster: ClusterArgs,
-    /// What the holder may do. `read` only reads. `run` also creates and runs tasks and decides
-    /// cells. `admin` also deletes, resets, uses jobs, makes backups and changes voters.
+    /// The ticket's permission. `read` is read-only. `run` also creates and runs tasks and writes
+    /// cells. `admin` also deletes, resets, manages jobs, takes backups and changes the membership.
     #[arg(long, value_name = "WHAT", default_value = "run")]
     pub(crate) may: Permission,
-    /// The name of the ticket. `once tickets` lists and revokes it by this name. If you give none:
-    /// the value of --may.
+    /// The name under which `once tickets` lists and revokes the ticket [default: the value of
+    /// --may]
     #[arg(long, value_name = "NAME")]
     pub(crate) name: Option<String>,
-    /// The voters refuse the ticket after this time.
+    /// Make the ticket expire after this long.
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     pub(crate) expires: Option<Duration>,
 }
 
-/// List the tickets that somebody has used, or revoke a ticket.
+/// List the tickets that have been used, or revoke a ticket.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
   once tickets
   once tickets revoke web        # all tickets of this name, for good")]
-pub(crate) struct Tickets {
+pub(crate) struct TicketsArgs {
     #[command(subcommand)]
-    pub(crate) verb: Option<TicketsVerb>,
+    pub(crate) verb: Option<TicketsCommand>,
 }
 
 #[derive(Debug, Subcommand)]
-pub(crate) enum TicketsVerb {
-    /// Revoke all tickets with this name, for good. Their links end at once.
+pub(crate) enum TicketsCommand {
+    /// Permanently revoke all tickets with this name. Their connections are closed immediately.
     #[command(after_help = "Example:\n  once tickets revoke web")]
     Revoke {
         /// The name of the tickets.
@@ -252,19 +255,19 @@ pub(crate) enum TicketsVerb {
     },
 }
 
-/// Make a secret for a new cluster.
+/// Generate a secret for a new cluster.
 #[derive(Debug, Args)]
 #[command(after_help = "Example:\n  once secret --out /etc/once/secret")]
 pub(crate) struct SecretArgs {
-    /// Write the secret to this new file. Only this user can read it.
+    /// Write the secret to this new file, readable only by this user.
     #[arg(long, value_name = "FILE")]
     pub(crate) out: Option<PathBuf>,
 }
 
-/// Show the voters of the cluster, or change them.
+/// Show or change the cluster's voters.
 ///
-/// Start a new voter before you add it. Give it an empty data directory, and a list that also names
-/// a voter that runs now.
+/// Start a new voter before adding it, with an empty data directory and a --voters list that
+/// includes a running voter.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -273,12 +276,12 @@ Examples:
   once members replace c        # c lost its disk, and runs with an empty one")]
 pub(crate) struct MembersArgs {
     #[command(subcommand)]
-    pub(crate) verb: Option<MembersVerb>,
+    pub(crate) verb: Option<MembersCommand>,
 }
 
 #[derive(Debug, Subcommand)]
-pub(crate) enum MembersVerb {
-    Set(SetVoters),
+pub(crate) enum MembersCommand {
+    Set(SetVotersArgs),
     /// Replace a voter that lost its disk. Start it with an empty data directory first.
     ///
     /// The old disk can never vote again. If the disk may come back, wait for it instead.
@@ -289,55 +292,56 @@ pub(crate) enum MembersVerb {
     },
 }
 
-/// Set the voters: 1, 3 or 5 of them. The cluster removes all others for good.
+/// Set the voters (1, 3 or 5). All others are permanently removed.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Example, to add two voters:
   once members set a=10.0.0.1:7400,b=10.0.0.2:7400,c=10.0.0.3:7400,d=10.0.0.4:7400,e=10.0.0.5:7400")]
-pub(crate) struct SetVoters {
+pub(crate) struct SetVotersArgs {
     /// All voters with their addresses.
-    #[arg(value_name = "NAME=HOST:PORT", value_delimiter = ',', required = true, value_parser = voter)]
+    #[arg(value_name = "NAME=HOST:PORT", value_delimiter = ',', required = true, value_parser = parse_voter)]
     pub(crate) voters: Vec<(String, String)>,
-    /// Remove voters that run, too. Only a terminal needs this.
+    /// Confirm the removal of running voters. Only required on a terminal.
     #[arg(long)]
     pub(crate) yes: bool,
 }
 
-/// Show how far the voters are upgraded to a new release, or end the upgrade.
+/// Show the progress of a rolling upgrade, or finalize it.
 ///
-/// While you upgrade the voters, one after the other, each of them can go back to the old release.
-/// After `--finalize` none can, and the cluster uses what only the new release understands.
+/// During the upgrade, each voter can be rolled back to the old release. After `--finalize`, none
+/// can, and the cluster uses the features of the new release.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
   once --ticket-file ticket upgrade
   once --ticket-file ticket upgrade --finalize")]
-pub(crate) struct Upgrade {
-    /// End the upgrade. All voters must be up and run the new release.
+pub(crate) struct UpgradeArgs {
+    /// Finalize the upgrade. All voters must be up and running the new release.
     #[arg(long)]
     pub(crate) finalize: bool,
-    /// Do not ask on a terminal.
+    /// Confirm the finalization. Only required on a terminal.
     #[arg(long, requires = "finalize")]
     pub(crate) yes: bool,
 }
 
-/// Save all decided values, all tasks and all jobs to a file.
+/// Save all decided values, tasks and jobs to a file.
 ///
-/// The file is not encrypted: everybody who can read it can read all values.
+/// The file is not encrypted: anyone who can read it can read all values.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
   once --ticket-file ticket backup /backup/once
   once backup --data-dir /var/lib/once /backup/once   # of a stopped voter, if no majority is left")]
 pub(crate) struct BackupArgs {
-    /// The file. If it exists, `once` replaces it when the backup is complete.
+    /// The output file. An existing file is replaced when the backup is complete.
     pub(crate) file: PathBuf,
-    /// Read the data of a stopped voter. It may have values that were never acknowledged.
+    /// Read the data directory of a stopped voter. It may contain values that were never
+    /// acknowledged.
     #[arg(long, value_name = "FOLDER")]
     pub(crate) data_dir: Option<PathBuf>,
 }
 
-/// Make a data directory from a backup. Its voter begins a new cluster.
+/// Create a data directory from a backup. Its voter bootstraps a new cluster.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Example, after all voters of the old cluster have stopped for good:
@@ -347,8 +351,8 @@ Example, after all voters of the old cluster have stopped for good:
   # make a new secret first, and a new ticket. When `once status` shows a as the leader,
   # start b and c with empty data directories, then
   once --ticket-file ticket members set a=10.0.0.1:7400,b=10.0.0.2:7400,c=10.0.0.3:7400")]
-pub(crate) struct Restore {
-    /// The file with the backup.
+pub(crate) struct RestoreArgs {
+    /// The backup file.
     pub(crate) file: PathBuf,
     /// The new data directory. It must be empty or missing.
     #[arg(long, value_name = "FOLDER", env = "ONCE_DATA_DIR")]
@@ -358,33 +362,33 @@ pub(crate) struct Restore {
     pub(crate) voter: String,
 }
 
-/// List the cells that programs have decided, or show one cell.
+/// List the decided cells, or show one cell.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
   once --ticket-file ticket cells
   once --ticket-file ticket cells get cluster-seed
   once --ticket-file ticket cells get cluster-seed --raw > value")]
-pub(crate) struct Cells {
+pub(crate) struct CellsArgs {
     #[command(subcommand)]
-    pub(crate) verb: Option<CellsVerb>,
+    pub(crate) verb: Option<CellsCommand>,
 }
 
 #[derive(Debug, Subcommand)]
-pub(crate) enum CellsVerb {
-    Get(GetCell),
+pub(crate) enum CellsCommand {
+    Get(GetCellArgs),
 }
 
-/// Show the value of a cell: its bytes, as the program encoded them.
+/// Show the value of a cell, as the program encoded it.
 #[derive(Debug, Args)]
 #[command(after_help = "Example:\n  once --ticket-file ticket cells get cluster-seed")]
-pub(crate) struct GetCell {
-    /// The store id of the cell.
+pub(crate) struct GetCellArgs {
+    /// The store ID of the cell.
     pub(crate) id: String,
-    /// The name of the type, if there are several cells with this id.
+    /// The type name, if several cells have this ID.
     #[arg(long = "type", value_name = "TYPE")]
     pub(crate) type_name: Option<String>,
-    /// Write only the bytes of the value.
+    /// Print only the raw bytes of the value.
     #[arg(long)]
     pub(crate) raw: bool,
 }

@@ -5,12 +5,12 @@
 use clap::ArgMatches;
 use clap::parser::ValueSource;
 
-use super::cluster::{CellsVerb, ClusterArgs, Serve};
-use super::job::JobsVerb;
-use super::task::Shown;
-use super::{Common, KoncliVerb, OnceArgs, Verb};
+use super::cluster::{CellsCommand, ClusterArgs, ServeArgs};
+use super::job::JobsCommand;
+use super::task::OutputArgs;
+use super::{CommonArgs, KoncliCommand, OnceArgs, OnceCommand};
 use crate::output::console;
-use crate::output::format::Output;
+use crate::output::format::OutputFormat;
 
 /// An option: its ID in clap, its flag, and its environment variable if it has one.
 #[derive(Clone, Copy)]
@@ -33,7 +33,7 @@ const OTHER_SECRET: Setting = Setting(
 const COMMAND_USER: Setting = Setting("command_user", "--command-user", "ONCE_COMMAND_USER");
 
 /// The options of `once serve` that only a worker uses.
-const OF_WORKERS: [Setting; 5] = [
+const WORKER_SETTINGS: [Setting; 5] = [
     COMMAND_USER,
     Setting(
         "allow_local_calls",
@@ -64,13 +64,13 @@ pub(crate) fn report(once: &OnceArgs, matches: &ArgMatches) {
 }
 
 /// Warns about each setting that `koncli` will not use.
-pub(crate) fn report_koncli(common: &Common, verb: &KoncliVerb, matches: &ArgMatches) {
+pub(crate) fn report_koncli(common: &CommonArgs, command: &KoncliCommand, matches: &ArgMatches) {
     let check = OptionCheck::new(common, matches);
     check.store();
-    match verb {
-        KoncliVerb::Check(_) => check.unused(&[WHO], NO_NAME),
-        KoncliVerb::Create(_) | KoncliVerb::Delete(_) => check.operator_name(),
-        KoncliVerb::List(args) => {
+    match command {
+        KoncliCommand::Check(_) => check.unused(&[WHO], NO_NAME),
+        KoncliCommand::Create(_) | KoncliCommand::Delete(_) => check.operator_name(),
+        KoncliCommand::List(args) => {
             check.unused(&[WHO], NO_NAME);
             check.format(&args.shown);
         }
@@ -78,67 +78,75 @@ pub(crate) fn report_koncli(common: &Common, verb: &KoncliVerb, matches: &ArgMat
 }
 
 struct OptionCheck<'a> {
-    common: &'a Common,
-    /// Of the innermost subcommand, which includes the global options.
+    common: &'a CommonArgs,
+    /// The matches of the innermost subcommand, which include the global options.
     matches: &'a ArgMatches,
 }
 
 impl<'a> OptionCheck<'a> {
-    fn new(common: &'a Common, mut matches: &'a ArgMatches) -> Self {
+    fn new(common: &'a CommonArgs, mut matches: &'a ArgMatches) -> Self {
         while let Some((_, inner)) = matches.subcommand() {
             matches = inner;
         }
         Self { common, matches }
     }
 
-    /// No `_` here: each new subcommand must say which global options it uses.
-    fn global_options(&self, verb: &Verb) {
-        match verb {
-            Verb::Run(_) | Verb::Lock(_) | Verb::Claim(_) => self.store(),
-            Verb::Create(_)
-            | Verb::Delete(_)
-            | Verb::Reset(_)
-            | Verb::Resolve(_)
-            | Verb::Apply(_) => {
+    /// Checks the global options. The match is exhaustive, so each new subcommand must declare
+    /// which ones it uses.
+    fn global_options(&self, command: &OnceCommand) {
+        match command {
+            OnceCommand::Run(_) | OnceCommand::Lock(_) | OnceCommand::Claim(_) => self.store(),
+            OnceCommand::Create(_)
+            | OnceCommand::Delete(_)
+            | OnceCommand::Reset(_)
+            | OnceCommand::Resolve(_)
+            | OnceCommand::Apply(_) => {
                 self.store();
                 self.operator_name();
             }
-            Verb::Locks
-            | Verb::Finish(_)
-            | Verb::Check(_)
-            | Verb::List(_)
-            | Verb::Get(_)
-            | Verb::Wait(_)
-            | Verb::Watch(_)
-            | Verb::History => {
+            OnceCommand::Locks
+            | OnceCommand::Finish(_)
+            | OnceCommand::Check(_)
+            | OnceCommand::List(_)
+            | OnceCommand::Get(_)
+            | OnceCommand::Wait(_)
+            | OnceCommand::Watch(_)
+            | OnceCommand::History => {
                 self.store();
                 self.unused(&[WHO], NO_NAME);
             }
-            Verb::Cell(_) | Verb::Cells(_) => {
+            OnceCommand::Cell(_) | OnceCommand::Cells(_) => {
                 self.store();
                 self.unused(&[WHO], NO_NAME);
                 self.warn(NAMESPACE, SHARED_CELLS, true);
             }
-            Verb::Jobs(_) => {
+            OnceCommand::Jobs(_) => {
                 self.shadowed_ticket();
                 self.unused(&[WHO], TICKET_NAME);
             }
-            Verb::Tickets(_)
-            | Verb::Status
-            | Verb::Members(_)
-            | Verb::Upgrade(_)
-            | Verb::Backup(_) => {
+            OnceCommand::Tickets(_)
+            | OnceCommand::Status
+            | OnceCommand::Members(_)
+            | OnceCommand::Upgrade(_)
+            | OnceCommand::Backup(_) => {
                 self.shadowed_ticket();
                 self.unused(&[WHO], NO_NAME);
                 self.unused(&[NAMESPACE], NO_NAMESPACE);
             }
-            Verb::Serve(_) => self.unused(&[TICKET_FILE, ANSWER_WITHIN], "a voter is not a client"),
+            OnceCommand::Serve(_) => {
+                self.unused(&[TICKET_FILE, ANSWER_WITHIN], "a voter is not a client")
+            }
             // These two wait for a voter that is starting.
-            Verb::Page(_) | Verb::Kubeconfig(_) => self.offline(&[TICKET_FILE, RELAY]),
-            // It has its own note about a relay.
-            Verb::Ticket(_) => self.offline(&[TICKET_FILE, ANSWER_WITHIN]),
-            Verb::ApiService(_) => self.offline(&CONNECTION),
-            Verb::Secret(_) | Verb::Restore(_) | Verb::Completions { .. } | Verb::Man { .. } => {
+            OnceCommand::Page(_) | OnceCommand::Kubeconfig(_) => {
+                self.offline(&[TICKET_FILE, RELAY])
+            }
+            // `once ticket` prints its own note about a relay.
+            OnceCommand::Ticket(_) => self.offline(&[TICKET_FILE, ANSWER_WITHIN]),
+            OnceCommand::ApiService(_) => self.offline(&CONNECTION),
+            OnceCommand::Secret(_)
+            | OnceCommand::Restore(_)
+            | OnceCommand::Completions { .. }
+            | OnceCommand::Man { .. } => {
                 self.offline(&CONNECTION);
                 self.unused(&[NAMESPACE], NO_NAMESPACE);
             }
@@ -146,36 +154,37 @@ impl<'a> OptionCheck<'a> {
     }
 
     /// Checks the options whose effect depends on other options.
-    fn own_options(&self, verb: &Verb) {
-        match verb {
-            Verb::Run(_) => self.passed_ticket(),
-            Verb::Lock(_) => {
+    fn own_options(&self, command: &OnceCommand) {
+        match command {
+            OnceCommand::Run(_) => self.passed_ticket(),
+            OnceCommand::Lock(_) => {
                 self.passed_ticket();
                 if !self.has_ticket() {
                     self.unused(&[TTL], "a local lock is released when its command ends");
                 }
             }
-            Verb::List(args) => self.format(&args.shown),
-            Verb::Get(args) => self.format(&args.shown),
-            Verb::Jobs(args) if matches!(args.verb, JobsVerb::Delete(_)) => {
+            OnceCommand::List(args) => self.format(&args.shown),
+            OnceCommand::Get(args) => self.format(&args.shown),
+            OnceCommand::Jobs(args) if matches!(args.verb, JobsCommand::Delete(_)) => {
                 self.unused(&[JSON], NOT_JSON);
             }
-            Verb::Cells(args) if matches!(&args.verb, Some(CellsVerb::Get(get)) if get.raw) => {
+            OnceCommand::Cells(args) if matches!(&args.verb, Some(CellsCommand::Get(get)) if get.raw) =>
+            {
                 self.unused(&[JSON], NOT_JSON);
             }
-            Verb::Backup(args) if args.data_dir.is_some() => {
+            OnceCommand::Backup(args) if args.data_dir.is_some() => {
                 self.unused(&CONNECTION, "--data-dir reads a stopped voter");
             }
-            Verb::Serve(args) => self.voter(args),
-            Verb::Page(_) => {
+            OnceCommand::Serve(args) => self.voter(args),
+            OnceCommand::Page(_) => {
                 self.unused(&[JSON], NOT_JSON);
                 self.unused(&[NAMESPACE], "add ?namespace=NAME to the dashboard's URL");
             }
-            Verb::Ticket(args) => {
+            OnceCommand::Ticket(args) => {
                 self.unused(&[JSON], NOT_JSON);
                 self.shadowed_secret(&args.cluster);
             }
-            Verb::ApiService(args) => {
+            OnceCommand::ApiService(args) => {
                 self.unused(&[VOTERS], "the APIService names a Service");
                 self.unused(
                     &[OTHER_SECRET],
@@ -183,18 +192,18 @@ impl<'a> OptionCheck<'a> {
                 );
                 self.shadowed_secret(&args.cluster);
             }
-            Verb::Secret(_) | Verb::Completions { .. } | Verb::Man { .. } => {
+            OnceCommand::Secret(_) | OnceCommand::Completions { .. } | OnceCommand::Man { .. } => {
                 self.unused(&[JSON], NOT_JSON);
             }
             _ => {}
         }
     }
 
-    fn voter(&self, args: &Serve) {
+    fn voter(&self, args: &ServeArgs) {
         self.shadowed_secret(&args.cluster);
         match &args.jobs {
             None => {
-                for setting in OF_WORKERS {
+                for setting in WORKER_SETTINGS {
                     self.warn(setting, "without --jobs, this voter runs no jobs", true);
                 }
                 if args.http.is_none() {
@@ -203,8 +212,8 @@ impl<'a> OptionCheck<'a> {
             }
             Some(namespace) => {
                 if args.allow_commands.is_none() {
-                    let why = "without --allow-commands, jobs run no commands";
-                    self.warn(COMMAND_USER, why, true);
+                    let reason = "without --allow-commands, jobs run no commands";
+                    self.warn(COMMAND_USER, reason, true);
                 }
                 if namespace != self.common.namespace() {
                     self.unused(&[NAMESPACE], "the namespace of --jobs takes precedence");
@@ -238,15 +247,15 @@ impl<'a> OptionCheck<'a> {
         }
     }
 
-    fn format(&self, shown: &Shown) {
-        match shown.output {
-            Output::Table => {}
-            Output::Json if self.common.json => {}
-            _ if shown.watch => self.note(
+    fn format(&self, output_args: &OutputArgs) {
+        match output_args.output {
+            OutputFormat::Table => {}
+            OutputFormat::Json if self.common.json => {}
+            _ if output_args.watch => self.note(
                 "--output applies only to the first listing; changes are printed as text, or as \
                  JSON with --json",
             ),
-            Output::Json => {}
+            OutputFormat::Json => {}
             _ => self.unused(&[JSON], "--output takes precedence"),
         }
     }
@@ -256,7 +265,8 @@ impl<'a> OptionCheck<'a> {
         file.is_some_and(|path| !path.as_os_str().is_empty()) || is_set("ONCE_TICKET")
     }
 
-    /// A flag overrides a variable as usual, but between two variables the winner is not obvious.
+    /// Warns if both ticket variables are set. A flag overrides a variable as usual, but between
+    /// two variables the winner is not obvious.
     fn shadowed_ticket(&self) {
         if self.source(TICKET_FILE.0) == Some(ValueSource::EnvVariable) && is_set("ONCE_TICKET") {
             self.note("ONCE_TICKET has no effect: ONCE_TICKET_FILE takes precedence");
@@ -269,20 +279,21 @@ impl<'a> OptionCheck<'a> {
         }
     }
 
-    /// Reports flags. A shell exports a variable for many subcommands, so only `-v` reports those.
-    fn unused(&self, settings: &[Setting], why: &str) {
+    /// Warns about unused flags. Environment variables are reported only with `-v`, because a shell
+    /// exports them for many subcommands.
+    fn unused(&self, settings: &[Setting], reason: &str) {
         for setting in settings {
-            self.warn(*setting, why, self.common.verbose > 0);
+            self.warn(*setting, reason, self.common.verbose > 0);
         }
     }
 
-    fn warn(&self, Setting(id, flag, variable): Setting, why: &str, includes_variable: bool) {
-        let given = match self.source(id) {
+    fn warn(&self, Setting(id, flag, variable): Setting, reason: &str, includes_variable: bool) {
+        let name = match self.source(id) {
             Some(ValueSource::CommandLine) => flag,
             Some(ValueSource::EnvVariable) if includes_variable => variable,
             _ => return,
         };
-        self.note(&format!("{given} has no effect: {why}"));
+        self.note(&format!("{name} has no effect: {reason}"));
     }
 
     fn source(&self, id: &str) -> Option<ValueSource> {

@@ -1,4 +1,4 @@
-//! The command line.
+//! The top-level command lines of `once` and `koncli`. Doc comments here are the `--help` text.
 
 pub(crate) mod cell;
 pub(crate) mod cluster;
@@ -18,14 +18,14 @@ use raft_once::internal::transport::RelayUrl;
 
 use cell::CellArgs;
 use cluster::{
-    ApiService, BackupArgs, Cells, Kubeconfig, MembersArgs, PageArgs, Restore, SecretArgs, Serve,
-    TicketArgs, Tickets, Upgrade,
+    ApiServiceArgs, BackupArgs, CellsArgs, KubeconfigArgs, MembersArgs, PageArgs, RestoreArgs,
+    SecretArgs, ServeArgs, TicketArgs, TicketsArgs, UpgradeArgs,
 };
 use job::JobsArgs;
-use lock::Lock;
+use lock::LockArgs;
 use task::{
-    Apply, Check, ClaimArgs, Create, Delete, Finish, Get, KoncliName, List, Reset, Resolve, Run,
-    Wait, WatchArgs,
+    ApplyArgs, CheckArgs, ClaimArgs, CreateArgs, DeleteArgs, FinishArgs, GetArgs, KoncliName,
+    ListArgs, ResetArgs, ResolveArgs, RunArgs, WaitArgs, WatchArgs,
 };
 
 /// Run a command at most once, on one machine or across a cluster.
@@ -59,107 +59,109 @@ Exit codes:
   127  the command was not found; nothing was claimed")]
 pub(super) struct OnceArgs {
     #[command(flatten)]
-    pub(super) common: Common,
+    pub(super) common: CommonArgs,
     #[command(subcommand)]
-    pub(super) verb: Verb,
+    pub(super) verb: OnceCommand,
 }
 
 #[derive(Debug, Args)]
-pub(super) struct Common {
-    /// The namespace of the task. If you give none: `default`.
+pub(super) struct CommonArgs {
+    /// The namespace to use [default: default]
     #[arg(short, long, global = true, env = "ONCE_NAMESPACE")]
     pub(super) namespace: Option<String>,
-    /// Use a cluster, with the ticket in this file. The ticket itself can also be in ONCE_TICKET.
-    /// Without a ticket, `once` uses the tasks of this user on this machine.
+    /// Connect to a cluster with the ticket in this file, or put the ticket itself in ONCE_TICKET.
+    /// Without a ticket, `once` uses this user's local state.
     #[arg(long, global = true, value_name = "FILE", env = "ONCE_TICKET_FILE", value_parser = OsStringValueParser::new().map(PathBuf::from))]
     pub(super) ticket_file: Option<PathBuf>,
     /// Reach other nodes through this iroh-relay server when UDP has no direct path. Give all
     /// voters and clients the same URL; a ticket does not contain it.
     #[arg(long, global = true, value_name = "URL", env = "ONCE_RELAY")]
     pub(super) relay: Option<RelayUrl>,
-    /// Your name in the list of tasks. If you give none: the name of this host. In a cluster, the
-    /// history shows the name of your ticket instead.
+    /// The executor name shown in task listings. In a cluster, the history shows the name of your
+    /// ticket instead [default: the host name]
     #[arg(long = "as", global = true, value_name = "WHO", env = "ONCE_EXECUTOR")]
     pub(super) who: Option<String>,
-    /// Give up if no majority of the voters answers for this long.
+    /// Give up if a quorum of the voters is unreachable for this long.
     #[arg(long, global = true, value_name = "DURATION", default_value = "30s", value_parser = duration, env = "ONCE_ANSWER_WITHIN")]
     pub(super) answer_within: Duration,
-    /// Print JSON, for programs.
+    /// Print machine-readable JSON.
     #[arg(long, global = true)]
     pub(super) json: bool,
-    /// Log more: -v shows what happens, -vv also why. RUST_LOG works, too.
+    /// Increase logging: -v for info, -vv for debug. RUST_LOG is also supported.
     #[arg(short, long, global = true, action = ArgAction::Count)]
     pub(super) verbose: u8,
 }
 
-impl Common {
+impl CommonArgs {
     pub(super) fn namespace(&self) -> &str {
         self.namespace.as_deref().unwrap_or("default")
     }
 }
 
 #[derive(Debug, Subcommand)]
-pub(super) enum Verb {
-    Run(Run),
-    Lock(Lock),
-    /// List the locks of the namespace: who holds them, and who waits for them.
+pub(super) enum OnceCommand {
+    Run(RunArgs),
+    Lock(LockArgs),
+    /// List the locks in the namespace, with their holders and waiters.
     #[command(after_help = "Examples:\n  once locks\n  once locks --json")]
     Locks,
     Cell(CellArgs),
     Claim(ClaimArgs),
-    Finish(Finish),
-    Check(Check),
-    Create(Create),
-    List(List),
+    Finish(FinishArgs),
+    Check(CheckArgs),
+    Create(CreateArgs),
+    List(ListArgs),
     #[command(alias = "describe")]
-    Get(Get),
-    Wait(Wait),
-    Delete(Delete),
-    Reset(Reset),
-    Resolve(Resolve),
+    Get(GetArgs),
+    Wait(WaitArgs),
+    Delete(DeleteArgs),
+    Reset(ResetArgs),
+    Resolve(ResolveArgs),
     Watch(WatchArgs),
-    /// Show who changed tasks and jobs, and with which ticket: the last 256 changes of each.
+    /// Show the audit log: who changed tasks and jobs, and with which ticket (the last 256 changes
+    /// of each).
     ///
-    /// Without a ticket, it shows only the tasks of this machine, and no jobs.
+    /// Without a ticket, only local tasks are shown, and no jobs.
     #[command(
         alias = "deeds",
         after_help = "Examples:\n  once history\n  once history --json"
     )]
     History,
-    Apply(Apply),
+    Apply(ApplyArgs),
     Jobs(JobsArgs),
-    Serve(Box<Serve>),
+    Serve(Box<ServeArgs>),
     Page(PageArgs),
-    Kubeconfig(Kubeconfig),
+    Kubeconfig(KubeconfigArgs),
     #[command(name = "apiservice")]
-    ApiService(ApiService),
+    ApiService(ApiServiceArgs),
     Ticket(TicketArgs),
-    Tickets(Tickets),
+    Tickets(TicketsArgs),
     Secret(SecretArgs),
     /// Show the status of the cluster. Exit with 0 if it can tolerate another failure.
     ///
-    /// Exit with 1 if the next lost voter stops all writes; a voter that is behind or cannot fsync
-    /// counts as lost. Exit with 69 if no majority answers. In a cluster of one voter, exit with 0 if
-    /// this voter is healthy.
+    /// Exit with 1 if another voter failure would stop all writes; a voter that is behind or cannot
+    /// fsync counts as failed. Exit with 69 if there is no quorum. In a single-voter cluster, exit
+    /// with 0 if that voter is healthy.
     #[command(
-        after_help = "Examples:\n  once --ticket-file ticket status\n  once --ticket-file ticket status --json"
+        after_help = "Examples:\n  once --ticket-file ticket status\n  once --ticket-file ticket status \
+             --json"
     )]
     Status,
     Members(MembersArgs),
-    Upgrade(Upgrade),
-    Cells(Cells),
+    Upgrade(UpgradeArgs),
+    Cells(CellsArgs),
     Backup(BackupArgs),
-    Restore(Restore),
-    /// Print completions for a shell.
+    Restore(RestoreArgs),
+    /// Print a shell completion script.
     #[command(after_help = "Example:\n  once completions bash > /etc/bash_completion.d/once")]
     Completions {
         /// The name of the shell.
         shell: clap_complete::Shell,
     },
-    /// Write the manual pages, one for each verb, into a folder.
+    /// Write the manual pages, one per subcommand, to a directory.
     #[command(after_help = "Example:\n  once man /usr/local/share/man/man1")]
     Man {
-        /// The folder. It must exist.
+        /// The output directory. It must exist.
         folder: PathBuf,
     },
 }
@@ -167,29 +169,29 @@ pub(super) enum Verb {
 /// Use the tasks of `once` from scripts that were written for koncli.
 #[derive(Debug, Parser)]
 #[command(name = "koncli", version, subcommand_required = true)]
-pub(super) struct Koncli {
+pub(super) struct KoncliArgs {
     #[command(flatten)]
-    pub(super) common: Common,
+    pub(super) common: CommonArgs,
     #[command(subcommand)]
     pub(super) resource: ResourceArgs,
 }
 
 #[derive(Debug, Subcommand)]
 pub(super) enum ResourceArgs {
-    /// Use tasks that run once.
+    /// Manage run-once tasks.
     #[command(subcommand)]
-    Once(KoncliVerb),
+    Once(KoncliCommand),
 }
 
 #[derive(Debug, Subcommand)]
-pub(super) enum KoncliVerb {
-    /// Say whether a task has been executed.
+pub(super) enum KoncliCommand {
+    /// Report whether a task has been executed.
     #[command(after_help = "Example:\n  koncli once check db-init")]
     Check(KoncliName),
     /// Create a task.
-    Create(Create),
+    Create(CreateArgs),
     /// List the tasks.
-    List(List),
+    List(ListArgs),
     /// Delete a task.
     #[command(after_help = "Example:\n  koncli once delete db-init")]
     Delete(KoncliName),

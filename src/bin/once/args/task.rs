@@ -1,4 +1,4 @@
-//! The command line of what is about tasks.
+//! The arguments of the task subcommands. Doc comments here are the `--help` text.
 
 use std::ffi::OsString;
 use std::io::{self, IsTerminal};
@@ -11,48 +11,48 @@ use raft_once::internal::state_machine::task::REASON_BYTES_MAX;
 use raft_once::task::{ClaimId, Failure, Outcome, Policy};
 
 use super::tick::{self, Every};
-use crate::error::Problem;
+use crate::error::CliError;
 use crate::output::console;
-use crate::output::format::Output;
+use crate::output::format::OutputFormat;
 
 /// A period of `once run --every`.
 #[derive(Debug, Args)]
 pub(crate) struct PeriodArgs {
-    /// Use the task of this hour, day, week or month: see `once run --every`.
+    /// Select the task of the current hour, day, week or month: see `once run --every`.
     #[arg(long, value_name = "PERIOD")]
     pub(crate) every: Option<Every>,
-    /// The time zone of the period, as in Europe/Berlin.
+    /// The time zone of the period, such as Europe/Berlin.
     #[arg(long, value_name = "ZONE", default_value = "UTC", requires = "every")]
     pub(super) timezone: String,
 }
 
 impl PeriodArgs {
-    /// The name of a task, with the period after it.
-    pub(crate) fn full(&self, name: &str) -> Result<String, Problem> {
+    /// Returns `name` with the current period appended, if `--every` is set.
+    pub(crate) fn task_name(&self, name: &str) -> Result<String, CliError> {
         match self.every {
             None => Ok(name.into()),
-            Some(every) => tick::name(name, every, &self.timezone).map_err(Problem::usage),
+            Some(every) => tick::name(name, every, &self.timezone).map_err(CliError::usage),
         }
     }
 }
 
-/// A task by its name, as scripts for koncli give it.
+/// A task name, as koncli scripts pass it.
 #[derive(Debug, Args)]
 pub(crate) struct KoncliName {
     /// The name of the task.
     pub(crate) name: String,
 }
 
-/// Say whether a task has succeeded, also by the exit code.
+/// Report whether a task has succeeded.
 ///
-/// The exit code is 0 if the task has succeeded, 1 if it has not run yet, 2 if it has failed, 75
-/// if it runs now, and 79 if nobody knows how it ended.
+/// The exit code is 0 if the task has succeeded, 1 if it has not run yet, 2 if it has failed, 75 if
+/// it is running, and 79 if its outcome is unknown.
 ///
-/// This only reads, so another process can start the task right after it. `once run` checks and
-/// starts in one step.
+/// This only reads, so another process can start the task immediately afterwards. `once run` checks
+/// and starts atomically.
 #[derive(Debug, Args)]
 #[command(after_help = "Example:\n  once check db-init && start-app")]
-pub(crate) struct Check {
+pub(crate) struct CheckArgs {
     /// The name of the task.
     pub(crate) name: String,
     #[command(flatten)]
@@ -62,7 +62,7 @@ pub(crate) struct Check {
 /// Delete tasks. The next `once run` runs them again.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  once delete db-init\n  once delete db-init seed")]
-pub(crate) struct Delete {
+pub(crate) struct DeleteArgs {
     /// The names of the tasks.
     #[arg(required = true)]
     pub(crate) names: Vec<String>,
@@ -70,38 +70,38 @@ pub(crate) struct Delete {
     pub(crate) period: PeriodArgs,
 }
 
-/// Let tasks run again.
+/// Reset tasks so that they can run again.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
   once reset db-init && once run db-init -- run-migrations
   once reset backup --every day
   once reset --abandoned        # asks first, on a terminal")]
-pub(crate) struct Reset {
+pub(crate) struct ResetArgs {
     /// The names of the tasks.
     #[arg(required_unless_present = "abandoned")]
     pub(crate) names: Vec<String>,
     #[command(flatten)]
     pub(crate) period: PeriodArgs,
-    /// Reset all abandoned tasks of the namespace.
+    /// Reset all abandoned tasks in the namespace.
     #[arg(long, conflicts_with_all = ["names", "every"])]
     pub(crate) abandoned: bool,
-    /// Do not ask before.
+    /// Do not ask for confirmation.
     #[arg(long, requires = "abandoned")]
     pub(crate) yes: bool,
 }
 
-/// The options that a new task keeps.
+/// The options that are stored with a new task.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct SpecArgs {
-    /// Forget the task this long after its end. Then it can run again.
+    /// Expire the task this long after it ends, so that it can run again.
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     pub(crate) ttl: Option<Duration>,
-    /// Start the command again if it fails, or if its `once` dies. Two attempts may overlap.
-    /// ONCE_ATTEMPT and ONCE_VERSION tell them apart.
+    /// Retry the command if it fails or its `once` dies. Attempts may overlap; ONCE_ATTEMPT and
+    /// ONCE_VERSION distinguish them.
     #[arg(long)]
     pub(super) at_least_once: bool,
-    /// Start the command again at most N times.
+    /// Retry the command at most N times.
     #[arg(
         long,
         value_name = "N",
@@ -109,10 +109,10 @@ pub(crate) struct SpecArgs {
         requires = "at_least_once"
     )]
     pub(crate) retries: u32,
-    /// Wait this long before the first retry. The pause doubles each time.
+    /// The delay before the first retry. It doubles with each retry.
     #[arg(long, value_name = "DURATION", default_value = "1s", value_parser = duration, requires = "at_least_once")]
     pub(crate) backoff: Duration,
-    /// The longest pause between two attempts.
+    /// The maximum delay between attempts.
     #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = duration, requires = "at_least_once")]
     pub(crate) backoff_max: Duration,
 }
@@ -122,7 +122,7 @@ impl SpecArgs {
         if self.at_least_once {
             Policy::AtLeastOnce {
                 retries_max: self.retries,
-                // A duration is a hundred years at most.
+                // The parser limits durations to 100 years, so the casts cannot overflow.
                 backoff_first_ms: self.backoff.as_millis() as u64,
                 backoff_max_ms: self.backoff_max.as_millis() as u64,
             }
@@ -132,15 +132,15 @@ impl SpecArgs {
     }
 }
 
-/// Run a command, unless it has run before or runs elsewhere.
+/// Run a command, unless it has already run or is running elsewhere.
 ///
-/// Start the same line as often as you like. One process runs the command. The others wait and end
-/// with the same exit code. Across machines, this needs --ticket-file: without it, each machine
-/// runs the command. `once` writes its claim to the disk before the command starts, in a cluster to
-/// the disks of a majority of the voters.
+/// Any number of processes can start the same command line. One runs the command; the others wait
+/// and exit with the same code. Coordinating machines requires --ticket-file: without it, each
+/// machine runs the command. The claim is on disk before the command starts; in a cluster, on a
+/// quorum of the voters.
 ///
-/// The command gets ONCE_KEY, ONCE_CLAIM_ID, ONCE_ATTEMPT and ONCE_VERSION. `once` passes signals
-/// on to the command.
+/// The command receives ONCE_KEY, ONCE_CLAIM_ID, ONCE_ATTEMPT and ONCE_VERSION. `once` forwards
+/// signals to it.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -149,37 +149,35 @@ Examples:
   once run import --at-least-once --retries 5 -- import-data
   once run db-init --wait 2m -- run-migrations      # 75 if another process takes longer
   once run seed --skip-exit-code 100 -- seed-data   # 100 if it ran before")]
-pub(crate) struct Run {
+pub(crate) struct RunArgs {
     /// The name of the task.
     pub(crate) name: String,
     #[command(flatten)]
     pub(crate) spec: SpecArgs,
-    /// Run the command once in each hour, day, week or month. Call `once` from cron or a timer: it
-    /// does not start by itself. The name of the task gets the date.
+    /// Run the command once per hour, day, week or month, by appending the date to the task's name.
+    /// This is not a scheduler: call `once` from cron or a timer.
     #[arg(long, value_name = "PERIOD")]
     pub(crate) every: Option<Every>,
-    /// The time zone of the period, as in Europe/Berlin.
+    /// The time zone of the period, such as Europe/Berlin.
     #[arg(long, value_name = "ZONE", default_value = "UTC", requires = "every")]
     pub(super) timezone: String,
-    /// If the command runs elsewhere, wait at most this long. If you give no time, `once` waits
-    /// for the end.
+    /// If the command is running elsewhere, wait at most this long [default: no limit]
     #[arg(long, value_name = "DURATION", value_parser = duration, conflicts_with = "no_wait")]
     pub(crate) wait: Option<Duration>,
-    /// Do not wait: exit with 75 if the command runs elsewhere.
+    /// Do not wait: exit with 75 if the command is running elsewhere.
     #[arg(long)]
     pub(crate) no_wait: bool,
-    /// Exit with this code if the command has succeeded before, or elsewhere.
+    /// Exit with this code if the command has already succeeded, here or elsewhere.
     #[arg(long, value_name = "CODE", default_value_t = 0)]
     pub(crate) skip_exit_code: u8,
-    /// If no majority of the voters answers after the command, try this long to record the
-    /// outcome.
+    /// How long to retry recording the outcome if there is no quorum when the command ends.
     #[arg(long, value_name = "DURATION", default_value = "1m", value_parser = duration)]
     pub(crate) record_within: Duration,
-    /// Let the command use the same cluster and namespace. Scripts need this if they call `once`
+    /// Pass the ticket and namespace to the command. Required for scripts that call `once`
     /// themselves.
     #[arg(long)]
     pub(crate) pass_ticket: bool,
-    /// Say nothing if there is nothing to do. Errors are still shown.
+    /// Print nothing if there is nothing to do. Errors are still shown.
     #[arg(short, long)]
     pub(crate) quiet: bool,
     /// Write the result to this file, as JSON.
@@ -190,31 +188,32 @@ pub(crate) struct Run {
     pub(crate) command: Vec<OsString>,
 }
 
-impl Run {
-    /// The name of the task, with the period after it.
-    pub(crate) fn task_name(&self, json: bool) -> Result<String, Problem> {
+impl RunArgs {
+    /// Returns the task's name, with the current period appended if `--every` is set.
+    pub(crate) fn task_name(&self, json: bool) -> Result<String, CliError> {
         let Some(every) = self.every else {
             return Ok(self.name.clone());
         };
-        let (given, zone) = (&self.name, &self.timezone);
-        let name = tick::name(given, every, zone).map_err(Problem::usage)?;
-        // Cron would mail it each time.
-        if tick::has_period(given) && (!self.quiet || io::stderr().is_terminal()) {
-            let text = format!("this is the new task {name}. To run {given}, leave out --every");
+        let (base_name, zone) = (&self.name, &self.timezone);
+        let name = tick::name(base_name, every, zone).map_err(CliError::usage)?;
+        // Honor --quiet without a terminal, or cron would mail this note on every run.
+        if tick::has_period(base_name) && (!self.quiet || io::stderr().is_terminal()) {
+            let text =
+                format!("this is the new task {name}. To run {base_name}, leave out --every");
             console::note(json, &text);
         }
         Ok(name)
     }
 }
 
-/// Claim a task for a script. The script does the work, and then calls `once finish`.
+/// Claim a task for a script, which does the work and then calls `once finish`.
 ///
-/// Use `once run` if you can: it does the same, and less can go wrong.
+/// Prefer `once run`, which does the same with fewer ways to fail.
 ///
-/// If the script may do the work, this prints the id of the claim and exits with 0. Otherwise it
-/// exits with another code, such as 1, 69, 75 or 79. `once` cannot notice when a script dies. So in
-/// a cluster the task shows as abandoned 15 seconds after the claim, even if the script still
-/// works. This does no harm.
+/// If the claim succeeds, this prints the claim ID and exits with 0. Otherwise it exits with
+/// another code, such as 1, 69, 75 or 79. `once` cannot detect that a script has died, so in a
+/// cluster the task shows as abandoned 15 seconds after the claim, even if the script is still
+/// working. This is harmless.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Example:
@@ -225,42 +224,42 @@ Example:
 pub(crate) struct ClaimArgs {
     /// The name of the task.
     pub(crate) name: String,
-    /// Forget the task this long after its end.
+    /// Expire the task this long after it ends.
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     pub(crate) ttl: Option<Duration>,
 }
 
-/// Record how a claimed task has ended.
+/// Record the outcome of a claimed task.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
   once finish db-init --claim \"$id\"
   once finish db-init --claim \"$id\" --failed \"no disk space\"")]
-pub(crate) struct Finish {
+pub(crate) struct FinishArgs {
     /// The name of the task.
     pub(crate) name: String,
-    /// The id that `once claim` printed.
+    /// The claim ID that `once claim` printed.
     #[arg(long, value_name = "ID", env = "ONCE_CLAIM_ID")]
     pub(crate) claim: ClaimId,
     #[command(flatten)]
-    pub(crate) ending: Ending,
+    pub(crate) ending: OutcomeArgs,
 }
 
 #[derive(Debug, Args)]
-pub(crate) struct Ending {
-    /// The task failed, for this reason.
+pub(crate) struct OutcomeArgs {
+    /// Record a failure with this reason.
     #[arg(long, value_name = "REASON", conflicts_with = "exit_code")]
     pub(crate) failed: Option<String>,
-    /// The task ended with this exit code. 0 is success.
+    /// Record this exit code. 0 is success.
     #[arg(long, value_name = "CODE")]
     pub(crate) exit_code: Option<u8>,
 }
 
-impl Ending {
+impl OutcomeArgs {
     pub(crate) fn outcome(&self) -> Outcome {
         match (&self.failed, self.exit_code) {
             (Some(reason), _) => {
-                // What is longer is cut in a cluster, too.
+                // Truncate as a cluster does.
                 let end = reason.floor_char_boundary(REASON_BYTES_MAX);
                 Outcome::Failed(Failure::Error(reason[..end].into()))
             }
@@ -270,17 +269,17 @@ impl Ending {
     }
 }
 
-/// Create a task that runs later.
+/// Create a task without running it.
 #[derive(Debug, Args)]
 #[command(after_help = "Example:\n  once create db-init --ttl 24h")]
-pub(crate) struct Create {
+pub(crate) struct CreateArgs {
     /// The name of the task.
     pub(crate) name: String,
     #[command(flatten)]
     pub(crate) spec: SpecArgs,
 }
 
-/// List the tasks of the namespace.
+/// List the tasks in the namespace.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -288,47 +287,47 @@ Examples:
   once list -o wide
   once list -w
   once list --abandoned")]
-pub(crate) struct List {
-    /// List only abandoned tasks: nobody knows how they ended.
+pub(crate) struct ListArgs {
+    /// List only abandoned tasks, whose outcome is unknown.
     #[arg(long, conflicts_with = "watch")]
     pub(crate) abandoned: bool,
     #[command(flatten)]
-    pub(crate) shown: Shown,
+    pub(crate) shown: OutputArgs,
 }
 
-/// Show the state of tasks. If you give no name, show all tasks.
+/// Show the state of the named tasks, or of all tasks.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
   once get db-init
   once get db-init seed -o yaml
   once get db-init -o jsonpath='{.status.state}'")]
-pub(crate) struct Get {
+pub(crate) struct GetArgs {
     /// The names of the tasks.
     pub(crate) names: Vec<String>,
     #[command(flatten)]
-    pub(crate) shown: Shown,
+    pub(crate) shown: OutputArgs,
 }
 
 #[derive(Debug, Args)]
-pub(crate) struct Shown {
-    /// The form of the output: table, wide, name, json, yaml or jsonpath=TEMPLATE.
+pub(crate) struct OutputArgs {
+    /// The output format: table, wide, name, json, yaml or jsonpath=TEMPLATE.
     #[arg(short, long, default_value = "table")]
-    pub(crate) output: Output,
-    /// Go on and show each change, until you stop it.
+    pub(crate) output: OutputFormat,
+    /// After listing, keep printing changes until interrupted.
     #[arg(short, long)]
     pub(crate) watch: bool,
 }
 
 /// Wait until a task has ended, and exit with its code. Exit with 66 if there is no such task.
 ///
-/// It goes on waiting while no majority of the voters answers. Set --timeout to end it.
+/// The wait continues while there is no quorum. Set --timeout to limit it.
 #[derive(Debug, Args)]
 #[command(after_help = "Example:\n  once wait stage-1 --for-creation && start-stage-2")]
-pub(crate) struct Wait {
+pub(crate) struct WaitArgs {
     /// The name of the task.
     pub(crate) name: String,
-    /// If there is no such task yet, wait until somebody creates it.
+    /// If the task does not exist yet, wait for it to be created.
     #[arg(long)]
     pub(crate) for_creation: bool,
     /// Wait at most this long, then exit with 75.
@@ -336,39 +335,39 @@ pub(crate) struct Wait {
     pub(crate) timeout: Option<Duration>,
 }
 
-/// Record how an abandoned task has ended.
+/// Record the outcome of an abandoned task.
 ///
-/// A task is abandoned if its `once` has stopped reporting while the command ran.
+/// A task is abandoned if its `once` stopped sending heartbeats while the command was running.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
   once resolve db-init --succeeded
   once resolve db-init --failed \"the host burned down\"
   once reset db-init        # lets it run again instead")]
-pub(crate) struct Resolve {
+pub(crate) struct ResolveArgs {
     /// The name of the task.
     pub(crate) name: String,
-    /// The task succeeded.
+    /// Record a success.
     #[arg(long, conflicts_with_all = ["failed", "exit_code"])]
     pub(crate) succeeded: bool,
     #[command(flatten)]
-    pub(crate) ending: Ending,
+    pub(crate) ending: OutcomeArgs,
 }
 
-/// Show each change of a task in the namespace, as it happens.
+/// Print changes to the tasks in the namespace as they happen.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  once watch\n  once watch db-init --json")]
 pub(crate) struct WatchArgs {
-    /// Only this task.
+    /// Watch only this task.
     pub(crate) name: Option<String>,
 }
 
-/// Create the tasks of a manifest, or update those that exist.
+/// Create or update the tasks in a manifest.
 #[derive(Debug, Args)]
 #[command(after_help = "Example:\n  once apply -f once.yaml")]
-pub(crate) struct Apply {
-    /// The manifest: YAML documents of kind Once. - is the standard input. Of a folder, `once` reads
-    /// all files that end in .yaml, .yml or .json.
+pub(crate) struct ApplyArgs {
+    /// A file of YAML documents of kind Once, a directory of .yaml, .yml and .json files, or - for
+    /// standard input.
     #[arg(short, long = "file", value_name = "FILE|FOLDER", required = true, num_args = 1..)]
     pub(crate) files: Vec<PathBuf>,
 }

@@ -1,7 +1,8 @@
-//! The civil tick that a schedule's task is named by.
+//! Task names for `--every`, which end in the current calendar period (the tick).
 //!
-//! It is the nominal civil time and no instant, so that hosts with different time-zone data meet in
-//! one name. If a change of clocks repeats an hour, the second one also has its offset in the name.
+//! A tick is a civil time and not an instant, so hosts with different time zone data agree on the
+//! name. If daylight saving time repeats an hour, the second occurrence also includes its UTC
+//! offset.
 
 use std::time::Duration;
 
@@ -9,7 +10,7 @@ use clap::ValueEnum;
 use jiff::ZonedDateTime;
 use jiff::tz::{AmbiguousOffset, TimeZone};
 
-/// How often.
+/// The period of `--every`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Every {
     /// Once an hour.
@@ -25,7 +26,7 @@ pub(crate) enum Every {
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 
 impl Every {
-    /// What stands after the schedule's name.
+    /// Formats the period that contains `now`, as the suffix of a task name.
     fn tick(self, now: &ZonedDateTime) -> String {
         match self {
             Self::Hour if is_repeated(now) => now.strftime("%Y-%m-%dT%H%:z").to_string(),
@@ -36,8 +37,9 @@ impl Every {
         }
     }
 
-    /// For how long a tick's record is kept, if nothing else is said: well beyond the tick, so
-    /// that no host whose clock is behind runs it again, and so that records do not pile up.
+    /// Returns the default TTL of a period's task. It is much longer than the period, so that a
+    /// host whose clock is behind does not run the task again, but finite, so that tasks do not
+    /// accumulate.
     pub(crate) fn ttl(self) -> Duration {
         match self {
             Self::Hour => 3 * DAY,
@@ -48,7 +50,7 @@ impl Every {
     }
 }
 
-/// Whether the clocks have shown this time before, and were set back since.
+/// Returns whether this is the second occurrence of a civil time, after the clocks were set back.
 fn is_repeated(now: &ZonedDateTime) -> bool {
     match now
         .time_zone()
@@ -60,23 +62,23 @@ fn is_repeated(now: &ZonedDateTime) -> bool {
     }
 }
 
-/// The name of the task of a schedule's present tick.
+/// Returns the task name for the current period of a schedule.
 pub(crate) fn name(schedule: &str, every: Every, zone: &str) -> Result<String, String> {
-    let zone = zone_of(zone)?;
+    let zone = parse_zone(zone)?;
     Ok(format!(
         "{schedule}@{}",
         every.tick(&ZonedDateTime::now().with_time_zone(zone))
     ))
 }
 
-/// Whether a name looks like one that [`name`] has made.
+/// Returns whether a name appears to end in a period already.
 pub(super) fn has_period(name: &str) -> bool {
     let tick = name.rsplit_once('@').map_or("", |(_, tick)| tick);
     let year = tick.split_once('-').map_or("", |(year, _)| year);
     year.len() == 4 && year.bytes().all(|byte| byte.is_ascii_digit())
 }
 
-fn zone_of(name: &str) -> Result<TimeZone, String> {
+fn parse_zone(name: &str) -> Result<TimeZone, String> {
     TimeZone::get(name).map_err(|_| {
         format!("unknown time zone {name:?}: use an IANA name such as UTC or Europe/Berlin")
     })
@@ -88,11 +90,11 @@ mod tests {
 
     fn tick(every: Every, at: &str, zone: &str) -> String {
         let at: jiff::Timestamp = at.parse().unwrap();
-        every.tick(&ZonedDateTime::new(at, zone_of(zone).unwrap()))
+        every.tick(&ZonedDateTime::new(at, parse_zone(zone).unwrap()))
     }
 
     #[test]
-    fn ticks_are_civil() {
+    fn ticks_follow_the_local_calendar() {
         let late = "2024-12-30T23:30:00Z";
         assert_eq!(tick(Every::Hour, late, "UTC"), "2024-12-30T23");
         assert_eq!(tick(Every::Day, late, "UTC"), "2024-12-30");
@@ -102,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn hour_that_is_repeated_is_two_ticks_of_one_day() {
+    fn repeated_hour_is_two_ticks_of_one_day() {
         let at = |every, time| tick(every, &format!("2024-10-27T{time}:30:00Z"), "Europe/Berlin");
         let hours = ["00", "01", "02"].map(|hour| at(Every::Hour, hour));
         let expected = ["2024-10-27T02", "2024-10-27T02+01:00", "2024-10-27T03"];
@@ -111,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn a_zone_that_is_none_is_refused() {
+    fn unknown_time_zone_is_rejected() {
         assert!(name("a", Every::Day, "Mars/Olympus").is_err());
         assert!(name("a", Every::Day, "Europe/Zurich").is_ok());
     }

@@ -1,4 +1,5 @@
-//! The port of the API: its token, its certificate, and how programs on this machine find it.
+//! The HTTP API listener: its API token, its TLS certificate, and the files through which
+//! `once page` and `once kubeconfig` find it on this machine.
 
 use std::fs;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -10,84 +11,83 @@ use base64::prelude::{BASE64_STANDARD, Engine as _};
 use serde_json::json;
 use url::Url;
 
-use crate::args::Common;
-use crate::args::cluster::{Kubeconfig, PageArgs};
-use crate::error::{ExitResult, FAILED, Problem};
-use crate::files::owner::OwnersFolder;
+use crate::args::CommonArgs;
+use crate::args::cluster::{KubeconfigArgs, PageArgs};
+use crate::error::{CliError, ExitResult, FAILED};
+use crate::files::owner::OwnedDir;
 use crate::files::{secret_file, trusted_dir};
 use crate::http::{self, Aggregator, Api, Authority, Certificate, Port, Token};
 use crate::local::state_dir;
 use crate::output::console;
 
-/// In the state directory: the data of a voter that has no other folder.
-const DATA: &str = "serve";
+/// The default data directory of a voter, relative to the state directory.
+const DEFAULT_DATA_DIR: &str = "serve";
 
-/// In the data directory: the token and the certificate that the first start made, and the link
-/// that opens the page.
-const TOKEN: &str = "http.token";
-const CERTIFICATE: &str = "http.tls";
-const PAGE: &str = "http.page";
+/// Files in the data directory: the API token and certificate that are generated on first use, and
+/// the dashboard URL.
+const TOKEN_FILE: &str = "http.token";
+const CERTIFICATE_FILE: &str = "http.tls";
+const DASHBOARD_URL_FILE: &str = "http.page";
 
-/// In the data directory: leads a browser to the link.
-const REDIRECT: &str = "http.html";
+/// An HTML file in the data directory that redirects a browser to the dashboard URL.
+const REDIRECT_FILE: &str = "http.html";
 
-/// The longest of these files, in bytes.
+/// The size limit for these files.
 const FILE_BYTES_MAX: u64 = 64 * 1024;
 
-/// How long `once serve` may take until it makes its first file.
-const BEGINS_WITHIN: Duration = Duration::from_secs(2);
+/// How long `once serve` may take to create its first file.
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How often a file of `once serve` is looked for.
-const LOOK_AGAIN: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 pub(crate) struct ApiPort {
     port: Port,
     token: Token,
     token_file: PathBuf,
-    /// Where the link goes.
-    page: PathBuf,
-    /// Set if this voter serves the API server of a Kubernetes cluster.
+    dashboard_url_file: PathBuf,
+    /// Set if this voter is registered as an aggregated API server in a Kubernetes cluster.
     aggregator: Option<Arc<Aggregator>>,
 }
 
 impl ApiPort {
-    /// Without a file of the operator, the token is in the data directory.
+    /// Loads the API token and enables TLS on `port`. Without `token_file`, the token is kept in
+    /// the data directory.
     pub(crate) fn open(
         port: Port,
         data_dir: &Path,
         token_file: Option<&Path>,
-        behind: Option<(Aggregator, Authority)>,
-    ) -> Result<Self, Problem> {
-        // As the voter makes it, before the port has its files there.
+        aggregation: Option<(Aggregator, Authority)>,
+    ) -> Result<Self, CliError> {
+        // The voter has not created the directory yet, so create it here with the same permissions.
         trusted_dir::create_dir_all(data_dir)
-            .map_err(|error| Problem::io("cannot make the folder", data_dir, &error))?;
+            .map_err(|error| CliError::io("cannot make the folder", data_dir, &error))?;
         let (token, token_file) = match token_file {
             Some(file) => (Token::read(file)?, file.to_owned()),
             None => {
-                let file = data_dir.join(TOKEN);
-                (Token::read_or_make(&file)?, file)
+                let file = data_dir.join(TOKEN_FILE);
+                (Token::load_or_generate(&file)?, file)
             }
         };
-        let certificate = Certificate::read_or_make(&data_dir.join(CERTIFICATE))?;
-        let (aggregator, authority) = behind.unzip();
+        let certificate = Certificate::load_or_generate(&data_dir.join(CERTIFICATE_FILE))?;
+        let (aggregator, authority) = aggregation.unzip();
         let port = port.with_tls(certificate.with_authority(authority));
         Ok(Self {
-            port: port.map_err(|error| Problem::new(FAILED, error))?,
+            port: port.map_err(|error| CliError::new(FAILED, error))?,
             aggregator: aggregator.map(Arc::new),
             token,
             token_file,
-            page: data_dir.join(PAGE),
+            dashboard_url_file: data_dir.join(DASHBOARD_URL_FILE),
         })
     }
 
-    /// Writes down the link to the page. Returns what to say of the port.
-    pub(super) fn announce(&self) -> Result<String, Problem> {
+    /// Saves the dashboard URL, and returns this port's part of the startup message.
+    pub(super) fn announce(&self) -> Result<String, CliError> {
         let Some(addr) = self.port.addr() else {
             return Ok(String::new());
         };
         let token = secret_file::read(&self.token_file, FILE_BYTES_MAX)?;
-        let link = format!("http://{}/#{}", reachable(addr), token.trim());
-        secret_file::replace(&self.page, &link)?;
+        let url = format!("http://{}/#{}", local_connect_addr(addr), token.trim());
+        secret_file::replace(&self.dashboard_url_file, &url)?;
         let file = self.token_file.display();
         Ok(format!(
             ", API and page at http://{addr}/ with the token in {file}"
@@ -98,48 +98,54 @@ impl ApiPort {
         self.aggregator.clone()
     }
 
-    /// Answers, for ever.
-    pub(crate) async fn answer(&self, api: Api) {
-        let api = api.behind(self.aggregator());
-        let served = http::answer_api(api, &self.port, self.token);
-        let aggregated = async {
+    /// Serves the API forever.
+    pub(crate) async fn serve(&self, api: Api) {
+        let api = api.with_aggregator(self.aggregator());
+        let serve_api = http::serve_api(api, &self.port, self.token);
+        let run_aggregator = async {
             if let Some(aggregator) = &self.aggregator {
                 aggregator.run(&self.port).await;
             }
         };
-        tokio::join!(served, aggregated);
+        tokio::join!(serve_api, run_aggregator);
     }
 }
 
-pub(crate) fn data_dir(given: &Option<PathBuf>) -> Result<PathBuf, Problem> {
-    match given {
+pub(crate) fn data_dir(configured: &Option<PathBuf>) -> Result<PathBuf, CliError> {
+    match configured {
         Some(dir) => Ok(dir.clone()),
-        None => Ok(state_dir()?.join(DATA)),
+        None => Ok(state_dir()?.join(DEFAULT_DATA_DIR)),
     }
 }
 
-/// Whether `once serve` has written a file. People type `once serve &`, and at once the next
-/// command: so this waits as long as a voter may be starting.
+/// Blocks until `once serve` has written `path`, and returns whether it has. This covers the race
+/// in `once serve &` followed immediately by another command.
 ///
-/// `first` is a file that the first start makes early. If it is older than `within`, or missing,
-/// most likely no voter is starting. Then the user learns that soon.
-pub(super) fn is_written(path: &Path, first: &Path, within: Duration) -> bool {
-    let since = Instant::now();
-    // A new file is empty for a moment.
-    while !fs::metadata(path).is_ok_and(|about| about.len() > 0) {
-        let made = fs::metadata(first).and_then(|about| about.modified());
-        let age = made.ok().and_then(|made| made.elapsed().ok());
-        let is_starting = age.is_some_and(|age| age < within);
-        if !is_starting && since.elapsed() >= BEGINS_WITHIN {
+/// `startup_marker` is a file that a new voter creates early. If it is missing or older than
+/// `startup_window`, most likely no voter is starting, and the wait ends after `STARTUP_TIMEOUT`.
+pub(super) fn wait_for_file_blocking(
+    path: &Path,
+    startup_marker: &Path,
+    startup_window: Duration,
+) -> bool {
+    let started_at = Instant::now();
+    // A new file is briefly empty.
+    while !fs::metadata(path).is_ok_and(|metadata| metadata.len() > 0) {
+        let modified_at = fs::metadata(startup_marker).and_then(|metadata| metadata.modified());
+        let age = modified_at
+            .ok()
+            .and_then(|modified_at| modified_at.elapsed().ok());
+        let is_starting = age.is_some_and(|age| age < startup_window);
+        if !is_starting && started_at.elapsed() >= STARTUP_TIMEOUT {
             return false;
         }
-        std::thread::sleep(LOOK_AGAIN);
+        std::thread::sleep(POLL_INTERVAL);
     }
     true
 }
 
-/// Where a program on this machine finds it.
-fn reachable(addr: SocketAddr) -> SocketAddr {
+/// Replaces a wildcard bind address with loopback, so that a local client can connect to it.
+fn local_connect_addr(addr: SocketAddr) -> SocketAddr {
     let ip = match addr.ip() {
         IpAddr::V4(ip) if ip.is_unspecified() => Ipv4Addr::LOCALHOST.into(),
         IpAddr::V6(ip) if ip.is_unspecified() => Ipv6Addr::LOCALHOST.into(),
@@ -148,50 +154,60 @@ fn reachable(addr: SocketAddr) -> SocketAddr {
     SocketAddr::new(ip, addr.port())
 }
 
-fn link(data_dir: &Path, common: &Common) -> Result<String, Problem> {
-    let path = data_dir.join(PAGE);
-    if !is_written(&path, &data_dir.join(CERTIFICATE), common.answer_within) {
-        return Err(Problem::usage(format!(
-            "no voter here answers HTTP: start it with `once serve --http 127.0.0.1:7402`, and name its \
-             folder with --data-dir if it has one ({} is missing)",
+fn read_dashboard_url(data_dir: &Path, common: &CommonArgs) -> Result<String, CliError> {
+    let path = data_dir.join(DASHBOARD_URL_FILE);
+    if !wait_for_file_blocking(
+        &path,
+        &data_dir.join(CERTIFICATE_FILE),
+        common.answer_within,
+    ) {
+        return Err(CliError::usage(format!(
+            "no voter here answers HTTP: start it with `once serve --http 127.0.0.1:7402`, and \
+             name its folder with --data-dir if it has one ({} is missing)",
             path.display()
         )));
     }
-    secret_file::read_own(&path, FILE_BYTES_MAX)
+    secret_file::read_generated(&path, FILE_BYTES_MAX)
 }
 
-/// Prints a link that opens the page of a voter on this machine.
-pub(crate) fn page(args: &PageArgs, common: &Common) -> ExitResult {
+/// Prints a URL that opens the dashboard of a voter on this machine.
+pub(crate) fn page(args: &PageArgs, common: &CommonArgs) -> ExitResult {
     let data_dir = data_dir(&args.data_dir)?;
-    let folder = OwnersFolder::of(&data_dir)?;
-    let explain = |problem| folder.explain(problem);
-    let link = link(folder.path(), common).map_err(explain)?;
+    let dir = OwnedDir::enter(&data_dir)?;
+    let explain = |error| dir.explain(error);
+    let dashboard_url = read_dashboard_url(dir.path(), common).map_err(explain)?;
     if args.with_token {
-        drop(folder);
-        return console::print_secret(common.json, &link);
+        drop(dir);
+        return console::print_secret(common.json, &dashboard_url);
     }
-    // All users of a machine see the arguments of a browser, so the token is in a file.
-    let link = link.trim().replace('&', "&amp;").replace('"', "&quot;");
-    let html = format!("<!DOCTYPE html><meta http-equiv=\"refresh\" content=\"0; url={link}\">");
-    secret_file::replace(&folder.path().join(REDIRECT), &html).map_err(explain)?;
-    drop(folder);
-    let file = std::path::absolute(data_dir.join(REDIRECT))?;
+    // A browser's arguments are visible to all users of the machine, so pass the token through a
+    // file.
+    let escaped_url = dashboard_url
+        .trim()
+        .replace('&', "&amp;")
+        .replace('"', "&quot;");
+    let html =
+        format!("<!DOCTYPE html><meta http-equiv=\"refresh\" content=\"0; url={escaped_url}\">");
+    secret_file::replace(&dir.path().join(REDIRECT_FILE), &html).map_err(explain)?;
+    drop(dir);
+    let file = std::path::absolute(data_dir.join(REDIRECT_FILE))?;
     let url = Url::from_file_path(file).expect("the path is absolute");
     console::print(&format!("{url}\n"))
 }
 
-/// Prints a file for `kubectl`. It is JSON, which is YAML, too.
-pub(crate) fn kubeconfig(args: &Kubeconfig, common: &Common) -> ExitResult {
-    let folder = OwnersFolder::of(&data_dir(&args.data_dir)?)?;
-    let explain = |problem| folder.explain(problem);
-    let link = link(folder.path(), common).map_err(explain)?;
-    let parts = link.trim().strip_prefix("http://");
+/// Prints a kubeconfig as JSON, which is also valid YAML.
+pub(crate) fn kubeconfig(args: &KubeconfigArgs, common: &CommonArgs) -> ExitResult {
+    let dir = OwnedDir::enter(&data_dir(&args.data_dir)?)?;
+    let explain = |error| dir.explain(error);
+    let dashboard_url = read_dashboard_url(dir.path(), common).map_err(explain)?;
+    let parts = dashboard_url.trim().strip_prefix("http://");
     let parts = parts.and_then(|parts| parts.split_once("/#"));
-    let (addr, token) = parts.ok_or_else(|| Problem::usage(format!("{PAGE} has no link")))?;
-    let certificate = folder.path().join(CERTIFICATE);
-    let certificate = secret_file::read_own(&certificate, FILE_BYTES_MAX).map_err(explain)?;
-    drop(folder);
-    // The key behind it stays here.
+    let (addr, token) =
+        parts.ok_or_else(|| CliError::usage(format!("{DASHBOARD_URL_FILE} has no link")))?;
+    let certificate = dir.path().join(CERTIFICATE_FILE);
+    let certificate = secret_file::read_generated(&certificate, FILE_BYTES_MAX).map_err(explain)?;
+    drop(dir);
+    // The private key follows the certificate in the file and must not be printed.
     let (certificate, _) = certificate
         .split_once("-----BEGIN PRIVATE KEY")
         .unwrap_or((&certificate, ""));

@@ -1,4 +1,7 @@
 //! `once backup` and `once restore`.
+//!
+//! A backup is written to a temporary file, fsynced and then renamed, so the target path never
+//! holds a partial backup.
 
 use std::fs::{File, OpenOptions, TryLockError};
 use std::io;
@@ -11,32 +14,32 @@ use raft_once::backup::{self, Backup, BackupError};
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
-use crate::args::Common;
-use crate::args::cluster::{BackupArgs, Restore};
-use crate::error::{ExitResult, FAILED, Problem, UNAVAILABLE};
-use crate::files::owner::OwnersFolder;
-use crate::local::name_lock::is_at;
+use crate::args::CommonArgs;
+use crate::args::cluster::{BackupArgs, RestoreArgs};
+use crate::error::{CliError, ExitResult, FAILED, UNAVAILABLE};
+use crate::files::owner::OwnedDir;
+use crate::local::name_lock::is_same_file;
 use crate::output::console;
-use crate::store::cluster::{AGAIN, join, leave};
-use crate::store::ticket;
+use crate::store::cluster::{RETRY_BACKOFF, join, leave};
+use crate::store::load_ticket;
 
-pub(crate) async fn backup(args: &BackupArgs, common: &Common) -> ExitResult {
-    let file = NewFile::create(&args.file)?;
+pub(crate) async fn backup(args: &BackupArgs, common: &CommonArgs) -> ExitResult {
+    let file = StagedFile::create(&args.file)?;
     let saved = match &args.data_dir {
         Some(dir) => {
-            let folder = OwnersFolder::of(dir)?;
-            let saved = backup::save_stopped(folder.path(), &file.file).await;
-            saved.map_err(|error| folder.explain(problem("write", &file.path, error)))
+            let dir = OwnedDir::enter(dir)?;
+            let saved = backup::save_stopped(dir.path(), &file.file).await;
+            saved.map_err(|error| dir.explain(to_cli_error("write", &file.path, error)))
         }
         None => save_running(&file, common).await,
     }?;
-    file.keep(&args.file)?;
-    tell(common, &saved, "saved")
+    file.persist(&args.file)?;
+    print_summary(common, &saved, "saved")
 }
 
-async fn save_running(file: &NewFile, common: &Common) -> Result<Backup, Problem> {
-    let Some(ticket) = ticket(common)? else {
-        return Err(Problem::usage(
+async fn save_running(file: &StagedFile, common: &CommonArgs) -> Result<Backup, CliError> {
+    let Some(ticket) = load_ticket(common)? else {
+        return Err(CliError::usage(
             "name the file of a ticket with --ticket-file, or a stopped voter with --data-dir",
         ));
     };
@@ -46,61 +49,69 @@ async fn save_running(file: &NewFile, common: &Common) -> Result<Backup, Problem
     saved
 }
 
-async fn save_from(network: &Network, file: &NewFile, until: Instant) -> Result<Backup, Problem> {
+async fn save_from(
+    network: &Network,
+    file: &StagedFile,
+    deadline: Instant,
+) -> Result<Backup, CliError> {
     loop {
         match backup::save(network, &file.file).await {
-            Err(BackupError::Offline) if Instant::now() < until && !network.is_refused() => {
-                sleep(AGAIN).await;
+            Err(BackupError::Offline) if Instant::now() < deadline && !network.is_refused() => {
+                sleep(RETRY_BACKOFF).await;
             }
             saved => {
-                return saved
-                    .map_err(|error| problem("write", &file.path, error).with_reason(network));
+                return saved.map_err(|error| {
+                    to_cli_error("write", &file.path, error).with_reason(network)
+                });
             }
         }
     }
 }
 
-fn problem(what: &str, path: &Path, error: BackupError) -> Problem {
+fn to_cli_error(action: &str, path: &Path, error: BackupError) -> CliError {
     match error {
-        BackupError::File(error) => failed(what, path, &error),
-        BackupError::Damaged(why) => {
-            let text = format!("{} is damaged, or is not a backup: {why}", path.display());
-            Problem::new(FAILED, text)
+        BackupError::File(error) => file_error(action, path, &error),
+        BackupError::Damaged(reason) => {
+            let text = format!(
+                "{} is damaged, or is not a backup: {reason}",
+                path.display()
+            );
+            CliError::new(FAILED, text)
         }
-        BackupError::Offline => Problem::new(UNAVAILABLE, "no voter could send all of its data"),
-        BackupError::Voter(_) => Problem::new(UNAVAILABLE, error.to_string()),
+        BackupError::Offline => CliError::new(UNAVAILABLE, "no voter could send all of its data"),
+        BackupError::Voter(_) => CliError::new(UNAVAILABLE, error.to_string()),
         BackupError::Denied(denied) => denied.into(),
         BackupError::DataDir(error) => error.into(),
-        _ => Problem::new(FAILED, error.to_string()),
+        _ => CliError::new(FAILED, error.to_string()),
     }
 }
 
-pub(crate) async fn restore(args: &Restore, common: &Common) -> ExitResult {
-    let file = File::open(&args.file).map_err(|error| failed("read", &args.file, &error))?;
-    let to_problem = |error| problem("read", &args.file, error);
-    // Before a folder is made.
-    backup::check(&file).await.map_err(to_problem)?;
-    let folder = OwnersFolder::of(&args.data_dir)?;
-    let restored = backup::restore(&file, folder.path(), &args.voter).await;
-    let restored = restored.map_err(|error| folder.explain(to_problem(error)))?;
-    drop(folder);
-    tell(common, &restored, "restored")?;
+pub(crate) async fn restore(args: &RestoreArgs, common: &CommonArgs) -> ExitResult {
+    let file = File::open(&args.file).map_err(|error| file_error("read", &args.file, &error))?;
+    let read_error = |error| to_cli_error("read", &args.file, error);
+    // Validate the backup before creating the data directory.
+    backup::check(&file).await.map_err(read_error)?;
+    let dir = OwnedDir::enter(&args.data_dir)?;
+    let restored = backup::restore(&file, dir.path(), &args.voter).await;
+    let restored = restored.map_err(|error| dir.explain(read_error(error)))?;
+    drop(dir);
+    print_summary(common, &restored, "restored")?;
     let text = format!(
         "everything after {} is forgotten, and {} jobs are paused. Start this voter with a new \
          secret: with the old one, old voters that come back take over, and revoked tickets work \
          again. Start the others with empty data directories, and add them with `once members set`",
-        console::time(restored.at),
+        console::format_time(restored.at),
         restored.active_jobs
     );
     console::note(common.json, &text);
     Ok(0)
 }
 
-fn tell(common: &Common, backup: &Backup, how: &str) -> ExitResult {
-    let at = console::time(backup.at);
+fn print_summary(common: &CommonArgs, backup: &Backup, action: &str) -> ExitResult {
+    let at = console::format_time(backup.at);
     let (name, decided) = (&backup.network, backup.decided);
     let (tasks, jobs) = (backup.tasks, backup.jobs);
-    let all = json!({
+    let summary = json!({
         "cluster": name,
         "at": at,
         "version": backup.version.as_u64(),
@@ -108,91 +119,106 @@ fn tell(common: &Common, backup: &Backup, how: &str) -> ExitResult {
         "tasks": tasks,
         "jobs": jobs,
     });
-    console::result(common.json, &all, || {
+    console::print_result(common.json, &summary, || {
         format!(
-            "{how}: cluster {}, as of {at}: {decided} decided values, {tasks} tasks, {jobs} jobs\n",
-            console::plain(name)
+            "{action}: cluster {}, as of {at}: {decided} decided values, {tasks} tasks, {jobs} \
+             jobs\n",
+            console::escape(name)
         )
     })
 }
 
-/// A file that gets its name once it is whole. It is locked until then. So the next backup can tell
-/// the file of a running process from that of a killed one, which it deletes.
-struct NewFile {
+/// A temporary file that is renamed into place when it is complete. It stays locked until then, so
+/// the next backup can distinguish a file in use from the leftover of a killed process, which it
+/// deletes.
+struct StagedFile {
     path: PathBuf,
     file: File,
 }
 
-/// Only the process that has locked the file at this path may rename or delete it.
-fn lock(file: &File, path: &Path) -> Result<(), Problem> {
-    // Not every file system of a backup has locks. The other process may also have ended just now,
-    // and given the file its name.
-    if matches!(file.try_lock(), Err(TryLockError::WouldBlock)) || !is_at(file, path) {
-        Err(busy(path))
+/// Locks the file. Only the process that holds the lock may rename or delete the file at `path`.
+fn lock_staged_file(file: &File, path: &Path) -> Result<(), CliError> {
+    // Other lock errors are ignored, because not every backup file system supports locks. The path
+    // is checked because the previous holder may have just finished and renamed the file.
+    if matches!(file.try_lock(), Err(TryLockError::WouldBlock)) || !is_same_file(file, path) {
+        Err(busy_error(path))
     } else {
         Ok(())
     }
 }
 
-fn busy(path: &Path) -> Problem {
+fn busy_error(path: &Path) -> CliError {
     let text = format!(
         "another backup writes to {}: wait until it has ended, then try again",
         path.display()
     );
-    Problem::new(FAILED, text)
+    CliError::new(FAILED, text)
 }
 
-impl NewFile {
-    fn create(path: &Path) -> Result<Self, Problem> {
+impl StagedFile {
+    fn create(path: &Path) -> Result<Self, CliError> {
         let mut name = path.as_os_str().to_owned();
         name.push(".new");
-        let new = PathBuf::from(name);
-        let cannot = |error| failed("write", &new, &error);
+        let staged_path = PathBuf::from(name);
+        let write_error = |error| file_error("write", &staged_path, &error);
         let mut options = OpenOptions::new();
         options.read(true).write(true).mode(0o600);
-        // Others may have made it, to read the backup or to lead it into another file. So it is
-        // deleted, never used.
-        match options.custom_flags(OFlag::O_NOFOLLOW.bits()).open(&new) {
-            Ok(left) => {
-                lock(&left, &new)?;
-                std::fs::remove_file(&new).map_err(cannot)?;
+        // Another user may have planted the file, to read the backup or to redirect it through a
+        // symlink. An existing file is therefore deleted, never reused.
+        match options
+            .custom_flags(OFlag::O_NOFOLLOW.bits())
+            .open(&staged_path)
+        {
+            Ok(leftover) => {
+                lock_staged_file(&leftover, &staged_path)?;
+                std::fs::remove_file(&staged_path).map_err(write_error)?;
             }
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-            Err(error) => return Err(cannot(error)),
+            Err(error) => return Err(write_error(error)),
         }
-        let file = options.create_new(true).open(&new).map_err(cannot)?;
-        lock(&file, &new)?;
-        Ok(Self { path: new, file })
+        let file = options
+            .create_new(true)
+            .open(&staged_path)
+            .map_err(write_error)?;
+        lock_staged_file(&file, &staged_path)?;
+        Ok(Self {
+            path: staged_path,
+            file,
+        })
     }
 
-    fn keep(mut self, path: &Path) -> Result<(), Problem> {
-        // On some network disks, locks end at the machine.
-        if !is_at(&self.file, &self.path) {
-            return Err(busy(&self.path));
+    /// Fsyncs the file and renames it to `path`.
+    fn persist(mut self, path: &Path) -> Result<(), CliError> {
+        // On some network file systems, locks do not exclude other machines.
+        if !is_same_file(&self.file, &self.path) {
+            return Err(busy_error(&self.path));
         }
         let synced = self.file.sync_all();
-        let kept = synced.and_then(|()| std::fs::rename(&self.path, path));
-        kept.map_err(|error| failed("write", path, &error))?;
-        // The next backup may have made a new file there.
+        let renamed = synced.and_then(|()| std::fs::rename(&self.path, path));
+        renamed.map_err(|error| file_error("write", path, &error))?;
+        // Disarm `Drop`: the next backup may already have created a new file at this path.
         self.path.clear();
-        let folder = path.parent().filter(|path| !path.as_os_str().is_empty());
-        let folder = File::open(folder.unwrap_or(Path::new(".")));
-        // Some file systems refuse this. The file has its name all the same.
-        let _ = folder.and_then(|folder| folder.sync_all());
+        let dir = path.parent().filter(|path| !path.as_os_str().is_empty());
+        let dir = File::open(dir.unwrap_or(Path::new(".")));
+        // Some file systems cannot fsync a directory. The rename has succeeded regardless.
+        let _ = dir.and_then(|dir| dir.sync_all());
         Ok(())
     }
 }
 
-/// What was not kept is no backup.
-impl Drop for NewFile {
+/// Deletes the file unless it was persisted.
+impl Drop for StagedFile {
     fn drop(&mut self) {
-        // There is no path if it was kept.
-        if is_at(&self.file, &self.path) {
+        // The path is empty after `persist`.
+        if is_same_file(&self.file, &self.path) {
             let _ = std::fs::remove_file(&self.path);
         }
     }
 }
 
-fn failed(what: &str, path: &Path, error: &dyn std::fmt::Display) -> Problem {
-    Problem::new(FAILED, format!("cannot {what} {}: {error}", path.display()))
+fn file_error(action: &str, path: &Path, error: &dyn std::fmt::Display) -> CliError {
+    CliError::new(
+        FAILED,
+        format!("cannot {action} {}: {error}", path.display()),
+    )
 }

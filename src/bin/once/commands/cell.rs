@@ -1,4 +1,4 @@
-//! `once cell`: a value that is written once, in a cluster or on one machine.
+//! `once cell`: writes, reads or waits for a write-once cell, in a cluster or locally.
 
 use std::ffi::OsStr;
 use std::io::{IsTerminal, Read, stdin, stdout};
@@ -11,59 +11,59 @@ use raft_once::{Error, Once, OnceConfig, ReadError};
 use serde_json::{Value, json};
 use tokio::time::{sleep, timeout};
 
-use crate::args::Common;
+use crate::args::CommonArgs;
 use crate::args::cell::CellArgs;
 use crate::cell_value::{self, BYTES_MAX, CELL_TYPE, CellBytes};
-use crate::error::{ExitResult, FAILED, Problem, RUNNING, UNAVAILABLE};
+use crate::error::{CliError, ExitResult, FAILED, RUNNING, UNAVAILABLE};
 use crate::local::LocalCells;
 use crate::output::console;
-use crate::store::cluster::{Cluster, ask_again};
-use crate::store::{LOOK_AGAIN, TaskStore};
+use crate::store::cluster::{Cluster, retry_while_offline};
+use crate::store::{LOCAL_POLL_INTERVAL, TaskStore};
 
-pub(crate) async fn cell(store: &TaskStore, common: &Common, args: &CellArgs) -> ExitResult {
+pub(crate) async fn cell(store: &TaskStore, common: &CommonArgs, args: &CellArgs) -> ExitResult {
     let name = &*args.name;
     if name.is_empty() {
-        return Err(Problem::usage("a cell has a name"));
+        return Err(CliError::usage("a cell has a name"));
     }
-    let offered = args.value.as_deref().map(value_of).transpose()?;
-    let value = match (offered, args.wait) {
+    let proposed = args.value.as_deref().map(read_value_arg).transpose()?;
+    let value = match (proposed, args.wait) {
         (Some(value), _) => {
-            store.warn_if_short_lived(common.json);
+            store.warn_if_ephemeral(common.json);
             match store {
                 TaskStore::Cluster(cluster) => write(cluster, name, value).await?,
-                TaskStore::Local(here) => LocalCells(here).write(name, &value)?,
+                TaskStore::Local(local) => LocalCells(local).write(name, &value)?,
             }
         }
         (None, false) => {
-            let found = match store {
+            let current = match store {
                 TaskStore::Cluster(cluster) => read(cluster, name).await?,
-                TaskStore::Local(here) => LocalCells(here).read(name)?,
+                TaskStore::Local(local) => LocalCells(local).read(name)?,
             };
-            found.ok_or_else(|| {
+            current.ok_or_else(|| {
                 let text = format!("nobody has written the cell {name} yet: --wait waits for it");
-                Problem::new(FAILED, text)
+                CliError::new(FAILED, text)
             })?
         }
         (None, true) => match args.timeout {
-            None => wait(store, name).await?,
-            Some(within) => match timeout(within, wait(store, name)).await {
+            None => wait_for_value(store, name).await?,
+            Some(wait_timeout) => match timeout(wait_timeout, wait_for_value(store, name)).await {
                 Ok(value) => value?,
-                Err(_) => after_timeout(store, name).await?,
+                Err(_) => read_after_timeout(store, name).await?,
             },
         },
     };
-    show(common, name, &value)
+    print_value(common, name, &value)
 }
 
-/// What the command line offers.
-fn value_of(given: &OsStr) -> Result<Vec<u8>, Problem> {
-    let mut value = given.as_bytes().to_vec();
-    if given == "-" {
+/// Reads and validates the value argument. `-` means standard input.
+fn read_value_arg(argument: &OsStr) -> Result<Vec<u8>, CliError> {
+    let mut value = argument.as_bytes().to_vec();
+    if argument == "-" {
         value.clear();
         let read = stdin().take(BYTES_MAX as u64 + 1).read_to_end(&mut value);
-        read.map_err(|error| Problem::unreadable(Path::new("-"), &error))?;
+        read.map_err(|error| CliError::unreadable(Path::new("-"), &error))?;
     }
-    cell_value::check(&value).map_err(Problem::usage)?;
+    cell_value::check(&value).map_err(CliError::usage)?;
     Ok(value)
 }
 
@@ -72,70 +72,75 @@ fn open(cluster: &Cluster, name: &str) -> Once<CellBytes> {
     Once::writer_with_config(&cluster.network, name, config)
 }
 
-async fn write(cluster: &Cluster, name: &str, value: Vec<u8>) -> Result<Vec<u8>, Problem> {
+async fn write(cluster: &Cluster, name: &str, value: Vec<u8>) -> Result<Vec<u8>, CliError> {
     let cell = open(cluster, name);
-    let offline = Problem::new(UNAVAILABLE, "no majority of the voters answers");
-    let offer = || async {
+    let offline = CliError::new(UNAVAILABLE, "no majority of the voters answers");
+    let propose = || async {
         let written = cell.write(CellBytes(value.clone())).await;
         written.map_err(|error| match error {
             Error::Offline(_) => offline.clone(),
-            Error::Encoding(_, error) => Problem::usage(error.to_string()),
+            Error::Encoding(_, error) => CliError::usage(error.to_string()),
             Error::Denied(_, denied) => denied.into(),
-            Error::NetworkDown => Problem::new(UNAVAILABLE, error.to_string()),
+            Error::NetworkDown => CliError::new(UNAVAILABLE, error.to_string()),
         })
     };
-    let writing = ask_again(cluster.answer_within, offline.clone(), offer);
-    cluster.unless_refused(cluster.saying(writing)).await??;
-    // What was written, or what was there before, is known here now.
-    let known = cell.read_linearizable().await?;
-    Ok(known.ok_or(offline)?.0)
+    let writing = retry_while_offline(cluster.retry_timeout, offline.clone(), propose);
+    cluster
+        .unless_refused(cluster.with_slow_notice(writing))
+        .await??;
+    // The cell is decided now, so read the winning value, which may be an earlier one.
+    let winner = cell.read_linearizable().await?;
+    Ok(winner.ok_or(offline)?.0)
 }
 
-async fn read(cluster: &Cluster, name: &str) -> Result<Option<Vec<u8>>, Problem> {
+async fn read(cluster: &Cluster, name: &str) -> Result<Option<Vec<u8>>, CliError> {
     let cell = open(cluster, name);
-    let look = || cell.read_linearizable();
-    let looking = ask_again(cluster.answer_within, ReadError::Offline, look);
-    let value = cluster.unless_refused(cluster.saying(looking)).await??;
+    let read_value = || cell.read_linearizable();
+    let reading = retry_while_offline(cluster.retry_timeout, ReadError::Offline, read_value);
+    let value = cluster
+        .unless_refused(cluster.with_slow_notice(reading))
+        .await??;
     Ok(value.map(|value| value.0))
 }
 
-async fn wait(store: &TaskStore, name: &str) -> Result<Vec<u8>, Problem> {
+async fn wait_for_value(store: &TaskStore, name: &str) -> Result<Vec<u8>, CliError> {
     match store {
         TaskStore::Cluster(cluster) => {
             let cell = open(cluster, name);
             tokio::select! {
                 value = cell.await_value() => Ok(value?.0),
-                refused = cluster.say_outages() => Err(refused),
+                error = cluster.report_outages() => Err(error),
             }
         }
-        TaskStore::Local(here) => wait_here(LocalCells(here), name).await,
+        TaskStore::Local(local) => wait_for_local_value(LocalCells(local), name).await,
     }
 }
 
-/// Only a quorum can confirm that the cell is empty.
-async fn after_timeout(store: &TaskStore, name: &str) -> Result<Vec<u8>, Problem> {
+/// Reads the cell one last time after a wait has timed out. Only a quorum can confirm that it is
+/// empty.
+async fn read_after_timeout(store: &TaskStore, name: &str) -> Result<Vec<u8>, CliError> {
     let value = match store {
         TaskStore::Cluster(cluster) => {
             let value = open(cluster, name).read_linearizable().await?;
             value.map(|value| value.0)
         }
-        TaskStore::Local(here) => LocalCells(here).read(name)?,
+        TaskStore::Local(local) => LocalCells(local).read(name)?,
     };
-    let empty = format!("nobody has written the cell {name}: use a longer --timeout");
-    value.ok_or_else(|| Problem::new(RUNNING, empty))
+    let message = format!("nobody has written the cell {name}: use a longer --timeout");
+    value.ok_or_else(|| CliError::new(RUNNING, message))
 }
 
-async fn wait_here(here: LocalCells<'_>, name: &str) -> Result<Vec<u8>, Problem> {
+async fn wait_for_local_value(local: LocalCells<'_>, name: &str) -> Result<Vec<u8>, CliError> {
     loop {
-        if let Some(value) = here.read(name)? {
+        if let Some(value) = local.read(name)? {
             return Ok(value);
         }
-        sleep(LOOK_AGAIN).await;
+        sleep(LOCAL_POLL_INTERVAL).await;
     }
 }
 
-/// Prints the value as it is. Only a terminal gets a line, in which nothing moves its cursor.
-fn show(common: &Common, name: &str, value: &[u8]) -> ExitResult {
+/// Prints the value verbatim. On a terminal, it escapes control characters and appends a newline.
+fn print_value(common: &CommonArgs, name: &str, value: &[u8]) -> ExitResult {
     let text = std::str::from_utf8(value);
     if common.json {
         let (key, value): (_, Value) = match text {
@@ -150,7 +155,7 @@ fn show(common: &Common, name: &str, value: &[u8]) -> ExitResult {
     let lines = match text {
         Ok(text) => text
             .lines()
-            .map(console::plain)
+            .map(console::escape)
             .collect::<Vec<_>>()
             .join("\n"),
         Err(_) => value.escape_ascii().to_string(),

@@ -1,4 +1,4 @@
-//! `once cells`: what is decided, and what a cell holds.
+//! `once cells`: lists the decided cells of a cluster, or shows the value of one.
 
 use std::io::Write;
 
@@ -6,28 +6,31 @@ use raft_once::{DecidedCell, DecidedCells, ReadError, StoreId};
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
-use super::members::cluster;
-use crate::args::Common;
-use crate::args::cluster::{Cells, CellsVerb, GetCell};
-use crate::error::{ExitResult, FAILED, Problem};
+use super::members::require_cluster;
+use crate::args::CommonArgs;
+use crate::args::cluster::{CellsArgs, CellsCommand, GetCellArgs};
+use crate::error::{CliError, ExitResult, FAILED};
 use crate::output::console;
 use crate::store::TaskStore;
-use crate::store::cluster::{AGAIN, Cluster, ask_again};
+use crate::store::cluster::{Cluster, RETRY_BACKOFF, retry_while_offline};
 
-pub(crate) async fn cells(store: &TaskStore, common: &Common, args: &Cells) -> ExitResult {
-    let cluster = cluster(store)?;
+pub(crate) async fn cells(store: &TaskStore, common: &CommonArgs, args: &CellsArgs) -> ExitResult {
+    let cluster = require_cluster(store)?;
     match &args.verb {
         None => list(cluster, common).await,
-        Some(CellsVerb::Get(args)) => get(cluster, common, args).await,
+        Some(CellsCommand::Get(args)) => get(cluster, common, args).await,
     }
 }
 
-/// The next cell. Asks again for as long as `--answer-within` says.
-async fn next(cluster: &Cluster, cells: &mut DecidedCells) -> Result<Option<DecidedCell>, Problem> {
-    let until = Instant::now() + cluster.answer_within;
+/// Returns the next cell, retrying for up to `--answer-within` while the cluster is unreachable.
+async fn next_with_retry(
+    cluster: &Cluster,
+    cells: &mut DecidedCells,
+) -> Result<Option<DecidedCell>, CliError> {
+    let deadline = Instant::now() + cluster.retry_timeout;
     loop {
         match cells.next().await.transpose() {
-            Err(ReadError::Offline) if Instant::now() < until => sleep(AGAIN).await,
+            Err(ReadError::Offline) if Instant::now() < deadline => sleep(RETRY_BACKOFF).await,
             cell => return Ok(cell?),
         }
     }
@@ -43,17 +46,18 @@ fn as_json(cluster: &Cluster, cell: &DecidedCell) -> Value {
         "id": cell.id,
         "type": cell.type_name,
         "bytes": cell.bytes,
-        "proposedAt": console::time(cell.proposed_at),
+        "proposedAt": console::format_time(cell.proposed_at),
         "by": proposer(cluster, cell),
         "version": cell.version.as_u64(),
     })
 }
 
-/// There may be millions: each page is shown before the next one is asked for.
-async fn list(cluster: &Cluster, common: &Common) -> ExitResult {
+/// Prints all cells. There may be millions, so each page is printed before the next one is
+/// requested.
+async fn list(cluster: &Cluster, common: &CommonArgs) -> ExitResult {
     let mut is_first = true;
     let mut cells = DecidedCells::new(&cluster.network, "");
-    while let Some(cell) = next(cluster, &mut cells).await? {
+    while let Some(cell) = next_with_retry(cluster, &mut cells).await? {
         if common.json {
             console::print_json(&as_json(cluster, &cell))?;
             continue;
@@ -63,75 +67,75 @@ async fn list(cluster: &Cluster, common: &Common) -> ExitResult {
         }
         let line = format!(
             "{:<20}  {:<7}  {:<16}  {} ({})",
-            console::time(cell.proposed_at),
+            console::format_time(cell.proposed_at),
             cell.bytes,
             proposer(cluster, &cell),
-            console::plain(&cell.id),
-            console::plain(&cell.type_name),
+            console::escape(&cell.id),
+            console::escape(&cell.type_name),
         );
         console::print(&format!("{line}\n"))?;
     }
     Ok(0)
 }
 
-async fn get(cluster: &Cluster, common: &Common, args: &GetCell) -> ExitResult {
-    // As it is recorded: long ids are named by their digits.
+async fn get(cluster: &Cluster, common: &CommonArgs, args: &GetCellArgs) -> ExitResult {
+    // Convert the ID to its stored form, in which a long ID is replaced by its digest.
     let id = DecidedCell::id_of(&StoreId::from(args.id.as_str()));
     let mut cells = DecidedCells::new(&cluster.network, id.as_str());
-    let mut found = Vec::new();
-    // The cells of this very id come first.
-    while let Some(cell) = next(cluster, &mut cells)
+    let mut matches = Vec::new();
+    // This is a prefix scan, and exact matches sort first.
+    while let Some(cell) = next_with_retry(cluster, &mut cells)
         .await?
         .filter(|cell| cell.id == id)
     {
-        let wanted = args.type_name.as_ref();
-        found.extend(
-            wanted
-                .is_none_or(|wanted| *wanted == cell.type_name)
+        let type_name = args.type_name.as_ref();
+        matches.extend(
+            type_name
+                .is_none_or(|type_name| *type_name == cell.type_name)
                 .then_some(cell),
         );
     }
-    let cell = match found.as_slice() {
+    let cell = match matches.as_slice() {
         [] => {
             let text = format!("no cell {} is decided; `once cells` lists all", args.id);
-            return Err(Problem::new(FAILED, text));
+            return Err(CliError::new(FAILED, text));
         }
         [cell] => cell,
-        several => {
-            let types: Vec<&str> = several.iter().map(|cell| &*cell.type_name).collect();
+        candidates => {
+            let types: Vec<&str> = candidates.iter().map(|cell| &*cell.type_name).collect();
             let types = types.join(", ");
-            return Err(Problem::usage(format!(
+            return Err(CliError::usage(format!(
                 "there are {} cells {}: name one of these types with --type: {types}",
-                several.len(),
+                candidates.len(),
                 args.id
             )));
         }
     };
-    let ask = || cell.encoded_value(&cluster.network);
-    let value = ask_again(cluster.answer_within, ReadError::Offline, ask).await?;
+    let request = || cell.encoded_value(&cluster.network);
+    let value = retry_while_offline(cluster.retry_timeout, ReadError::Offline, request).await?;
     if args.raw {
         let mut out = std::io::stdout().lock();
         let written = out.write_all(&value).and_then(|()| out.flush());
-        written.map_err(|error| Problem::new(FAILED, format!("cannot write: {error}")))?;
+        written.map_err(|error| CliError::new(FAILED, format!("cannot write: {error}")))?;
         return Ok(0);
     }
-    let mut all = as_json(cluster, cell);
-    all["value"] = value.escape_ascii().to_string().into();
-    let mut shown = value.escape_ascii().to_string();
-    if let Some(json) = crate::output::value_json::of(&value) {
-        shown = console::plain_json(&json.to_string());
-        all["json"] = json;
+    let mut object = as_json(cluster, cell);
+    object["value"] = value.escape_ascii().to_string().into();
+    let mut display_value = value.escape_ascii().to_string();
+    if let Some(json) = crate::output::value_json::to_json(&value) {
+        display_value = console::escape_json(&json.to_string());
+        object["json"] = json;
     }
-    console::result(common.json, &all, || {
+    console::print_result(common.json, &object, || {
         format!(
             "id:      {}\ntype:    {}\ndecided: {} by {}, version {}\nvalue:   {} bytes: {}\n",
-            console::plain(&cell.id),
-            console::plain(&cell.type_name),
-            console::time(cell.proposed_at),
+            console::escape(&cell.id),
+            console::escape(&cell.type_name),
+            console::format_time(cell.proposed_at),
             proposer(cluster, cell),
             cell.version,
             value.len(),
-            shown,
+            display_value,
         )
     })
 }

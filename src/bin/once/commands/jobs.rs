@@ -1,137 +1,143 @@
-//! Jobs: what `once jobs` does.
+//! `once jobs`: creates, lists and controls scheduled jobs.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-use raft_once::internal::job::explain::called;
+use raft_once::internal::job::explain::display_name;
 use raft_once::internal::job::view::JobView;
 use raft_once::job::{self, Applied, Execution, JobId, JobsError, Status};
 use serde_json::Value;
 
 use super::serve;
-use crate::args::Common;
-use crate::args::job::JobsVerb;
-use crate::error::{ExitResult, FAILED, Problem, USAGE};
-use crate::files::text::{DOCUMENT_BYTES_MAX, files_of, is_input, read_input};
+use crate::args::CommonArgs;
+use crate::args::job::JobsCommand;
+use crate::error::{CliError, ExitResult, FAILED, USAGE};
+use crate::files::text::{DOCUMENT_BYTES_MAX, expand_paths, is_stdin, read_input};
 use crate::output::{confirm, console};
-use crate::store::cluster::{ask_again, join, leave};
-use crate::store::{ticket, who};
+use crate::store::cluster::{join, leave, retry_while_offline};
+use crate::store::{identity, load_ticket};
 
-/// A document, and the name of its job, or that which its file gives.
+/// A job document. `name` comes from the document or from its file name.
 struct Document {
     path: PathBuf,
     name: Option<String>,
     text: String,
 }
 
-pub(crate) async fn jobs(common: &Common, verb: &JobsVerb) -> ExitResult {
-    // Before anybody is asked.
-    let (documents, refused) = match verb {
-        JobsVerb::Create { file } => (vec![read(file)?], 0),
-        JobsVerb::OnFailure {
+pub(crate) async fn jobs(common: &CommonArgs, command: &JobsCommand) -> ExitResult {
+    // Read the files before connecting, so that input errors fail fast.
+    let (documents, input_exit_code) = match command {
+        JobsCommand::Create { file } => (vec![read_document(file)?], 0),
+        JobsCommand::OnFailure {
             file: Some(file), ..
-        } => (vec![read(file)?], 0),
-        JobsVerb::Apply { files, .. } => read_all(common, files)?,
+        } => (vec![read_document(file)?], 0),
+        JobsCommand::Apply { files, .. } => read_all(common, files)?,
         _ => (Vec::new(), 0),
     };
-    let ticket = match ticket(common)? {
+    let ticket = match load_ticket(common)? {
         Some(ticket) => ticket,
-        None => serve::own_ticket_soon(common.answer_within)?.ok_or_else(|| {
-            Problem::usage(
-                "there is no cluster to run jobs: start one on this machine with `once serve --jobs default`, \
-                 or name the file of a ticket with --ticket-file",
+        None => serve::wait_for_local_ticket_blocking(common.answer_within)?.ok_or_else(|| {
+            CliError::usage(
+                "there is no cluster to run jobs: start one on this machine with `once serve \
+                 --jobs default`, or name the file of a ticket with --ticket-file",
             )
         })?,
     };
     let network = join(ticket, common).await?;
-    let jobs = job::Jobs::new(&network, common.namespace()).identity(who(common));
-    let done = act(&jobs, common, verb, &documents).await;
-    let done = match (done, verb) {
+    let jobs = job::Jobs::new(&network, common.namespace()).identity(identity(common));
+    let result = dispatch(&jobs, common, command, &documents).await;
+    let result = match (result, command) {
         (
             Ok(0),
-            JobsVerb::Apply {
+            JobsCommand::Apply {
                 prune: true, yes, ..
             },
-        ) if refused == 0 => prune(&jobs, common, &documents, *yes).await,
-        (done, _) => done,
+        ) if input_exit_code == 0 => prune(&jobs, common, &documents, *yes).await,
+        (result, _) => result,
     };
-    let done = done.map_err(|problem| problem.with_reason(&network));
+    let result = result.map_err(|error| error.with_reason(&network));
     leave(&network).await;
-    Ok(done?.max(refused))
+    Ok(result?.max(input_exit_code))
 }
 
-/// Only for what is safe to repeat.
-async fn ask<T, F>(common: &Common, ask: impl FnMut() -> F) -> Result<T, JobsError>
+/// Retries an idempotent request while the cluster is unreachable.
+async fn request<T, F>(common: &CommonArgs, request: impl FnMut() -> F) -> Result<T, JobsError>
 where
     F: Future<Output = Result<T, JobsError>>,
 {
-    ask_again(common.answer_within, JobsError::Offline, ask).await
+    retry_while_offline(common.answer_within, JobsError::Offline, request).await
 }
 
-/// Waits until somebody answers. If a later call gets no answer, its answer was lost.
-async fn answers(common: &Common, jobs: &job::Jobs) -> Result<(), JobsError> {
-    ask(common, || jobs.get(JobId::default())).await.map(drop)
+/// Waits until the cluster responds, so that a later retry indicates a lost response and not a slow
+/// connection.
+async fn wait_for_cluster(common: &CommonArgs, jobs: &job::Jobs) -> Result<(), JobsError> {
+    request(common, || jobs.get(JobId::default()))
+        .await
+        .map(drop)
 }
 
-/// Asks for a change. If an answer was lost, "unchanged" says nothing: this call may have made the
-/// change.
-async fn change<F>(
-    common: &Common,
-    mut change: impl FnMut() -> F,
+/// Retries a change. If a response was lost, "unchanged" is reported as "changed", because an
+/// earlier attempt may have made the change.
+async fn retry_change<F>(
+    common: &CommonArgs,
+    mut send_change: impl FnMut() -> F,
 ) -> Result<(Status, Applied), JobsError>
 where
     F: Future<Output = Result<(Status, Applied), JobsError>>,
 {
-    let mut asked = 0;
-    let (job, applied) = ask(common, || {
-        asked += 1;
-        change()
+    let mut attempts = 0;
+    let (job, applied) = request(common, || {
+        attempts += 1;
+        send_change()
     })
     .await?;
     match applied {
-        Applied::Unchanged if asked > 1 => Ok((job, Applied::Changed)),
+        Applied::Unchanged if attempts > 1 => Ok((job, Applied::Changed)),
         applied => Ok((job, applied)),
     }
 }
 
-async fn create(jobs: &job::Jobs, common: &Common, document: &Document) -> ExitResult {
-    answers(common, jobs).await?;
+async fn create(jobs: &job::Jobs, common: &CommonArgs, document: &Document) -> ExitResult {
+    wait_for_cluster(common, jobs).await?;
     let body = &document.text;
-    let (made, is_new) = match &document.name {
+    let (status, is_new) = match &document.name {
         None => {
             let key = format!("{:032x}", rand::random::<u128>());
-            (ask(common, || jobs.create_once(&key, body)).await?, true)
+            (
+                request(common, || jobs.create_once(&key, body)).await?,
+                true,
+            )
         }
         Some(name) => {
-            let (made, applied) = change(common, || jobs.create_named(name, body)).await?;
-            (made, applied != Applied::Unchanged)
+            let (status, applied) = retry_change(common, || jobs.create_named(name, body)).await?;
+            (status, applied != Applied::Unchanged)
         }
     };
     if !is_new {
-        let text = format!("{} exists already, and is unchanged", called(&made));
+        let text = format!("{} exists already, and is unchanged", display_name(&status));
         console::note(common.json, &text);
     }
-    tell_runs(common, &made);
-    console::result(common.json, &made.view(), || format!("{}\n", made.id()))
+    print_schedule(common, &status);
+    console::print_result(common.json, &status.view(), || format!("{}\n", status.id()))
 }
 
-async fn apply(jobs: &job::Jobs, common: &Common, documents: &[Document]) -> ExitResult {
-    answers(common, jobs).await?;
-    let (mut all, mut code) = (Vec::new(), 0);
+async fn apply(jobs: &job::Jobs, common: &CommonArgs, documents: &[Document]) -> ExitResult {
+    wait_for_cluster(common, jobs).await?;
+    let (mut statuses, mut code) = (Vec::new(), 0);
     for Document { path, name, text } in documents {
         let name = name.as_deref().unwrap_or_default();
-        let (job, applied) = match change(common, || jobs.apply(name, text)).await {
-            Ok(done) => done,
+        let (job, applied) = match retry_change(common, || jobs.apply(name, text)).await {
+            Ok(result) => result,
             Err(error) => {
                 let is_offline = matches!(error, JobsError::Offline | JobsError::NetworkDown);
-                let mut problem = Problem::from(error);
-                problem.message = format!("{}: {}", path.display(), problem.message);
-                // The next file would fail, too.
+                let mut cli_error = CliError::from(error);
+                cli_error.message = format!("{}: {}", path.display(), cli_error.message);
+                // The remaining files would fail in the same way.
                 if is_offline {
-                    return Err(problem);
+                    return Err(cli_error);
                 }
-                console::problem(common.json, &problem);
-                code = problem.code;
+                console::error(common.json, &cli_error);
+                code = cli_error.code;
                 continue;
             }
         };
@@ -141,115 +147,120 @@ async fn apply(jobs: &job::Jobs, common: &Common, documents: &[Document]) -> Exi
             Applied::Unchanged => "unchanged",
         };
         if !common.json {
-            let line = format!("{} {word}\n", console::plain(&called(&job)));
-            if let Err(unread) = console::print(&line) {
-                // The other jobs are applied, also if nobody reads this.
-                console::problem(false, &unread);
-                code = code.max(unread.code);
+            let line = format!("{} {word}\n", console::escape(&display_name(&job)));
+            if let Err(write_error) = console::print(&line) {
+                // Apply the remaining jobs even if standard output is closed.
+                console::error(false, &write_error);
+                code = code.max(write_error.code);
             }
         }
         if applied != Applied::Unchanged {
-            tell_runs(common, &job);
+            print_schedule(common, &job);
         }
-        all.push(job);
+        statuses.push(job);
     }
     if common.json {
-        console::print_json(&views(&all))?;
+        console::print_json(&views(&statuses))?;
     }
     Ok(code)
 }
 
-/// Deletes the other jobs that have a name.
+/// Deletes the named jobs that are not among `documents`.
 async fn prune(
     jobs: &job::Jobs,
-    common: &Common,
+    common: &CommonArgs,
     documents: &[Document],
-    is_sure: bool,
+    is_confirmed: bool,
 ) -> ExitResult {
-    let kept = documents.iter().filter_map(|kept| kept.name.as_deref());
-    let kept: BTreeSet<&str> = kept.collect();
-    let mut others = ask(common, || jobs.list()).await?;
-    others.retain(|job| job.name().is_some_and(|name| !kept.contains(name)));
-    let names: Vec<&str> = others.iter().filter_map(Status::name).collect();
-    let question = format!("Delete these jobs and their history: {}?", names.join(", "));
-    if !(names.is_empty() || is_sure || confirm::ask(&question)?) {
-        return Err(Problem::new(FAILED, "no job was deleted"));
+    let desired = documents
+        .iter()
+        .filter_map(|desired| desired.name.as_deref());
+    let desired: BTreeSet<&str> = desired.collect();
+    let mut obsolete = request(common, || jobs.list()).await?;
+    obsolete.retain(|job| job.name().is_some_and(|name| !desired.contains(name)));
+    let names: Vec<&str> = obsolete.iter().filter_map(Status::name).collect();
+    let prompt = format!("Delete these jobs and their history: {}?", names.join(", "));
+    if !(names.is_empty() || is_confirmed || confirm::prompt(&prompt)?) {
+        return Err(CliError::new(FAILED, "no job was deleted"));
     }
-    for job in others {
-        ask(common, || jobs.delete(job.id())).await?;
-        let text = format!("{} deleted", called(&job));
+    for job in obsolete {
+        request(common, || jobs.delete(job.id())).await?;
+        let text = format!("{} deleted", display_name(&job));
         if common.json {
             console::note(true, &text);
         } else {
-            // The other jobs are deleted, also if nobody reads this.
+            // Delete the remaining jobs even if standard output is closed.
             let _ = console::print(&format!("{text}\n"));
         }
     }
     Ok(0)
 }
 
-/// Says when a job runs, and why not.
-fn tell_runs(common: &Common, job: &Status) {
+/// Prints when a job will run next, or why it will not.
+fn print_schedule(common: &CommonArgs, job: &Status) {
     for text in job::explain(job) {
         console::note(common.json, &text);
     }
 }
 
-async fn act(
+async fn dispatch(
     jobs: &job::Jobs,
-    common: &Common,
-    verb: &JobsVerb,
+    common: &CommonArgs,
+    command: &JobsCommand,
     documents: &[Document],
 ) -> ExitResult {
-    let id_of = async |name: &str| id(jobs, common, name).await;
-    // Resume and run-now are not repeated, so first wait until somebody answers.
-    let there = async |name: &str| find(jobs, common, name).await.map(|job| job.id());
-    match verb {
-        JobsVerb::Create { .. } => create(jobs, common, &documents[0]).await,
-        JobsVerb::Apply { .. } => apply(jobs, common, documents).await,
-        JobsVerb::List { failed } => {
-            let mut all = ask(common, || jobs.list()).await?;
-            all.retain(|job| !failed || needs_attention(job));
-            list(common, all)
+    let id_of = async |name: &str| resolve_id(jobs, common, name).await;
+    // Resume and run-now are not idempotent and cannot be retried, so a lookup first waits until
+    // the cluster responds.
+    let existing_id = async |name: &str| find(jobs, common, name).await.map(|job| job.id());
+    match command {
+        JobsCommand::Create { .. } => create(jobs, common, &documents[0]).await,
+        JobsCommand::Apply { .. } => apply(jobs, common, documents).await,
+        JobsCommand::List { failed } => {
+            let mut statuses = request(common, || jobs.list()).await?;
+            statuses.retain(|job| !failed || needs_attention(job));
+            print_list(common, statuses)
         }
-        JobsVerb::Get(args) => show(&find(jobs, common, &args.name).await?.to_json()),
-        JobsVerb::History { job, limit } => {
+        JobsCommand::Get(args) => {
+            print_pretty_json(&find(jobs, common, &args.name).await?.to_json())
+        }
+        JobsCommand::History { job, limit } => {
             let id = id_of(&job.name).await?;
             let executions = || jobs.executions(id, None, *limit);
-            history(common, &ask(common, executions).await?)
+            print_history(common, &request(common, executions).await?)
         }
-        JobsVerb::Pause(args) => {
+        JobsCommand::Pause(args) => {
             let id = id_of(&args.name).await?;
-            changed(common, &ask(common, || jobs.pause(id)).await?)
+            print_changed(common, &request(common, || jobs.pause(id)).await?)
         }
-        JobsVerb::Resume(args) => {
-            let id = there(&args.name).await?;
+        JobsCommand::Resume(args) => {
+            let id = existing_id(&args.name).await?;
             let job = jobs.resume(id).await?;
-            tell_runs(common, &job);
-            changed(common, &job)
+            print_schedule(common, &job);
+            print_changed(common, &job)
         }
-        JobsVerb::RunNow(args) => {
-            let id = there(&args.name).await?;
+        JobsCommand::RunNow(args) => {
+            let id = existing_id(&args.name).await?;
             let job = jobs.run_now(id).await?;
             if let Some(note) = job.note() {
                 console::note(common.json, &note);
             }
-            changed(common, &job)
+            print_changed(common, &job)
         }
-        JobsVerb::Delete(args) => {
+        JobsCommand::Delete(args) => {
             let id = id_of(&args.name).await?;
-            ask(common, || jobs.delete(id)).await?;
+            request(common, || jobs.delete(id)).await?;
             Ok(0)
         }
-        JobsVerb::OnFailure { none, .. } => {
+        JobsCommand::OnFailure { none, .. } => {
             let text = documents.first().map(|document| document.text.as_str());
             if *none || text.is_some() {
-                ask(common, || jobs.set_on_failure(text)).await?;
+                request(common, || jobs.set_on_failure(text)).await?;
                 return Ok(0);
             }
-            match ask(common, || jobs.on_failure()).await? {
-                Some(action) => show(&action),
-                None if common.json => show(&Value::Null),
+            match request(common, || jobs.on_failure()).await? {
+                Some(action) => print_pretty_json(&action),
+                None if common.json => print_pretty_json(&Value::Null),
                 None => {
                     let note = "the namespace has no failure notification; a job's onFailure and \
                                 `once serve --on-failure` still apply";
@@ -265,44 +276,44 @@ fn needs_attention(job: &Status) -> bool {
     job.trouble().is_some() || job.note().is_some() || job.notification_error().is_some()
 }
 
-async fn id(jobs: &job::Jobs, common: &Common, name: &str) -> Result<JobId, Problem> {
+async fn resolve_id(jobs: &job::Jobs, common: &CommonArgs, name: &str) -> Result<JobId, CliError> {
     match name.parse() {
         Ok(id) => Ok(id),
         Err(_) => Ok(find(jobs, common, name).await?.id()),
     }
 }
 
-async fn find(jobs: &job::Jobs, common: &Common, name: &str) -> Result<Status, Problem> {
-    let found = ask(common, || jobs.find(name)).await?;
-    found.ok_or_else(|| {
+async fn find(jobs: &job::Jobs, common: &CommonArgs, name: &str) -> Result<Status, CliError> {
+    let status = request(common, || jobs.find(name)).await?;
+    status.ok_or_else(|| {
         let text = format!("{name:?}: {}", JobsError::Missing);
-        Problem::new(FAILED, text)
+        CliError::new(FAILED, text)
     })
 }
 
-fn changed(common: &Common, status: &Status) -> ExitResult {
-    console::result(common.json, &status.view(), String::new)
+fn print_changed(common: &CommonArgs, status: &Status) -> ExitResult {
+    console::print_result(common.json, &status.view(), String::new)
 }
 
-fn show(job: &Value) -> ExitResult {
+fn print_pretty_json(job: &Value) -> ExitResult {
     let text = serde_json::to_string_pretty(job);
-    let text = text.map_err(|error| Problem::usage(error.to_string()))?;
-    console::print(&format!("{}\n", console::plain_json(&text)))
+    let text = text.map_err(|error| CliError::usage(error.to_string()))?;
+    console::print(&format!("{}\n", console::escape_json(&text)))
 }
 
 fn views(jobs: &[Status]) -> Vec<JobView> {
     jobs.iter().map(Status::view).collect()
 }
 
-fn list(common: &Common, mut all: Vec<Status>) -> ExitResult {
+fn print_list(common: &CommonArgs, mut statuses: Vec<Status>) -> ExitResult {
     if common.json {
-        return console::print_json(&views(&all));
+        return console::print_json(&views(&statuses));
     }
-    all.sort_by_cached_key(|job| {
+    statuses.sort_by_cached_key(|job| {
         let next = job.next_runs(1).first().map(|next| next.at);
         (next.is_none(), next, job.id())
     });
-    let rows = all.iter().map(|job| {
+    let rows = statuses.iter().map(|job| {
         let view = job.to_json();
         let text = |value: &Value| match value {
             Value::String(text) => text.clone(),
@@ -324,59 +335,60 @@ fn list(common: &Common, mut all: Vec<Status>) -> ExitResult {
             action,
         ]
     });
-    let head = ["ID", "NAME", "STATE", "NEXT", "LAST", "SCHEDULE", "ACTION"];
-    console::print(&console::plain_table(head, rows))?;
-    for job in &all {
+    let header = ["ID", "NAME", "STATE", "NEXT", "LAST", "SCHEDULE", "ACTION"];
+    console::print(&console::escaped_table(header, rows))?;
+    for job in &statuses {
         for note in job
             .note()
             .as_deref()
             .into_iter()
             .chain(job.notification_error())
         {
-            console::note(false, &format!("{}: {note}", called(job)));
+            console::note(false, &format!("{}: {note}", display_name(job)));
         }
     }
     Ok(0)
 }
 
-fn history(common: &Common, executions: &[Execution]) -> ExitResult {
-    let all: Vec<_> = executions.iter().map(Execution::view).collect();
+fn print_history(common: &CommonArgs, executions: &[Execution]) -> ExitResult {
+    let views: Vec<_> = executions.iter().map(Execution::view).collect();
     let text = |text: &Option<String>| text.clone().unwrap_or_default();
     let rows = executions.iter().map(|execution| {
-        let took = execution
+        let duration = execution
             .duration
             .map(raft_once::internal::job::duration::format);
         [
             execution.slot.to_string(),
             execution.state.as_str().into(),
             execution.retries.to_string(),
-            console::time(execution.at),
-            took.unwrap_or_else(|| "-".into()),
+            console::format_time(execution.at),
+            duration.unwrap_or_else(|| "-".into()),
             execution.worker.clone(),
             text(&execution.error),
             text(&execution.output),
         ]
     });
-    let head = [
+    let header = [
         "TICK", "STATUS", "RETRIES", "AT", "TOOK", "WORKER", "ERROR", "OUTPUT",
     ];
-    console::result(common.json, &all, || console::plain_table(head, rows))
+    console::print_result(common.json, &views, || console::escaped_table(header, rows))
 }
 
-/// The documents that make sense. Says what is wrong with the others, and returns the exit code for
-/// them.
-fn read_all(common: &Common, paths: &[PathBuf]) -> Result<(Vec<Document>, u8), Problem> {
+/// Reads the valid documents. Prints an error for each invalid one, and returns the exit code for
+/// those errors.
+fn read_all(common: &CommonArgs, paths: &[PathBuf]) -> Result<(Vec<Document>, u8), CliError> {
     let (mut documents, mut code) = (Vec::new(), 0);
-    let mut refuse = |problem: &Problem| {
-        console::problem(common.json, problem);
-        code = problem.code;
+    let mut reject = |error: &CliError| {
+        console::error(common.json, error);
+        code = error.code;
     };
-    let mut files_of_job = BTreeMap::<Option<String>, usize>::new();
-    for path in files_of(paths, &[".json"])? {
-        let checked = read(&path).and_then(|document| {
+    let mut files_per_job = BTreeMap::<Option<String>, usize>::new();
+    for path in expand_paths(paths, &[".json"])? {
+        let checked = read_document(&path).and_then(|document| {
             let name = job::check(&document.text, document.name.as_deref());
-            let name = name
-                .map_err(|error| Problem::usage(format!("{}: {error}", document.path.display())))?;
+            let name = name.map_err(|error| {
+                CliError::usage(format!("{}: {error}", document.path.display()))
+            })?;
             Ok(Document {
                 name: Some(name),
                 ..document
@@ -384,36 +396,36 @@ fn read_all(common: &Common, paths: &[PathBuf]) -> Result<(Vec<Document>, u8), P
         });
         match checked {
             Ok(document) => {
-                *files_of_job.entry(document.name.clone()).or_default() += 1;
+                *files_per_job.entry(document.name.clone()).or_default() += 1;
                 documents.push(document);
             }
-            Err(problem) => refuse(&problem),
+            Err(error) => reject(&error),
         }
     }
-    // Each would change the job that the other one describes.
+    // Reject duplicates, because each would overwrite the other's job.
     documents.retain(|Document { path, name, .. }| {
-        let is_alone = files_of_job[name] == 1;
-        if !is_alone {
+        let is_unique = files_per_job[name] == 1;
+        if !is_unique {
             let (path, name) = (path.display(), name.as_deref().unwrap_or_default());
             let text = format!("{path}: another file describes the job {name:?}, too: rename one");
-            refuse(&Problem::usage(text));
+            reject(&CliError::usage(text));
         }
-        is_alone
+        is_unique
     });
     if documents.is_empty() {
-        return Err(Problem::new(USAGE, ""));
+        return Err(CliError::new(USAGE, ""));
     }
     Ok((documents, code))
 }
 
-fn read(path: &Path) -> Result<Document, Problem> {
+fn read_document(path: &Path) -> Result<Document, CliError> {
     let text = read_input(path, DOCUMENT_BYTES_MAX as u64)?;
     let too_long = || {
         let path = path.display();
-        Problem::usage(format!("{path}: the job exceeds 64 KiB"))
+        CliError::usage(format!("{path}: the job exceeds 64 KiB"))
     };
     let text = text.ok_or_else(too_long)?;
-    let name = path.file_stem().filter(|_| !is_input(path));
+    let name = path.file_stem().filter(|_| !is_stdin(path));
     let name = name.map(|name| name.to_string_lossy().into_owned());
     let path = path.into();
     Ok(Document { path, name, text })

@@ -1,4 +1,7 @@
-//! `once lock` and `once locks`.
+//! `once lock` and `once locks`. A lock is a file lock locally, and a lease with a fencing token in
+//! a cluster.
+//!
+//! If the lease is lost, the command is killed before another process can acquire it.
 
 use std::convert::Infallible;
 use std::sync::mpsc::{self, RecvTimeoutError};
@@ -15,74 +18,76 @@ use serde_json::json;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
-use crate::args::Common;
-use crate::args::lock::Lock;
-use crate::error::{ExitResult, NOT_EXECUTABLE, Problem, RUNNING, code_of, of_signal, signal_of};
-use crate::local::name_lock::{LockFiles, LockUser, NameLock, Waits, lock_users};
+use crate::args::CommonArgs;
+use crate::args::lock::LockArgs;
+use crate::error::{
+    CliError, ExitResult, NOT_EXECUTABLE, RUNNING, outcome_exit_code, signal_exit_code,
+    signal_from_exit_code,
+};
+use crate::local::name_lock::{IsWaiting, LockFiles, LockUser, NameLock, lock_users};
 use crate::local::state_dir;
 use crate::nesting;
 use crate::output::console;
 use crate::process::child::{self, Signals};
 use crate::process::program::Program;
 use crate::process::startup::open_store;
-use crate::store::cluster::{Cluster, ask_again};
-use crate::store::{TaskStore, who};
+use crate::store::cluster::{Cluster, retry_while_offline};
+use crate::store::{TaskStore, identity};
 
-/// What holds the lock while the command runs.
-enum LockHold {
-    Here(NameLock),
+/// The lock that is held while the command runs.
+enum HeldLock {
+    Local(NameLock),
     Cluster(Lease),
 }
 
-/// How the command ended.
-struct CommandEnded {
+struct CommandExit {
     code: u8,
     signal: Option<Signal>,
 }
 
-pub(crate) async fn lock(args: &Lock, common: &Common) -> ExitResult {
+pub(crate) async fn lock(args: &LockArgs, common: &CommonArgs) -> ExitResult {
     let program = Program::find(&args.command)?;
-    check_lease_name(&args.name).map_err(Problem::usage)?;
-    let ended = async {
+    check_lease_name(&args.name).map_err(CliError::usage)?;
+    let exit = async {
         let (store, mut signals) = open_store(&args.name, common).await?;
-        store.warn_if_short_lived(common.json);
-        let ended = locked(args, common, &store, &program, &mut signals).await;
-        let ended = ended.map_err(|problem| store.explain(problem));
+        store.warn_if_ephemeral(common.json);
+        let exit = run_locked(args, common, &store, &program, &mut signals).await;
+        let exit = exit.map_err(|error| store.explain(error));
         store.close().await;
-        ended
+        exit
     };
-    let ended = match ended.await {
-        Err(problem) if signal_of(problem.code).is_some() => {
-            console::problem(common.json, &problem);
-            CommandEnded {
-                code: problem.code,
-                signal: signal_of(problem.code),
+    let exit = match exit.await {
+        Err(error) if signal_from_exit_code(error.code).is_some() => {
+            console::error(common.json, &error);
+            CommandExit {
+                code: error.code,
+                signal: signal_from_exit_code(error.code),
             }
         }
-        ended => ended?,
+        exit => exit?,
     };
-    if let Some(signal) = ended.signal {
-        child::die_of(signal);
+    if let Some(signal) = exit.signal {
+        child::reraise(signal);
     }
-    Ok(ended.code)
+    Ok(exit.code)
 }
 
-async fn locked(
-    args: &Lock,
-    common: &Common,
+async fn run_locked(
+    args: &LockArgs,
+    common: &CommonArgs,
     store: &TaskStore,
     program: &Program,
     signals: &mut Signals,
-) -> Result<CommandEnded, Problem> {
+) -> Result<CommandExit, CliError> {
     let acquired = async {
         match store {
-            TaskStore::Local(_) => acquire_here(args, common).await.map(LockHold::Here),
+            TaskStore::Local(_) => acquire_local(args, common).await.map(HeldLock::Local),
             TaskStore::Cluster(cluster) => {
                 let acquired = acquire(args, common, cluster);
                 cluster
                     .unless_refused(acquired)
                     .await?
-                    .map(LockHold::Cluster)
+                    .map(HeldLock::Cluster)
             }
         }
     };
@@ -91,138 +96,142 @@ async fn locked(
         held = acquired => held?,
         signal = signals.next() => {
             let message = format!("{}: ended by {signal} before it had the lock", args.name);
-            return Err(Problem::new(of_signal(signal as i32), message));
+            return Err(CliError::new(signal_exit_code(signal as i32), message));
         }
     };
-    let ended = run(args, common, store, program, signals, &held).await;
+    let exit = run_command(args, common, store, program, signals, &held).await;
     match held {
-        LockHold::Here(lock) => lock.release(),
-        // One that is lost is free already, or soon.
-        LockHold::Cluster(lease) if lease.is_held() => {
+        HeldLock::Local(lock) => lock.release(),
+        // A lost lease is already free or about to expire.
+        HeldLock::Cluster(lease) if lease.is_held() => {
             if let Err(error) = lease.release().await {
                 let name = &args.name;
                 let text = format!("{name} stays locked until its ttl is over: {error}");
                 console::note(common.json, &text);
             }
         }
-        LockHold::Cluster(_) => {}
+        HeldLock::Cluster(_) => {}
     }
-    ended
+    exit
 }
 
-/// Runs the command, and ends it if the lock is lost.
-async fn run(
-    args: &Lock,
-    common: &Common,
+/// Runs the command, and terminates it if the lock is lost.
+async fn run_command(
+    args: &LockArgs,
+    common: &CommonArgs,
     store: &TaskStore,
     program: &Program,
     signals: &mut Signals,
-    held: &LockHold,
-) -> Result<CommandEnded, Problem> {
+    held: &HeldLock,
+) -> Result<CommandExit, CliError> {
     let mut environment = vec![("ONCE_KEY", args.name.clone())];
     let lock = match held {
-        LockHold::Here(lock) => {
-            environment.push(nesting::variable(&lock.user.id()));
+        HeldLock::Local(lock) => {
+            environment.push(nesting::env_var(&lock.user.id()));
             Some(lock.file())
         }
-        LockHold::Cluster(lease) => {
+        HeldLock::Cluster(lease) => {
             if let TaskStore::Cluster(cluster) = store {
-                let id = id_of(cluster, &args.name, lease.token());
-                environment.push(nesting::variable(&id));
+                let id = nesting_id(cluster, &args.name, lease.token());
+                environment.push(nesting::env_var(&id));
             }
             environment.push(("ONCE_VERSION", lease.token().to_string()));
             None
         }
     };
-    environment.extend(child::for_nested_once(store, common, args.pass_ticket));
-    let child = child::start(program, &environment, args.pass_ticket, lock).map_err(|error| {
-        let message = format!("{} could not be started: {error}", program.line());
-        Problem::new(NOT_EXECUTABLE, message)
+    environment.extend(child::nested_once_env(store, common, args.pass_ticket));
+    let child = child::spawn(program, &environment, args.pass_ticket, lock).map_err(|error| {
+        let message = format!("{} could not be started: {error}", program.command_line());
+        CliError::new(NOT_EXECUTABLE, message)
     })?;
     let pid = Pid::from_raw(child.pid() as i32);
     let lost = async {
         match held {
-            LockHold::Here(_) => std::future::pending().await,
-            LockHold::Cluster(lease) => lease.lost().await,
+            HeldLock::Local(_) => std::future::pending().await,
+            HeldLock::Cluster(lease) => lease.lost().await,
         }
-        // Another process may get the lock after a fifth of the ttl.
-        let _stopping = stop(pid, args.ttl / 10);
+        // Another process may acquire the lock after a fifth of the TTL, so the grace period is a
+        // tenth.
+        let _stopping = terminate(pid, args.ttl / 10);
         let name = &args.name;
         let text = format!(
             "{name}: the lock is lost, because no majority of the voters answers; stopping the \
              command"
         );
-        // A terminal that is stopped must not keep this from seeing the end of the command.
+        // Print from another thread, so that a suspended terminal cannot block this task from
+        // seeing the command exit.
         let json = common.json;
         let _ = std::thread::Builder::new().spawn(move || console::note(json, &text));
         std::future::pending::<Infallible>().await
     };
     let (outcome, _) = tokio::select! {
-        ended = child.end(signals) => ended,
+        exit = child.wait(signals) => exit,
         never = lost => match never {},
     };
-    let code = code_of(&outcome);
-    let by_signal = matches!(outcome, Outcome::Failed(Failure::Signal(_)));
-    Ok(CommandEnded {
+    let code = outcome_exit_code(&outcome);
+    let is_signaled = matches!(outcome, Outcome::Failed(Failure::Signal(_)));
+    Ok(CommandExit {
         code,
-        signal: signal_of(code).filter(|_| by_signal),
+        signal: signal_from_exit_code(code).filter(|_| is_signaled),
     })
 }
 
-/// Stops a process: by TERM, and after `grace` by KILL, unless the guard is dropped before.
-fn stop(pid: Pid, grace: Duration) -> mpsc::Sender<Infallible> {
-    let (guard, ended) = mpsc::channel();
-    // It may have ended just now.
+/// Sends SIGTERM to a process, and SIGKILL after `grace` unless the returned guard is dropped
+/// first.
+fn terminate(pid: Pid, grace: Duration) -> mpsc::Sender<Infallible> {
+    let (guard, canceled_rx) = mpsc::channel();
+    // The process may have just exited.
     let _ = kill(pid, Signal::SIGTERM);
-    let stopping = std::thread::Builder::new().spawn(move || {
-        if ended.recv_timeout(grace) == Err(RecvTimeoutError::Timeout) {
+    let killer = std::thread::Builder::new().spawn(move || {
+        if canceled_rx.recv_timeout(grace) == Err(RecvTimeoutError::Timeout) {
             let _ = kill(pid, Signal::SIGKILL);
         }
     });
-    if stopping.is_err() {
+    if killer.is_err() {
         let _ = kill(pid, Signal::SIGKILL);
     }
     guard
 }
 
-/// Who else holds the lock, and how long this process waits for it.
+/// A wait for a contended lock: its current holder and the deadline.
 struct LockWait<'a> {
-    args: &'a Lock,
+    args: &'a LockArgs,
     json: bool,
     holder: String,
-    until: Option<Instant>,
+    deadline: Option<Instant>,
 }
 
 impl<'a> LockWait<'a> {
-    /// Starts the timeout, unless this command must not wait. `id`: of what holds the lock, for [`inside`].
+    /// Starts the timeout. Fails with `--no-wait`, or if `id` shows that an outer `once` holds the
+    /// lock.
     fn begin(
-        args: &'a Lock,
-        common: &Common,
+        args: &'a LockArgs,
+        common: &CommonArgs,
         holder: Option<String>,
         id: Option<String>,
-    ) -> Result<Self, Problem> {
+    ) -> Result<Self, CliError> {
         let name = &args.name;
         let wait = Self {
             args,
             json: common.json,
             holder: holder.unwrap_or("another command".into()),
-            until: args.wait.map(|wait| Instant::now() + wait),
+            deadline: args.wait.map(|wait| Instant::now() + wait),
         };
         if args.no_wait {
-            return Err(wait.is_over());
+            return Err(wait.contended_error());
         }
-        if id.is_some_and(|id| nesting::is_inside(&id)) {
+        if id.is_some_and(|id| nesting::is_held_by_outer(&id)) {
             let message = format!(
                 "this command already runs inside the lock {name}, and would wait for itself: \
                  remove one of the two `once lock {name}`, or give one of them another name"
             );
-            return Err(Problem::usage(message));
+            return Err(CliError::usage(message));
         }
         Ok(wait)
     }
 
-    /// Reports that this command is waiting. Call it only after joining the queue, so that a command
-    /// that is started in response to the message is served later.
+    /// Reports that this command is waiting. Call it only after joining the queue, so that a
+    /// command that is started in response to the message is served later.
     fn announce(&self) {
         if !self.args.quiet {
             let (name, holder) = (&self.args.name, &self.holder);
@@ -231,104 +240,114 @@ impl<'a> LockWait<'a> {
         }
     }
 
-    fn is_over(&self) -> Problem {
+    fn contended_error(&self) -> CliError {
         let (name, holder) = (&self.args.name, &self.holder);
         let message = format!("{name} is locked by {holder}; the command was not started");
-        // Without a message nothing is said.
-        let said = if self.args.quiet { "" } else { &message };
-        Problem::new(RUNNING, said)
+        // An empty message is not printed.
+        let text = if self.args.quiet { "" } else { &message };
+        CliError::new(RUNNING, text)
     }
 
-    async fn end<T>(&self, locked: impl Future<Output = T>) -> Result<T, Problem> {
-        match self.until {
+    async fn until_deadline<T>(&self, locked: impl Future<Output = T>) -> Result<T, CliError> {
+        match self.deadline {
             None => Ok(locked.await),
-            Some(until) => timeout_at(until, locked).await.map_err(|_| self.is_over()),
+            Some(deadline) => timeout_at(deadline, locked)
+                .await
+                .map_err(|_| self.contended_error()),
         }
     }
 }
 
-/// The id of a lock in a cluster, for [`inside`].
-fn id_of(cluster: &Cluster, name: &str, token: Version) -> String {
+/// Returns the ID by which a nested `once` detects a self-deadlock on this lease.
+fn nesting_id(cluster: &Cluster, name: &str, token: Version) -> String {
     let (id, namespace) = (&cluster.id, &cluster.namespace);
     nesting::id(&format!("{id} {namespace} {name} {token}"))
 }
 
-async fn acquire(args: &Lock, common: &Common, cluster: &Cluster) -> Result<Lease, Problem> {
-    // One that has no room for more stays as it is.
-    let now = || {
-        let who = who(common);
-        let long = console::this_process(&who);
-        check_holder(&long).map_or(who, |()| long)
+async fn acquire(
+    args: &LockArgs,
+    common: &CommonArgs,
+    cluster: &Cluster,
+) -> Result<Lease, CliError> {
+    // Append the PID and the time to the holder's name, unless that would exceed the length limit.
+    let holder_name = || {
+        let who = identity(common);
+        let detailed = console::process_label(&who);
+        check_holder(&detailed).map_or(who, |()| detailed)
     };
     let leases = Leases::new(&cluster.network, common.namespace()).ttl(args.ttl);
-    let leases = leases.identity(now());
+    let leases = leases.identity(holder_name());
     let queue = LeaseQueue::new(&leases, &args.name);
-    let first = || queue.try_acquire();
-    let first = ask_again(cluster.answer_within, LeaseError::Offline, first);
-    if let Some(lease) = cluster.saying(first).await? {
+    let first_attempt = || queue.try_acquire();
+    let first_attempt =
+        retry_while_offline(cluster.retry_timeout, LeaseError::Offline, first_attempt);
+    if let Some(lease) = cluster.with_slow_notice(first_attempt).await? {
         return Ok(lease);
     }
     let holder = leases.holder(&args.name).await.unwrap_or_default();
     let id = holder
         .as_ref()
-        .map(|held| id_of(cluster, &args.name, held.token));
+        .map(|held| nesting_id(cluster, &args.name, held.token));
     let wait = LockWait::begin(args, common, holder.map(|held| held.who), id)?;
     let locked = async {
-        let entry = cluster.saying(queue.enqueue()).await?;
+        let entry = cluster.with_slow_notice(queue.enqueue()).await?;
         wait.announce();
-        queue.acquire_queued(entry, now).await
+        queue.acquire_queued(entry, holder_name).await
     };
-    Ok(wait.end(locked).await??)
+    Ok(wait.until_deadline(locked).await??)
 }
 
-async fn acquire_here(args: &Lock, common: &Common) -> Result<NameLock, Problem> {
+async fn acquire_local(args: &LockArgs, common: &CommonArgs) -> Result<NameLock, CliError> {
     let user = LockUser {
         namespace: common.namespace().into(),
         name: args.name.clone(),
-        who: who(common),
+        who: identity(common),
     };
-    let files = LockFiles::of(&state_dir()?, user)?;
+    let files = LockFiles::new(&state_dir()?, user)?;
     if let Some(lock) = files.try_lock()? {
         return Ok(lock);
     }
     let holder = files.holder();
     let id = holder.as_ref().map(LockUser::id);
     let wait = LockWait::begin(args, common, holder.map(|holder| holder.who), id)?;
-    let (queued_tx, queued) = oneshot::channel();
-    let (locked_tx, locked) = oneshot::channel();
-    // A thread, since nothing ends a wait for a lock; it ends with the process.
+    let (queued_tx, queued_rx) = oneshot::channel();
+    let (locked_tx, locked_rx) = oneshot::channel();
+    // A wait for a file lock cannot be canceled, so it runs on a detached thread that exits with
+    // the process.
     std::thread::Builder::new().spawn(move || {
-        let lock = files.lock(|| {
+        let lock = files.lock_blocking(|| {
             let _ = queued_tx.send(());
         });
         let _ = locked_tx.send(lock);
     })?;
     let locked = async {
-        if queued.await.is_ok() {
+        if queued_rx.await.is_ok() {
             wait.announce();
         }
-        locked.await
+        locked_rx.await
     };
-    let gone = |_| Problem::usage("nobody waits for the lock any more");
-    wait.end(locked).await?.map_err(gone)?
+    let thread_gone = |_| CliError::usage("nobody waits for the lock any more");
+    wait.until_deadline(locked).await?.map_err(thread_gone)?
 }
 
-/// `once locks`.
-pub(crate) async fn locks(store: &TaskStore, common: &Common) -> ExitResult {
+/// Lists the holders and waiters of the namespace's locks.
+pub(crate) async fn locks(store: &TaskStore, common: &CommonArgs) -> ExitResult {
     let namespace = common.namespace();
-    let users: Vec<(String, Waits, String)> = match store {
+    let users: Vec<(String, IsWaiting, String)> = match store {
         TaskStore::Local(_) => {
             let users = lock_users(&state_dir()?, namespace)?.into_iter();
             users
-                .map(|(user, waits)| (user.name, waits, user.who))
+                .map(|(user, is_waiting)| (user.name, is_waiting, user.who))
                 .collect()
         }
         TaskStore::Cluster(cluster) => {
             let leases = Leases::new(&cluster.network, namespace);
-            let ask = || leases.queues();
-            let asked = ask_again(cluster.answer_within, LeaseError::Offline, ask);
-            let all = cluster.unless_refused(cluster.saying(asked)).await??;
-            let users = all.into_iter().flat_map(
+            let request = || leases.queues();
+            let response = retry_while_offline(cluster.retry_timeout, LeaseError::Offline, request);
+            let queues = cluster
+                .unless_refused(cluster.with_slow_notice(response))
+                .await??;
+            let users = queues.into_iter().flat_map(
                 |Queue {
                      holder, waiting, ..
                  }| {
@@ -344,20 +363,20 @@ pub(crate) async fn locks(store: &TaskStore, common: &Common) -> ExitResult {
             users.collect()
         }
     };
-    let word = |waits| if waits { "waiting" } else { "held" };
+    let state_label = |is_waiting| if is_waiting { "waiting" } else { "held" };
     if common.json {
-        let all = users.iter().map(|(name, waits, who)| {
-            let mut user = json!({ "name": name, "state": word(*waits), "who": who });
-            if let Some((host, pid, since)) = console::parts_of_process(who) {
+        let entries = users.iter().map(|(name, is_waiting, who)| {
+            let mut user = json!({ "name": name, "state": state_label(*is_waiting), "who": who });
+            if let Some((host, pid, since)) = console::parse_process_label(who) {
                 user["host"] = host.into();
                 user["pid"] = pid.into();
                 user["since"] = since.into();
             }
             user
         });
-        return console::print_json(&all.collect::<Vec<_>>());
+        return console::print_json(&entries.collect::<Vec<_>>());
     }
     let rows = users.into_iter();
-    let rows = rows.map(|(name, waits, who)| [name, word(waits).into(), who]);
-    console::print(&console::plain_table(["NAME", "STATE", "WHO"], rows))
+    let rows = rows.map(|(name, is_waiting, who)| [name, state_label(is_waiting).into(), who]);
+    console::print(&console::escaped_table(["NAME", "STATE", "WHO"], rows))
 }

@@ -1,4 +1,4 @@
-//! `once members` and `once status`: who votes, who is up, and how operators change that.
+//! `once members` and `once status`: membership changes, voter health and failure tolerance.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -7,51 +7,54 @@ use raft_once::{BrokenLink, MemberRole, MemberStatus, MembersError, NetworkStatu
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::args::Common;
-use crate::args::cluster::{MembersArgs, MembersVerb, SetVoters};
-use crate::error::{ExitResult, FAILED, Problem, UNAVAILABLE};
+use crate::args::CommonArgs;
+use crate::args::cluster::{MembersArgs, MembersCommand, SetVotersArgs};
+use crate::error::{CliError, ExitResult, FAILED, UNAVAILABLE};
 use crate::output::node_status::{StatusView, millis};
 use crate::output::{confirm, console};
 use crate::store::TaskStore;
-use crate::store::cluster::{Cluster, ask_again};
+use crate::store::cluster::{Cluster, retry_while_offline};
 
-/// How long `status` waits until a majority answers.
-const STATUS_WITHIN: Duration = Duration::from_secs(5);
+/// How long `status` waits for a quorum.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How long `status` waits to learn why a voter does not answer.
-const REASON_WITHIN: Duration = Duration::from_secs(1);
+/// How long `status` waits for the connection error of an unreachable voter.
+const DIAGNOSIS_TIMEOUT: Duration = Duration::from_secs(1);
 
-const LOOK_AGAIN: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// When it is time to say why a change takes long.
-const SAY_AFTER: Duration = Duration::from_secs(5);
+/// How long a membership change may take before a notice explains the delay.
+const SLOW_NOTICE_DELAY: Duration = Duration::from_secs(5);
 
-/// The pause between two lines of progress.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 
-/// How the leaders of all releases begin the error of a lagging member.
-const CATCHES_UP: &str = "it catches up";
+/// The prefix of the error that leaders of all releases report for a lagging member.
+const LAGGING_ERROR_PREFIX: &str = "it catches up";
 
-pub(crate) fn cluster(store: &TaskStore) -> Result<&Cluster, Problem> {
+pub(crate) fn require_cluster(store: &TaskStore) -> Result<&Cluster, CliError> {
     match store {
         TaskStore::Cluster(cluster) => Ok(cluster),
-        TaskStore::Local(_) => Err(Problem::usage(
+        TaskStore::Local(_) => Err(CliError::usage(
             "this needs a cluster: name the file of a ticket with --ticket-file",
         )),
     }
 }
 
-pub(crate) async fn members(store: &TaskStore, common: &Common, args: &MembersArgs) -> ExitResult {
-    let cluster = cluster(store)?;
-    if let Some(MembersVerb::Set(args)) = &args.verb
+pub(crate) async fn members(
+    store: &TaskStore,
+    common: &CommonArgs,
+    args: &MembersArgs,
+) -> ExitResult {
+    let cluster = require_cluster(store)?;
+    if let Some(MembersCommand::Set(args)) = &args.verb
         && !args.yes
         && confirm::is_interactive()
     {
-        keeps_all_that_run(&cluster.network.members().await?, args)?;
+        check_keeps_running_voters(&cluster.network.members().await?, args)?;
     }
-    let done = change(cluster, &args.verb);
-    let slowly = async {
-        sleep(SAY_AFTER).await;
+    let changing = change_membership(cluster, &args.verb);
+    let notice = async {
+        sleep(SLOW_NOTICE_DELAY).await;
         if args.verb.is_some() {
             let text =
                 "new voters must answer, and get a copy of all data first; this can take long";
@@ -60,21 +63,21 @@ pub(crate) async fn members(store: &TaskStore, common: &Common, args: &MembersAr
         std::future::pending().await
     };
     let members = tokio::select! {
-        members = done => members?,
-        never = slowly => never,
+        members = changing => members?,
+        never = notice => never,
         never = print_progress(cluster, &args.verb) => match never {},
     };
-    if let Some(MembersVerb::Set(args)) = &args.verb
-        && let Some(text) = elsewhere(&members, args)
+    if let Some(MembersCommand::Set(args)) = &args.verb
+        && let Some(text) = address_mismatch_warning(&members, args)
     {
         console::note(common.json, &text);
     }
-    console::result(common.json, &json(&members), || table(&members))
+    console::print_result(common.json, &json(&members), || table(&members))
 }
 
 /// Prints on standard error how far the replacement voter has caught up, whenever that changes.
-async fn print_progress(cluster: &Cluster, verb: &Option<MembersVerb>) -> Infallible {
-    let Some(MembersVerb::Replace { name }) = verb else {
+async fn print_progress(cluster: &Cluster, command: &Option<MembersCommand>) -> Infallible {
+    let Some(MembersCommand::Replace { name }) = command else {
         return std::future::pending().await;
     };
     let mut printed = String::new();
@@ -100,35 +103,40 @@ async fn print_progress(cluster: &Cluster, verb: &Option<MembersVerb>) -> Infall
     }
 }
 
-/// A list that names only what is new would remove all others for good.
-fn keeps_all_that_run(members: &[MemberStatus], args: &SetVoters) -> Result<(), Problem> {
-    let is_named = |member: &MemberStatus| args.voters.iter().any(|(name, _)| *name == member.name);
-    let runs = |member: &&MemberStatus| {
+/// Fails if the new list omits a running voter. This guards against listing only the new voters,
+/// which would permanently remove all others.
+fn check_keeps_running_voters(
+    members: &[MemberStatus],
+    args: &SetVotersArgs,
+) -> Result<(), CliError> {
+    let is_listed =
+        |member: &MemberStatus| args.voters.iter().any(|(name, _)| *name == member.name);
+    let is_running = |member: &&MemberStatus| {
         member.error.is_none() && matches!(member.role, MemberRole::Leader | MemberRole::Voter)
     };
     let removed = members
         .iter()
-        .filter(runs)
-        .filter(|member| !is_named(member));
+        .filter(is_running)
+        .filter(|member| !is_listed(member));
     let removed: Vec<&str> = removed.map(|member| member.name.as_str()).collect();
     if removed.is_empty() {
         return Ok(());
     }
-    Err(Problem::usage(format!(
+    Err(CliError::usage(format!(
         "these voters run, and would be removed for good: {}. Name all voters that are to stay, or \
          add --yes",
         removed.join(", ")
     )))
 }
 
-/// The voters of a list that are at another port. A voter tells its address when it starts, so the
-/// list does not change it.
-fn elsewhere(members: &[MemberStatus], args: &SetVoters) -> Option<String> {
+/// Returns a warning for voters whose actual port differs from the list. A voter advertises its own
+/// address when it starts, so the list cannot change it.
+fn address_mismatch_warning(members: &[MemberStatus], args: &SetVotersArgs) -> Option<String> {
     let port = |addr: &str| addr.rsplit_once(':').map(|(_, port)| port.to_owned());
     let moved = args.voters.iter().filter_map(|(name, addr)| {
         let member = members.iter().find(|member| member.name == *name)?;
-        let is_there = port(&member.addr) == port(addr);
-        (!is_there).then(|| format!("{name} is at {}, not at {addr}", member.addr))
+        let is_same_port = port(&member.addr) == port(addr);
+        (!is_same_port).then(|| format!("{name} is at {}, not at {addr}", member.addr))
     });
     let moved: Vec<String> = moved.collect();
     (!moved.is_empty()).then(|| {
@@ -139,22 +147,22 @@ fn elsewhere(members: &[MemberStatus], args: &SetVoters) -> Option<String> {
     })
 }
 
-async fn change(
+async fn change_membership(
     cluster: &Cluster,
-    verb: &Option<MembersVerb>,
+    command: &Option<MembersCommand>,
 ) -> Result<Vec<MemberStatus>, MembersError> {
     let network = &cluster.network;
-    let change = || async {
-        match verb {
+    let request = || async {
+        match command {
             None => network.members().await,
-            Some(MembersVerb::Set(args)) => network.set_voters(args.voters.clone()).await,
-            Some(MembersVerb::Replace { name }) => network.replace_voter(name).await,
+            Some(MembersCommand::Set(args)) => network.set_voters(args.voters.clone()).await,
+            Some(MembersCommand::Replace { name }) => network.replace_voter(name).await,
         }
     };
-    ask_again(cluster.answer_within, MembersError::Offline, change).await
+    retry_while_offline(cluster.retry_timeout, MembersError::Offline, request).await
 }
 
-const HEAD: [&str; 4] = ["NAME", "ADDRESS", "ROLE", "STATE"];
+const MEMBERS_HEADER: [&str; 4] = ["NAME", "ADDRESS", "ROLE", "STATE"];
 
 fn role(member: &MemberStatus) -> &'static str {
     match member.role {
@@ -171,7 +179,7 @@ fn table(members: &[MemberStatus]) -> String {
         let state = member.error.as_deref().unwrap_or("up");
         [&*member.name, &member.addr, role(member), state].map(String::from)
     });
-    console::plain_table(HEAD, rows)
+    console::escaped_table(MEMBERS_HEADER, rows)
 }
 
 fn json(members: &[MemberStatus]) -> Vec<Value> {
@@ -188,35 +196,36 @@ fn json(members: &[MemberStatus]) -> Vec<Value> {
     members.collect()
 }
 
-/// How the voters see each other. The exit code tells whether one more of them may be lost.
-pub(crate) async fn status(store: &TaskStore, common: &Common) -> ExitResult {
-    let cluster = cluster(store)?;
-    let answer = timeout(STATUS_WITHIN, cluster.network.members()).await;
-    // Each voter is linked then, or it is known why not.
-    wait_for_reasons(cluster).await;
-    let (members, seen) = with_health(cluster, answer.ok().and_then(Result::ok)).await;
-    let broken = broken_pairs(&seen, cluster.network.broken_links().await);
-    let (summary, code) = match (&members, &seen.failure) {
-        (Some(members), _) => summary(members, &broken, &seen),
+/// Prints the health and connectivity of the voters. The exit code shows whether the cluster can
+/// tolerate another failure.
+pub(crate) async fn status(store: &TaskStore, common: &CommonArgs) -> ExitResult {
+    let cluster = require_cluster(store)?;
+    let response = timeout(STATUS_TIMEOUT, cluster.network.members()).await;
+    // Afterwards, each voter is either connected or has a known error.
+    wait_for_connection_errors(cluster).await;
+    let (members, status) = with_health(cluster, response.ok().and_then(Result::ok)).await;
+    let broken = broken_pairs(&status, cluster.network.broken_links().await);
+    let (summary, code) = match (&members, &status.failure) {
+        (Some(members), _) => summary(members, &broken, &status),
         (None, Some(failure)) => (failure.clone(), UNAVAILABLE),
-        (None, None) if !seen.waiting_for.is_empty() => (seen.waiting_for.clone(), UNAVAILABLE),
-        (None, None) => (why_unavailable(&seen), UNAVAILABLE),
+        (None, None) if !status.waiting_for.is_empty() => (status.waiting_for.clone(), UNAVAILABLE),
+        (None, None) => (unavailable_reason(&status), UNAVAILABLE),
     };
     if common.json {
-        let status = StatusView::of(&seen);
-        let mut all = serde_json::to_value(status).expect("texts and numbers are JSON");
-        all["majority"] = members.is_some().into();
-        all["members"] = members.map(|members| json(&members)).into();
+        let view = StatusView::of(&status);
+        let mut object = serde_json::to_value(view).expect("texts and numbers are JSON");
+        object["majority"] = members.is_some().into();
+        object["members"] = members.map(|members| json(&members)).into();
         let broken = broken.iter();
         let broken =
             broken.map(|link| json!({ "between": [link.from, link.to], "error": link.reason }));
-        all["brokenLinks"] = broken.collect();
-        console::print_json(&all)?;
+        object["brokenLinks"] = broken.collect();
+        console::print_json(&object)?;
         return Ok(code);
     }
     let table = match members {
-        Some(members) => seen_by_leader(&members, &seen),
-        None => seen_from_here(&seen),
+        Some(members) => leader_view_table(&members, &status),
+        None => local_view_table(&status),
     };
     let broken = broken.iter().map(|link| {
         let (from, to, reason) = (&link.from, &link.to, &link.reason);
@@ -226,15 +235,15 @@ pub(crate) async fn status(store: &TaskStore, common: &Common) -> ExitResult {
             ""
         };
         let text = format!("{from} and {to} do not reach each other: {reason}{advice}");
-        console::plain(&text) + "\n"
+        console::escape(&text) + "\n"
     });
     let broken: String = broken.collect();
     console::print(&format!("{table}{broken}{summary}\n"))?;
     Ok(code)
 }
 
-/// Tests the voters, and gives each member that fails an error. The members are dropped if the leader
-/// is lost meanwhile, because without it a lagging voter could pass.
+/// Probes the voters and sets an error on each unhealthy member. Returns no members if the leader
+/// is lost meanwhile, because without it a lagging voter could pass as healthy.
 async fn with_health(
     cluster: &Cluster,
     members: Option<Vec<MemberStatus>>,
@@ -243,118 +252,130 @@ async fn with_health(
     let Some(mut members) = members else {
         return (None, NetworkStatus::refresh(network, true).await);
     };
-    let Ok(seen) = NetworkStatus::probe(network).await else {
+    let Ok(status) = NetworkStatus::probe(network).await else {
         return (None, network.status());
     };
     for member in &mut members {
-        if let Some(health) = health_of(member, &seen) {
+        if let Some(health) = health_of(member, &status) {
             // The leader judges lag by a count of entries, which a busy cluster can exceed.
-            let is_other = |error: &String| !error.starts_with(CATCHES_UP);
-            member.error = health.fault().or(member.error.take().filter(is_other));
+            let is_not_lag = |error: &String| !error.starts_with(LAGGING_ERROR_PREFIX);
+            member.error = health.fault().or(member.error.take().filter(is_not_lag));
         }
     }
-    (Some(members), seen)
+    (Some(members), status)
 }
 
-fn health_of(member: &MemberStatus, seen: &NetworkStatus) -> Option<VoterHealth> {
-    let mut voters = seen.voters.iter();
+fn health_of(member: &MemberStatus, status: &NetworkStatus) -> Option<VoterHealth> {
+    let mut voters = status.voters.iter();
     voters
         .find(|voter| voter.node_id == Some(member.node_id))?
         .health
 }
 
-fn why_unavailable(seen: &NetworkStatus) -> String {
-    let linked = seen.voters.iter().filter(|voter| voter.linked).count();
-    if linked > seen.voters.len() / 2 {
-        seen.with_delays("a quorum is connected, but no leader responds in time")
+fn unavailable_reason(status: &NetworkStatus) -> String {
+    let linked = status.voters.iter().filter(|voter| voter.linked).count();
+    if linked > status.voters.len() / 2 {
+        status.with_delays("a quorum is connected, but no leader responds in time")
     } else {
         "no majority of the voters answers".into()
     }
 }
 
-/// One entry for each two voters that run and do not reach each other.
-fn broken_pairs(seen: &NetworkStatus, links: Vec<BrokenLink>) -> Vec<BrokenLink> {
-    let runs = |name: &str| {
-        seen.voters
+/// Returns one entry for each pair of running voters that cannot reach each other.
+fn broken_pairs(status: &NetworkStatus, links: Vec<BrokenLink>) -> Vec<BrokenLink> {
+    let is_running = |name: &str| {
+        status
+            .voters
             .iter()
             .any(|voter| voter.name == name && voter.linked)
     };
     let mut pairs: Vec<BrokenLink> = Vec::new();
     for link in links {
-        let is_known = pairs
+        let is_duplicate = pairs
             .iter()
-            .any(|known| known.from == link.to && known.to == link.from);
-        if !is_known && runs(&link.from) && runs(&link.to) {
+            .any(|pair| pair.from == link.to && pair.to == link.from);
+        if !is_duplicate && is_running(&link.from) && is_running(&link.to) {
             pairs.push(link);
         }
     }
     pairs
 }
 
-fn summary(members: &[MemberStatus], broken: &[BrokenLink], seen: &NetworkStatus) -> (String, u8) {
+fn summary(
+    members: &[MemberStatus],
+    broken: &[BrokenLink],
+    status: &NetworkStatus,
+) -> (String, u8) {
     let is_voter =
         |member: &&MemberStatus| matches!(member.role, MemberRole::Leader | MemberRole::Voter);
     let voters = members.iter().filter(is_voter);
-    let all = voters.clone().count();
+    let total = voters.clone().count();
     let mut up = Vec::new();
     let mut down = 0;
-    let mut troubles = Vec::new();
+    let mut faults = Vec::new();
     for voter in voters {
         let name = voter.name.as_str();
-        match health_of(voter, seen) {
+        match health_of(voter, status) {
             _ if voter.error.is_none() => up.push(name),
-            Some(health) if health.is_disk_stalled => troubles.push(format!("{name} cannot fsync")),
-            Some(health) if health.is_behind => troubles.push(format!("{name} is behind")),
+            Some(health) if health.is_disk_stalled => faults.push(format!("{name} cannot fsync")),
+            Some(health) if health.is_behind => faults.push(format!("{name} is behind")),
             _ => down += 1,
         }
     }
     if down > 0 {
-        troubles.insert(0, format!("{down} of {all} voters down"));
+        faults.insert(0, format!("{down} of {total} voters down"));
     } else if !broken.is_empty() {
-        troubles.push("not all voters reach each other".into());
+        faults.push("not all voters reach each other".into());
     }
-    let trouble = console::plain(&troubles.join(", "));
-    match all {
-        1 if trouble.is_empty() => {
+    let fault_list = console::escape(&faults.join(", "));
+    match total {
+        1 if fault_list.is_empty() => {
             let text = "all voters are up, and there is only one: its loss stops all writes";
             (text.into(), 0)
         }
-        _ if trouble.is_empty() => ("all voters are up".into(), 0),
-        _ if up.len() <= all / 2 => (format!("{trouble}: writes are stalled"), FAILED),
-        _ if can_lose_one(all, &up, broken) => (format!("{trouble}: writes go on"), 0),
-        _ => (format!("{trouble}: the next loss stops all writes"), FAILED),
+        _ if fault_list.is_empty() => ("all voters are up".into(), 0),
+        _ if up.len() <= total / 2 => (format!("{fault_list}: writes are stalled"), FAILED),
+        _ if tolerates_another_failure(total, &up, broken) => {
+            (format!("{fault_list}: writes go on"), 0)
+        }
+        _ => (
+            format!("{fault_list}: the next loss stops all writes"),
+            FAILED,
+        ),
     }
 }
 
-/// Whether one of the voters that are `up` still reaches a majority, whichever other one is lost.
-fn can_lose_one(voters: usize, up: &[&str], broken: &[BrokenLink]) -> bool {
-    let reaches = |one: &str, other: &str| {
+/// Returns whether, after the loss of any one voter in `up`, some remaining voter could still reach
+/// a quorum.
+fn tolerates_another_failure(voters: usize, up: &[&str], broken: &[BrokenLink]) -> bool {
+    let reaches = |a: &str, b: &str| {
         let is_between = |link: &BrokenLink| {
-            (link.from == one && link.to == other) || (link.from == other && link.to == one)
+            (link.from == a && link.to == b) || (link.from == b && link.to == a)
         };
         !broken.iter().any(is_between)
     };
     up.iter().all(|lost| {
-        let left = || up.iter().filter(|voter| *voter != lost);
-        left().any(|leader| left().filter(|voter| reaches(leader, voter)).count() > voters / 2)
+        let survivors = || up.iter().filter(|voter| *voter != lost);
+        survivors()
+            .any(|leader| survivors().filter(|voter| reaches(leader, voter)).count() > voters / 2)
     })
 }
 
-/// Waits briefly until this node knows why it does not reach a voter.
-async fn wait_for_reasons(cluster: &Cluster) {
-    let until = Instant::now() + REASON_WITHIN;
+/// Waits briefly until every unreachable voter has a connection error to display.
+async fn wait_for_connection_errors(cluster: &Cluster) {
+    let deadline = Instant::now() + DIAGNOSIS_TIMEOUT;
     loop {
         let status = cluster.network.status();
         let mut voters = status.voters.iter();
-        let is_open = voters.any(|voter| !voter.linked && voter.error.is_none());
-        if !is_open || Instant::now() >= until {
+        let is_pending = voters.any(|voter| !voter.linked && voter.error.is_none());
+        if !is_pending || Instant::now() >= deadline {
             return;
         }
-        sleep(LOOK_AGAIN).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
-const STATUS_HEAD: [&str; 7] = ["NAME", "ADDRESS", "ROLE", "LAG", "RTT", "FSYNC", "STATE"];
+const STATUS_HEADER: [&str; 7] = ["NAME", "ADDRESS", "ROLE", "LAG", "RTT", "FSYNC", "STATE"];
 
 fn status_row([name, addr, role, state]: [&str; 4], health: Option<VoterHealth>) -> [String; 7] {
     let time = |time: Option<Duration>| Some(format!("{:.1}ms", millis(time?)));
@@ -367,16 +388,16 @@ fn status_row([name, addr, role, state]: [&str; 4], health: Option<VoterHealth>)
     [name, addr, role, &lag, &round_trip, &fsync, state].map(String::from)
 }
 
-fn seen_by_leader(members: &[MemberStatus], seen: &NetworkStatus) -> String {
+fn leader_view_table(members: &[MemberStatus], status: &NetworkStatus) -> String {
     let rows = members.iter().map(|member| {
         let state = member.error.as_deref().unwrap_or("up");
         let cells = [&*member.name, &member.addr, role(member), state];
-        status_row(cells, health_of(member, seen))
+        status_row(cells, health_of(member, status))
     });
-    console::plain_table(STATUS_HEAD, rows)
+    console::escaped_table(STATUS_HEADER, rows)
 }
 
-fn seen_from_here(status: &NetworkStatus) -> String {
+fn local_view_table(status: &NetworkStatus) -> String {
     let rows = status.voters.iter().map(|voter| {
         let fault = voter.health.and_then(|health| health.fault());
         let state = if voter.linked {
@@ -386,7 +407,7 @@ fn seen_from_here(status: &NetworkStatus) -> String {
         };
         status_row([&voter.name, &voter.addr, "voter", state], voter.health)
     });
-    console::plain_table(STATUS_HEAD, rows)
+    console::escaped_table(STATUS_HEADER, rows)
 }
 
 #[cfg(test)]
@@ -396,42 +417,48 @@ mod tests {
     use super::*;
 
     #[test]
-    fn list_without_a_voter_that_runs_is_asked_about() {
+    fn removing_a_running_voter_needs_confirmation() {
         let members = [
             member("a", None),
             member("b", None),
             member("c", Some("down")),
         ];
-        let set = |names: &[&str]| SetVoters {
+        let set = |names: &[&str]| SetVotersArgs {
             voters: names
                 .iter()
                 .map(|name| (name.to_string(), String::new()))
                 .collect(),
             yes: false,
         };
-        assert_eq!(keeps_all_that_run(&members, &set(&["a", "b", "d"])), Ok(()));
-        let refused = keeps_all_that_run(&members, &set(&["a"])).unwrap_err();
-        assert!(
-            refused.message.contains("for good: b."),
-            "{}",
-            refused.message
+        assert_eq!(
+            check_keeps_running_voters(&members, &set(&["a", "b", "d"])),
+            Ok(())
         );
+        let error = check_keeps_running_voters(&members, &set(&["a"])).unwrap_err();
+        assert!(error.message.contains("for good: b."), "{}", error.message);
     }
 
     #[test]
-    fn next_loss_stops_writes_if_the_rest_does_not_reach_each_other() {
+    fn failure_tolerance_accounts_for_broken_links() {
         let broken = |pairs: &[(&str, &str)]| {
             let pairs = pairs.iter().map(|(from, to)| broken_link(from, to));
             pairs.collect::<Vec<_>>()
         };
         let three = ["a", "b", "c"];
-        assert!(can_lose_one(3, &three, &[]));
-        assert!(!can_lose_one(3, &three[1..], &[]));
-        assert!(!can_lose_one(3, &three, &broken(&[("a", "b")])));
+        assert!(tolerates_another_failure(3, &three, &[]));
+        assert!(!tolerates_another_failure(3, &three[1..], &[]));
+        assert!(!tolerates_another_failure(
+            3,
+            &three,
+            &broken(&[("a", "b")])
+        ));
         let five = ["a", "b", "c", "d", "e"];
-        assert!(can_lose_one(5, &five[1..], &[]) && !can_lose_one(5, &five[2..], &[]));
-        assert!(can_lose_one(5, &five, &broken(&[("a", "b")])));
-        assert!(!can_lose_one(
+        assert!(
+            tolerates_another_failure(5, &five[1..], &[])
+                && !tolerates_another_failure(5, &five[2..], &[])
+        );
+        assert!(tolerates_another_failure(5, &five, &broken(&[("a", "b")])));
+        assert!(!tolerates_another_failure(
             5,
             &five[1..],
             &broken(&[("b", "c"), ("c", "d"), ("b", "d")])

@@ -1,123 +1,139 @@
-//! What operators do to tasks that others run, or have run: `delete`, `reset` and `resolve`.
+//! Operator interventions on tasks: `once delete`, `once reset` and `once resolve`.
 
 use raft_once::task::{State, Status};
 use serde_json::json;
 
-use super::tasks::{abandoned, show};
+use super::tasks::{list_abandoned, print_action};
 use super::{run, task_names};
-use crate::args::Common;
-use crate::args::task::{Delete, PeriodArgs, Reset, Resolve};
-use crate::error::{ExitResult, FAILED, Problem};
+use crate::args::CommonArgs;
+use crate::args::task::{DeleteArgs, PeriodArgs, ResetArgs, ResolveArgs};
+use crate::error::{CliError, ExitResult, FAILED};
 use crate::output::{confirm, console};
 use crate::store::TaskStore;
 
-/// The command of a task goes on, whatever becomes of the task. `status`: before.
-fn warn_of_executor(common: &Common, status: Option<&Status>) {
+/// Warns that changing a task does not stop its command. `status` is the state before the change.
+fn warn_if_still_running(common: &CommonArgs, status: Option<&Status>) {
     let Some(status) = status else { return };
     let name = &status.name;
-    let who = status.executor.as_deref().unwrap_or("another host");
-    let pid = run::pid_of(status);
-    let runs = match status.state {
-        State::Running => format!("is still running on {who}{pid}"),
-        State::Abandoned => format!("may still run on {who}{pid}, which has stopped reporting"),
+    let executor = status.executor.as_deref().unwrap_or("another host");
+    let pid = run::pid_suffix(status);
+    let description = match status.state {
+        State::Running => format!("is still running on {executor}{pid}"),
+        State::Abandoned => {
+            format!("may still run on {executor}{pid}, which has stopped reporting")
+        }
         State::Pending | State::Succeeded | State::Failed => return,
     };
     let text = format!(
-        "{name} {runs}. This does not stop it: stop it there, or two commands may run at once"
+        "{name} {description}. This does not stop it: stop it there, or two commands may run at \
+         once"
     );
     console::note(common.json, &text);
 }
 
-/// Does it for each name. If it fails for one, the others have their turn all the same.
+/// Runs `action` for each name, continuing after errors. Returns the last error and prints the
+/// earlier ones.
 async fn for_each(
-    common: &Common,
+    common: &CommonArgs,
     names: &[String],
-    mut act: impl AsyncFnMut(&str) -> ExitResult,
+    mut action: impl AsyncFnMut(&str) -> ExitResult,
 ) -> ExitResult {
-    let mut done = Ok(0);
+    let mut result = Ok(0);
     for name in names {
-        let acted = act(name).await.map_err(|mut problem| {
-            if names.len() > 1 && !problem.message.is_empty() {
-                problem.message = format!("{name}: {}", problem.message);
+        let outcome = action(name).await.map_err(|mut error| {
+            if names.len() > 1 && !error.message.is_empty() {
+                error.message = format!("{name}: {}", error.message);
             }
-            problem
+            error
         });
-        if let Err(problem) = acted
-            && let Err(earlier) = std::mem::replace(&mut done, Err(problem))
+        if let Err(error) = outcome
+            && let Err(earlier) = std::mem::replace(&mut result, Err(error))
         {
-            console::problem(common.json, &earlier);
+            console::error(common.json, &earlier);
         }
     }
-    done
+    result
 }
 
 /// Returns the names of the tasks that the arguments refer to in this period.
-async fn names_in(
+async fn resolve_names(
     store: &TaskStore,
     period: &PeriodArgs,
     arguments: &[String],
-) -> Result<Vec<String>, Problem> {
-    let full = arguments.iter().map(|argument| period.full(argument));
-    task_names::resolve_all(store, &full.collect::<Result<Vec<_>, _>>()?).await
+) -> Result<Vec<String>, CliError> {
+    let full_names = arguments.iter().map(|argument| period.task_name(argument));
+    task_names::resolve_all(store, &full_names.collect::<Result<Vec<_>, _>>()?).await
 }
 
-pub(crate) async fn delete_all(store: &TaskStore, common: &Common, args: &Delete) -> ExitResult {
-    let names = names_in(store, &args.period, &args.names).await?;
+pub(crate) async fn delete_all(
+    store: &TaskStore,
+    common: &CommonArgs,
+    args: &DeleteArgs,
+) -> ExitResult {
+    let names = resolve_names(store, &args.period, &args.names).await?;
     for_each(common, &names, async |name| {
         delete(store, common, name).await
     })
     .await
 }
 
-pub(crate) async fn koncli_delete(store: &TaskStore, common: &Common, name: &str) -> ExitResult {
+pub(crate) async fn koncli_delete(
+    store: &TaskStore,
+    common: &CommonArgs,
+    name: &str,
+) -> ExitResult {
     delete(store, common, &task_names::resolve(store, name).await?).await
 }
 
-async fn delete(store: &TaskStore, common: &Common, name: &str) -> ExitResult {
+async fn delete(store: &TaskStore, common: &CommonArgs, name: &str) -> ExitResult {
     let before = store.status(name).await?;
-    let was_there = store.change(name, store.task(name).delete()).await?;
-    warn_of_executor(common, before.as_ref());
-    match (common.json, was_there) {
-        (true, _) => console::print_json(&json!({ "name": name, "deleted": was_there })),
+    let existed = store.change(name, store.task(name).delete()).await?;
+    warn_if_still_running(common, before.as_ref());
+    match (common.json, existed) {
+        (true, _) => console::print_json(&json!({ "name": name, "deleted": existed })),
         (false, true) => console::print(&format!("once {name} deleted\n")),
         (false, false) => console::print(&format!("task {name:?} not found\n")),
     }
 }
 
-pub(crate) async fn reset(store: &TaskStore, common: &Common, args: &Reset) -> ExitResult {
+pub(crate) async fn reset(store: &TaskStore, common: &CommonArgs, args: &ResetArgs) -> ExitResult {
     let reset = async |name: &str| {
         let before = store.status(name).await?;
         let status = store.change(name, store.task(name).reset()).await?;
-        warn_of_executor(common, before.as_ref());
-        show(common, &status, "reset: it can run again")
+        warn_if_still_running(common, before.as_ref());
+        print_action(common, &status, "reset: it can run again")
     };
     if !args.abandoned {
-        let names = names_in(store, &args.period, &args.names).await?;
+        let names = resolve_names(store, &args.period, &args.names).await?;
         return for_each(common, &names, reset).await;
     }
-    let all = abandoned(store).await?;
-    let names: Vec<String> = all.into_iter().map(|status| status.name).collect();
+    let tasks = list_abandoned(store).await?;
+    let names: Vec<String> = tasks.into_iter().map(|status| status.name).collect();
     if names.is_empty() {
         console::note(common.json, "no task is abandoned");
         return Ok(0);
     }
-    let question = format!("Let these tasks run again: {}?", names.join(", "));
-    if !args.yes && !confirm::ask(&question)? {
-        return Err(Problem::new(FAILED, "nothing was reset"));
+    let prompt = format!("Let these tasks run again: {}?", names.join(", "));
+    if !args.yes && !confirm::prompt(&prompt)? {
+        return Err(CliError::new(FAILED, "nothing was reset"));
     }
     for_each(common, &names, reset).await
 }
 
-pub(crate) async fn resolve(store: &TaskStore, common: &Common, args: &Resolve) -> ExitResult {
+pub(crate) async fn resolve(
+    store: &TaskStore,
+    common: &CommonArgs,
+    args: &ResolveArgs,
+) -> ExitResult {
     let ending = &args.ending;
     if !args.succeeded && ending.failed.is_none() && ending.exit_code.is_none() {
-        return Err(Problem::usage(
+        return Err(CliError::usage(
             "say how it ended: add --succeeded, --failed REASON or --exit-code N",
         ));
     }
     let name = task_names::resolve(store, &args.name).await?;
     let before = store.status(&name).await?;
     let status = store.resolve(&name, ending.outcome()).await?;
-    warn_of_executor(common, before.as_ref());
-    show(common, &status, "resolved")
+    warn_if_still_running(common, before.as_ref());
+    print_action(common, &status, "resolved")
 }

@@ -1,4 +1,8 @@
-//! `once run`.
+//! `once run`: claims a task, runs its command and records the outcome, or waits for the process
+//! that holds the claim.
+//!
+//! Invariant: the command starts only after its claim is durable. A claim whose command never
+//! started is released if possible.
 
 mod input;
 mod result;
@@ -17,74 +21,74 @@ use serde_json::json;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
-use super::task_names::warn_if_listed;
-use crate::args::Common;
-use crate::args::task::Run;
+use super::task_names::warn_if_prefixed;
+use crate::args::CommonArgs;
+use crate::args::task::RunArgs;
 use crate::args::tick::Every;
 use crate::error::{
-    ExitResult, FAILED, IN_DOUBT, NOT_EXECUTABLE, Problem, RUNNING, UNAVAILABLE, code_elsewhere,
-    code_of, of_signal, signal_of, words,
+    CliError, ExitResult, FAILED, IN_DOUBT, NOT_EXECUTABLE, RUNNING, UNAVAILABLE, describe_outcome,
+    outcome_exit_code, signal_exit_code, signal_from_exit_code, status_exit_code,
 };
-use crate::local::{Keeper, note};
+use crate::local::{ClaimHolder, write_process};
 use crate::nesting;
 use crate::output::console;
 use crate::process::child::{self, Signals};
 use crate::process::program::Program;
 use crate::process::startup::open_store;
-use crate::store::{Held, TaskStore};
-use crate::task_steps::new_id;
+use crate::store::{HeldClaim, TaskStore};
+use crate::task_steps::new_claim_id;
 
 use result::{RunResult, write_report};
-pub(crate) use result::{abandoned, elsewhere, pid_of};
+pub(crate) use result::{abandoned_error, describe_status, pid_suffix};
 
-struct Running<'a> {
-    args: &'a Run,
-    common: &'a Common,
+struct Runner<'a> {
+    args: &'a RunArgs,
+    common: &'a CommonArgs,
     name: String,
     spec: TaskSpec,
     program: Program,
     store: &'a TaskStore,
     signals: Signals,
-    /// How long it waits for others, and until when.
-    patience: Option<Duration>,
-    until: Option<Instant>,
-    /// The last attempt that was made here, where another may follow.
-    last: Option<RunResult>,
-    /// It has said for what it waits, or is to be quiet about it.
-    has_said: bool,
+    /// How long to wait for other executors, and the resulting deadline.
+    wait_timeout: Option<Duration>,
+    deadline: Option<Instant>,
+    /// The result of this process's last attempt, if it may be retried.
+    last_result: Option<RunResult>,
+    /// Whether the waiting notice has been printed or is suppressed.
+    has_reported_wait: bool,
 }
 
-pub(crate) async fn run(args: &Run, common: &Common) -> ExitResult {
-    let went = prepare(args, common).await;
+pub(crate) async fn run(args: &RunArgs, common: &CommonArgs) -> ExitResult {
+    let result = run_task(args, common).await;
     if let Some(path) = &args.report {
-        let (code, report) = match &went {
-            Ok(went) => (went.code, went.report.clone()),
-            Err(problem) => {
-                let report = json!({ "name": args.name, "ran": false, "error": problem.message });
-                (problem.code, report)
+        let (code, report) = match &result {
+            Ok(result) => (result.code, result.report.clone()),
+            Err(error) => {
+                let report = json!({ "name": args.name, "ran": false, "error": error.message });
+                (error.code, report)
             }
         };
         write_report(path, report, code);
     }
-    let signal = match &went {
-        Ok(went) => went.signal,
-        Err(problem) => signal_of(problem.code),
+    let signal = match &result {
+        Ok(result) => result.signal,
+        Err(error) => signal_from_exit_code(error.code),
     };
     let Some(signal) = signal else {
-        return went.map(|went| went.code);
+        return result.map(|result| result.code);
     };
-    let code = match went {
-        Ok(went) => went.code,
-        Err(problem) => {
-            console::problem(common.json, &problem);
-            problem.code
+    let code = match result {
+        Ok(result) => result.code,
+        Err(error) => {
+            console::error(common.json, &error);
+            error.code
         }
     };
-    child::die_of(signal);
+    child::reraise(signal);
     Ok(code)
 }
 
-async fn prepare(args: &Run, common: &Common) -> Result<RunResult, Problem> {
+async fn run_task(args: &RunArgs, common: &CommonArgs) -> Result<RunResult, CliError> {
     let program = Program::find(&args.command)?;
     let name = args.task_name(common.json)?;
     let ttl = args.spec.ttl.or(args.every.map(Every::ttl));
@@ -92,20 +96,20 @@ async fn prepare(args: &Run, common: &Common) -> Result<RunResult, Problem> {
         policy: args.spec.policy(),
         ttl_ms: ttl.map(|ttl| ttl.as_millis() as u64),
     };
-    spec.check().map_err(Problem::usage)?;
+    spec.check().map_err(CliError::usage)?;
     let (store, signals) = open_store(&name, common).await?;
     match &store {
-        TaskStore::Cluster(cluster) if args.quiet => cluster.be_quiet(),
+        TaskStore::Cluster(cluster) if args.quiet => cluster.suppress_slow_notice(),
         _ if args.quiet => {}
-        _ => store.warn_if_short_lived(common.json),
+        _ => store.warn_if_ephemeral(common.json),
     }
-    warn_if_listed(&store, &name, common.json).await;
-    let patience = if args.no_wait {
+    warn_if_prefixed(&store, &name, common.json).await;
+    let wait_timeout = if args.no_wait {
         Some(Duration::ZERO)
     } else {
         args.wait
     };
-    let mut running = Running {
+    let mut runner = Runner {
         args,
         common,
         name,
@@ -113,89 +117,96 @@ async fn prepare(args: &Run, common: &Common) -> Result<RunResult, Problem> {
         program,
         store: &store,
         signals,
-        patience,
-        until: patience.map(|patience| Instant::now() + patience),
-        last: None,
-        has_said: args.quiet,
+        wait_timeout,
+        deadline: wait_timeout.map(|wait_timeout| Instant::now() + wait_timeout),
+        last_result: None,
+        has_reported_wait: args.quiet,
     };
-    let went = running.go().await;
-    drop(running);
-    let went = went.map_err(|problem| store.explain(problem));
+    let result = runner.run().await;
+    drop(runner);
+    let result = result.map_err(|error| store.explain(error));
     store.close().await;
-    went
+    result
 }
 
-impl Running<'_> {
-    async fn go(&mut self) -> Result<RunResult, Problem> {
-        // Keep the same id until a command starts. If the answer to a claim is lost, the next try
-        // with this id gets the claim.
-        let mut id = new_id();
+impl Runner<'_> {
+    async fn run(&mut self) -> Result<RunResult, CliError> {
+        // Reuse the claim ID until a command starts, so that a retry recovers a claim whose
+        // response was lost.
+        let mut id = new_claim_id();
         loop {
             let claim = match self.claim(id).await {
                 Ok(claim) => claim,
-                Err(problem) => return self.given_up(problem),
+                Err(error) => return self.give_up(error),
             };
             match claim {
                 TaskClaim::Here(held) => {
-                    id = new_id();
-                    let (went, may_follow) = self.start(held).await?;
-                    if !may_follow {
-                        return Ok(went);
+                    id = new_claim_id();
+                    let (result, should_retry) = self.run_attempt(held).await?;
+                    if !should_retry {
+                        return Ok(result);
                     }
-                    self.last = Some(went);
-                    self.until = self.patience.map(|patience| Instant::now() + patience);
+                    self.last_result = Some(result);
+                    self.deadline = self
+                        .wait_timeout
+                        .map(|wait_timeout| Instant::now() + wait_timeout);
                 }
                 TaskClaim::Elsewhere(status) => match status.state {
                     State::Running | State::Pending => {
-                        if let Err(problem) = self.wait_for(&status).await {
-                            return self.given_up(problem);
+                        if let Err(error) = self.wait_for_change(&status).await {
+                            return self.give_up(error);
                         }
                     }
                     State::Succeeded => {
                         if !self.args.quiet {
-                            self.say_ttl(&status);
-                            self.say(&format!("{}; nothing to do", elsewhere(&status)));
+                            self.warn_if_ttl_ignored(&status);
+                            self.print_note(&format!(
+                                "{}; nothing to do",
+                                describe_status(&status)
+                            ));
                         }
-                        self.unless_signalled(input::skip()).await?;
-                        return Ok(RunResult::elsewhere(
-                            self.named(),
+                        self.unless_signaled(input::drain_stdin()).await?;
+                        return Ok(RunResult::skipped(
+                            self.task_path(),
                             &status,
                             self.args.skip_exit_code,
                         ));
                     }
                     State::Failed => {
-                        let (how, name) = (elsewhere(&status), &self.name);
-                        let once = self.once();
-                        self.say(&format!("{how}; `{once} reset {name}` lets it run again"));
-                        return Ok(RunResult::elsewhere(
-                            self.named(),
+                        let (description, name) = (describe_status(&status), &self.name);
+                        let once = self.hint_command();
+                        self.print_note(&format!(
+                            "{description}; `{once} reset {name}` lets it run again"
+                        ));
+                        return Ok(RunResult::skipped(
+                            self.task_path(),
                             &status,
-                            code_elsewhere(&status),
+                            status_exit_code(&status),
                         ));
                     }
-                    State::Abandoned => return Err(abandoned(self.common, &status)),
+                    State::Abandoned => return Err(abandoned_error(self.common, &status)),
                 },
-                TaskClaim::RetryAfter(pause) => {
+                TaskClaim::RetryAfter(delay) => {
                     if self
-                        .until
-                        .is_some_and(|until| until < Instant::now() + pause)
+                        .deadline
+                        .is_some_and(|deadline| deadline < Instant::now() + delay)
                     {
-                        let why =
+                        let reason =
                             "the last attempt has failed, and the next one has not started yet";
-                        let problem = self.out_of_patience(why);
-                        return self.given_up(problem);
+                        let error = self.wait_timeout_error(reason);
+                        return self.give_up(error);
                     }
-                    self.unless_signalled(sleep(pause)).await?;
+                    self.unless_signaled(sleep(delay)).await?;
                 }
             }
         }
     }
 
-    /// A signal that comes while nothing is claimed yet ends it. What is claimed then all the same
-    /// is given back.
-    async fn claim(&mut self, id: ClaimId) -> Result<TaskClaim<Held>, Problem> {
+    /// Claims the task. A signal aborts the attempt, and a claim that succeeds regardless is
+    /// released.
+    async fn claim(&mut self, id: ClaimId) -> Result<TaskClaim<HeldClaim>, CliError> {
         let (store, name, stop) = (self.store, self.name.clone(), CancellationToken::new());
-        let claim = store.claim(&name, self.spec, Keeper::Process, id, &stop);
+        let claim = store.claim(&name, self.spec, ClaimHolder::Process, id, &stop);
         let mut claim = std::pin::pin!(claim);
         let signal = tokio::select! {
             biased;
@@ -204,118 +215,133 @@ impl Running<'_> {
         };
         stop.cancel();
         match claim.await {
-            Ok(TaskClaim::Here(held)) => Err(self.ended_before_start(&held, signal).await),
-            Err(problem) if problem.code == IN_DOUBT => Err(problem),
-            _ => Err(ended_by(signal, &name, "before it was claimed")),
+            Ok(TaskClaim::Here(held)) => Err(self.abort_before_start(&held, signal).await),
+            Err(error) if error.code == IN_DOUBT => Err(error),
+            _ => Err(interrupted_error(signal, &name, "before it was claimed")),
         }
     }
 
-    /// A process that ran an attempt, and does not wait for the next one, ends as its attempt did.
-    fn given_up(&mut self, problem: Problem) -> Result<RunResult, Problem> {
-        match self.last.take() {
-            Some(went) if problem.code == RUNNING => Ok(went),
-            Some(went) if problem.code == UNAVAILABLE => {
-                self.say(&format!("no further attempt: {}", problem.message));
-                Ok(went)
+    /// Ends the retry loop. If this process ran an attempt and stops waiting for the next one, it
+    /// exits with that attempt's result.
+    fn give_up(&mut self, error: CliError) -> Result<RunResult, CliError> {
+        match self.last_result.take() {
+            Some(result) if error.code == RUNNING => Ok(result),
+            Some(result) if error.code == UNAVAILABLE => {
+                self.print_note(&format!("no further attempt: {}", error.message));
+                Ok(result)
             }
-            _ => Err(problem),
+            _ => Err(error),
         }
     }
 
-    /// Waits until somebody else may have ended it.
-    async fn wait_for(&mut self, status: &Status) -> Result<(), Problem> {
-        let why = elsewhere(status);
-        if self.until.is_some_and(|until| until <= Instant::now()) {
-            return Err(self.out_of_patience(&why));
+    /// Waits until the task may have changed state.
+    async fn wait_for_change(&mut self, status: &Status) -> Result<(), CliError> {
+        let reason = describe_status(status);
+        if self
+            .deadline
+            .is_some_and(|deadline| deadline <= Instant::now())
+        {
+            return Err(self.wait_timeout_error(&reason));
         }
-        if nesting::is_inside(&id_of(status)) {
+        if nesting::is_held_by_outer(&status_nesting_id(status)) {
             let name = &self.name;
             let message = format!(
                 "this command already runs inside the task {name}, and would wait for itself: \
                  remove one of the two `once run {name}`, or give one of them another name"
             );
-            return Err(Problem::usage(message));
+            return Err(CliError::usage(message));
         }
-        if !std::mem::replace(&mut self.has_said, true) {
-            self.say(&format!("{why}; waiting until it has ended"));
+        if !std::mem::replace(&mut self.has_reported_wait, true) {
+            self.print_note(&format!("{reason}; waiting until it has ended"));
         }
-        let (store, name, until) = (self.store, self.name.clone(), self.until);
+        let (store, name, deadline) = (self.store, self.name.clone(), self.deadline);
         let waiting = async {
-            let changed = store.changed(&name, Some(status.state));
-            match until {
+            let changed = store.wait_for_change(&name, Some(status.state));
+            match deadline {
                 None => changed.await,
-                // Looked at once more then.
-                Some(until) => tokio::time::timeout_at(until, changed)
+                // After the deadline, the caller checks the task one last time.
+                Some(deadline) => tokio::time::timeout_at(deadline, changed)
                     .await
                     .unwrap_or(Ok(())),
             }
         };
-        self.unless_signalled(waiting).await?
+        self.unless_signaled(waiting).await?
     }
 
-    /// Nothing runs here meanwhile: a signal that would end this process does.
-    async fn unless_signalled<T>(&mut self, future: impl Future<Output = T>) -> Result<T, Problem> {
+    /// Awaits `future`, but fails on any caught signal. Used while there is no command to forward
+    /// signals to.
+    async fn unless_signaled<T>(&mut self, future: impl Future<Output = T>) -> Result<T, CliError> {
         tokio::select! {
             result = future => Ok(result),
             signal = self.signals.next() => {
                 let message = format!("{}: ended by {signal} while it waited", self.name);
-                Err(Problem::new(of_signal(signal as i32), message))
+                Err(CliError::new(signal_exit_code(signal as i32), message))
             }
         }
     }
 
-    fn out_of_patience(&self, why: &str) -> Problem {
-        let (name, once) = (&self.name, self.once());
-        let message = format!("{name}: {why}; `{once} wait {name}` waits for it");
-        Problem::new(RUNNING, message)
+    fn wait_timeout_error(&self, reason: &str) -> CliError {
+        let (name, once) = (&self.name, self.hint_command());
+        let message = format!("{name}: {reason}; `{once} wait {name}` waits for it");
+        CliError::new(RUNNING, message)
     }
 
-    /// A signal has ended it between the claim and the start.
-    async fn ended_before_start(&mut self, held: &Held, signal: Signal) -> Problem {
+    /// Handles a signal that arrived between the claim and the start of the command.
+    async fn abort_before_start(&mut self, held: &HeldClaim, signal: Signal) -> CliError {
         let outcome = Outcome::Failed(Failure::Signal(signal as i32));
-        match self.give_back(held, outcome).await {
-            Ok(true) => ended_by(signal, &self.name, "before it was started"),
+        match self.release_claim(held, outcome).await {
+            Ok(true) => interrupted_error(signal, &self.name, "before it was started"),
             Ok(false) => {
-                let why = "when it was claimed, and before it was started";
-                ended_by(signal, &self.name, why)
+                let reason = "when it was claimed, and before it was started";
+                interrupted_error(signal, &self.name, reason)
             }
-            Err(problem) => problem,
+            Err(error) => error,
         }
     }
 
-    /// Returns whether the command can be started by the next process that asks.
-    async fn give_back(&mut self, held: &Held, outcome: Outcome) -> Result<bool, Problem> {
-        let (claim, within) = (held.attempt.claim, self.args.record_within);
+    /// Releases a claim whose command never started. Returns whether the next claimant can start
+    /// it.
+    async fn release_claim(
+        &mut self,
+        held: &HeldClaim,
+        outcome: Outcome,
+    ) -> Result<bool, CliError> {
+        let (claim, record_timeout) = (held.attempt.claim, self.args.record_within);
         let stop = CancellationToken::new();
-        let giving_back = self
+        let releasing = self
             .store
-            .give_back(&self.name, claim, outcome, within, &stop);
-        self.signals.cancel_on_termination(&stop, giving_back).await
+            .release_claim(&self.name, claim, outcome, record_timeout, &stop);
+        self.signals.cancel_on_termination(&stop, releasing).await
     }
 
-    /// Starts the command, and waits until it has ended. Returns how it ended, and the signal that
-    /// told it to, if one did. An error: nothing was started.
-    async fn execute(&mut self, held: &Held) -> io::Result<(Outcome, Option<Signal>)> {
+    /// Runs the command while sending heartbeats. Returns its outcome and the termination signal
+    /// that it received, if any. An error means that it was not started.
+    async fn execute(&mut self, held: &HeldClaim) -> io::Result<(Outcome, Option<Signal>)> {
         let mut environment = vec![
             ("ONCE_KEY", self.name.clone()),
             ("ONCE_CLAIM_ID", held.attempt.claim.to_string()),
             ("ONCE_ATTEMPT", held.attempt.number.to_string()),
             ("ONCE_VERSION", held.attempt.version.to_string()),
         ];
-        environment.push(nesting::variable(&id_of_attempt(&self.name, &held.attempt)));
+        environment.push(nesting::env_var(&attempt_nesting_id(
+            &self.name,
+            &held.attempt,
+        )));
         let gets_ticket = self.args.pass_ticket;
-        environment.extend(child::for_nested_once(self.store, self.common, gets_ticket));
+        environment.extend(child::nested_once_env(self.store, self.common, gets_ticket));
         let lock = held.lock.as_ref();
-        let child = child::start(&self.program, &environment, gets_ticket, lock)?;
-        let (pid, mut command) = (child.pid(), self.program.line());
+        let child = child::spawn(&self.program, &environment, gets_ticket, lock)?;
+        let (pid, mut command) = (child.pid(), self.program.command_line());
         command.truncate(command.floor_char_boundary(Process::COMMAND_BYTES_MAX));
         let process = Process { pid, command };
         if let Some(lock) = lock {
-            note(lock, &process);
+            write_process(lock, &process);
         }
         let (store, name, json) = (self.store, &self.name, self.common.json);
         let superseded = async {
-            store.keep(name, held.attempt.claim, process).await;
+            store
+                .run_heartbeats(name, held.attempt.claim, process)
+                .await;
             console::note(
                 json,
                 &format!(
@@ -326,60 +352,63 @@ impl Running<'_> {
             std::future::pending::<Infallible>().await
         };
         tokio::select! {
-            ended = child.end(&mut self.signals) => Ok(ended),
+            exit = child.wait(&mut self.signals) => Ok(exit),
             never = superseded => match never {},
         }
     }
 
-    /// Starts the command, and records how it ended; and whether it is to be started again.
-    async fn start(&mut self, held: Held) -> Result<(RunResult, bool), Problem> {
-        if let Some(signal) = self.signals.has_told_to_end() {
-            return Err(self.ended_before_start(&held, signal).await);
+    /// Runs one attempt and records its outcome. Also returns whether to retry.
+    async fn run_attempt(&mut self, held: HeldClaim) -> Result<(RunResult, bool), CliError> {
+        if let Some(signal) = self.signals.poll_termination() {
+            return Err(self.abort_before_start(&held, signal).await);
         }
-        let (outcome, ended_by) = match self.execute(&held).await {
-            Ok(ended) => ended,
+        let (outcome, termination) = match self.execute(&held).await {
+            Ok(exit) => exit,
             Err(error) if self.spec.policy == Policy::AtMostOnce => {
-                return self.not_started(&held, &error).await;
+                return self.handle_spawn_error(&held, &error).await;
             }
-            // It is tried again, after a pause.
+            // An at-least-once task is retried after its backoff.
             Err(error) => {
-                self.say(&format!("the command could not be started: {error}"));
+                self.print_note(&format!("the command could not be started: {error}"));
                 let failure = Failure::Exit(NOT_EXECUTABLE.into());
                 (Outcome::Failed(failure), None)
             }
         };
         let (name, json) = (self.name.clone(), self.common.json);
-        let (recorded, is_told_to_end) = self.record(held.attempt.claim, outcome.clone()).await;
+        let (recorded, is_terminating) = self.record(held.attempt.claim, outcome.clone()).await;
         let status = match recorded {
             Ok(status) => status,
-            Err(problem) if problem.code == FAILED => {
-                // It ran here, whatever became of its name since.
+            Err(error) if error.code == FAILED => {
+                // The command ran here, whatever has happened to the task since.
                 console::note(
                     json,
-                    &format!("{name} {}: {}", words(&outcome), problem.message),
+                    &format!("{name} {}: {}", describe_outcome(&outcome), error.message),
                 );
-                return Ok((RunResult::here(self.named(), &held, &outcome, None), false));
+                return Ok((
+                    RunResult::executed(self.task_path(), &held, &outcome, None),
+                    false,
+                ));
             }
-            // It says where the outcome is kept.
-            Err(problem) if self.store.is_cluster() && problem.code == IN_DOUBT => {
-                return Err(problem);
+            // This error already says where the outcome is saved.
+            Err(error) if self.store.is_cluster() && error.code == IN_DOUBT => {
+                return Err(error);
             }
-            Err(problem) => {
-                // Its code would say that nothing was claimed.
+            Err(error) => {
+                // The original exit code would wrongly imply that nothing was claimed.
                 let message = format!(
                     "{name} {}, but the outcome could not be recorded: {}. Record it with \
                      `{} finish {name} --claim {} --exit-code {}`",
-                    words(&outcome),
-                    problem.message,
-                    self.once(),
+                    describe_outcome(&outcome),
+                    error.message,
+                    self.hint_command(),
                     held.attempt.claim,
-                    code_of(&outcome)
+                    outcome_exit_code(&outcome)
                 );
-                return Err(Problem::new(IN_DOUBT, message));
+                return Err(CliError::new(IN_DOUBT, message));
             }
         };
-        self.say_ttl(&status);
-        // The lock of the claim is freed only now.
+        self.warn_if_ttl_ignored(&status);
+        // `held` is still alive here, so the claim's lock outlasts the recording of its outcome.
         if status.policy != self.spec.policy {
             let policy = match status.policy {
                 Policy::AtMostOnce => "at most once",
@@ -392,94 +421,96 @@ impl Running<'_> {
                 ),
             );
         }
-        // A process that asks for at most once starts it at most once, whatever others do.
-        let may_follow = status.state == State::Pending
+        // A process that requests at-most-once never retries, whatever policy the task was created
+        // with.
+        let should_retry = status.state == State::Pending
             && matches!(self.spec.policy, Policy::AtLeastOnce { .. })
-            && ended_by.is_none()
-            && !is_told_to_end;
-        if may_follow {
-            let (number, how) = (held.attempt.number, words(&outcome));
-            self.say(&format!("attempt {number} {how}; trying again"));
+            && termination.is_none()
+            && !is_terminating;
+        if should_retry {
+            let (number, description) = (held.attempt.number, describe_outcome(&outcome));
+            self.print_note(&format!("attempt {number} {description}; trying again"));
         }
-        let went = RunResult::here(self.named(), &held, &outcome, Some(&status));
-        Ok((went, may_follow))
+        let result = RunResult::executed(self.task_path(), &held, &outcome, Some(&status));
+        Ok((result, should_retry))
     }
 
-    /// Records how the command ended. Also returns whether a signal told this process to end
-    /// meanwhile. Then it does not wait for the cluster: a later `once` records the outcome.
+    /// Records the outcome, and also returns whether a termination signal arrived meanwhile. In
+    /// that case it stops waiting for the cluster, and a later `once` delivers the outcome.
     async fn record(
         &mut self,
         claim: ClaimId,
         outcome: Outcome,
-    ) -> (Result<Status, Problem>, bool) {
+    ) -> (Result<Status, CliError>, bool) {
         let (store, stop) = (self.store, CancellationToken::new());
-        let within = self.args.record_within;
-        let record = store.record(&self.name, claim, outcome, within, &stop);
+        let record_timeout = self.args.record_within;
+        let record = store.record(&self.name, claim, outcome, record_timeout, &stop);
         let recorded = self.signals.cancel_on_termination(&stop, record).await;
         (recorded, stop.is_cancelled())
     }
 
-    /// The system has refused to start the command. So nothing ran, and the claim is given back.
-    async fn not_started(
+    /// Handles a failure to spawn the command. Nothing ran, so the claim is released.
+    async fn handle_spawn_error(
         &mut self,
-        held: &Held,
+        held: &HeldClaim,
         error: &io::Error,
-    ) -> Result<(RunResult, bool), Problem> {
+    ) -> Result<(RunResult, bool), CliError> {
         let outcome = Outcome::Failed(Failure::Exit(NOT_EXECUTABLE.into()));
-        let is_free = self.give_back(held, outcome.clone()).await?;
-        let next = if is_free {
+        let is_free = self.release_claim(held, outcome.clone()).await?;
+        let advice = if is_free {
             "the next call starts it".into()
         } else {
-            format!("then run `{} reset {}`", self.once(), self.name)
+            format!("then run `{} reset {}`", self.hint_command(), self.name)
         };
-        self.say(&format!(
-            "the command could not be started: {error}. Repair that; {next}"
+        self.print_note(&format!(
+            "the command could not be started: {error}. Repair that; {advice}"
         ));
-        let mut went = RunResult::here(self.named(), held, &outcome, None);
-        went.report["ran"] = (!is_free).into();
-        Ok((went, false))
+        let mut result = RunResult::executed(self.task_path(), held, &outcome, None);
+        result.report["ran"] = (!is_free).into();
+        Ok((result, false))
     }
 
-    /// A task keeps the ttl that it was created with.
-    fn say_ttl(&self, status: &Status) {
-        let wanted = self.args.spec.ttl;
-        if wanted.is_some() && wanted != status.ttl {
+    /// Warns if `--ttl` differs from the TTL that the task was created with, which it keeps.
+    fn warn_if_ttl_ignored(&self, status: &Status) {
+        let requested = self.args.spec.ttl;
+        if requested.is_some() && requested != status.ttl {
             let ttl = status.ttl.map_or("none".into(), duration::format);
-            self.say(&format!(
+            self.print_note(&format!(
                 "--ttl changes nothing: the task keeps its ttl ({ttl}) until you delete it"
             ));
         }
     }
 
-    /// The namespace and the name of the task.
-    fn named(&self) -> (&str, &str) {
+    /// Returns the task's namespace and name.
+    fn task_path(&self) -> (&str, &str) {
         (self.common.namespace(), &self.name)
     }
 
-    fn once(&self) -> String {
-        console::once_in(self.common.namespace())
+    fn hint_command(&self) -> String {
+        console::hint_command(self.common.namespace())
     }
 
-    /// In one line, also where nobody looks at a terminal: in the log of a container.
-    fn say(&self, text: &str) {
+    /// Prints a one-line note about this task, even without a terminal, so that it appears in
+    /// container logs.
+    fn print_note(&self, text: &str) {
         console::note(self.common.json, &format!("{}: {text}", self.name));
     }
 }
 
-/// For [`inside`].
-fn id_of_attempt(name: &str, attempt: &AttemptRow) -> String {
+/// Returns the ID by which a nested `once` detects a self-deadlock on this attempt.
+fn attempt_nesting_id(name: &str, attempt: &AttemptRow) -> String {
     nesting::id(&format!("{name} {} {}", attempt.version, attempt.at_ms))
 }
 
-/// The same, as others see the task.
-fn id_of(status: &Status) -> String {
+/// Computes the same ID as `attempt_nesting_id` from the status that other processes see.
+fn status_nesting_id(status: &Status) -> String {
     let version = status.claimed.unwrap_or_default();
     let at = status.executed_at.unwrap_or(UNIX_EPOCH);
     let at_ms = at.duration_since(UNIX_EPOCH).unwrap_or_default();
     nesting::id(&format!("{} {version} {}", status.name, at_ms.as_millis()))
 }
 
-fn ended_by(signal: Signal, name: &str, why: &str) -> Problem {
-    let message = format!("{name}: ended by {signal} {why}");
-    Problem::new(of_signal(signal as i32), message)
+fn interrupted_error(signal: Signal, name: &str, stage: &str) -> CliError {
+    let message = format!("{name}: ended by {signal} {stage}");
+    CliError::new(signal_exit_code(signal as i32), message)
 }

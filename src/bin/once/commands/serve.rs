@@ -1,4 +1,5 @@
-//! A cluster: its voters, its secret and its tickets.
+//! `once serve`: runs a voter with its job worker and HTTP ports, and shuts it down gracefully.
+//! Also loads and generates the cluster secret.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -23,194 +24,206 @@ use tokio::signal::unix::{self, SignalKind};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-use super::api_port::{ApiPort, data_dir, is_written};
-use crate::args::Common;
-use crate::args::cluster::{ApiService, ClusterArgs, SecretArgs, Serve};
-use crate::error::{ExitResult, FAILED, Problem, UNAVAILABLE};
+use super::api_port::{ApiPort, data_dir, wait_for_file_blocking};
+use crate::args::CommonArgs;
+use crate::args::cluster::{ApiServiceArgs, ClusterArgs, SecretArgs, ServeArgs};
+use crate::error::{CliError, ExitResult, FAILED, UNAVAILABLE};
 use crate::files::{secret_file, trusted_dir};
 use crate::http::{self, Aggregator, Api, Authority, Port};
-use crate::local::{make, state_dir};
+use crate::local::{create_state_dir, state_dir};
 use crate::output::console;
-use crate::process::child::{default_handler, is_ignored, own_mask};
+use crate::process::child::{is_ignored, proc_status_mask, reset_signal_handler};
 use crate::resource::API_VERSION;
 
-/// Holds the secret, in place of a file.
-const SECRET: &str = "ONCE_SECRET";
+/// Holds the cluster secret, as an alternative to a file.
+const SECRET_ENV: &str = "ONCE_SECRET";
 
-/// In the state directory: the secret that a single voter made for itself.
-const MADE_SECRET: &str = "serve.secret";
+/// The secret that a single voter generated, in the state directory.
+const GENERATED_SECRET_FILE: &str = "serve.secret";
 
-/// In the state directory: the ticket by which `once jobs` of this user finds the voter that it
-/// runs.
-const OWN_TICKET: &str = "serve.ticket";
+/// The ticket with which `once jobs` reaches this user's local voter, in the state directory.
+const LOCAL_TICKET_FILE: &str = "serve.ticket";
 
-/// The longest file of a ticket, in bytes.
-const LINE_BYTES_MAX: u64 = 64 * 1024;
+const TICKET_BYTES_MAX: u64 = 64 * 1024;
 
-/// The longest file of a secret, in bytes.
 const SECRET_BYTES_MAX: u64 = 4 * 1024;
 
-/// How long a voter may take to stop. A disk that hangs would keep it for ever.
-const STOP_WITHIN: Duration = Duration::from_secs(20);
+/// Bounds the shutdown, which a hung disk would otherwise block forever.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// The secret of the cluster: from the file or the variable that names it, or the one that the
-/// first `once serve` of this user made.
-fn secret(cluster: &ClusterArgs) -> Result<Secret, Problem> {
-    let text = match given_secret(cluster)? {
+/// Loads the cluster secret from `--secret-file` or `ONCE_SECRET`, falling back to the one that
+/// this user's first `once serve` generated.
+fn load_secret(cluster: &ClusterArgs) -> Result<Secret, CliError> {
+    let text = match configured_secret(cluster)? {
         Some(text) => text,
-        None => match made_secret().filter(|path| is_written(path, path, Duration::ZERO)) {
-            Some(path) => secret_file::read_own(&path, SECRET_BYTES_MAX)?,
+        None => match generated_secret_path()
+            .filter(|path| wait_for_file_blocking(path, path, Duration::ZERO))
+        {
+            Some(path) => secret_file::read_generated(&path, SECRET_BYTES_MAX)?,
             None => {
-                return Err(Problem::usage(format!(
+                return Err(CliError::usage(format!(
                     "a cluster has a secret: name its file with --secret-file, or put it into \
-                     {SECRET}; `once secret` makes one"
+                     {SECRET_ENV}; `once secret` makes one"
                 )));
             }
         },
     };
     text.parse().map_err(|_| {
-        let why = "the secret is empty or easy to guess: `once secret --out FILE` makes a good one";
-        Problem::usage(why)
+        let reason =
+            "the secret is empty or easy to guess: `once secret --out FILE` makes a good one";
+        CliError::usage(reason)
     })
 }
 
-fn given_secret(cluster: &ClusterArgs) -> Result<Option<String>, Problem> {
+fn configured_secret(cluster: &ClusterArgs) -> Result<Option<String>, CliError> {
     let file = cluster.secret_file.as_ref();
-    let of_file = file.map(|path| secret_file::read(path, SECRET_BYTES_MAX));
-    let of_variable = || std::env::var(SECRET).ok().filter(|text| !text.is_empty());
-    Ok(of_file.transpose()?.or_else(of_variable))
+    let from_file = file.map(|path| secret_file::read(path, SECRET_BYTES_MAX));
+    let from_env = || {
+        std::env::var(SECRET_ENV)
+            .ok()
+            .filter(|text| !text.is_empty())
+    };
+    Ok(from_file.transpose()?.or_else(from_env))
 }
 
-/// Where the first `once serve` of this user keeps the secret that it makes.
-fn made_secret() -> Option<PathBuf> {
-    Some(state_dir().ok()?.join(MADE_SECRET))
+fn generated_secret_path() -> Option<PathBuf> {
+    Some(state_dir().ok()?.join(GENERATED_SECRET_FILE))
 }
 
-/// A single voter makes its own secret: nobody else has one yet. Returns whether it has such a one.
-fn make_secret(cluster: &ClusterArgs) -> Result<bool, Problem> {
-    if cluster.voters.len() > 1 || given_secret(cluster)?.is_some() {
+/// Generates a secret for a single voter that has none configured, which works because no peer
+/// needs to share it. Returns whether the generated secret is used.
+fn ensure_generated_secret(cluster: &ClusterArgs) -> Result<bool, CliError> {
+    if cluster.voters.len() > 1 || configured_secret(cluster)?.is_some() {
         return Ok(false);
     }
-    let folder = state_dir()?;
-    make(&folder)?;
-    let path = folder.join(MADE_SECRET);
+    let dir = state_dir()?;
+    create_state_dir(&dir)?;
+    let path = dir.join(GENERATED_SECRET_FILE);
     if !path.exists() {
         secret_file::write_new(&path, &Secret::generate().to_hex())?;
     }
     Ok(true)
 }
 
-/// The ticket for the voter that this user runs on this machine, if there is one.
-fn own_ticket() -> Result<Option<Ticket>, Problem> {
-    let path = state_dir()?.join(OWN_TICKET);
+/// Reads the ticket for this user's voter on this machine, if there is one.
+fn read_local_ticket() -> Result<Option<Ticket>, CliError> {
+    let path = state_dir()?.join(LOCAL_TICKET_FILE);
     if !path.exists() {
         return Ok(None);
     }
-    let text = secret_file::read_own(&path, LINE_BYTES_MAX)?;
+    let text = secret_file::read_generated(&path, TICKET_BYTES_MAX)?;
     Ok(Some(text.trim().parse()?))
 }
 
-/// The same for a command that may come right after the first `once serve &`.
-pub(super) fn own_ticket_soon(within: Duration) -> Result<Option<Ticket>, Problem> {
+/// Reads the local voter's ticket, first waiting for it if `once serve &` has only just started.
+pub(super) fn wait_for_local_ticket_blocking(
+    startup_window: Duration,
+) -> Result<Option<Ticket>, CliError> {
     let state = state_dir()?;
-    is_written(&state.join(OWN_TICKET), &state.join(MADE_SECRET), within);
-    own_ticket()
+    wait_for_file_blocking(
+        &state.join(LOCAL_TICKET_FILE),
+        &state.join(GENERATED_SECRET_FILE),
+        startup_window,
+    );
+    read_local_ticket()
 }
 
-fn write_own_ticket(network: &Network) -> Result<(), Problem> {
+fn write_local_ticket(network: &Network) -> Result<(), CliError> {
     let scope = TicketScope::new(Permission::Admin).name("once-jobs");
     let ticket = network.ticket_for(scope)?;
-    secret_file::replace(&state_dir()?.join(OWN_TICKET), &ticket.to_string())
+    secret_file::replace(&state_dir()?.join(LOCAL_TICKET_FILE), &ticket.to_string())
 }
 
-pub(crate) fn builder(cluster: &ClusterArgs) -> Result<NetworkBuilder, Problem> {
+pub(crate) fn builder(cluster: &ClusterArgs) -> Result<NetworkBuilder, CliError> {
     let mut builder = Network::builder(&cluster.cluster)
         .voters(cluster.voters.clone())
-        .secret(secret(cluster)?);
+        .secret(load_secret(cluster)?);
     if let Some(other) = &cluster.other_secret_file {
         builder = builder.other_secret(secret_file::read(other, SECRET_BYTES_MAX)?);
     }
     Ok(builder)
 }
 
-/// The name of this voter, which a list of one leaves out.
-fn own_name(args: &Serve) -> Result<&str, Problem> {
+/// Returns this voter's name. `--voter` is optional if there is only one.
+fn local_voter_name(args: &ServeArgs) -> Result<&str, CliError> {
     let names: Vec<&str> = args
         .cluster
         .voters
         .iter()
         .map(|(name, _)| &**name)
         .collect();
-    let why = match (&args.voter, names.as_slice()) {
+    let reason = match (&args.voter, names.as_slice()) {
         (Some(name), names) if names.contains(&&**name) => return Ok(name),
         (Some(name), _) => format!("there is no voter {name:?} in --voters:"),
         (None, [name]) => return Ok(name),
         (None, _) => "which voter is this?".into(),
     };
     let names = names.join(", ");
-    Err(Problem::usage(format!(
-        "{why} give --voter one of these names: {names}"
+    Err(CliError::usage(format!(
+        "{reason} give --voter one of these names: {names}"
     )))
 }
 
-pub(crate) async fn serve(args: &Serve, common: &Common) -> ExitResult {
-    // From here on: a signal that comes while it starts ends it in order, too.
+pub(crate) async fn serve(args: &ServeArgs, common: &CommonArgs) -> ExitResult {
+    // Install the handlers first, so that a signal during startup also causes a graceful shutdown.
     let mut signals = StopSignals::new()?;
-    // If the caller ignores it, the system forgets how the commands of jobs ended.
-    default_handler(Signal::SIGCHLD);
-    let name = own_name(args)?;
+    // If our parent ignores SIGCHLD, the kernel would discard the exit status of job commands.
+    reset_signal_handler(Signal::SIGCHLD);
+    let name = local_voter_name(args)?;
     let data_dir = data_dir(&args.data_dir)?;
     trusted_dir::check(&data_dir)?;
     if args.data_dir.is_none() {
-        make(&state_dir()?)?;
+        create_state_dir(&state_dir()?)?;
     }
-    let is_own = make_secret(&args.cluster)?;
-    let builder = voter(args, common)?.name(name).data_dir(&data_dir);
+    let has_generated_secret = ensure_generated_secret(&args.cluster)?;
+    let builder = voter_builder(args, common)?.name(name).data_dir(&data_dir);
     let ports = Ports::open(args, &data_dir).await?;
     let started = tokio::select! {
         started = builder.start() => started,
         () = signals.next() => return Ok(0),
     };
     let network = match started {
-        // It ends as on the day of its removal. systemd starts a voter again that ends before it is
-        // ready.
+        // Exit with 0, as when the voter was removed. Signal readiness first, because systemd
+        // restarts a service that exits before it is ready.
         Err(error @ NetworkError::Removed { .. }) => {
             console::note(common.json, &error.to_string());
-            tell_ready();
+            notify_systemd_ready();
             return Ok(0);
         }
         started => started?,
     };
-    // Its address may be another one now.
-    let known = own_ticket().ok().flatten();
-    if is_own || known.is_some_and(|known| known.cluster == network.ticket().cluster) {
-        write_own_ticket(&network)?;
+    // Refresh the local ticket, because the voter's address may have changed.
+    let saved_ticket = read_local_ticket().ok().flatten();
+    if has_generated_secret
+        || saved_ticket.is_some_and(|saved_ticket| saved_ticket.cluster == network.ticket().cluster)
+    {
+        write_local_ticket(&network)?;
     }
-    let (cluster, addr, others) = (
+    let (cluster, addr, port_summary) = (
         &args.cluster.cluster,
         network.local_addr(),
         ports.announce()?,
     );
-    let text = format!("voter {name} of {cluster} serves at {addr}{others}");
+    let text = format!("voter {name} of {cluster} serves at {addr}{port_summary}");
     console::note(common.json, &text);
-    let who = common.who.as_deref().unwrap_or(name);
-    run(args, common, &network, &ports, signals, who).await
+    let identity = common.who.as_deref().unwrap_or(name);
+    run(args, common, &network, &ports, signals, identity).await
 }
 
-/// Runs until the voter has stopped or is told to stop, and then ends all in order.
+/// Runs until the voter stops or a signal arrives, then shuts down gracefully.
 async fn run(
-    args: &Serve,
-    common: &Common,
+    args: &ServeArgs,
+    common: &CommonArgs,
     network: &Network,
     ports: &Ports,
     signals: StopSignals,
-    who: &str,
+    identity: &str,
 ) -> ExitResult {
     let stop = CancellationToken::new();
-    let working = async {
+    let worker = async {
         match &args.jobs {
             Some(namespace) => {
-                let jobs = Jobs::new(network, namespace).identity(who);
+                let jobs = Jobs::new(network, namespace).identity(identity);
                 jobs.work_until(stop.cancelled()).await
             }
             None => {
@@ -219,50 +232,57 @@ async fn run(
             }
         }
     };
-    let mut working = pin!(working.fuse());
+    let mut worker = pin!(worker.fuse());
     let namespace = args.jobs.as_deref().unwrap_or(common.namespace());
-    let ended = tokio::select! {
-        worked = &mut working => worked.map(|()| 0).map_err(Problem::from),
-        () = ports.answer(network, Api::new(network, namespace, who)) => Ok(0),
+    let result = tokio::select! {
+        worker_result = &mut worker => worker_result.map(|()| 0).map_err(CliError::from),
+        () = ports.serve(network, Api::new(network, namespace, identity)) => Ok(0),
         () = network.stopped() => Ok(0),
         () = drain(args, common, signals, &stop) => Ok(0),
     };
-    // Jobs end as soon as the voter has failed, and then do not say why.
+    // The worker exits as soon as the voter fails, without the cause, so prefer the voter's own
+    // failure.
     let status = network.status();
-    let ended = match status.failure {
+    let result = match status.failure {
         Some(reason) if status.removed => {
             console::note(common.json, &reason);
             Ok(0)
         }
         Some(reason) => {
             let message = format!("the voter has stopped: {reason}");
-            Err(Problem::new(UNAVAILABLE, message))
+            Err(CliError::new(UNAVAILABLE, message))
         }
-        None => ended,
+        None => result,
     };
     stop.cancel();
-    let given_up = async {
-        // Its commands are killed before this process ends.
-        if !working.is_terminated() {
-            let _ = working.await;
+    let worker_stopped = async {
+        // Wait for the worker to kill its commands before this process exits.
+        if !worker.is_terminated() {
+            let _ = worker.await;
         }
     };
-    let stopped = async { tokio::join!(network.shutdown(), given_up) };
-    match timeout(STOP_WITHIN, stopped).await {
-        Ok(_) => ended,
-        // Ending is safe at any time: what the voter has promised is on its disk.
-        Err(_) => ended.and_then(|_| {
+    let stopped = async { tokio::join!(network.shutdown(), worker_stopped) };
+    match timeout(SHUTDOWN_TIMEOUT, stopped).await {
+        Ok(_) => result,
+        // Exiting is safe at any time, because everything that the voter has acknowledged is on
+        // disk.
+        Err(_) => result.and_then(|_| {
             let reason = "it did not stop within 20 s: check the disk of its data directory";
-            Err(Problem::new(UNAVAILABLE, reason))
+            Err(CliError::new(UNAVAILABLE, reason))
         }),
     }
 }
 
-/// Returns when a signal has come and the running jobs have had their time. A second signal ends
-/// that at once.
-async fn drain(args: &Serve, common: &Common, mut signals: StopSignals, stop: &CancellationToken) {
+/// Waits for a stop signal, then for up to `--drain` while running jobs finish. A second signal
+/// ends the wait immediately.
+async fn drain(
+    args: &ServeArgs,
+    common: &CommonArgs,
+    mut signals: StopSignals,
+    stop: &CancellationToken,
+) {
     signals.next().await;
-    // The system and the shell may both tell of a closed terminal.
+    // Ignore further SIGHUPs: both the kernel and the shell may send one for a closed terminal.
     signals.0.truncate(2);
     stop.cancel();
     if args.jobs.is_some() {
@@ -275,13 +295,13 @@ async fn drain(args: &Serve, common: &Common, mut signals: StopSignals, stop: &C
     }
 }
 
-/// TERM and INT, and HUP when a terminal is closed.
+/// Listeners for SIGTERM, SIGINT and, unless it is ignored, SIGHUP, in that order.
 struct StopSignals(Vec<unix::Signal>);
 
 impl StopSignals {
     fn new() -> io::Result<Self> {
         let mut kinds = vec![SignalKind::terminate(), SignalKind::interrupt()];
-        // As by `nohup`: then the voter outlives the terminal.
+        // Under `nohup`, the voter must outlive the terminal.
         if !is_ignored(Signal::SIGHUP) {
             kinds.push(SignalKind::hangup());
         }
@@ -294,8 +314,8 @@ impl StopSignals {
     }
 }
 
-/// The voter that the command line describes.
-fn voter(args: &Serve, common: &Common) -> Result<NetworkBuilder, Problem> {
+/// Configures a voter from the command line.
+fn voter_builder(args: &ServeArgs, common: &CommonArgs) -> Result<NetworkBuilder, CliError> {
     let mut builder = builder(&args.cluster)?.job_rules(job_rules(args, common)?);
     if let Some(addr) = args.bind {
         builder = builder.bind(addr);
@@ -308,7 +328,7 @@ fn voter(args: &Serve, common: &Common) -> Result<NetworkBuilder, Problem> {
         builder = builder.round_trip_ms(ms);
     }
     if let Some(links) = args.observer_links_max {
-        // As many cells for each observer as with the default limits.
+        // Keep the default ratio of subscriptions per observer.
         let limits = Limits::default().observer_links_max(links);
         let subscriptions = limits.subscriptions_max.max(256 * links);
         builder = builder.limits(limits.subscriptions_max(subscriptions));
@@ -316,74 +336,76 @@ fn voter(args: &Serve, common: &Common) -> Result<NetworkBuilder, Problem> {
     Ok(builder)
 }
 
-/// Where a voter answers HTTP.
+/// The HTTP listeners of a voter.
 struct Ports {
     health: Option<Port>,
-    /// Only for the port of probes: samples that nobody reads would pile up.
-    figures: Option<PrometheusHandle>,
+    /// Set only with a health port, because samples that are never scraped would accumulate.
+    metrics: Option<PrometheusHandle>,
     api: Option<ApiPort>,
 }
 
 impl Ports {
-    /// To be called before the voter starts.
-    async fn open(args: &Serve, data_dir: &Path) -> Result<Self, Problem> {
+    /// Binds the ports. Must be called before the voter starts.
+    async fn open(args: &ServeArgs, data_dir: &Path) -> Result<Self, CliError> {
         let health = bind("probes", args.health).await?;
-        let figures = health.as_ref().and_then(|_| http::collect_figures());
+        let metrics = health
+            .as_ref()
+            .and_then(|_| http::install_metrics_recorder());
         let api = bind("the API", args.http).await?;
         let token_file = args.http_token_file.as_deref();
-        let behind = args.service_account.as_deref().map(|folder| {
-            let aggregator = Aggregator::new(folder, &args.front_proxy_names)?;
-            Ok::<_, Problem>((aggregator, authority(&args.cluster)?))
+        let aggregation = args.service_account.as_deref().map(|dir| {
+            let aggregator = Aggregator::new(dir, &args.front_proxy_names)?;
+            Ok::<_, CliError>((aggregator, authority(&args.cluster)?))
         });
-        let behind = behind.transpose()?;
-        let api = api.map(|port| ApiPort::open(port, data_dir, token_file, behind));
+        let aggregation = aggregation.transpose()?;
+        let api = api.map(|port| ApiPort::open(port, data_dir, token_file, aggregation));
         Ok(Self {
             health,
-            figures,
+            metrics,
             api: api.transpose()?,
         })
     }
 
-    /// What to say of them.
-    fn announce(&self) -> Result<String, Problem> {
-        let probes = self.health.as_ref().and_then(Port::addr);
-        let probes = probes.map_or(String::new(), |addr| format!(", probes at {addr}"));
+    /// Saves the dashboard URL, and returns the ports' part of the startup message.
+    fn announce(&self) -> Result<String, CliError> {
+        let health_addr = self.health.as_ref().and_then(Port::addr);
+        let health_text = health_addr.map_or(String::new(), |addr| format!(", probes at {addr}"));
         let api = self.api.as_ref().map(ApiPort::announce).transpose()?;
-        Ok(probes + &api.unwrap_or_default())
+        Ok(health_text + &api.unwrap_or_default())
     }
 
-    /// Answers for ever, and tells systemd when the voter is ready.
-    async fn answer(&self, network: &Network, api: Api) {
-        let probed = async {
+    /// Serves both ports forever, and notifies systemd when the voter is ready.
+    async fn serve(&self, network: &Network, api: Api) {
+        let serve_health = async {
             if let Some(port) = &self.health {
                 let aggregator = self.api.as_ref().and_then(ApiPort::aggregator);
-                http::probe(port, network, &self.figures, aggregator).await;
+                http::serve_probes(port, network, &self.metrics, aggregator).await;
             }
         };
-        let asked = async {
+        let serve_api = async {
             if let Some(port) = &self.api {
-                port.answer(api).await;
+                port.serve(api).await;
             }
         };
-        let notified = async {
+        let notify_when_ready = async {
             if network.ready().await {
-                tell_ready();
+                notify_systemd_ready();
             }
         };
-        tokio::join!(probed, asked, notified);
+        tokio::join!(serve_health, serve_api, notify_when_ready);
         std::future::pending::<()>().await;
     }
 }
 
-/// Who certifies the API of all voters to an API server of Kubernetes.
-fn authority(cluster: &ClusterArgs) -> Result<Authority, Problem> {
-    let authority = Authority::new(&secret(cluster)?, &cluster.cluster);
-    authority.map_err(|error| Problem::new(FAILED, format!("cannot make a certificate: {error}")))
+/// Derives from the cluster secret the CA that certifies all voters to the Kubernetes API server.
+fn authority(cluster: &ClusterArgs) -> Result<Authority, CliError> {
+    let authority = Authority::new(&load_secret(cluster)?, &cluster.cluster);
+    authority.map_err(|error| CliError::new(FAILED, format!("cannot make a certificate: {error}")))
 }
 
-/// Prints the object by which an API server forwards the group `konductor.io`. It is JSON, which is
-/// YAML, too.
-pub(crate) fn api_service(args: &ApiService, common: &Common) -> ExitResult {
+/// Prints the APIService that routes the group `konductor.io` to the voters, as JSON, which is also
+/// valid YAML.
+pub(crate) fn api_service(args: &ApiServiceArgs, common: &CommonArgs) -> ExitResult {
     let authority = authority(&args.cluster)?;
     let (group, version) = API_VERSION.split_once('/').unwrap_or_default();
     let object = json!({
@@ -402,23 +424,23 @@ pub(crate) fn api_service(args: &ApiService, common: &Common) -> ExitResult {
     console::print(&format!("{object}\n"))
 }
 
-/// Tells systemd, if it has started this process.
-fn tell_ready() {
+/// Sends the readiness notification if systemd started this process.
+fn notify_systemd_ready() {
     let _ = sd_notify::notify(&[NotifyState::Ready]);
 }
 
-/// What jobs may do here.
-fn job_rules(args: &Serve, common: &Common) -> Result<JobRules, Problem> {
+/// Builds the job permissions of this voter from the command line.
+fn job_rules(args: &ServeArgs, common: &CommonArgs) -> Result<JobRules, CliError> {
     let mut rules = JobRules::new();
     match args.allow_commands.as_deref() {
         None => {}
         Some("*") => rules = rules.all_commands(),
         Some(programs) => {
             let programs: Vec<&str> = programs.split(',').collect();
-            if let Some(other) = programs.iter().find(|program| !program.starts_with('/')) {
-                return Err(Problem::usage(format!(
-                    "--allow-commands takes absolute paths of programs, not {other:?}; without a \
-                     list it allows all commands"
+            if let Some(relative) = programs.iter().find(|program| !program.starts_with('/')) {
+                return Err(CliError::usage(format!(
+                    "--allow-commands takes absolute paths of programs, not {relative:?}; \
+                     without a list it allows all commands"
                 )));
             }
             rules = rules.programs(programs);
@@ -426,8 +448,9 @@ fn job_rules(args: &Serve, common: &Common) -> Result<JobRules, Problem> {
     }
     if let Some(user) = &args.command_user {
         if !may_act_as(user) {
-            return Err(Problem::usage(format!(
-                "only root can run commands as {user}: start the voter as root, or leave out --command-user"
+            return Err(CliError::usage(format!(
+                "only root can run commands as {user}: start the voter as root, or leave out \
+                 --command-user"
             )));
         }
         rules = rules.run_as(user);
@@ -438,44 +461,45 @@ fn job_rules(args: &Serve, common: &Common) -> Result<JobRules, Problem> {
     if args.allow_local_calls {
         rules = rules.local_calls();
     }
-    if let Some(folder) = &args.job_secrets {
-        rules = rules.secrets(folder);
+    if let Some(dir) = &args.job_secrets {
+        rules = rules.secrets(dir);
     }
     let has_commands = args.allow_commands.is_some();
     if has_commands && rules.user.is_none() {
-        let text = "jobs run commands as this user, so a command can read the secret of the cluster: name \
-         another user with --command-user";
+        let text = "jobs run commands as this user, so a command can read the secret of the cluster: \
+             name another user with --command-user";
         console::note(common.json, text);
     }
     #[cfg(target_os = "linux")]
     if has_commands {
-        // Or a command could read the environment and the memory of this process.
+        // Otherwise a command could read this process's environment and memory.
         nix::sys::prctl::set_dumpable(false).map_err(|error| {
-            Problem::new(UNAVAILABLE, format!("cannot hide from jobs: {error}"))
+            CliError::new(UNAVAILABLE, format!("cannot hide from jobs: {error}"))
         })?;
     }
     Ok(rules)
 }
 
-/// Whether this process can start commands as this user. Others than root need a capability.
+/// Returns whether this process can run commands as `user`. Switching users needs root or
+/// `CAP_SETUID`.
 fn may_act_as(user: &str) -> bool {
-    const SETUID: u64 = 1 << 7;
-    let own = geteuid();
-    let is_own =
-        || User::from_name(user).is_ok_and(|user| user.is_some_and(|user| user.uid == own));
-    let is_capable = || own_mask("CapEff:").is_some_and(|mask| mask & SETUID != 0);
-    own.is_root() || is_own() || is_capable()
+    const CAP_SETUID: u64 = 1 << 7;
+    let euid = geteuid();
+    let is_same_user =
+        || User::from_name(user).is_ok_and(|user| user.is_some_and(|user| user.uid == euid));
+    let is_capable = || proc_status_mask("CapEff:").is_some_and(|mask| mask & CAP_SETUID != 0);
+    euid.is_root() || is_same_user() || is_capable()
 }
 
-async fn bind(what: &str, addr: Option<SocketAddr>) -> Result<Option<Port>, Problem> {
+async fn bind(purpose: &str, addr: Option<SocketAddr>) -> Result<Option<Port>, CliError> {
     let Some(addr) = addr else {
         return Ok(None);
     };
     let bound = Port::bind(addr).await;
     bound.map(Some).map_err(|error| {
-        Problem::new(
+        CliError::new(
             UNAVAILABLE,
-            format!("cannot answer {what} at {addr}: {error}"),
+            format!("cannot answer {purpose} at {addr}: {error}"),
         )
     })
 }
@@ -484,11 +508,9 @@ pub(crate) fn new_secret(args: &SecretArgs) -> ExitResult {
     let secret = Secret::generate();
     match &args.out {
         Some(path) => {
-            let folder = path
-                .parent()
-                .filter(|folder| !folder.as_os_str().is_empty());
-            let made = folder.map_or(Ok(()), fs::create_dir_all);
-            made.map_err(|error| Problem::io("cannot make the folder of", path, &error))?;
+            let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty());
+            let created = dir.map_or(Ok(()), fs::create_dir_all);
+            created.map_err(|error| CliError::io("cannot make the folder of", path, &error))?;
             secret_file::write_new(path, &secret.to_hex()).map(|()| 0)
         }
         None => console::print(&format!("{}\n", secret.to_hex())),

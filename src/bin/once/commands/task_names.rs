@@ -2,7 +2,8 @@
 //!
 //! A task may also really be named `once/NAME`, so the prefix is removed only if that selects an
 //! existing task and the full argument does not. Subcommands that create a task or wait for its
-//! creation take the argument literally: otherwise `once run once/x` would be skipped after `x` ran.
+//! creation take the argument literally: otherwise `once run once/x` would be skipped after `x`
+//! ran.
 
 use std::cmp::Reverse;
 use std::time::Duration;
@@ -10,10 +11,10 @@ use std::time::Duration;
 use raft_once::internal::state_machine::task::check_name;
 use tokio::time::{sleep, timeout};
 
-use crate::error::{Problem, UNAVAILABLE};
+use crate::error::{CliError, UNAVAILABLE};
 use crate::output::console;
 use crate::store::TaskStore;
-use crate::store::cluster::AGAIN;
+use crate::store::cluster::RETRY_BACKOFF;
 
 pub(super) const PREFIX: &str = "once/";
 
@@ -21,18 +22,20 @@ pub(super) const PREFIX: &str = "once/";
 const WARNING_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Returns the name of the task that an argument refers to.
-pub(super) async fn resolve(store: &TaskStore, argument: &str) -> Result<String, Problem> {
+pub(super) async fn resolve(store: &TaskStore, argument: &str) -> Result<String, CliError> {
     resolve_among(store, argument, &[]).await
 }
 
-/// Warns if a literal name is about to create a second task beside the listed one that it resembles.
-pub(super) async fn warn_if_listed(store: &TaskStore, argument: &str, json: bool) {
+/// Warns if a literal name is about to create a second task beside the listed one that it
+/// resembles.
+pub(super) async fn warn_if_prefixed(store: &TaskStore, argument: &str, json: bool) {
     // Without a quorum, the subcommand reports the outage itself.
     if let Ok(Ok(listed)) = timeout(WARNING_TIMEOUT, resolve(store, argument)).await
         && listed != argument
     {
         let text = format!(
-            "{argument} is a new task here, not the listed task {listed}: omit {PREFIX} to use that one"
+            "{argument} is a new task here, not the listed task {listed}: omit {PREFIX} to use \
+             that one"
         );
         console::note(json, &text);
     }
@@ -42,11 +45,11 @@ pub(super) async fn warn_if_listed(store: &TaskStore, argument: &str, json: bool
 pub(super) async fn resolve_through_outage(
     store: &TaskStore,
     argument: &str,
-) -> Result<String, Problem> {
+) -> Result<String, CliError> {
     loop {
         match resolve(store, argument).await {
-            Err(problem) if problem.code == UNAVAILABLE && !store.is_refused() => {
-                sleep(AGAIN).await;
+            Err(error) if error.code == UNAVAILABLE && !store.is_refused() => {
+                sleep(RETRY_BACKOFF).await;
             }
             resolved => return resolved,
         }
@@ -60,7 +63,7 @@ pub(super) async fn resolve_through_outage(
 pub(super) async fn resolve_all(
     store: &TaskStore,
     arguments: &[String],
-) -> Result<Vec<String>, Problem> {
+) -> Result<Vec<String>, CliError> {
     let mut names = arguments.to_vec();
     let mut longest_first: Vec<_> = names.iter_mut().collect();
     longest_first.sort_by_key(|argument| Reverse(argument.len()));
@@ -75,12 +78,12 @@ pub(super) async fn resolve_all(
     Ok(names)
 }
 
-/// `taken` has the tasks that other arguments refer to with a prefix.
+/// Resolves one argument. `taken` lists the tasks that other arguments refer to with a prefix.
 async fn resolve_among(
     store: &TaskStore,
     argument: &str,
     taken: &[String],
-) -> Result<String, Problem> {
+) -> Result<String, CliError> {
     let Some(stripped) = argument.strip_prefix(PREFIX) else {
         return Ok(argument.into());
     };
@@ -89,7 +92,7 @@ async fn resolve_among(
     Ok(if is_stripped { stripped } else { argument }.into())
 }
 
-async fn exists(store: &TaskStore, name: &str) -> Result<bool, Problem> {
+async fn exists(store: &TaskStore, name: &str) -> Result<bool, CliError> {
     // With the prefix, the longest names exceed the limit.
     Ok(check_name(name).is_ok() && store.status(name).await?.is_some())
 }

@@ -1,4 +1,4 @@
-//! Tasks as a table, as JSON or YAML, or in parts.
+//! Prints tasks in the format selected by `--output`.
 
 use std::time::{Duration, SystemTime};
 
@@ -6,90 +6,97 @@ use raft_once::internal::job::duration;
 use raft_once::task::Status;
 
 use super::task_names::PREFIX;
-use crate::error::{ExitResult, Problem, words};
+use crate::error::{CliError, ExitResult, describe_outcome};
 use crate::output::console;
-use crate::output::format::{Output, fill};
+use crate::output::format::{OutputFormat, render_template};
 use crate::resource::{Resource, yaml};
 
-/// Prints tasks. `is_list`: also one task is a list.
-pub(super) fn print(namespace: &str, all: &[Status], output: &Output, is_list: bool) -> ExitResult {
+/// Prints tasks. With `is_list`, JSON output is an array even for a single task.
+pub(super) fn print(
+    namespace: &str,
+    tasks: &[Status],
+    output: &OutputFormat,
+    is_list: bool,
+) -> ExitResult {
     let resource = |status: &Status| {
         let resource = Resource::of(namespace, status);
         resource.with_process(status.process.clone())
     };
     match output {
-        Output::Table => console::print(&console::table(
-            &HEAD,
-            &all.iter().map(row).collect::<Vec<_>>(),
+        OutputFormat::Table => console::print(&console::table(
+            &HEADER,
+            &tasks.iter().map(row).collect::<Vec<_>>(),
         )),
-        Output::Wide => {
-            let head = [&HEAD[..], &["PID", "COMMAND"]].concat();
-            let rows = all.iter().map(|status| {
+        OutputFormat::Wide => {
+            let header = [&HEADER[..], &["PID", "COMMAND"]].concat();
+            let rows = tasks.iter().map(|status| {
                 let process = status.process.clone();
                 let pid = process
                     .as_ref()
                     .map_or("-".into(), |process| process.pid.to_string());
                 let command =
-                    process.map_or("-".into(), |process| console::plain(&process.command));
+                    process.map_or("-".into(), |process| console::escape(&process.command));
                 [row(status), vec![pid, command]].concat()
             });
-            console::print(&console::table(&head, &rows.collect::<Vec<_>>()))
+            console::print(&console::table(&header, &rows.collect::<Vec<_>>()))
         }
-        Output::Name => {
-            let names = all
+        OutputFormat::Name => {
+            let names = tasks
                 .iter()
-                .map(|status| format!("{PREFIX}{}\n", console::name(&status.name)));
+                .map(|status| format!("{PREFIX}{}\n", console::escape_on_terminal(&status.name)));
             console::print(&names.collect::<String>())
         }
-        Output::Json | Output::JsonPath(_) => {
-            let all: Vec<Resource> = all.iter().map(resource).collect();
-            let value = match (is_list, all.as_slice()) {
-                (false, [one]) => serde_json::to_value(one),
-                _ => serde_json::to_value(&all),
+        OutputFormat::Json | OutputFormat::JsonPath(_) => {
+            let resources: Vec<Resource> = tasks.iter().map(resource).collect();
+            let value = match (is_list, resources.as_slice()) {
+                (false, [single]) => serde_json::to_value(single),
+                _ => serde_json::to_value(&resources),
             };
-            let value = value.map_err(|error| Problem::usage(error.to_string()))?;
+            let value = value.map_err(|error| CliError::usage(error.to_string()))?;
             match output {
-                Output::JsonPath(parts) => console::print(&format!("{}\n", fill(parts, &value))),
+                OutputFormat::JsonPath(parts) => {
+                    console::print(&format!("{}\n", render_template(parts, &value)))
+                }
                 _ => console::print_json(&value),
             }
         }
-        Output::Yaml => {
-            let documents = all.iter().map(|status| yaml(&resource(status)));
+        OutputFormat::Yaml => {
+            let documents = tasks.iter().map(|status| yaml(&resource(status)));
             let documents = documents.collect::<Result<Vec<_>, _>>()?;
             console::print(&documents.join("---\n"))
         }
     }
 }
 
-const HEAD: [&str; 7] = [
+const HEADER: [&str; 7] = [
     "NAME", "STATE", "HOST", "STARTED", "DURATION", "ATTEMPT", "OUTCOME",
 ];
 
 fn row(status: &Status) -> Vec<String> {
     let or_none = |text: Option<String>| text.unwrap_or_else(|| "-".into());
     vec![
-        console::plain(&status.name),
-        console::state(status.state),
-        or_none(status.executor.as_deref().map(console::plain)),
-        or_none(status.executed_at.map(console::time)),
-        or_none(took(status).map(duration::format)),
+        console::escape(&status.name),
+        console::colored_state(status.state),
+        or_none(status.executor.as_deref().map(console::escape)),
+        or_none(status.executed_at.map(console::format_time)),
+        or_none(attempt_duration(status).map(duration::format)),
         status.attempt.to_string(),
         or_none(
             status
                 .outcome
                 .as_ref()
-                .map(|outcome| console::plain(&words(outcome))),
+                .map(|outcome| console::escape(&describe_outcome(outcome))),
         ),
     ]
 }
 
-/// For how long the last attempt ran, or runs, in whole seconds.
-fn took(status: &Status) -> Option<Duration> {
-    let until = if status.has_ended() {
+/// Returns how long the last attempt ran or has been running, in whole seconds.
+fn attempt_duration(status: &Status) -> Option<Duration> {
+    let end = if status.has_ended() {
         status.ended_at?
     } else {
         SystemTime::now()
     };
-    let took = until.duration_since(status.executed_at?).ok()?;
-    Some(Duration::from_secs(took.as_secs()))
+    let elapsed = end.duration_since(status.executed_at?).ok()?;
+    Some(Duration::from_secs(elapsed.as_secs()))
 }

@@ -1,31 +1,33 @@
-//! Verbs that create tasks, claim them and look at them.
+//! The subcommands that create, claim, inspect and watch tasks.
 
 use std::collections::BTreeMap;
 use std::io::{self, IsTerminal};
 
 use raft_once::internal::state_machine::task::{TaskSpec, TaskStep};
-use raft_once::internal::task::steps::{Steps, TaskClaim};
+use raft_once::internal::task::steps::{TaskClaim, TaskClient};
 use raft_once::task::{HistoryAction, HistoryEntry, State, Status, TaskChange, TaskError};
 use serde_json::json;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 use super::{run, task_names, task_output};
-use crate::args::Common;
+use crate::args::CommonArgs;
 use crate::args::task::{
-    Apply, Check, ClaimArgs, Create, Finish, Get, List, Shown, SpecArgs, Wait, WatchArgs,
+    ApplyArgs, CheckArgs, ClaimArgs, CreateArgs, FinishArgs, GetArgs, ListArgs, OutputArgs,
+    SpecArgs, WaitArgs, WatchArgs,
 };
 use crate::error::{
-    ExitResult, FAILED, HAS_FAILED, IN_DOUBT, NAME_HINT, Problem, RUNNING, code_elsewhere, words,
+    CliError, ExitResult, FAILED, IN_DOUBT, NAME_HINT, RUNNING, TASK_FAILED, describe_outcome,
+    status_exit_code,
 };
-use crate::local::Keeper;
+use crate::local::ClaimHolder;
 use crate::output::console;
-use crate::output::format::Output;
+use crate::output::format::OutputFormat;
 use crate::resource::Resource;
-use crate::resource::desired::{AppliedTask, WantedTask};
+use crate::resource::desired::{AppliedTask, DesiredTask};
 use crate::resource::manifest::Manifest;
-use crate::store::{LOOK_AGAIN, TaskStore};
-use crate::task_steps::new_id;
+use crate::store::{LOCAL_POLL_INTERVAL, TaskStore};
+use crate::task_steps::new_claim_id;
 
 fn spec_of(args: &SpecArgs) -> TaskSpec {
     TaskSpec {
@@ -34,28 +36,28 @@ fn spec_of(args: &SpecArgs) -> TaskSpec {
     }
 }
 
-fn missing(name: &str) -> Problem {
+fn not_found_error(name: &str) -> CliError {
     let text = format!(
         "there is no task {name}: it was never created, or was deleted or forgotten since. Or \
          {NAME_HINT}"
     );
-    Problem::new(FAILED, text)
+    CliError::new(FAILED, text)
 }
 
-pub(crate) async fn claim(store: &TaskStore, common: &Common, args: &ClaimArgs) -> ExitResult {
+pub(crate) async fn claim(store: &TaskStore, common: &CommonArgs, args: &ClaimArgs) -> ExitResult {
     let spec = TaskSpec {
         ttl_ms: args.ttl.map(|ttl| ttl.as_millis() as u64),
         ..TaskSpec::default()
     };
-    store.warn_if_short_lived(common.json);
-    task_names::warn_if_listed(store, &args.name, common.json).await;
+    store.warn_if_ephemeral(common.json);
+    task_names::warn_if_prefixed(store, &args.name, common.json).await;
     warn_if_ttl_is_fixed(store, common, args).await?;
     match store
         .claim(
             &args.name,
             spec,
-            Keeper::Script,
-            new_id(),
+            ClaimHolder::Script,
+            new_claim_id(),
             &CancellationToken::new(),
         )
         .await?
@@ -72,43 +74,43 @@ pub(crate) async fn claim(store: &TaskStore, common: &Common, args: &ClaimArgs) 
                 console::print(&format!("{}\n", held.attempt.claim))
             };
             printed.map_err(|_| {
-                let (name, once) = (&args.name, console::once_in(common.namespace()));
+                let (name, once) = (&args.name, console::hint_command(common.namespace()));
                 let message = format!(
                     "{name} is claimed, but its id could not be printed: `{once} finish {name} \
                      --claim {}` ends it",
                     held.attempt.claim
                 );
-                Problem::new(FAILED, message)
+                CliError::new(FAILED, message)
             })
         }
         TaskClaim::Elsewhere(status) if status.state == State::Abandoned => {
-            Err(run::abandoned(common, &status))
+            Err(run::abandoned_error(common, &status))
         }
         TaskClaim::Elsewhere(status) => {
             let message = format!(
                 "{}: {}; nothing was claimed",
                 args.name,
-                run::elsewhere(&status)
+                run::describe_status(&status)
             );
-            Err(Problem::new(FAILED, message))
+            Err(CliError::new(FAILED, message))
         }
-        TaskClaim::RetryAfter(pause) => {
+        TaskClaim::RetryAfter(delay) => {
             let message = format!(
                 "{} has failed, and may be claimed again in {} s",
                 args.name,
-                pause.as_secs_f32()
+                delay.as_secs_f32()
             );
-            Err(Problem::new(RUNNING, message))
+            Err(CliError::new(RUNNING, message))
         }
     }
 }
 
-/// A task keeps the TTL that it was created with.
+/// Warns if `--ttl` differs from the TTL that the task was created with, which it keeps.
 async fn warn_if_ttl_is_fixed(
     store: &TaskStore,
-    common: &Common,
+    common: &CommonArgs,
     args: &ClaimArgs,
-) -> Result<(), Problem> {
+) -> Result<(), CliError> {
     if args.ttl.is_some()
         && let Some(task) = store.status(&args.name).await?
         && task.ttl != args.ttl
@@ -121,142 +123,160 @@ async fn warn_if_ttl_is_fixed(
     Ok(())
 }
 
-pub(crate) async fn finish(store: &TaskStore, common: &Common, args: &Finish) -> ExitResult {
+pub(crate) async fn finish(
+    store: &TaskStore,
+    common: &CommonArgs,
+    args: &FinishArgs,
+) -> ExitResult {
     let outcome = args.ending.outcome();
     let name = task_names::resolve(store, &args.name).await?;
     let status = store.finish(&name, args.claim, outcome.clone()).await?;
-    // The first outcome stays.
-    if let Some(known) = status.outcome.as_ref().filter(|known| **known != outcome) {
+    // The first recorded outcome wins.
+    if let Some(recorded) = status
+        .outcome
+        .as_ref()
+        .filter(|recorded| **recorded != outcome)
+    {
         let message = format!(
             "{name} had ended before: it {}. This outcome was not recorded",
-            words(known)
+            describe_outcome(recorded)
         );
-        return Err(Problem::new(FAILED, message));
+        return Err(CliError::new(FAILED, message));
     }
-    show(common, &status, "recorded")
+    print_action(common, &status, "recorded")
 }
 
-/// What was done to a task: in words, or as JSON.
-pub(crate) fn show(common: &Common, status: &Status, done: &str) -> ExitResult {
+/// Prints what was done to a task, as text or JSON.
+pub(crate) fn print_action(common: &CommonArgs, status: &Status, action: &str) -> ExitResult {
     if common.json {
         console::print_json(&Resource::of(common.namespace(), status))
     } else {
-        let line = format!("once {} {done}", status.name);
-        console::print(&format!("{}\n", console::plain(&line)))
+        let line = format!("once {} {action}", status.name);
+        console::print(&format!("{}\n", console::escape(&line)))
     }
 }
 
-/// The answer is in words that scripts of konductor look for: a task that runs counts as executed.
-pub(crate) async fn koncli_check(store: &TaskStore, common: &Common, name: &str) -> ExitResult {
+/// Prints whether a task has been executed, in the exact words that konductor scripts match. A
+/// running task counts as executed.
+pub(crate) async fn koncli_check(store: &TaskStore, common: &CommonArgs, name: &str) -> ExitResult {
     let name = task_names::resolve(store, name).await?;
     let status = store.status(&name).await?;
     let executed = status.as_ref().is_some_and(Status::executed);
     if common.json {
         return console::print_json(&json!({ "name": name, "executed": executed }));
     }
-    let word = if executed {
+    let label = if executed {
         "has been executed"
     } else {
         "has not been executed"
     };
-    console::print(&format!("once {name} {word}\n"))
+    console::print(&format!("once {name} {label}\n"))
 }
 
-/// Tells success from all else, by the exit code, too.
-pub(crate) async fn check(store: &TaskStore, common: &Common, args: &Check) -> ExitResult {
-    let name = task_names::resolve(store, &args.period.full(&args.name)?).await?;
+/// Prints a task's state, and exits with 0 only if it has succeeded.
+pub(crate) async fn check(store: &TaskStore, common: &CommonArgs, args: &CheckArgs) -> ExitResult {
+    let name = task_names::resolve(store, &args.period.task_name(&args.name)?).await?;
     let status = store.status(&name).await?;
     let state = status
         .as_ref()
         .map_or(State::Pending, |status| status.state);
-    let (code, word) = match state {
+    let (code, label) = match state {
         State::Succeeded => (0, "has succeeded"),
         State::Pending => (FAILED, "has not run yet"),
-        State::Failed => (HAS_FAILED, "has failed"),
+        State::Failed => (TASK_FAILED, "has failed"),
         State::Running => (RUNNING, "is running"),
         State::Abandoned => (IN_DOUBT, "was started, and nobody knows how it ended"),
     };
     if common.json {
-        console::print_json(&json!({ "name": name, "succeeded": code == 0, "state": word }))?
+        console::print_json(&json!({ "name": name, "succeeded": code == 0, "state": label }))?
     } else {
-        console::print(&format!("{name} {word}\n"))?
+        console::print(&format!("{name} {label}\n"))?
     };
     Ok(code)
 }
 
-pub(crate) async fn create(store: &TaskStore, common: &Common, args: &Create) -> ExitResult {
+pub(crate) async fn create(
+    store: &TaskStore,
+    common: &CommonArgs,
+    args: &CreateArgs,
+) -> ExitResult {
     let spec = spec_of(&args.spec);
-    spec.check().map_err(Problem::usage)?;
-    task_names::warn_if_listed(store, &args.name, common.json).await;
-    let task = Steps::new(store, args.name.clone(), spec);
+    spec.check().map_err(CliError::usage)?;
+    task_names::warn_if_prefixed(store, &args.name, common.json).await;
+    let task = TaskClient::new(store, args.name.clone(), spec);
     let created = task.create(TaskStep::Create(spec));
     let status = store.change(&args.name, created).await?;
-    show(common, &status, "created")
+    print_action(common, &status, "created")
 }
 
-pub(crate) async fn list(store: &TaskStore, common: &Common, args: &List) -> ExitResult {
+pub(crate) async fn list(store: &TaskStore, common: &CommonArgs, args: &ListArgs) -> ExitResult {
     if args.abandoned {
-        let all = abandoned(store).await?;
-        let format = format(common, &args.shown);
-        return task_output::print(common.namespace(), &all, &format, true);
+        let tasks = list_abandoned(store).await?;
+        let format = output_format(common, &args.shown);
+        return task_output::print(common.namespace(), &tasks, &format, true);
     }
     print_all(store, common, &args.shown).await
 }
 
-pub(crate) async fn abandoned(store: &TaskStore) -> Result<Vec<Status>, Problem> {
-    let mut all = store.list().await?;
-    all.retain(|status| status.state == State::Abandoned);
-    Ok(all)
+pub(crate) async fn list_abandoned(store: &TaskStore) -> Result<Vec<Status>, CliError> {
+    let mut tasks = store.list().await?;
+    tasks.retain(|status| status.state == State::Abandoned);
+    Ok(tasks)
 }
 
-async fn print_all(store: &TaskStore, common: &Common, shown: &Shown) -> ExitResult {
-    let all = store.list().await?;
-    if let (TaskStore::Local(_), true) = (store, all.is_empty() && io::stderr().is_terminal()) {
+async fn print_all(store: &TaskStore, common: &CommonArgs, output_args: &OutputArgs) -> ExitResult {
+    let tasks = store.list().await?;
+    if let (TaskStore::Local(_), true) = (store, tasks.is_empty() && io::stderr().is_terminal()) {
         let text = "this machine has no tasks; for those of a cluster, add --ticket-file FILE";
         console::note(common.json, text);
     }
-    task_output::print(common.namespace(), &all, &format(common, shown), true)?;
-    if shown.watch {
+    task_output::print(
+        common.namespace(),
+        &tasks,
+        &output_format(common, output_args),
+        true,
+    )?;
+    if output_args.watch {
         watch_names(store, common, &[]).await
     } else {
         Ok(0)
     }
 }
 
-fn format(common: &Common, shown: &Shown) -> Output {
-    match (&shown.output, common.json) {
-        (Output::Table, true) => Output::Json,
+fn output_format(common: &CommonArgs, output_args: &OutputArgs) -> OutputFormat {
+    match (&output_args.output, common.json) {
+        (OutputFormat::Table, true) => OutputFormat::Json,
         (output, _) => output.clone(),
     }
 }
 
-pub(crate) async fn get(store: &TaskStore, common: &Common, args: &Get) -> ExitResult {
+pub(crate) async fn get(store: &TaskStore, common: &CommonArgs, args: &GetArgs) -> ExitResult {
     if args.names.is_empty() {
         return print_all(store, common, &args.shown).await;
     }
     let names = task_names::resolve_all(store, &args.names).await?;
-    let (mut found, mut is_missing) = (Vec::new(), None);
+    let (mut tasks, mut first_error) = (Vec::new(), None);
     for name in &names {
         match store.status(name).await? {
-            Some(status) => found.push(status),
-            None => is_missing = is_missing.or(Some(missing(name))),
+            Some(status) => tasks.push(status),
+            None => first_error = first_error.or(Some(not_found_error(name))),
         }
     }
-    if !found.is_empty() {
-        let format = format(common, &args.shown);
-        task_output::print(common.namespace(), &found, &format, args.names.len() > 1)?;
+    if !tasks.is_empty() {
+        let format = output_format(common, &args.shown);
+        task_output::print(common.namespace(), &tasks, &format, args.names.len() > 1)?;
     }
-    match is_missing {
-        Some(problem) => Err(problem),
+    match first_error {
+        Some(error) => Err(error),
         None if args.shown.watch => watch_names(store, common, &names).await,
         None => Ok(0),
     }
 }
 
-pub(crate) async fn wait(store: &TaskStore, common: &Common, args: &Wait) -> ExitResult {
+pub(crate) async fn wait(store: &TaskStore, common: &CommonArgs, args: &WaitArgs) -> ExitResult {
     let waiting = async {
         if args.for_creation {
-            task_names::warn_if_listed(store, &args.name, common.json).await;
+            task_names::warn_if_prefixed(store, &args.name, common.json).await;
             return store.wait(&args.name, true).await;
         }
         let name = task_names::resolve_through_outage(store, &args.name).await?;
@@ -264,31 +284,36 @@ pub(crate) async fn wait(store: &TaskStore, common: &Common, args: &Wait) -> Exi
     };
     let waited = match args.timeout {
         None => Ok(waiting.await),
-        Some(within) => timeout(within, waiting).await,
+        Some(wait_timeout) => timeout(wait_timeout, waiting).await,
     };
     let status = waited.map_err(|_| {
-        let (name, once) = (&args.name, console::once_in(common.namespace()));
+        let (name, once) = (&args.name, console::hint_command(common.namespace()));
         let message = match store {
             TaskStore::Cluster(cluster) if !cluster.network.can_write() => format!(
-                "the state of {name} is unknown: no majority of the voters answers; run `once status`"
+                "the state of {name} is unknown: no majority of the voters answers; run `once \
+                 status`"
             ),
             _ => format!(
                 "{name} has not ended: use a longer --timeout, or look with `{once} get {name}`"
             ),
         };
-        Problem::new(RUNNING, message)
+        CliError::new(RUNNING, message)
     })??;
     if status.state == State::Abandoned {
-        return Err(run::abandoned(common, &status));
+        return Err(run::abandoned_error(common, &status));
     }
-    let how = status.outcome.as_ref().map(words).unwrap_or_default();
-    show(common, &status, &how)?;
-    Ok(code_elsewhere(&status))
+    let description = status
+        .outcome
+        .as_ref()
+        .map(describe_outcome)
+        .unwrap_or_default();
+    print_action(common, &status, &description)?;
+    Ok(status_exit_code(&status))
 }
 
-pub(crate) async fn history(store: &TaskStore, common: &Common) -> ExitResult {
+pub(crate) async fn history(store: &TaskStore, common: &CommonArgs) -> ExitResult {
     let history = store.history().await?;
-    let word = |entry: &HistoryEntry, is_job| match entry.kind {
+    let label = |entry: &HistoryEntry, is_job| match entry.kind {
         HistoryAction::Reset => "reset",
         HistoryAction::Deleted if is_job => "job deleted",
         HistoryAction::Deleted => "deleted",
@@ -300,21 +325,21 @@ pub(crate) async fn history(store: &TaskStore, common: &Common) -> ExitResult {
         HistoryAction::Changed => "job changed",
     };
     if common.json {
-        let all = history.iter().map(|(entry, is_job)| {
+        let entries = history.iter().map(|(entry, is_job)| {
             json!({
                 "task": entry.task,
-                "action": word(entry, *is_job),
+                "action": label(entry, *is_job),
                 "by": entry.by,
-                "at": console::time(entry.at),
+                "at": console::format_time(entry.at),
                 "version": entry.version.as_u64(),
             })
         });
-        return console::print_json(&all.collect::<Vec<_>>());
+        return console::print_json(&entries.collect::<Vec<_>>());
     }
     let rows = history.into_iter().map(|(entry, is_job)| {
-        let action = word(&entry, is_job).into();
-        let (name, by) = (console::plain(&entry.task), console::plain(&entry.by));
-        vec![console::time(entry.at), name, action, by]
+        let action = label(&entry, is_job).into();
+        let (name, by) = (console::escape(&entry.task), console::escape(&entry.by));
+        vec![console::format_time(entry.at), name, action, by]
     });
     console::print(&console::table(
         &["AT", "NAME", "ACTION", "BY"],
@@ -322,7 +347,7 @@ pub(crate) async fn history(store: &TaskStore, common: &Common) -> ExitResult {
     ))
 }
 
-pub(crate) async fn watch(store: &TaskStore, common: &Common, args: &WatchArgs) -> ExitResult {
+pub(crate) async fn watch(store: &TaskStore, common: &CommonArgs, args: &WatchArgs) -> ExitResult {
     let name = match &args.name {
         Some(argument) => Some(task_names::resolve_through_outage(store, argument).await?),
         None => None,
@@ -330,118 +355,133 @@ pub(crate) async fn watch(store: &TaskStore, common: &Common, args: &WatchArgs) 
     watch_names(store, common, name.as_slice()).await
 }
 
-/// Without names: all tasks.
-async fn watch_names(store: &TaskStore, common: &Common, names: &[String]) -> ExitResult {
+/// Prints changes to the named tasks, or to all tasks if `names` is empty.
+async fn watch_names(store: &TaskStore, common: &CommonArgs, names: &[String]) -> ExitResult {
     let outages = async {
         match store {
-            TaskStore::Cluster(cluster) => cluster.say_outages().await,
+            TaskStore::Cluster(cluster) => cluster.report_outages().await,
             TaskStore::Local(_) => std::future::pending().await,
         }
     };
     tokio::select! {
-        watched = tell_changes(store, common, names) => watched,
-        () = console::until_unread() => Ok(0),
-        refused = outages => Err(refused),
+        result = print_changes(store, common, names) => result,
+        () = console::wait_for_stdout_close() => Ok(0),
+        error = outages => Err(error),
     }
 }
 
-async fn tell_changes(store: &TaskStore, common: &Common, names: &[String]) -> ExitResult {
-    let is_meant = |name: &str| names.is_empty() || names.iter().any(|wanted| wanted == name);
+async fn print_changes(store: &TaskStore, common: &CommonArgs, names: &[String]) -> ExitResult {
+    let is_selected =
+        |name: &str| names.is_empty() || names.iter().any(|selected| selected == name);
     match store {
         TaskStore::Cluster(cluster) => {
             let mut changes = cluster.tasks.watch();
             while let Some(change) = changes.next().await {
                 match change? {
-                    TaskChange::Changed(status) if is_meant(&status.name) => tell(common, &status)?,
-                    TaskChange::Removed(name) if is_meant(&name) => tell_removed(common, &name)?,
+                    TaskChange::Changed(status) if is_selected(&status.name) => {
+                        print_change(common, &status)?
+                    }
+                    TaskChange::Removed(name) if is_selected(&name) => {
+                        print_removal(common, &name)?
+                    }
                     _ => 0,
                 };
             }
             Err(TaskError::NetworkDown.into())
         }
         TaskStore::Local(_) => {
-            let mut told: BTreeMap<String, (_, State)> = BTreeMap::new();
+            let mut last_printed: BTreeMap<String, (_, State)> = BTreeMap::new();
             loop {
-                let all: BTreeMap<_, _> = store
+                let tasks: BTreeMap<_, _> = store
                     .list()
                     .await?
                     .into_iter()
                     .map(|status| (status.name.clone(), status))
                     .collect();
-                let gone: Vec<String> = told
+                let removed: Vec<String> = last_printed
                     .keys()
-                    .filter(|name| !all.contains_key(*name))
+                    .filter(|name| !tasks.contains_key(*name))
                     .cloned()
                     .collect();
-                for name in gone.iter().filter(|name| is_meant(name)) {
-                    tell_removed(common, name)?;
+                for name in removed.iter().filter(|name| is_selected(name)) {
+                    print_removal(common, name)?;
                 }
-                told.retain(|name, _| all.contains_key(name));
-                for (name, status) in all.into_iter().filter(|(name, _)| is_meant(name)) {
-                    let now = (status.version, status.state);
-                    if told.insert(name, now) != Some(now) {
-                        tell(common, &status)?;
+                last_printed.retain(|name, _| tasks.contains_key(name));
+                for (name, status) in tasks.into_iter().filter(|(name, _)| is_selected(name)) {
+                    let current = (status.version, status.state);
+                    if last_printed.insert(name, current) != Some(current) {
+                        print_change(common, &status)?;
                     }
                 }
-                tokio::time::sleep(LOOK_AGAIN).await;
+                tokio::time::sleep(LOCAL_POLL_INTERVAL).await;
             }
         }
     }
 }
 
-fn tell(common: &Common, status: &Status) -> ExitResult {
+fn print_change(common: &CommonArgs, status: &Status) -> ExitResult {
     if common.json {
         return console::print_json(&Resource::of(common.namespace(), status));
     }
-    let (name, state) = (console::plain(&status.name), console::state(status.state));
-    let who = console::plain(status.executor.as_deref().unwrap_or("-"));
-    let how = console::plain(&status.outcome.as_ref().map(words).unwrap_or_default());
-    let line = format!("{name} {state} {who} {how}");
+    let (name, state) = (
+        console::escape(&status.name),
+        console::colored_state(status.state),
+    );
+    let executor = console::escape(status.executor.as_deref().unwrap_or("-"));
+    let description = console::escape(
+        &status
+            .outcome
+            .as_ref()
+            .map(describe_outcome)
+            .unwrap_or_default(),
+    );
+    let line = format!("{name} {state} {executor} {description}");
     console::print(&format!("{}\n", line.trim_end()))
 }
 
-fn tell_removed(common: &Common, name: &str) -> ExitResult {
+fn print_removal(common: &CommonArgs, name: &str) -> ExitResult {
     if common.json {
         console::print_json(&json!({ "name": name, "removed": true }))
     } else {
-        console::print(&format!("{} removed\n", console::plain(name)))
+        console::print(&format!("{} removed\n", console::escape(name)))
     }
 }
 
-/// Each document may name a namespace of its own.
-pub(crate) async fn apply(common: &Common, args: &Apply) -> ExitResult {
+/// Applies manifests. Each document may specify its own namespace.
+pub(crate) async fn apply(common: &CommonArgs, args: &ApplyArgs) -> ExitResult {
     let manifest = Manifest::read(&args.files)?;
-    let wanted = manifest.tasks.iter().map(|task| {
+    let desired = manifest.tasks.iter().map(|task| {
         let namespace = task.metadata.namespace.as_deref();
-        Ok(WantedTask {
+        Ok(DesiredTask {
             namespace: namespace.unwrap_or(common.namespace()).to_owned(),
             name: task.metadata.name.clone(),
             spec: task.spec()?,
-            metadata: task.metadata.kept(),
+            metadata: task.metadata.to_task_metadata(),
         })
     });
-    let wanted = wanted.collect::<Result<Vec<_>, Problem>>()?;
+    let desired = desired.collect::<Result<Vec<_>, CliError>>()?;
     let mut names = BTreeMap::new();
-    for (task, file) in wanted.iter().zip(&manifest.files) {
+    for (task, file) in desired.iter().zip(&manifest.files) {
         if let Some(first) = names.insert((&task.namespace, &task.name), file) {
             let name = &task.name;
             let text = format!("{name} appears twice, in {first} and {file}; nothing was created");
-            return Err(Problem::usage(text));
+            return Err(CliError::usage(text));
         }
     }
-    if let Some(given) = &common.namespace
-        && let Some(task) = wanted.iter().find(|task| task.namespace != *given)
+    if let Some(requested) = &common.namespace
+        && let Some(task) = desired.iter().find(|task| task.namespace != *requested)
     {
-        let (name, own) = (&task.name, &task.namespace);
-        let text =
-            format!("the namespace {given} has no effect on {name}: its manifest names {own}");
+        let (name, declared) = (&task.name, &task.namespace);
+        let text = format!(
+            "the namespace {requested} has no effect on {name}: its manifest names {declared}"
+        );
         console::note(common.json, &text);
     }
-    let applied = if wanted.is_empty() {
+    let applied = if desired.is_empty() {
         Vec::new()
     } else {
         let store = TaskStore::open(common).await?;
-        let applied = store.apply(&wanted).await;
+        let applied = store.apply(&desired).await;
         store.close().await;
         applied?
     };
@@ -453,16 +493,16 @@ pub(crate) async fn apply(common: &Common, args: &Apply) -> ExitResult {
         console::note(common.json, &text);
     }
     if common.json {
-        let said = wanted.iter().zip(&applied).map(|(task, applied)| {
+        let results = desired.iter().zip(&applied).map(|(task, applied)| {
             json!({
                 "name": task.name,
                 "namespace": task.namespace,
                 "result": applied.to_string(),
             })
         });
-        return console::print_json(&said.collect::<Vec<_>>());
+        return console::print_json(&results.collect::<Vec<_>>());
     }
-    let said = wanted.iter().zip(&applied);
-    let said = said.map(|(task, result)| format!("once {} {result}\n", task.name));
-    console::print(&said.collect::<String>())
+    let results = desired.iter().zip(&applied);
+    let results = results.map(|(task, result)| format!("once {} {result}\n", task.name));
+    console::print(&results.collect::<String>())
 }

@@ -1,4 +1,4 @@
-//! `once ticket` and `once tickets`: who may use the cluster.
+//! `once ticket` and `once tickets`: issues, lists and revokes tickets.
 
 use std::io::{self, IsTerminal};
 use std::time::SystemTime;
@@ -6,17 +6,17 @@ use std::time::SystemTime;
 use raft_once::{TicketScope, TicketStatus, TicketsError};
 use serde_json::{Value, json};
 
-use super::members::cluster;
+use super::members::require_cluster;
 use super::serve;
-use crate::args::Common;
-use crate::args::cluster::{TicketArgs, Tickets, TicketsVerb};
-use crate::error::{ExitResult, Problem};
+use crate::args::CommonArgs;
+use crate::args::cluster::{TicketArgs, TicketsArgs, TicketsCommand};
+use crate::error::{CliError, ExitResult};
 use crate::output::console;
 use crate::store::TaskStore;
-use crate::store::cluster::ask_again;
+use crate::store::cluster::retry_while_offline;
 
-/// Prints a new ticket. No voter is asked.
-pub(crate) fn ticket(args: &TicketArgs, common: &Common) -> ExitResult {
+/// Prints a new ticket. This needs only the cluster secret and contacts no voter.
+pub(crate) fn ticket(args: &TicketArgs, common: &CommonArgs) -> ExitResult {
     let mut scope = TicketScope::new(args.may);
     if let Some(name) = &args.name {
         scope = scope.name(name);
@@ -26,7 +26,7 @@ pub(crate) fn ticket(args: &TicketArgs, common: &Common) -> ExitResult {
     }
     if let Some(expires) = args.expires {
         let at = SystemTime::now().checked_add(expires);
-        let at = at.ok_or_else(|| Problem::usage("the ticket would expire too late"))?;
+        let at = at.ok_or_else(|| CliError::usage("the ticket would expire too late"))?;
         scope = scope.expires_at(at);
     }
     let ticket = serve::builder(&args.cluster)?.ticket_for(scope)?;
@@ -44,26 +44,31 @@ pub(crate) fn ticket(args: &TicketArgs, common: &Common) -> ExitResult {
     console::print_secret(common.json, &format!("{ticket}\n"))
 }
 
-pub(crate) async fn tickets(store: &TaskStore, common: &Common, args: &Tickets) -> ExitResult {
-    let cluster = cluster(store)?;
+pub(crate) async fn tickets(
+    store: &TaskStore,
+    common: &CommonArgs,
+    args: &TicketsArgs,
+) -> ExitResult {
+    let cluster = require_cluster(store)?;
     let network = &cluster.network;
-    if let Some(TicketsVerb::Revoke { name }) = &args.verb {
+    if let Some(TicketsCommand::Revoke { name }) = &args.verb {
         let revoke = || network.revoke_ticket(name);
-        ask_again(cluster.answer_within, TicketsError::Offline, revoke).await?;
+        retry_while_offline(cluster.retry_timeout, TicketsError::Offline, revoke).await?;
         let list = || network.tickets();
-        let known = ask_again(cluster.answer_within, TicketsError::Offline, list).await?;
+        let statuses =
+            retry_while_offline(cluster.retry_timeout, TicketsError::Offline, list).await?;
         let is_unused = |ticket: &TicketStatus| ticket.name == *name && ticket.used_at.is_none();
-        if known.iter().any(is_unused) {
+        if statuses.iter().any(is_unused) {
             let text = format!("nobody has used a ticket called {name}: see `once tickets`");
             console::note(common.json, &text);
         }
         let revoked = json!({ "name": name, "revoked": true });
-        return console::result(common.json, &revoked, || format!("ticket {name} revoked\n"));
+        return console::print_result(common.json, &revoked, || format!("ticket {name} revoked\n"));
     }
     let list = || network.tickets();
-    let tickets = ask_again(cluster.answer_within, TicketsError::Offline, list).await?;
-    let all: Vec<Value> = tickets.iter().map(json).collect();
-    console::result(common.json, &all, || table(&tickets))
+    let tickets = retry_while_offline(cluster.retry_timeout, TicketsError::Offline, list).await?;
+    let entries: Vec<Value> = tickets.iter().map(json).collect();
+    console::print_result(common.json, &entries, || table(&tickets))
 }
 
 fn expiry(ticket: &TicketStatus) -> Option<SystemTime> {
@@ -79,7 +84,7 @@ fn state(ticket: &TicketStatus) -> &'static str {
 }
 
 fn table(tickets: &[TicketStatus]) -> String {
-    let time = |at: Option<SystemTime>| at.map_or("-".into(), console::time);
+    let time = |at: Option<SystemTime>| at.map_or("-".into(), console::format_time);
     let rows = tickets.iter().map(|ticket| {
         let scope = ticket.scope.as_ref();
         [
@@ -90,17 +95,17 @@ fn table(tickets: &[TicketStatus]) -> String {
             state(ticket).into(),
         ]
     });
-    let head = ["NAME", "MAY", "EXPIRES", "FIRST USED", "STATE"];
-    console::plain_table(head, rows)
+    let header = ["NAME", "MAY", "EXPIRES", "FIRST USED", "STATE"];
+    console::escaped_table(header, rows)
 }
 
 fn json(ticket: &TicketStatus) -> Value {
     json!({
         "name": ticket.name,
         "may": ticket.scope.as_ref().map(ToString::to_string),
-        "expires": expiry(ticket).map(console::time),
-        "firstUsed": ticket.used_at.map(console::time),
-        "revoked": ticket.revoked_at.map(console::time),
+        "expires": expiry(ticket).map(console::format_time),
+        "firstUsed": ticket.used_at.map(console::format_time),
+        "revoked": ticket.revoked_at.map(console::format_time),
         "state": state(ticket),
     })
 }

@@ -1,35 +1,42 @@
-//! `once upgrade`: how far the voters are upgraded, and the end of an upgrade.
+//! `once upgrade`: shows the feature level of each voter during a rolling upgrade, and finalizes
+//! it.
 
 use raft_once::{UpgradeError, UpgradeStatus};
 use serde_json::{Value, json};
 
-use super::members::cluster;
-use crate::args::Common;
-use crate::args::cluster::Upgrade;
-use crate::error::{ExitResult, Problem};
+use super::members::require_cluster;
+use crate::args::CommonArgs;
+use crate::args::cluster::UpgradeArgs;
+use crate::error::{CliError, ExitResult};
 use crate::output::{confirm, console};
 use crate::store::TaskStore;
-use crate::store::cluster::ask_again;
+use crate::store::cluster::retry_while_offline;
 
-pub(crate) async fn upgrade(store: &TaskStore, common: &Common, args: &Upgrade) -> ExitResult {
-    let cluster = cluster(store)?;
+pub(crate) async fn upgrade(
+    store: &TaskStore,
+    common: &CommonArgs,
+    args: &UpgradeArgs,
+) -> ExitResult {
+    let cluster = require_cluster(store)?;
     if args.finalize && !args.yes && confirm::is_interactive() {
-        return Err(Problem::usage(
-            "after that, no voter can go back to the old release, except with a backup from before. \
-             Upgrade `once` on the machines of operators first. Then add --yes",
+        return Err(CliError::usage(
+            "after that, no voter can go back to the old release, except with a backup from \
+             before. Upgrade `once` on the machines of operators first. Then add --yes",
         ));
     }
     let network = &cluster.network;
-    let ask = || async {
+    let request = || async {
         if args.finalize {
             network.finalize_upgrade().await
         } else {
             network.upgrade_status().await
         }
     };
-    let asked = ask_again(cluster.answer_within, UpgradeError::Offline, ask);
-    let status = cluster.unless_refused(cluster.saying(asked)).await??;
-    console::result(common.json, &json(&status), || text(&status))
+    let response = retry_while_offline(cluster.retry_timeout, UpgradeError::Offline, request);
+    let status = cluster
+        .unless_refused(cluster.with_slow_notice(response))
+        .await??;
+    console::print_result(common.json, &json(&status), || text(&status))
 }
 
 fn text(status: &UpgradeStatus) -> String {
@@ -38,7 +45,7 @@ fn text(status: &UpgradeStatus) -> String {
         [name.clone(), level]
     });
     let (missing, outdated) = (status.missing(), status.outdated());
-    let next = if !missing.is_empty() {
+    let advice = if !missing.is_empty() {
         format!(
             "start these voters, or replace them: {}",
             missing.join(", ")
@@ -55,11 +62,11 @@ fn text(status: &UpgradeStatus) -> String {
     } else {
         "the voters are up to date".into()
     };
-    let table = console::plain_table(["VOTER", "LEVEL"], rows);
+    let table = console::escaped_table(["VOTER", "LEVEL"], rows);
     format!(
         "{table}level of the cluster: {}\n{}\n",
         status.level,
-        console::plain(&next)
+        console::escape(&advice)
     )
 }
 

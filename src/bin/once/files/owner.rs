@@ -1,5 +1,7 @@
-//! Folders of other users, for root. What root writes there must stay the owner's, and a link that
-//! the owner has made must lead root nowhere.
+//! Drops root privileges while working in another user's directory.
+//!
+//! Files that root creates there must belong to the owner, and the owner's symlinks must not
+//! redirect root's access.
 
 use std::fs::{self, File, OpenOptions};
 use std::os::fd::AsRawFd;
@@ -9,7 +11,7 @@ use std::path::{Path, PathBuf};
 use nix::fcntl::OFlag;
 use nix::unistd::{Gid, Uid, getegid, geteuid, setegid, seteuid};
 
-use crate::error::Problem;
+use crate::error::CliError;
 
 /// The user and group that own a file.
 #[derive(Debug, Clone, Copy)]
@@ -27,93 +29,99 @@ impl FileOwner {
     }
 }
 
-/// Until it is dropped, root acts as the owner of a folder.
-pub(crate) struct OwnersFolder {
-    named: PathBuf,
+/// A directory in which root acts as the owner until this is dropped.
+pub(crate) struct OwnedDir {
+    display_path: PathBuf,
     path: PathBuf,
-    _acts: Option<(File, ActsAsOwner)>,
+    _guard: Option<(File, PrivilegeGuard)>,
 }
 
-impl OwnersFolder {
-    /// A missing folder will belong to the owner of the folder around it.
-    pub(crate) fn of(folder: &Path) -> Result<Self, Problem> {
-        let failed = |error| Problem::io("cannot look at", folder, &error);
+impl OwnedDir {
+    /// Switches root to the directory's owner. A missing directory takes the owner of its nearest
+    /// existing ancestor.
+    pub(crate) fn enter(dir: &Path) -> Result<Self, CliError> {
+        let io_error = |error| CliError::io("cannot look at", dir, &error);
         let mut this = Self {
-            named: folder.into(),
-            path: folder.into(),
-            _acts: None,
+            display_path: dir.into(),
+            path: dir.into(),
+            _guard: None,
         };
         if !geteuid().is_root() {
             return Ok(this);
         }
-        let whole = std::path::absolute(folder).map_err(failed)?;
-        let there = whole
+        let absolute = std::path::absolute(dir).map_err(io_error)?;
+        let existing = absolute
             .ancestors()
-            .find_map(|part| Some((part, fs::canonicalize(part).ok()?)));
-        let Some((part, real)) = there else {
+            .find_map(|ancestor| Some((ancestor, fs::canonicalize(ancestor).ok()?)));
+        let Some((ancestor, canonical)) = existing else {
             return Ok(this);
         };
         let flags = OFlag::O_DIRECTORY | OFlag::O_NOFOLLOW;
         let mut options = OpenOptions::new();
-        let open = options.read(true).custom_flags(flags.bits()).open(real);
-        let open = open.map_err(failed)?;
-        let about = open.metadata().map_err(failed)?;
-        if about.uid() == 0 {
+        let handle = options
+            .read(true)
+            .custom_flags(flags.bits())
+            .open(canonical);
+        let handle = handle.map_err(io_error)?;
+        let metadata = handle.metadata().map_err(io_error)?;
+        if metadata.uid() == 0 {
             return Ok(this);
         }
-        // The owner may not be able to come here by the path: `DynamicUser=` of systemd does that.
-        let opened = PathBuf::from(format!("/proc/self/fd/{}", open.as_raw_fd()));
-        if opened.exists() {
-            let rest = whole.strip_prefix(part).unwrap_or(Path::new(""));
-            // To join nothing would add a slash.
-            this.path = opened.components().chain(rest.components()).collect();
+        // Go through the descriptor, because the owner may be unable to traverse the path, as with
+        // systemd's `DynamicUser=`.
+        let fd_path = PathBuf::from(format!("/proc/self/fd/{}", handle.as_raw_fd()));
+        if fd_path.exists() {
+            let suffix = absolute.strip_prefix(ancestor).unwrap_or(Path::new(""));
+            // `join` would append a slash if the suffix is empty.
+            this.path = fd_path.components().chain(suffix.components()).collect();
         }
-        let owner = FileOwner::of(&about);
-        this._acts = Some((open, act_as(owner, folder)?));
+        let owner = FileOwner::of(&metadata);
+        this._guard = Some((handle, act_as(owner, dir)?));
         Ok(this)
     }
 
-    /// Where it is for this process.
+    /// Returns the path that this process must use, which may be under `/proc/self/fd`.
     pub(crate) fn path(&self) -> &Path {
         &self.path
     }
 
-    /// A problem with the folder, by the name that the operator gave it.
-    pub(crate) fn explain(&self, mut problem: Problem) -> Problem {
-        let (path, named) = (self.path.display(), self.named.display());
-        problem.message = problem
+    /// Rewrites an error message to use the path that the operator specified.
+    pub(crate) fn explain(&self, mut error: CliError) -> CliError {
+        let (path, display_path) = (self.path.display(), self.display_path.display());
+        error.message = error
             .message
-            .replace(&path.to_string(), &named.to_string());
-        problem
+            .replace(&path.to_string(), &display_path.to_string());
+        error
     }
 }
 
-/// Until the guard is dropped, root acts as the owner of this folder.
+/// Sets root's effective user and group to the directory's owner until the guard is dropped. Does
+/// nothing for other users.
 pub(crate) fn act_as(
     FileOwner { uid, gid }: FileOwner,
-    folder: &Path,
-) -> Result<ActsAsOwner, Problem> {
+    dir: &Path,
+) -> Result<PrivilegeGuard, CliError> {
     if !geteuid().is_root() || uid.is_root() {
-        return Ok(ActsAsOwner(None));
+        return Ok(PrivilegeGuard(None));
     }
-    let own = getegid();
-    let acts = setegid(gid).and_then(|()| seteuid(uid));
-    let guard = ActsAsOwner(Some(own));
-    let failed =
-        |error: nix::Error| Problem::io("cannot act as the owner of", folder, &error.into());
-    acts.map_err(failed)?;
+    let original_gid = getegid();
+    let switched = setegid(gid).and_then(|()| seteuid(uid));
+    let guard = PrivilegeGuard(Some(original_gid));
+    let io_error =
+        |error: nix::Error| CliError::io("cannot act as the owner of", dir, &error.into());
+    switched.map_err(io_error)?;
     Ok(guard)
 }
 
-/// Ends with a return to root.
-pub(crate) struct ActsAsOwner(Option<Gid>);
+/// Restores root's effective user and group on drop.
+pub(crate) struct PrivilegeGuard(Option<Gid>);
 
-impl Drop for ActsAsOwner {
+impl Drop for PrivilegeGuard {
     fn drop(&mut self) {
-        if let Some(own) = self.0 {
-            // The saved id of the process is still root's: this cannot fail.
-            let returned = seteuid(Uid::from_raw(0)).and_then(|()| setegid(own));
-            returned.expect("root may return to itself");
+        if let Some(original_gid) = self.0 {
+            // This cannot fail, because the saved set-user-ID is still root.
+            let restored = seteuid(Uid::from_raw(0)).and_then(|()| setegid(original_gid));
+            restored.expect("root may return to itself");
         }
     }
 }

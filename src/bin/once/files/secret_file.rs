@@ -1,4 +1,4 @@
-//! Files with something secret in them: only their owner may read them.
+//! Reads and writes files that contain credentials, which only their owner may read.
 
 use std::fs::{self, File, OpenOptions, Permissions};
 use std::io::{Read, Write};
@@ -9,75 +9,73 @@ use nix::fcntl::OFlag;
 use nix::unistd::geteuid;
 use raft_once::internal::storage::permissions;
 
-use crate::error::{FAILED, Problem};
+use crate::error::{CliError, FAILED};
 
-/// What the mode of a file may not have: rights of others than its owner and its group.
+/// The permission bits of other users and of the group.
 const OTHERS: u32 = 0o007;
 const GROUP: u32 = 0o070;
 
-/// Reads a small file that the operator has named.
-///
-/// A file that other users can read is refused.
-pub(crate) fn read(path: &Path, bytes_max: u64) -> Result<String, Problem> {
-    let file = File::open(path).map_err(|error| Problem::unreadable(path, &error))?;
+/// Reads a small credential file that the operator specified. Fails if other users can read it.
+pub(crate) fn read(path: &Path, bytes_max: u64) -> Result<String, CliError> {
+    let file = File::open(path).map_err(|error| CliError::unreadable(path, &error))?;
     read_from(&file, path, bytes_max)
 }
 
-/// Reads a small file that `once` has made.
+/// Reads a small credential file that `once` created.
 ///
-/// It follows no link: another user may have made the link, and would choose the file. It takes
-/// only the rights of the group away. Kubernetes gives the group of a pod rights to all files of a
-/// volume, each time that it mounts the volume.
-pub(crate) fn read_own(path: &Path, bytes_max: u64) -> Result<String, Problem> {
+/// Symlinks are not followed, because another user could plant one to choose the file. Group
+/// permissions are removed instead of rejected, because Kubernetes grants them to the pod's group
+/// each time it mounts a volume.
+pub(crate) fn read_generated(path: &Path, bytes_max: u64) -> Result<String, CliError> {
     let mut options = OpenOptions::new();
     options.read(true).custom_flags(OFlag::O_NOFOLLOW.bits());
     let file = options.open(path).map_err(|error| {
         if path.is_symlink() {
-            Problem::usage(format!(
+            CliError::usage(format!(
                 "{} is a link, which another user may have made: put a copy in its place",
                 path.display()
             ))
         } else {
-            Problem::unreadable(path, &error)
+            CliError::unreadable(path, &error)
         }
     })?;
-    let about = file
+    let metadata = file
         .metadata()
-        .map_err(|error| Problem::unreadable(path, &error))?;
-    let mode = about.permissions().mode();
-    if about.uid() == geteuid().as_raw() && mode & GROUP != 0 && mode & OTHERS == 0 {
-        // If that fails, the next line says what is wrong.
+        .map_err(|error| CliError::unreadable(path, &error))?;
+    let mode = metadata.permissions().mode();
+    if metadata.uid() == geteuid().as_raw() && mode & GROUP != 0 && mode & OTHERS == 0 {
+        // If this fails, `read_from` reports the wrong mode.
         let _ = file.set_permissions(Permissions::from_mode(0o600));
     }
     read_from(&file, path, bytes_max)
 }
 
-fn read_from(file: &File, path: &Path, bytes_max: u64) -> Result<String, Problem> {
-    let failed = |error| Problem::unreadable(path, &error);
-    let about = file.metadata().map_err(failed)?;
-    let is_trusted = about.uid() == 0 || about.uid() == geteuid().as_raw();
-    if about.is_file() && !is_trusted {
-        return Err(Problem::usage(format!(
+fn read_from(file: &File, path: &Path, bytes_max: u64) -> Result<String, CliError> {
+    let read_error = |error| CliError::unreadable(path, &error);
+    let metadata = file.metadata().map_err(read_error)?;
+    let is_trusted = metadata.uid() == 0 || metadata.uid() == geteuid().as_raw();
+    if metadata.is_file() && !is_trusted {
+        return Err(CliError::usage(format!(
             "{} belongs to another user, who can read and change it: copy it to a file of your own",
             path.display()
         )));
     }
-    // A pipe, as of `<(..)`, is there for one reader.
-    if permissions::is_open_to_others(&about) {
-        return Err(Problem::usage(format!(
+    // A pipe, such as `<(...)`, has a single reader and passes this check.
+    if permissions::is_open_to_others(&metadata) {
+        return Err(CliError::usage(format!(
             "other users can read the secret in {path} (mode {mode:o}): run `chmod 600 {path}`. If \
              somebody may have read it, make a new one",
             path = path.display(),
-            mode = about.mode() & 0o777
+            mode = metadata.mode() & 0o777
         )));
     }
     let mut text = String::new();
     let length = file
         .take(bytes_max + 1)
         .read_to_string(&mut text)
-        .map_err(failed)?;
+        .map_err(read_error)?;
     if length as u64 > bytes_max {
-        return Err(Problem::usage(format!(
+        return Err(CliError::usage(format!(
             "{} is too long for a secret, ticket or token",
             path.display()
         )));
@@ -85,31 +83,31 @@ fn read_from(file: &File, path: &Path, bytes_max: u64) -> Result<String, Problem
     Ok(text)
 }
 
-/// Writes a line to a file that only this user can read, in the place of the one that is there.
-pub(crate) fn replace(path: &Path, line: &str) -> Result<(), Problem> {
-    // Several voters of one user may start at the same time.
-    let new = path.with_extension(format!("{:016x}", rand::random::<u64>()));
-    write_new(&new, line)?;
-    let moved = fs::rename(&new, path);
+/// Atomically replaces a file with one line that only this user can read.
+pub(crate) fn replace(path: &Path, line: &str) -> Result<(), CliError> {
+    // Use a random temporary name, because several voters of one user may start concurrently.
+    let temp_path = path.with_extension(format!("{:016x}", rand::random::<u64>()));
+    write_new(&temp_path, line)?;
+    let moved = fs::rename(&temp_path, path);
     moved.map_err(|error| {
-        let _ = fs::remove_file(&new);
-        Problem::io("cannot write", path, &error)
+        let _ = fs::remove_file(&temp_path);
+        CliError::io("cannot write", path, &error)
     })
 }
 
-/// Writes a line to a new file, which only this user can read.
-pub(crate) fn write_new(path: &Path, line: &str) -> Result<(), Problem> {
+/// Writes one line to a new file that only this user can read.
+pub(crate) fn write_new(path: &Path, line: &str) -> Result<(), CliError> {
     let mut options = OpenOptions::new();
     let file = options.write(true).create_new(true).mode(0o600).open(path);
     let written = file.and_then(|mut file| {
         let written = file.write_all(format!("{line}\n").as_bytes());
-        // Half a secret would be taken for a whole one at the next start.
+        // Remove a partial file, or the next start would use a truncated secret.
         written.and_then(|()| file.sync_all()).inspect_err(|_| {
             let _ = fs::remove_file(path);
         })
     });
     written
-        .map_err(|error| Problem::new(FAILED, format!("cannot write {}: {error}", path.display())))
+        .map_err(|error| CliError::new(FAILED, format!("cannot write {}: {error}", path.display())))
 }
 
 #[cfg(test)]
@@ -117,34 +115,34 @@ mod tests {
     use super::*;
 
     #[test]
-    fn own_file_that_others_can_read_or_choose_is_refused_as_it_is() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("http.token");
+    fn world_accessible_file_or_symlink_is_rejected_unchanged() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("http.token");
         let mode = || fs::metadata(&path).unwrap().permissions().mode() & 0o777;
         fs::write(&path, "token").unwrap();
-        for (before, is_good, after) in [
+        for (before, is_accepted, after) in [
             (0o600, true, 0o600),
             (0o660, true, 0o600),
             (0o644, false, 0o644),
             (0o602, false, 0o602),
         ] {
             fs::set_permissions(&path, Permissions::from_mode(before)).unwrap();
-            let read = read_own(&path, 100);
-            assert_eq!((read.is_ok(), mode()), (is_good, after), "{before:o}");
+            let read = read_generated(&path, 100);
+            assert_eq!((read.is_ok(), mode()), (is_accepted, after), "{before:o}");
         }
         fs::set_permissions(&path, Permissions::from_mode(0o640)).unwrap();
-        let link = folder.path().join("link");
+        let link = dir.path().join("link");
         std::os::unix::fs::symlink(&path, &link).unwrap();
-        let refused = read_own(&link, 100).unwrap_err();
-        assert!(refused.message.contains("is a link"), "{refused:?}");
+        let error = read_generated(&link, 100).unwrap_err();
+        assert!(error.message.contains("is a link"), "{error:?}");
         assert_eq!(mode(), 0o640);
     }
 
-    /// It was one file for all, and a voter that lost the race ended.
+    /// With a shared temporary name, the voter that lost the race would fail.
     #[test]
-    fn several_processes_replace_a_file_at_the_same_time() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("serve.ticket");
+    fn concurrent_replacements_all_succeed() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("serve.ticket");
         std::thread::scope(|scope| {
             for _ in 0..8 {
                 scope.spawn(|| {
@@ -155,6 +153,6 @@ mod tests {
             }
         });
         assert_eq!(fs::read_to_string(&path).unwrap(), "ticket\n");
-        assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 1);
+        assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1);
     }
 }

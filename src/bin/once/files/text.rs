@@ -1,64 +1,66 @@
-//! Files that people have written, as their editors save them.
+//! Reads user-written input files, in the encodings that editors produce.
 
 use std::fs::{self, File};
 use std::io::{Read, stdin};
 use std::path::{Path, PathBuf};
 
-use crate::error::Problem;
+use crate::error::CliError;
 
-/// The longest document of a job, in bytes.
+/// The size limit for a job document.
 pub(crate) const DOCUMENT_BYTES_MAX: usize = 64 * 1024;
 
-/// The files that are named, and those of folders that end so, by name.
-pub(crate) fn files_of(paths: &[PathBuf], endings: &[&str]) -> Result<Vec<PathBuf>, Problem> {
+/// Expands each directory in `paths` to its files with one of `suffixes`, sorted by name. Other
+/// paths are kept.
+pub(crate) fn expand_paths(paths: &[PathBuf], suffixes: &[&str]) -> Result<Vec<PathBuf>, CliError> {
     let mut files = Vec::new();
     for path in paths {
         if !path.is_dir() {
             files.push(path.clone());
             continue;
         }
-        let failed = |error| Problem::unreadable(path, &error);
-        let mut found = Vec::new();
-        for entry in fs::read_dir(path).map_err(failed)? {
-            let entry = entry.map_err(failed)?;
+        let read_error = |error| CliError::unreadable(path, &error);
+        let mut matches = Vec::new();
+        for entry in fs::read_dir(path).map_err(read_error)? {
+            let entry = entry.map_err(read_error)?;
             let name = entry.file_name();
             let name = name.to_string_lossy();
-            // As `*.json` in a shell. macOS leaves files `._NAME.json` on shares.
-            if !name.starts_with('.') && endings.iter().any(|end| name.ends_with(end)) {
-                found.push(entry.path());
+            // Skip hidden files, as `*.json` does in a shell. macOS leaves `._NAME.json` files on
+            // network shares.
+            if !name.starts_with('.') && suffixes.iter().any(|suffix| name.ends_with(suffix)) {
+                matches.push(entry.path());
             }
         }
-        if found.is_empty() {
-            let (end, path) = (endings[0], path.display());
-            return Err(Problem::usage(format!(
-                "there is no file NAME{end} in {path}"
+        if matches.is_empty() {
+            let (suffix, path) = (suffixes[0], path.display());
+            return Err(CliError::usage(format!(
+                "there is no file NAME{suffix} in {path}"
             )));
         }
-        found.sort();
-        files.extend(found);
+        matches.sort();
+        files.extend(matches);
     }
     Ok(files)
 }
 
-/// Whether the standard input is meant.
-pub(crate) fn is_input(path: &Path) -> bool {
+/// Returns whether the path stands for standard input.
+pub(crate) fn is_stdin(path: &Path) -> bool {
     path.as_os_str() == "-"
 }
 
-/// Reads a file, or the standard input. `None`: the text is longer than this.
-pub(crate) fn read_input(path: &Path, bytes_max: u64) -> Result<Option<String>, Problem> {
+/// Reads a file or standard input. Returns `None` if it exceeds `bytes_max`.
+pub(crate) fn read_input(path: &Path, bytes_max: u64) -> Result<Option<String>, CliError> {
     let mut bytes = Vec::new();
-    let read = if is_input(path) {
+    let read = if is_stdin(path) {
         stdin().take(bytes_max + 1).read_to_end(&mut bytes)
     } else {
         File::open(path).and_then(|file| file.take(bytes_max + 1).read_to_end(&mut bytes))
     };
-    let length = read.map_err(|error| Problem::unreadable(path, &error))?;
+    let length = read.map_err(|error| CliError::unreadable(path, &error))?;
     if length as u64 > bytes_max {
         return Ok(None);
     }
     let text = decode(&bytes).ok_or_else(|| {
-        Problem::usage(format!(
+        CliError::usage(format!(
             "{}: not valid UTF-8; save the file as UTF-8",
             path.display()
         ))
@@ -66,12 +68,14 @@ pub(crate) fn read_input(path: &Path, bytes_max: u64) -> Result<Option<String>, 
     Ok(Some(text))
 }
 
-/// Reads a text as editors save it: UTF-8, also with a byte-order mark, or UTF-16 with one.
+/// Decodes UTF-8 with an optional byte-order mark, or UTF-16 with a byte-order mark.
 pub(crate) fn decode(bytes: &[u8]) -> Option<String> {
     let utf_16 = |unit: fn([u8; 2]) -> u16| {
-        let (pairs, rest) = bytes[2..].as_chunks();
+        let (pairs, remainder) = bytes[2..].as_chunks();
         let units: Vec<u16> = pairs.iter().copied().map(unit).collect();
-        String::from_utf16(&units).ok().filter(|_| rest.is_empty())
+        String::from_utf16(&units)
+            .ok()
+            .filter(|_| remainder.is_empty())
     };
     match bytes {
         [0xff, 0xfe, ..] => utf_16(u16::from_le_bytes),
@@ -85,7 +89,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn text_is_read_as_editors_save_it() {
+    fn utf_8_and_utf_16_with_byte_order_mark_are_decoded() {
         let utf_16: Vec<u16> = "\u{feff}{\"é\"}".encode_utf16().collect();
         let little = utf_16.iter().flat_map(|unit| unit.to_le_bytes());
         let big = utf_16.iter().flat_map(|unit| unit.to_be_bytes());

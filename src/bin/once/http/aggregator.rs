@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::Port;
 use super::front_proxy::FrontProxy;
-use crate::error::Problem;
+use crate::error::CliError;
 use crate::http::kube_client::{ApiServer, ApiServerError};
 
 /// How often the front proxy's settings are read while nothing suggests that they have changed.
@@ -21,10 +21,11 @@ const POLL_INTERVAL: Duration = Duration::from_secs(10);
 /// The shortest time between two reads, which any client can trigger with a bad certificate.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How often the same refusal is logged.
+/// The minimum time between two log lines for the same refusal.
 const REFUSAL_LOG_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Each watch is a connection, and container runtimes may start a process with a limit of 1,024.
+/// The limit on open files to request. Each watch is a connection, and container runtimes may
+/// default to 1,024.
 const OPEN_FILES: u64 = 8_192;
 
 pub(crate) struct Aggregator {
@@ -37,9 +38,9 @@ pub(crate) struct Aggregator {
 
 impl Aggregator {
     /// `account` is the directory of the service account.
-    pub(crate) fn new(account: &Path, proxy_names: &[String]) -> Result<Self, Problem> {
+    pub(crate) fn new(account: &Path, proxy_names: &[String]) -> Result<Self, CliError> {
         if let Ok((soft, hard)) = getrlimit(Resource::RLIMIT_NOFILE) {
-            // After a failure, the voter accepts fewer watches.
+            // If this fails, the voter accepts fewer watches.
             let _ = setrlimit(Resource::RLIMIT_NOFILE, OPEN_FILES.clamp(soft, hard), hard);
         }
         Ok(Self {
@@ -55,7 +56,7 @@ impl Aggregator {
         Some(format!("cannot serve the Kubernetes API server: {failure}"))
     }
 
-    /// Keeps `port` trusting the current front proxy. Never returns.
+    /// Keeps `port`'s front proxy settings up to date. Never returns.
     pub(crate) async fn run(&self, port: &Port) {
         let refusals = port.refused_certificates();
         let mut settings = Value::Null;
@@ -74,25 +75,25 @@ impl Aggregator {
             if last_error.is_none() {
                 let _ = timeout(POLL_INTERVAL, refusals.wait()).await;
             }
-            let is_news = |reason: &String| {
+            let should_log = |reason: &String| {
                 let last = last_refusal.as_ref();
                 last.is_none_or(|(last, at)| last != reason || at.elapsed() > REFUSAL_LOG_INTERVAL)
             };
-            if let Some(reason) = refusals.take().filter(is_news) {
+            if let Some(reason) = refusals.take().filter(should_log) {
                 tracing::warn!(reason, "refused a client certificate");
                 last_refusal = Some((reason, Instant::now()));
             }
         }
     }
 
-    /// Reads the settings and checks the permissions. A voter that has been ready stays so through
-    /// an outage of the API server, which would otherwise find no endpoint when it returns.
+    /// Reloads the settings and checks the permissions. A ready voter stays ready during an outage
+    /// of the API server, which would otherwise find no endpoint when it returns.
     async fn refresh(&self, port: &Port, settings: &mut Value) -> Result<(), String> {
-        let trusted = self.trust_front_proxy(port, settings).await;
+        let trust_result = self.trust_front_proxy(port, settings).await;
         let namespaces = self.api_server.check_namespace_access().await;
         let is_denied = matches!(namespaces, Err(ApiServerError::Forbidden(_)));
         let namespaces = namespaces.map_err(|error| format!("cannot list namespaces: {error}"));
-        let result = trusted.and(namespaces);
+        let result = trust_result.and(namespaces);
         let mut failure = lock(&self.failure);
         if result.is_ok() || is_denied || failure.is_some() {
             *failure = result.clone().err();
@@ -104,7 +105,7 @@ impl Aggregator {
         let current = self.api_server.front_proxy().await;
         let current = current.map_err(|error| error.to_string())?;
         if current != *settings || settings.is_null() {
-            port.trust(FrontProxy::read(&current, &self.proxy_names)?)?;
+            port.trust(FrontProxy::from_config_map(&current, &self.proxy_names)?)?;
             *settings = current;
         }
         Ok(())

@@ -1,4 +1,4 @@
-//! What the API answers about this voter, about tasks and about leases.
+//! The API's shared state, and the endpoints for node status, task listing and lease listing.
 
 use std::sync::Arc;
 
@@ -14,28 +14,27 @@ use tokio::sync::Semaphore;
 use utoipa::ToSchema;
 
 use super::aggregator::Aggregator;
-use super::permissions::Rights;
-use super::permits::WAITING_MAX;
-use super::query::{OfNamespace, Query};
-use super::response::{self, Always, ApiError, Offline};
+use super::permissions::Permissions;
+use super::permits::LONG_POLLS_MAX;
+use super::query::{NamespaceParam, Query};
+use super::response::{self, ApiError, CommonErrors, Offline};
 use crate::output::node_status::StatusView;
 use crate::resource::Resource;
 
-/// How many leases are told at once.
-const LEASES_SHOWN_MAX: usize = 1_000;
+const LISTED_LEASES_MAX: usize = 1_000;
 
-/// What the API answers about.
+/// The state shared by all API handlers.
 #[derive(Clone)]
 pub(crate) struct Api {
     pub(super) network: Network,
-    /// The one that is meant if none is named.
+    /// The default namespace.
     pub(super) namespace: String,
-    /// In whose name tasks and jobs are changed.
+    /// The identity recorded for changes to tasks and jobs.
     pub(super) who: String,
     /// Set if this voter serves the API server of a Kubernetes cluster.
     pub(super) aggregator: Option<Arc<Aggregator>>,
-    /// The places for requests that wait.
-    pub(super) waits: Arc<Semaphore>,
+    /// Limits concurrent long-poll requests.
+    pub(super) long_polls: Arc<Semaphore>,
 }
 
 pub(super) type ApiResult = Result<Response, ApiError>;
@@ -47,16 +46,16 @@ impl Api {
             namespace: namespace.into(),
             who: who.into(),
             aggregator: None,
-            waits: Arc::new(Semaphore::new(WAITING_MAX)),
+            long_polls: Arc::new(Semaphore::new(LONG_POLLS_MAX)),
         }
     }
 
-    pub(crate) fn behind(self, aggregator: Option<Arc<Aggregator>>) -> Self {
+    pub(crate) fn with_aggregator(self, aggregator: Option<Arc<Aggregator>>) -> Self {
         Self { aggregator, ..self }
     }
 
-    pub(super) fn namespace<'a>(&'a self, asked: &'a Option<String>) -> &'a str {
-        asked.as_deref().unwrap_or(&self.namespace)
+    pub(super) fn namespace<'a>(&'a self, requested: &'a Option<String>) -> &'a str {
+        requested.as_deref().unwrap_or(&self.namespace)
     }
 }
 
@@ -64,21 +63,21 @@ pub(super) fn ok(value: &impl Serialize) -> ApiResult {
     Ok(response::json(StatusCode::OK, value))
 }
 
-/// How this voter stands.
+/// Get this voter's status.
 #[utoipa::path(
     get,
     path = "/api/status",
     operation_id = "status",
-    responses((status = 200, description = "As `once status --json`.", body = StatusView), Always)
+    responses((status = 200, description = "As `once status --json`.", body = StatusView), CommonErrors)
 )]
 pub(super) async fn status(State(api): State<Arc<Api>>, uri: Uri) -> ApiResult {
-    Query::of_one(&uri)?;
+    Query::for_item(&uri)?;
     let mut status = StatusView::of(&api.network.status());
     status.namespace = Some(api.namespace.clone());
     ok(&status)
 }
 
-/// As `once get --json` shows it.
+/// Renders a task in the format of `once get --json`.
 pub(super) fn resource(namespace: &str, task: &Status) -> Value {
     let resource = Resource::of(namespace, task).with_process(task.process.clone());
     serde_json::to_value(resource).expect("texts and numbers are JSON")
@@ -89,35 +88,35 @@ pub(super) fn resource(namespace: &str, task: &Status) -> Value {
 #[schema(as = Tasks)]
 #[serde(deny_unknown_fields)]
 pub(super) struct TasksView {
-    /// Each as `once get --json` shows it.
+    /// The tasks, in the format of `once get --json`.
     #[schema(value_type = Vec<Object>)]
     tasks: Vec<Value>,
     /// The first name of the next page.
     next: Option<String>,
 }
 
-/// The tasks by name.
+/// List tasks, ordered by name.
 #[utoipa::path(
     get,
     path = "/api/tasks",
     operation_id = "listTasks",
     params(
-        OfNamespace,
+        NamespaceParam,
         ("from" = Option<String>, Query, max_length = 200, description = "The first name: `next` of the page before."),
         ("limit" = Option<u16>, Query, minimum = 1, maximum = 1000),
     ),
-    responses((status = 200, description = "A page of them.", body = TasksView), Always, Offline)
+    responses((status = 200, description = "A page of them.", body = TasksView), CommonErrors, Offline)
 )]
 pub(super) async fn tasks(
     State(api): State<Arc<Api>>,
-    Extension(rights): Extension<Rights>,
+    Extension(permissions): Extension<Permissions>,
     uri: Uri,
 ) -> ApiResult {
-    let asked = Query::of_list(&uri, "from")?;
-    let namespace = api.namespace(&asked.namespace);
-    let all = Tasks::new(&api.network, namespace);
-    rights.check(Permission::Read, all.group_id())?;
-    let page = all.page(&asked.from, asked.limit).await;
+    let query = Query::for_list(&uri, "from")?;
+    let namespace = api.namespace(&query.namespace);
+    let tasks = Tasks::new(&api.network, namespace);
+    permissions.check(Permission::Read, tasks.group_id())?;
+    let page = tasks.page(&query.from, query.limit).await;
     let (page, next) = page.map_err(ApiError::offline)?;
     ok(&TasksView {
         tasks: page.iter().map(|task| resource(namespace, task)).collect(),
@@ -125,7 +124,7 @@ pub(super) async fn tasks(
     })
 }
 
-/// Who holds which lease.
+/// The held leases and their holders.
 #[derive(Serialize, ToSchema)]
 #[schema(as = Leases)]
 #[serde(deny_unknown_fields)]
@@ -141,35 +140,38 @@ pub(super) struct LeasesView {
 struct LeaseView {
     name: String,
     holder: String,
-    /// It grows with each holder.
+    /// The fencing token, which increases with each new holder.
     token: u64,
 }
 
-/// The leases that are held.
+/// List the held leases.
 #[utoipa::path(
     get,
     path = "/api/leases",
     operation_id = "listLeases",
-    params(OfNamespace),
-    responses((status = 200, description = "All or the first of them.", body = LeasesView), Always, Offline)
+    params(NamespaceParam),
+    responses((status = 200, description = "All or the first of them.", body = LeasesView), CommonErrors, Offline)
 )]
 pub(super) async fn leases(
     State(api): State<Arc<Api>>,
-    Extension(rights): Extension<Rights>,
+    Extension(permissions): Extension<Permissions>,
     uri: Uri,
 ) -> ApiResult {
-    let asked = Query::of_one(&uri)?;
-    let namespace = api.namespace(&asked.namespace);
+    let query = Query::for_item(&uri)?;
+    let namespace = api.namespace(&query.namespace);
     let leases = Leases::new(&api.network, namespace);
-    rights.check(Permission::Read, leases.group_id())?;
-    let held = leases.holders().await.map_err(ApiError::offline)?;
-    let shown = held.iter().take(LEASES_SHOWN_MAX).map(|held| LeaseView {
-        name: held.lease.clone(),
-        holder: held.who.clone(),
-        token: held.token.as_u64(),
-    });
+    permissions.check(Permission::Read, leases.group_id())?;
+    let holders = leases.holders().await.map_err(ApiError::offline)?;
+    let views = holders
+        .iter()
+        .take(LISTED_LEASES_MAX)
+        .map(|holder| LeaseView {
+            name: holder.lease.clone(),
+            holder: holder.who.clone(),
+            token: holder.token.as_u64(),
+        });
     ok(&LeasesView {
-        leases: shown.collect(),
-        total: held.len(),
+        leases: views.collect(),
+        total: holders.len(),
     })
 }

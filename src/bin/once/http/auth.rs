@@ -1,4 +1,5 @@
-//! Who may ask: a client with the token, and no page of another site that somebody here looks at.
+//! Authentication middleware: bearer tokens and tickets, and protection against cross-site request
+//! forgery (CSRF).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,40 +13,42 @@ use raft_once::{Network, Ticket, TicketRefused};
 use tokio::time::sleep;
 
 use super::Api;
-use super::permissions::Rights;
+use super::permissions::Permissions;
 use super::response::ApiError;
 use super::token::Token;
 
-const SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
+const SEC_FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
 
 /// The challenges of RFC 6750, section 3. A request without a credential gets no error code.
 const CHALLENGE: &str = r#"Bearer realm="once""#;
 const INVALID_TOKEN: &str = r#"Bearer realm="once", error="invalid_token""#;
 const INSUFFICIENT_SCOPE: &str = r#"Bearer realm="once", error="insufficient_scope""#;
 
-/// How often the ticket of a request in progress is checked again.
+/// How often the ticket of an in-flight request is checked again.
 const RECHECK_INTERVAL: Duration = Duration::from_millis(250);
 
-/// A request has one host: with two, a proxy and this server may each believe another one.
-pub(super) async fn one_host(request: Request, next: Next) -> Response {
+/// Requires exactly one `Host` header. With two, a proxy and this server could disagree about the
+/// host.
+pub(super) async fn require_single_host(request: Request, next: Next) -> Response {
     let hosts = request.headers().get_all(HOST).iter().count();
-    let is_old = request.version() < Version::HTTP_11;
-    if hosts == 1 || (is_old && hosts == 0) {
+    let is_host_optional = request.version() < Version::HTTP_11;
+    if hosts == 1 || (is_host_optional && hosts == 0) {
         next.run(request).await
     } else {
-        ApiError::bad("host", "a request has one Host header").into_response()
+        ApiError::bad_request("host", "a request has one Host header").into_response()
     }
 }
 
-/// Lets clients in that have the token, or a ticket that this voter accepts.
-pub(super) async fn with_rights(
+/// Admits clients that present the API token or a valid ticket, and attaches their `Permissions` to
+/// the request.
+pub(super) async fn authenticate(
     State((token, api)): State<(Token, Arc<Api>)>,
     mut request: Request,
     next: Next,
 ) -> Response {
-    let ticket = match check(request.headers(), token) {
+    let ticket = match check_token(request.headers(), token) {
         Ok(()) => {
-            request.extensions_mut().insert(Rights::ALL);
+            request.extensions_mut().insert(Permissions::ALL);
             return next.run(request).await;
         }
         Err(error) if error.status != StatusCode::UNAUTHORIZED => return error.into_response(),
@@ -55,13 +58,13 @@ pub(super) async fn with_rights(
             None => return ([(WWW_AUTHENTICATE, CHALLENGE)], error).into_response(),
         },
     };
-    match with_ticket(&api.network, &ticket, request, next).await {
+    match run_with_ticket(&api.network, &ticket, request, next).await {
         Ok(response) if response.status() == StatusCode::FORBIDDEN => {
             ([(WWW_AUTHENTICATE, INSUFFICIENT_SCOPE)], response).into_response()
         }
         Ok(response) => response,
-        Err(why) => {
-            let message = format!("the voter refuses this ticket: {why}");
+        Err(reason) => {
+            let message = format!("the voter refuses this ticket: {reason}");
             let error = ApiError::new(StatusCode::UNAUTHORIZED, message);
             ([(WWW_AUTHENTICATE, INVALID_TOKEN)], error).into_response()
         }
@@ -69,19 +72,21 @@ pub(super) async fn with_rights(
 }
 
 /// Handles a request for as long as its ticket is neither revoked nor expired.
-async fn with_ticket(
+async fn run_with_ticket(
     network: &Network,
     ticket: &Ticket,
     mut request: Request,
     next: Next,
 ) -> Result<Response, TicketRefused> {
     network.check_ticket(ticket)?;
-    request.extensions_mut().insert(Rights::of(ticket));
+    request
+        .extensions_mut()
+        .insert(Permissions::from_ticket(ticket));
     let is_read = request.method().is_safe();
     let recheck = || match network.check_ticket(ticket) {
-        // A voter that shuts down says nothing about the ticket.
+        // This only means that the voter is shutting down, not that the ticket is invalid.
         Err(TicketRefused::NotAVoter) => Ok(()),
-        checked => checked,
+        result => result,
     };
     let mut handling = std::pin::pin!(next.run(request));
     loop {
@@ -99,51 +104,53 @@ async fn with_ticket(
     }
 }
 
-/// Why this request is not answered, if it is not.
-pub(super) fn check(headers: &HeaderMap, token: Token) -> Result<(), ApiError> {
+/// Rejects cross-site requests and requests without the API token.
+pub(super) fn check_token(headers: &HeaderMap, token: Token) -> Result<(), ApiError> {
     let text = |name: HeaderName| headers.get(name).and_then(|value| value.to_str().ok());
-    let is_of_this_site = match text(SITE) {
-        // Browsers say it, and no page can forge it. Behind a proxy, `Host` is often another one
-        // than in the browser.
+    let is_same_origin = match text(SEC_FETCH_SITE) {
+        // Prefer this header: a page cannot forge it, and behind a proxy `Host` often differs from
+        // the browser's.
         Some(site) => ["same-origin", "none"].contains(&site),
-        // Browsers before 2023 do not say it, nor do others without TLS.
+        // Browsers omit it without TLS, and some did before 2023.
         None => headers.get(ORIGIN).is_none_or(|origin| {
             let origin = origin.to_str().ok();
-            let asks = origin.and_then(|origin| origin.parse::<Uri>().ok());
-            let (asks, host) = (asks.as_ref().and_then(Uri::authority), text(HOST));
-            asks.is_some_and(|asks| asks.as_str().eq_ignore_ascii_case(host.unwrap_or("")))
+            let origin_uri = origin.and_then(|origin| origin.parse::<Uri>().ok());
+            let (authority, host) = (origin_uri.as_ref().and_then(Uri::authority), text(HOST));
+            authority.is_some_and(|authority| {
+                authority.as_str().eq_ignore_ascii_case(host.unwrap_or(""))
+            })
         }),
     };
-    if !is_of_this_site {
+    if !is_same_origin {
         let message = "this API refuses requests from other websites";
         return Err(ApiError::new(StatusCode::FORBIDDEN, message));
     }
-    if bearer(headers).is_some_and(|given| Token::of(given) == token) {
+    if bearer(headers).is_some_and(|credential| Token::new(credential) == token) {
         Ok(())
     } else {
         Err(ApiError::new(
             StatusCode::UNAUTHORIZED,
-            "send the header \"Authorization: Bearer TOKEN\" with the token of this voter, or with a \
-             ticket",
+            "send the header \"Authorization: Bearer TOKEN\" with the token of this voter, or \
+             with a ticket",
         ))
     }
 }
 
 fn bearer(headers: &HeaderMap) -> Option<&str> {
-    let given = headers.get(AUTHORIZATION)?.to_str().ok()?;
-    let (scheme, given) = given.split_once(' ')?;
+    let credential = headers.get(AUTHORIZATION)?.to_str().ok()?;
+    let (scheme, credential) = credential.split_once(' ')?;
     let is_bearer = scheme.eq_ignore_ascii_case("Bearer");
-    is_bearer.then_some(given.trim())
+    is_bearer.then_some(credential.trim())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn asked(headers: &[(HeaderName, &str)]) -> u16 {
+    fn status_for(headers: &[(HeaderName, &str)]) -> u16 {
         let headers = headers.iter();
         let headers = headers.map(|(name, value)| (name.clone(), value.parse().unwrap()));
-        match check(&headers.collect(), Token::of("0123456789abcdef")) {
+        match check_token(&headers.collect(), Token::new("0123456789abcdef")) {
             Ok(()) => 200,
             Err(error) => error.status.as_u16(),
         }
@@ -152,9 +159,9 @@ mod tests {
     const BEARER: (HeaderName, &str) = (AUTHORIZATION, "Bearer 0123456789abcdef");
 
     #[test]
-    fn no_page_of_another_site_is_answered() {
+    fn cross_site_requests_are_forbidden() {
         let host = (HOST, "127.0.0.1:80");
-        let with = |header| asked(&[host.clone(), BEARER, header]);
+        let with = |header| status_for(&[host.clone(), BEARER, header]);
         assert_eq!(with((ORIGIN, "http://127.0.0.1:80")), 200);
         for (site, status) in [
             ("none", 200),
@@ -162,11 +169,12 @@ mod tests {
             ("cross-site", 403),
             ("same-site", 403),
         ] {
-            assert_eq!(with((SITE, site)), status, "{site}");
-            // A proxy has another name than the voter behind it.
-            let of_proxy = (ORIGIN, "https://once.example");
-            let by_proxy = asked(&[host.clone(), BEARER, of_proxy, (SITE, site)]);
-            assert_eq!(by_proxy, status, "{site} by a proxy");
+            assert_eq!(with((SEC_FETCH_SITE, site)), status, "{site}");
+            // A proxy's host name differs from that of the voter behind it.
+            let proxy_origin = (ORIGIN, "https://once.example");
+            let proxied_status =
+                status_for(&[host.clone(), BEARER, proxy_origin, (SEC_FETCH_SITE, site)]);
+            assert_eq!(proxied_status, status, "{site} by a proxy");
         }
         for origin in ["http://evil.example", "null", "http://127.0.0.1:81", ""] {
             assert_eq!(with((ORIGIN, origin)), 403, "{origin}");
@@ -174,17 +182,24 @@ mod tests {
     }
 
     #[test]
-    fn only_the_token_opens_the_api() {
-        assert_eq!(asked(&[BEARER]), 200);
-        assert_eq!(asked(&[(AUTHORIZATION, "bearer 0123456789abcdef")]), 200);
-        for given in [
+    fn only_correct_bearer_token_is_accepted() {
+        assert_eq!(status_for(&[BEARER]), 200);
+        assert_eq!(
+            status_for(&[(AUTHORIZATION, "bearer 0123456789abcdef")]),
+            200
+        );
+        for credential in [
             "Bearer 0123456789abcdeg",
             "0123456789abcdef",
             "Basic 0123456789abcdef",
             "Bearer ",
         ] {
-            assert_eq!(asked(&[(AUTHORIZATION, given)]), 401, "{given}");
+            assert_eq!(
+                status_for(&[(AUTHORIZATION, credential)]),
+                401,
+                "{credential}"
+            );
         }
-        assert_eq!(asked(&[(HOST, "localhost")]), 401);
+        assert_eq!(status_for(&[(HOST, "localhost")]), 401);
     }
 }

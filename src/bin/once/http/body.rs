@@ -6,14 +6,15 @@ use hyper::StatusCode;
 
 use super::response::ApiError;
 
-/// How much of an oversized body is discarded. A client that is still sending when the connection
-/// closes sees a broken pipe instead of the response, and takes the voter for dead.
+/// How much of an oversized body is read and discarded. A client that is still sending when the
+/// connection closes sees a broken pipe instead of the response, and assumes that the voter is
+/// dead.
 const DISCARDED_BYTES_MAX: usize = 256 * 1024 * 1024;
 
 /// Returns the body, or `None` if it exceeds `bytes_max`.
 pub(super) async fn read(body: Body, bytes_max: usize) -> Result<Option<Vec<u8>>, ApiError> {
     let mut chunks = body.into_data_stream();
-    let mut kept = Vec::new();
+    let mut bytes = Vec::new();
     let mut length = 0;
     while length <= DISCARDED_BYTES_MAX
         && let Some(chunk) = chunks.next().await
@@ -22,8 +23,8 @@ pub(super) async fn read(body: Body, bytes_max: usize) -> Result<Option<Vec<u8>>
         let chunk = chunk.map_err(incomplete)?;
         length += chunk.len();
         if length <= bytes_max {
-            kept.extend_from_slice(&chunk);
+            bytes.extend_from_slice(&chunk);
         }
     }
-    Ok((length <= bytes_max).then_some(kept))
+    Ok((length <= bytes_max).then_some(bytes))
 }

@@ -1,7 +1,6 @@
-//! Cells, and keys of maps, for programs in any language.
+//! The HTTP endpoints for cells and map keys.
 //!
-//! The body of a request or answer is the value itself, with nothing around it. What else there is to
-//! say stands in headers.
+//! A request or response body is the raw value. All metadata is in headers.
 
 use std::sync::Arc;
 
@@ -15,8 +14,8 @@ use hyper::header::{CONTENT_TYPE, HeaderName, X_CONTENT_TYPE_OPTIONS};
 use hyper::{StatusCode, Uri};
 use raft_once::internal::id::ProposalId;
 use raft_once::internal::protocol::{AsOf, Response as VoterResponse, StateQuery};
-use raft_once::internal::state_machine::{CellName, Op, Place, Proposal, Record, SlotKey};
-use raft_once::internal::subscription::PlaceHandle;
+use raft_once::internal::state_machine::{CellName, Op, Proposal, Record, SlotKey, WatchKey};
+use raft_once::internal::subscription::Subscription;
 use raft_once::{GroupId, MapKey, Network, Permission, StoreId, Version};
 use tokio::time::Instant;
 use utoipa::{IntoParams, IntoResponses, ToSchema};
@@ -24,12 +23,12 @@ use utoipa::{IntoParams, IntoResponses, ToSchema};
 use super::api::{Api, ApiResult};
 use super::body;
 use super::parameters::{Parameters, check_name};
-use super::permissions::Rights;
-use super::permits::RequestPlace;
-use super::response::{Always, ApiError, ErrorView, Offline};
+use super::permissions::Permissions;
+use super::permits::RequestPermit;
+use super::response::{ApiError, CommonErrors, ErrorView, Offline};
 use crate::cell_value::{self, BYTES_MAX, CELL_TYPE, MAP_TYPE};
 
-/// Whether the request has decided the value.
+/// Whether this request's proposal won.
 const WON: HeaderName = HeaderName::from_static("once-won");
 const VERSION: HeaderName = HeaderName::from_static("once-version");
 
@@ -39,25 +38,27 @@ pub(super) fn routes() -> Router<Arc<Api>> {
         .route("/api/maps/{name}/{key}", get(read_key).put(write_key))
 }
 
-/// What a path names: a cell, or a key of a map.
+/// The cell or map key that a request path addresses.
 struct NamedSlot {
-    place: Place,
-    /// Of a cell, for operators.
+    key: WatchKey,
+    /// The name under which operators see a cell. `None` for a map key.
     name: Option<CellName>,
 }
 
 impl NamedSlot {
-    fn of_cell(path: Result<Path<String>, PathRejection>) -> Result<Self, ApiError> {
+    fn from_cell_path(path: Result<Path<String>, PathRejection>) -> Result<Self, ApiError> {
         // Like `once cell`, this accepts any name.
         let Path(name) = path?;
         let id = StoreId::from(name);
         Ok(Self {
-            place: Place::of_group(GroupId::of_once(&id, CELL_TYPE)),
+            key: WatchKey::for_group(GroupId::of_once(&id, CELL_TYPE)),
             name: CellName::new(id, CELL_TYPE),
         })
     }
 
-    fn of_key(path: Result<Path<(String, String)>, PathRejection>) -> Result<Self, ApiError> {
+    fn from_key_path(
+        path: Result<Path<(String, String)>, PathRejection>,
+    ) -> Result<Self, ApiError> {
         let Path((name, key)) = path?;
         check_name("name", &name)?;
         check_name("key", &key)?;
@@ -65,89 +66,103 @@ impl NamedSlot {
         key.encode(&mut slot);
         let map = GroupId::of_map(StoreId::from(name), MAP_TYPE);
         Ok(Self {
-            place: Place::new(map, slot),
+            key: WatchKey::new(map, slot),
             name: None,
         })
     }
 
-    async fn look(&self, network: &Network, as_of: AsOf) -> Result<Option<Arc<Record>>, ApiError> {
+    async fn query(&self, network: &Network, as_of: AsOf) -> Result<Option<Arc<Record>>, ApiError> {
         let deadline = Instant::now() + network.write_timeout();
-        let query = StateQuery::Place(self.place.clone());
+        let query = StateQuery::Key(self.key.clone());
         match network.client().read(as_of, query, deadline).await {
-            Ok(VoterResponse::Place(standing)) => Ok(standing.record),
+            Ok(VoterResponse::Key(state)) => Ok(state.record),
             _ => Err(offline()),
         }
     }
 
-    /// The value that this voter knows. It is final. `None` may be stale.
-    async fn known(&self, network: &Network) -> Result<Option<Arc<Record>>, ApiError> {
-        self.look(network, AsOf::AtLeast(Version::ZERO)).await
+    /// Reads this voter's local copy. A value is final, but `None` may be stale.
+    async fn read_local(&self, network: &Network) -> Result<Option<Arc<Record>>, ApiError> {
+        self.query(network, AsOf::AtLeast(Version::ZERO)).await
     }
 
-    async fn read(&self, api: &Api, rights: &Rights, place: &RequestPlace, uri: &Uri) -> ApiResult {
-        rights.check(Permission::Read, self.place.group)?;
-        let asked = Parameters::read(uri, &["wait"])?;
-        let (within, network) = (asked.wait()?, &api.network);
-        let mut record = self.known(network).await?;
+    async fn read(
+        &self,
+        api: &Api,
+        permissions: &Permissions,
+        permit: &RequestPermit,
+        uri: &Uri,
+    ) -> ApiResult {
+        permissions.check(Permission::Read, self.key.group)?;
+        let params = Parameters::parse(uri, &["wait"])?;
+        let (wait, network) = (params.wait()?, &api.network);
+        let mut record = self.read_local(network).await?;
         if record.is_none() {
-            place.need_quorum().await;
-            record = self.look(network, AsOf::Now).await?;
+            permit.requeue_for_quorum().await;
+            record = self.query(network, AsOf::Now).await?;
         }
-        if let (None, Some(within)) = (&record, within) {
-            let hold = PlaceHandle::new(network, self.place.clone());
-            let decided = hold.unless_down(hold.view().decided());
-            let waited = place.wait(&api.waits, within, decided).await?;
-            record = waited.transpose().map_err(|_| offline())?.cloned();
+        if let (None, Some(wait)) = (&record, wait) {
+            let subscription = Subscription::new(network, self.key.clone());
+            let decided = subscription.unless_down(subscription.view().wait_for_record());
+            let result = permit.long_poll(&api.long_polls, wait, decided).await?;
+            record = result.transpose().map_err(|_| offline())?.cloned();
             if record.is_none() {
-                // The quorum may have been lost meanwhile, and only it can confirm an empty cell.
-                record = self.look(network, AsOf::Now).await?;
+                // The quorum may have been lost during the wait, and only a quorum can confirm that
+                // the cell is empty.
+                record = self.query(network, AsOf::Now).await?;
             }
         }
         let missing =
             "nobody has written this value yet: write it with PUT, or wait for it with ?wait=30s";
         let record = record.ok_or_else(|| ApiError::new(StatusCode::NOT_FOUND, missing))?;
-        Ok(answer(&record))
+        Ok(value_response(&record))
     }
 
-    async fn write(&self, api: &Api, rights: &Rights, uri: &Uri, body: Body) -> ApiResult {
-        rights.check(Permission::Run, self.place.group)?;
-        let asked = Parameters::read(uri, &["id"])?;
-        let (id, network) = (asked.name("id")?, &api.network);
+    async fn write(
+        &self,
+        api: &Api,
+        permissions: &Permissions,
+        uri: &Uri,
+        body: Body,
+    ) -> ApiResult {
+        permissions.check(Permission::Run, self.key.group)?;
+        let params = Parameters::parse(uri, &["id"])?;
+        let (id, network) = (params.name("id")?, &api.network);
         let too_large = || ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, cell_value::TOO_LARGE);
         let value = body::read(body, BYTES_MAX).await?.ok_or_else(too_large)?;
-        cell_value::check(&value).map_err(|message| ApiError::bad("", message))?;
+        cell_value::check(&value).map_err(|message| ApiError::bad_request("", message))?;
         let encoded = cell_value::encode(&value);
-        let record = match self.known(network).await? {
+        let record = match self.read_local(network).await? {
             Some(record) => record,
-            None => self.offer(network, &encoded, id).await?,
+            None => self.propose(network, &encoded, id).await?,
         };
         let is_won = match id {
-            Some(id) => record.proposal.id.random == random_of(id),
+            Some(id) => record.proposal.id.random == proposal_nonce(id),
             None => *record.proposal.value == encoded,
         };
         let headers = [(WON, if is_won { "true" } else { "false" })];
-        Ok((headers, answer(&record)).into_response())
+        Ok((headers, value_response(&record)).into_response())
     }
 
-    async fn offer(
+    async fn propose(
         &self,
         network: &Network,
         encoded: &[u8],
         id: Option<&str>,
     ) -> Result<Arc<Record>, ApiError> {
-        let new = || network.proposal_id(encoded);
-        let of_program = |own| ProposalId::new(random_of(own), network.node_id(), [0; 16], encoded);
+        let random_id = || network.proposal_id(encoded);
+        let client_id =
+            |id| ProposalId::new(proposal_nonce(id), network.node_id(), [0; 16], encoded);
         let op = Op::Set {
-            slot: self.place.slot.clone(),
+            slot: self.key.slot.clone(),
             proposal: Proposal {
-                id: id.map_or_else(new, of_program),
+                id: id.map_or_else(random_id, client_id),
                 value: encoded.into(),
                 proposed_at_ms: network.clock().now_ms(),
             },
             name: self.name.clone().map(Box::new),
         };
         let deadline = Instant::now() + network.write_timeout();
-        let proposed = network.client().propose(self.place.group, op, deadline);
+        let proposed = network.client().propose(self.key.group, op, deadline);
         match proposed.await {
             Ok(VoterResponse::Committed { reply, .. }) => reply.record.ok_or_else(offline),
             _ => Err(offline()),
@@ -155,9 +170,10 @@ impl NamedSlot {
     }
 }
 
-/// A program without a node chooses an id. So its retry at any voter is the same proposal.
-fn random_of(program: &str) -> [u8; 16] {
-    let hash = blake3::derive_key("raft-once proposal of a program v1", program.as_bytes());
+/// Derives the random part of a proposal ID from a client-chosen ID, so that a retry at any voter
+/// is the same proposal.
+fn proposal_nonce(client_id: &str) -> [u8; 16] {
+    let hash = blake3::derive_key("raft-once proposal of a program v1", client_id.as_bytes());
     *hash.first_chunk().expect("it has 32 bytes")
 }
 
@@ -168,15 +184,18 @@ fn offline() -> ApiError {
     )
 }
 
-/// The value as it is.
-fn answer(record: &Record) -> Response {
+/// Builds a response whose body is the raw value.
+fn value_response(record: &Record) -> Response {
     let value = cell_value::decode(&record.proposal.value);
-    let kind = match std::str::from_utf8(&value) {
+    let content_type = match std::str::from_utf8(&value) {
         Ok(_) => "text/plain; charset=utf-8",
         Err(_) => "application/octet-stream",
     };
     let version = record.version.to_string();
-    let headers = [(CONTENT_TYPE, kind), (X_CONTENT_TYPE_OPTIONS, "nosniff")];
+    let headers = [
+        (CONTENT_TYPE, content_type),
+        (X_CONTENT_TYPE_OPTIONS, "nosniff"),
+    ];
     (headers, [(VERSION, version)], value).into_response()
 }
 
@@ -185,7 +204,7 @@ fn answer(record: &Record) -> Response {
 #[into_params(parameter_in = Path)]
 #[allow(dead_code, reason = "it is a description")]
 struct CellPath {
-    /// `Once::<String>` in Rust has the same name.
+    /// The name of the cell. `Once::<String>` in Rust uses the same names.
     #[param(min_length = 1)]
     name: String,
 }
@@ -195,7 +214,7 @@ struct CellPath {
 #[into_params(parameter_in = Path)]
 #[allow(dead_code, reason = "it is a description")]
 struct KeyPath {
-    /// The name of the map. `OnceMap::<String, String>` in Rust has the same name.
+    /// The name of the map. `OnceMap::<String, String>` in Rust uses the same names.
     #[param(
         min_length = 1,
         max_length = 200,
@@ -211,60 +230,59 @@ struct KeyPath {
     key: String,
 }
 
-/// Raw bytes, which are not empty.
+/// A non-empty sequence of raw bytes.
 #[derive(ToSchema)]
 #[schema(min_length = 1, format = Binary)]
 #[allow(dead_code, reason = "it is a description")]
 struct ValueBytes(String);
 
-/// Nobody has written the value yet.
+/// The value has not been written yet.
 #[derive(IntoResponses)]
 #[response(status = 404)]
 #[allow(dead_code, reason = "it is a description")]
 struct NoValue(ErrorView);
 
-/// So many requests wait that this one cannot.
+/// Too many requests are already waiting at this voter.
 #[derive(IntoResponses)]
 #[response(status = 429, headers(("Retry-After" = u32, description = "In seconds.")))]
 #[allow(dead_code, reason = "it is a description")]
-pub(super) struct Crowded(ErrorView);
+pub(super) struct TooManyWaiters(ErrorView);
 
-/// The value is too long.
+/// The value is too large.
 #[derive(IntoResponses)]
 #[response(status = 413)]
 #[allow(dead_code, reason = "it is a description")]
 struct TooLong(ErrorView);
 
-/// The value of a cell.
+/// Read a cell.
 #[utoipa::path(
     get,
     path = "/api/cells/{name}",
     operation_id = "readCell",
     params(
         CellPath,
-        ("wait" = Option<String>, Query, pattern = "^([1-9]|[1-4][0-9]|50|[1-9][0-9]{0,3}m)s$", description = "How long to wait until \
-            somebody writes it, such as 30s."),
+        ("wait" = Option<String>, Query, pattern = "^([1-9]|[1-4][0-9]|50|[1-9][0-9]{0,3}m)s$", description = "How long to wait until somebody writes it, such as 30s."),
     ),
     responses(
         (status = 200, description = "The value, for good.",
             content((inline(ValueBytes) = "application/octet-stream"), (String = "text/plain; charset=utf-8")),
             headers(("Once-Version" = u64, description = "A later decision has a greater one."))),
-        NoValue, Crowded, Always, Offline,
+        NoValue, TooManyWaiters, CommonErrors, Offline,
     )
 )]
 pub(super) async fn read_cell(
     State(api): State<Arc<Api>>,
-    Extension(rights): Extension<Rights>,
-    Extension(place): Extension<RequestPlace>,
+    Extension(permissions): Extension<Permissions>,
+    Extension(permit): Extension<RequestPermit>,
     path: Result<Path<String>, PathRejection>,
     uri: Uri,
 ) -> ApiResult {
-    NamedSlot::of_cell(path)?
-        .read(&api, &rights, &place, &uri)
+    NamedSlot::from_cell_path(path)?
+        .read(&api, &permissions, &permit, &uri)
         .await
 }
 
-/// Write a cell, unless it has a value. The answer is the value that it has from then on.
+/// Write a cell unless it already has a value. Responds with the winning value.
 #[utoipa::path(
     put,
     path = "/api/cells/{name}",
@@ -272,8 +290,10 @@ pub(super) async fn read_cell(
     params(
         CellPath,
         ("id" = Option<String>, Query, min_length = 1, max_length = 200, pattern = r"^[^\x00-\x1f\x7f-\x9f]*$",
-            description = "A text that only your program has. With it, you have won if the first \
-            request came with this id; otherwise, if the value is yours. Repeat a request with the same id."),
+            description =
+                "A text that only your program has. With it, you have won if the first request \
+                 came with this id; otherwise, if the value is yours. Repeat a request with the \
+                 same id."),
     ),
     request_body(description = "The value: 1 to 1,048,571 bytes.", content((inline(ValueBytes) = "application/octet-stream"))),
     responses(
@@ -283,51 +303,50 @@ pub(super) async fn read_cell(
                 ("Once-Won" = bool, description = "Whether you have won: see `id`."),
                 ("Once-Version" = u64, description = "A later decision has a greater one."),
             )),
-        TooLong, Always, Offline,
+        TooLong, CommonErrors, Offline,
     )
 )]
 pub(super) async fn write_cell(
     State(api): State<Arc<Api>>,
-    Extension(rights): Extension<Rights>,
+    Extension(permissions): Extension<Permissions>,
     path: Result<Path<String>, PathRejection>,
     uri: Uri,
     body: Body,
 ) -> ApiResult {
-    NamedSlot::of_cell(path)?
-        .write(&api, &rights, &uri, body)
+    NamedSlot::from_cell_path(path)?
+        .write(&api, &permissions, &uri, body)
         .await
 }
 
-/// The value of a key.
+/// Read a key of a map.
 #[utoipa::path(
     get,
     path = "/api/maps/{name}/{key}",
     operation_id = "readKey",
     params(
         KeyPath,
-        ("wait" = Option<String>, Query, pattern = "^([1-9]|[1-4][0-9]|50|[1-9][0-9]{0,3}m)s$", description = "How long to wait until \
-            somebody writes it, such as 30s."),
+        ("wait" = Option<String>, Query, pattern = "^([1-9]|[1-4][0-9]|50|[1-9][0-9]{0,3}m)s$", description = "How long to wait until somebody writes it, such as 30s."),
     ),
     responses(
         (status = 200, description = "The value, for good.",
             content((inline(ValueBytes) = "application/octet-stream"), (String = "text/plain; charset=utf-8")),
             headers(("Once-Version" = u64, description = "A later decision has a greater one."))),
-        NoValue, Crowded, Always, Offline,
+        NoValue, TooManyWaiters, CommonErrors, Offline,
     )
 )]
 pub(super) async fn read_key(
     State(api): State<Arc<Api>>,
-    Extension(rights): Extension<Rights>,
-    Extension(place): Extension<RequestPlace>,
+    Extension(permissions): Extension<Permissions>,
+    Extension(permit): Extension<RequestPermit>,
     path: Result<Path<(String, String)>, PathRejection>,
     uri: Uri,
 ) -> ApiResult {
-    NamedSlot::of_key(path)?
-        .read(&api, &rights, &place, &uri)
+    NamedSlot::from_key_path(path)?
+        .read(&api, &permissions, &permit, &uri)
         .await
 }
 
-/// Write a key of a map, unless it has a value. The answer is the value that it has from then on.
+/// Write a key of a map unless it already has a value. Responds with the winning value.
 #[utoipa::path(
     put,
     path = "/api/maps/{name}/{key}",
@@ -345,17 +364,17 @@ pub(super) async fn read_key(
                 ("Once-Won" = bool, description = "Whether you have won: see `id` of a cell."),
                 ("Once-Version" = u64, description = "A later decision has a greater one."),
             )),
-        TooLong, Always, Offline,
+        TooLong, CommonErrors, Offline,
     )
 )]
 pub(super) async fn write_key(
     State(api): State<Arc<Api>>,
-    Extension(rights): Extension<Rights>,
+    Extension(permissions): Extension<Permissions>,
     path: Result<Path<(String, String)>, PathRejection>,
     uri: Uri,
     body: Body,
 ) -> ApiResult {
-    NamedSlot::of_key(path)?
-        .write(&api, &rights, &uri, body)
+    NamedSlot::from_key_path(path)?
+        .write(&api, &permissions, &uri, body)
         .await
 }

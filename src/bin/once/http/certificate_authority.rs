@@ -1,8 +1,8 @@
-//! Certifies this voter to the API server of a Kubernetes cluster.
+//! The certificate authority that authenticates a voter to the Kubernetes API server.
 //!
-//! The API server knows a server behind it by the name of its service, and trusts one authority. The
-//! key of this authority is made of the secret of the cluster. So all voters have the same one, also
-//! after a restart or a lost disk, and nobody needs to copy it.
+//! The API server verifies an aggregated server by its service name against a single CA. The CA's
+//! key is derived from the cluster secret, so all voters share it, even after a restart or a lost
+//! disk, and it never has to be distributed.
 
 use std::fmt;
 use std::sync::Arc;
@@ -16,25 +16,25 @@ use rcgen::{
 use rustls::pki_types::{PrivateKeyDer, PrivatePkcs8KeyDer};
 use rustls::sign::CertifiedKey;
 
-/// What stands before the 32 bytes of an ed25519 key in its usual file (RFC 8410, section 7).
-const KEY_HEAD: [u8; 16] = [
+/// The PKCS#8 DER prefix of a 32-byte Ed25519 private key (RFC 8410, section 7).
+const PKCS8_PREFIX: [u8; 16] = [
     0x30, 0x2e, 0x02, 0x01, 0x00, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x04, 0x22, 0x04, 0x20,
 ];
 
-/// Services of Kubernetes have such names.
-const SERVICES: &str = ".svc";
+/// The DNS suffix of Kubernetes services.
+const SERVICE_SUFFIX: &str = ".svc";
 
 pub(crate) struct Authority {
     issuer: Issuer<'static, KeyPair>,
     pem: String,
-    /// Of this process.
+    /// The key of the server certificates, generated per process.
     key: KeyPair,
 }
 
 impl Authority {
-    /// The one of a cluster.
+    /// Derives the authority of a cluster from its secret and name.
     pub(crate) fn new(secret: &Secret, cluster: &str) -> Result<Self, rcgen::Error> {
-        let key = [&KEY_HEAD[..], &secret.api_authority_seed(cluster)].concat();
+        let key = [&PKCS8_PREFIX[..], &secret.api_authority_seed(cluster)].concat();
         let key = PrivatePkcs8KeyDer::from(key);
         let key = KeyPair::from_pkcs8_der_and_sign_algo(&key, &PKCS_ED25519)?;
         let mut params = CertificateParams::new(Vec::new())?;
@@ -49,14 +49,15 @@ impl Authority {
         })
     }
 
-    /// Its certificate.
+    /// Returns the CA certificate in PEM format.
     pub(crate) fn pem(&self) -> &str {
         &self.pem
     }
 
-    /// A certificate for the service that a client asks for. `None` if it asks for something else.
-    pub(super) fn certify(&self, service: &str) -> Option<Arc<CertifiedKey>> {
-        if !service.ends_with(SERVICES) {
+    /// Issues a certificate for the server name that a client requested. Returns `None` unless the
+    /// name is a Kubernetes service.
+    pub(super) fn issue(&self, service: &str) -> Option<Arc<CertifiedKey>> {
+        if !service.ends_with(SERVICE_SUFFIX) {
             return None;
         }
         let params = CertificateParams::new([service.to_owned()]).ok()?;
@@ -68,7 +69,7 @@ impl Authority {
     }
 }
 
-/// Without the keys.
+/// Omits the keys.
 impl fmt::Debug for Authority {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Authority(..)")
@@ -80,12 +81,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn all_voters_of_a_cluster_have_the_same_authority() {
+    fn voters_of_one_cluster_derive_same_authority() {
         let secret = Secret::generate();
         let pem = |secret: &Secret, cluster: &str| {
             let authority = Authority::new(secret, cluster).unwrap();
-            assert!(authority.certify("once.example.com").is_none());
-            assert!(authority.certify("once-api.default.svc").is_some());
+            assert!(authority.issue("once.example.com").is_none());
+            assert!(authority.issue("once-api.default.svc").is_some());
             authority.pem().to_owned()
         };
         let first = pem(&secret, "once");

@@ -32,7 +32,8 @@ pub(super) struct CertificateRefusals {
 
 impl CertificateRefusals {
     pub(super) fn report(&self, certificate: &CertificateDer<'_>, cause: &str) {
-        let mut subject = parse(certificate).map_or("?".into(), |it| it.subject().to_string());
+        let mut subject =
+            parse(certificate).map_or("?".into(), |parsed| parsed.subject().to_string());
         subject.truncate(subject.floor_char_boundary(SUBJECT_BYTES_MAX));
         *lock(&self.latest) = Some(format!("{}: {cause}", subject.escape_debug()));
         self.reported.notify_one();
@@ -95,7 +96,8 @@ impl ProxyVerifier {
             let key = &authority.public_key().subject_public_key.data;
             let mut algorithms = self.algorithms.all.iter();
             authority.subject().as_raw() == certificate.issuer().as_raw()
-                && algorithms.any(|it| it.verify_signature(key, signed, signature).is_ok())
+                && algorithms
+                    .any(|algorithm| algorithm.verify_signature(key, signed, signature).is_ok())
         };
         if self.authorities.iter().filter_map(parse).any(has_signed) {
             Ok(ClientCertVerified::assertion())
@@ -110,8 +112,8 @@ impl ClientCertVerifier for ProxyVerifier {
         false
     }
 
-    /// Names no authority, or a client with the certificate of a new one might not send it, and the
-    /// voter would not learn that its settings are stale.
+    /// Sends no CA hints. Otherwise a client with a certificate from a new CA might withhold it,
+    /// and the voter would not notice that its settings are stale.
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         &[]
     }
@@ -169,7 +171,8 @@ pub(super) fn parse<'a>(certificate: &'a CertificateDer<'_>) -> Option<X509Certi
 }
 
 fn version_1<'a>(certificate: &'a CertificateDer<'_>) -> Option<X509Certificate<'a>> {
-    let is_version_1 =
-        |it: &X509Certificate<'_>| it.version() == X509Version::V1 && it.extensions().is_empty();
+    let is_version_1 = |parsed: &X509Certificate<'_>| {
+        parsed.version() == X509Version::V1 && parsed.extensions().is_empty()
+    };
     parse(certificate).filter(is_version_1)
 }

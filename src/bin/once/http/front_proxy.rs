@@ -1,37 +1,37 @@
-//! The API server of a Kubernetes cluster, which forwards what its users ask of the group
-//! `konductor.io`: Kubernetes calls this the aggregation layer.
+//! Front proxy authentication for the Kubernetes aggregation layer, in which the API server
+//! forwards requests for the group `konductor.io`.
 //!
-//! The API server proves by a client certificate who it is, and names its user in a header. It has
-//! checked what this user may do. So nobody else may send this header.
+//! The API server authenticates with a client certificate and names the user, whom it has already
+//! authorized, in a header. That header must therefore be ignored from any other client.
 
 use std::sync::Arc;
 
 use hyper::header::{HeaderMap, HeaderName};
-use raft_once::internal::state_machine::task::WHO_BYTES_MAX;
+use raft_once::internal::state_machine::task::ACTOR_BYTES_MAX;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use serde_json::Value;
 
 use super::client_certificate::{CertificateRefusals, ProxyVerifier, parse};
 
-/// Who forwards requests, as the API server tells it to all servers behind it.
+/// The front proxy settings that the API server publishes to aggregated servers.
 #[derive(Debug, Clone)]
 pub(crate) struct FrontProxy {
     authorities: Vec<CertificateDer<'static>>,
-    /// Its certificate has one of these common names.
-    names: Vec<String>,
-    /// The first of these headers that says something names the user.
+    /// The allowed common names of the proxy's certificate.
+    allowed_names: Vec<String>,
+    /// The first of these headers that is not empty names the user.
     user_headers: Vec<HeaderName>,
 }
 
-/// In a request: the API server has forwarded it for this user.
+/// Request extension: the user for whom the API server forwarded the request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct ForwardedFor(pub(super) String);
 
 impl FrontProxy {
-    /// Reads the data of the config map `extension-apiserver-authentication`. The operator's
-    /// `own_names`, if there are any, replace its allowed names.
-    pub(crate) fn read(data: &Value, own_names: &[String]) -> Result<Self, String> {
+    /// Parses the data of the ConfigMap `extension-apiserver-authentication`. If `name_overrides`
+    /// is not empty, it replaces the allowed names.
+    pub(crate) fn from_config_map(data: &Value, name_overrides: &[String]) -> Result<Self, String> {
         let list = |name: &str| {
             let text = data[name].as_str().unwrap_or("[]");
             let list = serde_json::from_str::<Vec<String>>(text);
@@ -45,22 +45,22 @@ impl FrontProxy {
         if authorities.is_empty() {
             return Err("requestheader-client-ca-file is missing".into());
         }
-        let names = match own_names {
+        let names = match name_overrides {
             [] => list("requestheader-allowed-names")?,
             names => names.into(),
         };
         if names.is_empty() {
-            // In Kubernetes this means everybody whom the authority has certified.
-            let why = "requestheader-allowed-names is empty: give the common name of the API \
+            // To Kubernetes, an empty list allows every certificate from this CA.
+            let message = "requestheader-allowed-names is empty: give the common name of the API \
                        server's client certificate in --front-proxy-names";
-            return Err(why.into());
+            return Err(message.into());
         }
         let headers = list("requestheader-username-headers")?;
         let headers = headers.iter().map(|name| name.parse());
         let user_headers = headers.collect::<Result<_, _>>();
         Ok(Self {
             authorities,
-            names,
+            allowed_names: names,
             user_headers: user_headers
                 .map_err(|_| "requestheader-username-headers has no names")?,
         })
@@ -73,27 +73,28 @@ impl FrontProxy {
         ProxyVerifier::new(&self.authorities, refusals)
     }
 
-    /// Whether a client is the API server. `certificates` are those by which it has proved itself.
-    pub(super) fn is(&self, certificates: Option<&[CertificateDer<'_>]>) -> bool {
+    /// Returns whether a client's verified certificate chain identifies it as the API server.
+    pub(super) fn matches_client(&self, certificates: Option<&[CertificateDer<'_>]>) -> bool {
         let first = certificates.and_then(<[_]>::first);
         first.and_then(parse).is_some_and(|certificate| {
             let mut names = certificate.subject().iter_common_name();
-            let is_allowed = |name: &str| self.names.iter().any(|allowed| allowed == name);
+            let is_allowed = |name: &str| self.allowed_names.iter().any(|allowed| allowed == name);
             names.any(|name| name.as_str().is_ok_and(is_allowed))
         })
     }
 
-    /// Whom the API server names.
+    /// Returns the user named in the headers of a forwarded request.
     pub(super) fn user(&self, headers: &HeaderMap) -> Option<ForwardedFor> {
-        let mut named = self
+        let mut candidates = self
             .user_headers
             .iter()
             .filter_map(|name| headers.get(name));
-        let user = named.find(|user| !user.is_empty())?;
-        // It is shown on terminals, and what is committed holds no other name.
+        let user = candidates.find(|user| !user.is_empty())?;
+        // Sanitize the name: it is printed on terminals, and committed names must satisfy these
+        // limits.
         let mut user = String::from_utf8_lossy(user.as_bytes()).into_owned();
-        user.retain(|letter| !letter.is_control());
-        user.truncate(user.floor_char_boundary(WHO_BYTES_MAX));
+        user.retain(|c| !c.is_control());
+        user.truncate(user.floor_char_boundary(ACTOR_BYTES_MAX));
         (!user.is_empty()).then_some(ForwardedFor(user))
     }
 }
@@ -105,8 +106,8 @@ mod tests {
 
     use super::*;
 
-    /// A config map, and certificates of its authority with these common names.
-    fn story(names: &[&str]) -> (Value, Vec<CertificateDer<'static>>) {
+    /// Returns ConfigMap data, and a certificate from its CA for each common name.
+    fn fixture(names: &[&str]) -> (Value, Vec<CertificateDer<'static>>) {
         let mut authority = CertificateParams::new(Vec::new()).unwrap();
         authority.is_ca = IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
         let key = KeyPair::generate().unwrap();
@@ -127,18 +128,19 @@ mod tests {
     }
 
     #[test]
-    fn only_a_certificate_with_an_allowed_name_is_the_api_server() {
-        let (data, certificates) = story(&["front-proxy-client", "kubelet", "front-proxy-client2"]);
-        let proxy = FrontProxy::read(&data, &[]).unwrap();
-        let is = |at: usize| proxy.is(Some(&certificates[at..=at]));
-        assert_eq!([is(0), is(1), is(2)], [true, false, false]);
-        assert!(!proxy.is(None) && !proxy.is(Some(&[])));
-        assert!(!proxy.is(Some(&[CertificateDer::from(vec![1, 2, 3])])));
+    fn only_allowed_common_name_matches_api_server() {
+        let (data, certificates) =
+            fixture(&["front-proxy-client", "kubelet", "front-proxy-client2"]);
+        let proxy = FrontProxy::from_config_map(&data, &[]).unwrap();
+        let matches = |index: usize| proxy.matches_client(Some(&certificates[index..=index]));
+        assert_eq!([matches(0), matches(1), matches(2)], [true, false, false]);
+        assert!(!proxy.matches_client(None) && !proxy.matches_client(Some(&[])));
+        assert!(!proxy.matches_client(Some(&[CertificateDer::from(vec![1, 2, 3])])));
     }
 
-    /// Otherwise everybody whom this authority has certified could name any user.
+    /// Otherwise any holder of a certificate from this CA could impersonate any user.
     #[test]
-    fn config_map_that_allows_all_names_or_has_no_authority_is_refused() {
+    fn config_map_without_allowed_names_or_ca_is_rejected() {
         for (field, value) in [
             ("requestheader-allowed-names", json!("[]")),
             ("requestheader-allowed-names", json!(null)),
@@ -147,16 +149,16 @@ mod tests {
             ("requestheader-client-ca-file", json!(null)),
             ("requestheader-username-headers", json!("[\"a b\"]")),
         ] {
-            let (mut data, _) = story(&[]);
+            let (mut data, _) = fixture(&[]);
             data[field] = value;
-            assert!(FrontProxy::read(&data, &[]).is_err(), "{data}");
+            assert!(FrontProxy::from_config_map(&data, &[]).is_err(), "{data}");
         }
     }
 
     #[test]
-    fn user_is_named_by_the_header_that_the_config_map_names() {
-        let (data, _) = story(&[]);
-        let proxy = FrontProxy::read(&data, &[]).unwrap();
+    fn user_comes_from_configured_header() {
+        let (data, _) = fixture(&[]);
+        let proxy = FrontProxy::from_config_map(&data, &[]).unwrap();
         let user = |name: &'static str, value: &str| {
             let headers = HeaderMap::from_iter([(
                 HeaderName::from_static(name),
@@ -168,6 +170,6 @@ mod tests {
         assert_eq!(user("x-remote-user", ""), None);
         assert_eq!(user("x-user", "root"), None);
         let long = user("x-remote-user", &"é".repeat(100)).unwrap();
-        assert_eq!(long.len(), WHO_BYTES_MAX);
+        assert_eq!(long.len(), ACTOR_BYTES_MAX);
     }
 }

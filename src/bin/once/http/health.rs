@@ -1,4 +1,4 @@
-//! Probes: what engines that run containers ask, and figures for Prometheus.
+//! Liveness and readiness probes, node status, and Prometheus metrics.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,19 +15,19 @@ use raft_once::{Network, NetworkStatus};
 
 use super::aggregator::Aggregator;
 use super::response::{json, text};
-use super::{Port, Within, auth};
+use super::{Port, Timeouts, auth};
 use crate::output::node_status::StatusView;
 
-const WITHIN: Within = Within {
+const TIMEOUTS: Timeouts = Timeouts {
     head: Duration::from_millis(500),
-    all: QUORUM_TIMEOUT.saturating_add(Duration::from_millis(500)),
+    total: QUORUM_TIMEOUT.saturating_add(Duration::from_millis(500)),
 };
 
-/// How long a voter may take to apply what is committed, beyond the latency of its leader.
-const CAUGHT_UP_WITHIN: Duration = Duration::from_millis(300);
+/// How long a ready voter may take to apply committed entries, in addition to its leader's latency.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(300);
 
-/// How often samples of histograms are put into their buckets, so that they do not pile up.
-const UPKEEP_EVERY: Duration = Duration::from_secs(5);
+/// How often histogram samples are drained into their buckets, so that they do not accumulate.
+const UPKEEP_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Bucket bounds in seconds, from an NVMe fsync to beyond the write timeout.
 const LATENCY_BUCKETS: [f64; 16] = [
@@ -35,60 +35,68 @@ const LATENCY_BUCKETS: [f64; 16] = [
     5.0, 10.0,
 ];
 
-/// Collects the figures of this process from now on: to be called before the node starts.
-pub(crate) fn collect_figures() -> Option<PrometheusHandle> {
-    // The other histograms were released as summaries, and stay so.
+/// Installs the process-wide metrics recorder. Call it before the node starts.
+pub(crate) fn install_metrics_recorder() -> Option<PrometheusHandle> {
+    // The other histograms were released as summaries and must remain so.
     let latencies = Matcher::Suffix("_seconds".into());
     let builder = PrometheusBuilder::new().set_buckets_for_metric(latencies, &LATENCY_BUCKETS);
-    // It fails if there is a recorder already, which nobody else would have installed.
+    // This fails only if a recorder is already installed, and nothing else installs one.
     builder.ok()?.install_recorder().ok()
 }
 
-/// Answers probes, for ever.
-pub(crate) async fn probe(
+/// Serves the probes and metrics forever.
+pub(crate) async fn serve_probes(
     port: &Port,
     network: &Network,
-    figures: &Option<PrometheusHandle>,
+    metrics: &Option<PrometheusHandle>,
     aggregator: Option<Arc<Aggregator>>,
 ) {
-    let shown = figures.clone();
-    let show = move || {
-        let rendered = shown.as_ref().map(PrometheusHandle::render);
+    let exporter = metrics.clone();
+    let render_metrics = move || {
+        let rendered = exporter.as_ref().map(PrometheusHandle::render);
         std::future::ready(text(StatusCode::OK, rendered.unwrap_or_default()))
     };
-    let ready = move |voter| is_ready(voter, aggregator.as_ref().and_then(|it| it.failure()));
+    let ready = move |voter| {
+        readiness(
+            voter,
+            aggregator
+                .as_ref()
+                .and_then(|aggregator| aggregator.failure()),
+        )
+    };
     let routes = Router::new()
-        .route("/livez", get(is_alive))
-        .route("/healthz", get(is_alive))
+        .route("/livez", get(liveness))
+        .route("/healthz", get(liveness))
         .route("/readyz", get(ready))
         .route("/status", get(status))
-        .route("/metrics", get(show))
-        .fallback(missing)
-        .layer(from_fn(auth::one_host))
+        .route("/metrics", get(render_metrics))
+        .fallback(not_found)
+        .layer(from_fn(auth::require_single_host))
         .with_state(network.clone());
     let upkeep = async {
         loop {
-            tokio::time::sleep(UPKEEP_EVERY).await;
-            if let Some(figures) = figures {
-                figures.run_upkeep();
+            tokio::time::sleep(UPKEEP_INTERVAL).await;
+            if let Some(metrics) = metrics {
+                metrics.run_upkeep();
             }
         }
     };
     tokio::select! {
-        () = port.serve(WITHIN, routes) => {}
+        () = port.serve(TIMEOUTS, routes) => {}
         () = upkeep => {}
     }
 }
 
-async fn is_alive(State(network): State<Network>) -> Response {
+async fn liveness(State(network): State<Network>) -> Response {
     match network.status().failure {
         None => text(StatusCode::OK, "ok"),
         Some(reason) => text(StatusCode::SERVICE_UNAVAILABLE, reason),
     }
 }
 
-/// `kubernetes_failure`: why the voter cannot serve the Kubernetes API server.
-async fn is_ready(State(network): State<Network>, kubernetes_failure: Option<String>) -> Response {
+/// Handles `/readyz`. `kubernetes_failure` is the reason that the voter cannot serve the Kubernetes
+/// API server, if any.
+async fn readiness(State(network): State<Network>, kubernetes_failure: Option<String>) -> Response {
     let status = network.status();
     let reason = match &status.failure {
         Some(failure) => failure.clone(),
@@ -97,23 +105,24 @@ async fn is_ready(State(network): State<Network>, kubernetes_failure: Option<Str
             Some(failure) => format!("it {failure}"),
             None => return text(StatusCode::OK, "ok"),
         },
-        None => why_not_caught_up(&status),
+        None => lag_reason(&status),
     };
     let reason = format!("this voter is not ready: {reason}");
     text(StatusCode::SERVICE_UNAVAILABLE, reason)
 }
 
-/// Whether this voter has all that is committed. While it lacks much, no other voter may stop.
+/// Returns whether this voter has applied all committed entries. While it lags, stopping another
+/// voter is unsafe.
 async fn has_caught_up(network: &Network) -> bool {
-    network.client().has_caught_up(CAUGHT_UP_WITHIN).await
+    network.client().has_caught_up(CATCH_UP_TIMEOUT).await
 }
 
-fn why_not_caught_up(status: &NetworkStatus) -> String {
+fn lag_reason(status: &NetworkStatus) -> String {
     let mut voters = status.voters.iter();
-    let own = voters.find(|voter| voter.node_id == Some(status.node_id));
-    let is_behind = own
-        .and_then(|own| own.health)
-        .is_some_and(|own| own.is_behind);
+    let local = voters.find(|voter| voter.node_id == Some(status.node_id));
+    let is_behind = local
+        .and_then(|voter| voter.health)
+        .is_some_and(|health| health.is_behind);
     status.with_delays(match status.leader {
         None => "the voters have no leader yet",
         Some(_) if is_behind => "it does not have all data yet",
@@ -125,7 +134,7 @@ async fn status(State(network): State<Network>) -> Response {
     json(StatusCode::OK, &StatusView::of(&network.status()))
 }
 
-async fn missing() -> Response {
+async fn not_found() -> Response {
     let paths = "no such endpoint; use /livez, /readyz, /status or /metrics";
     text(StatusCode::NOT_FOUND, paths)
 }

@@ -1,4 +1,4 @@
-//! The jobs of the API.
+//! The HTTP endpoints for jobs.
 
 use std::sync::Arc;
 
@@ -19,13 +19,13 @@ use utoipa::{IntoParams, IntoResponses, ToSchema};
 
 use super::api::{Api, ApiResult, ok};
 use super::body;
-use super::permissions::Rights;
-use super::query::{OfNamespace, Query};
-use super::response::{self, Always, ApiError, ErrorView, Offline};
+use super::permissions::Permissions;
+use super::query::{NamespaceParam, Query};
+use super::response::{self, ApiError, CommonErrors, ErrorView, Offline};
 use crate::files::text::{DOCUMENT_BYTES_MAX, decode};
 
-/// With the same key a job is created once.
-const KEY: &str = "idempotency-key";
+/// The header that makes job creation idempotent.
+const IDEMPOTENCY_KEY: &str = "idempotency-key";
 
 pub(super) fn routes() -> Router<Arc<Api>> {
     Router::new()
@@ -37,47 +37,51 @@ pub(super) fn routes() -> Router<Arc<Api>> {
         .route("/api/jobs/{id}/run-now", post(run_now))
 }
 
-/// Opens the jobs of a namespace in the client's name, if it may use them.
-fn jobs_of(api: &Api, rights: &Rights, namespace: &Option<String>) -> Result<Jobs, ApiError> {
+/// Opens the jobs of a namespace under the client's identity, after checking for admin permission.
+fn open_jobs(
+    api: &Api,
+    permissions: &Permissions,
+    namespace: &Option<String>,
+) -> Result<Jobs, ApiError> {
     let jobs = Jobs::new(&api.network, api.namespace(namespace));
-    rights.check(Permission::Admin, jobs.group_id())?;
-    Ok(jobs.identity(rights.ticket_name().unwrap_or(&api.who)))
+    permissions.check(Permission::Admin, jobs.group_id())?;
+    Ok(jobs.identity(permissions.ticket_name().unwrap_or(&api.who)))
 }
 
-/// The job that the path names.
+/// The path parameter that identifies a job.
 #[derive(IntoParams)]
 #[into_params(parameter_in = Path)]
 #[allow(dead_code, reason = "it is a description")]
 struct JobPath {
-    /// The number or the name of the job.
+    /// The numeric ID or the name of the job.
     #[param(example = "report")]
     id: String,
 }
 
-/// There is no such job.
+/// The job does not exist.
 #[derive(IntoResponses)]
 #[response(status = 404)]
 #[allow(dead_code, reason = "it is a description")]
 struct NoJob(ErrorView);
 
-/// Others change the job all the time, it was asked to run already, or the clock of the leader has
-/// jumped by hours.
+/// The job has too many concurrent changes, a run has already been requested, or the leader's clock
+/// has jumped by hours.
 #[derive(IntoResponses)]
 #[response(status = 409)]
 #[allow(dead_code, reason = "it is a description")]
 struct Conflict(ErrorView);
 
-/// Why the document of a job is refused.
+/// The error responses for a rejected job document.
 #[derive(IntoResponses)]
 #[allow(dead_code, reason = "it is a description")]
 enum RefusedDocument {
-    /// The job is too long.
+    /// The document is too large.
     #[response(status = 413)]
     TooLong(ErrorView),
     /// The Content-Type is not application/json.
     #[response(status = 415)]
-    OtherType(ErrorView),
-    /// The namespace holds as many jobs as it may.
+    UnsupportedMediaType(ErrorView),
+    /// The namespace has reached its job limit.
     #[response(status = 507)]
     Full(ErrorView),
 }
@@ -88,32 +92,32 @@ enum RefusedDocument {
 #[serde(deny_unknown_fields)]
 pub(super) struct JobsView {
     jobs: Vec<JobView>,
-    /// The first id of the next page.
+    /// The first ID of the next page.
     next: Option<u64>,
 }
 
-/// The jobs by id.
+/// List jobs, ordered by ID.
 #[utoipa::path(
     get,
     path = "/api/jobs",
     operation_id = "listJobs",
     params(
-        OfNamespace,
+        NamespaceParam,
         ("from" = Option<u64>, Query, description = "The first id: `next` of the page before."),
         ("limit" = Option<u16>, Query, minimum = 1, maximum = 1000),
     ),
-    responses((status = 200, description = "A page of them.", body = JobsView), Always, Offline)
+    responses((status = 200, description = "A page of them.", body = JobsView), CommonErrors, Offline)
 )]
 pub(super) async fn list(
     State(api): State<Arc<Api>>,
-    Extension(rights): Extension<Rights>,
+    Extension(permissions): Extension<Permissions>,
     uri: Uri,
 ) -> ApiResult {
-    let asked = Query::of_list(&uri, "from")?;
-    let from = asked.number("from")?.unwrap_or_default();
-    let jobs = jobs_of(&api, &rights, &asked.namespace)?;
+    let query = Query::for_list(&uri, "from")?;
+    let from = query.numeric_cursor("from")?.unwrap_or_default();
+    let jobs = open_jobs(&api, &permissions, &query.namespace)?;
     let (page, next) = jobs
-        .page(JobId::of(Version::new(from)), asked.limit)
+        .page(JobId::from_version(Version::new(from)), query.limit)
         .await?;
     ok(&JobsView {
         jobs: page.iter().map(Status::view).collect(),
@@ -127,7 +131,7 @@ pub(super) async fn list(
     path = "/api/jobs",
     operation_id = "createJob",
     params(
-        OfNamespace,
+        NamespaceParam,
         ("Idempotency-Key" = Option<String>, Header, min_length = 1, max_length = 255,
             description = "With the same key, one job is created, for as long as it is there."),
     ),
@@ -135,58 +139,71 @@ pub(super) async fn list(
     responses(
         (status = 201, description = "The job.", body = JobView,
             headers(("Location" = String, description = "Where it is."))),
-        (status = 409, description = "Another job has this name, others remove jobs all the time, or the \
-            clocks of this voter and of the leader are hours apart.", body = ErrorView),
+        (status = 409, description =
+            "Another job has this name, others remove jobs all the time, or the clocks of this \
+             voter and of the leader are hours apart.", body = ErrorView),
         RefusedDocument,
-        Always,
+        CommonErrors,
         Offline,
     )
 )]
 pub(super) async fn create(
     State(api): State<Arc<Api>>,
-    Extension(rights): Extension<Rights>,
+    Extension(permissions): Extension<Permissions>,
     uri: Uri,
     headers: HeaderMap,
     body: Body,
 ) -> ApiResult {
-    let asked = Query::of_one(&uri)?;
-    let jobs = jobs_of(&api, &rights, &asked.namespace)?;
-    let job = read(&headers, body).await?;
-    let created = match (headers.contains_key(KEY), text(&headers, KEY)) {
+    let query = Query::for_item(&uri)?;
+    let jobs = open_jobs(&api, &permissions, &query.namespace)?;
+    let job = read_document(&headers, body).await?;
+    let created = match (
+        headers.contains_key(IDEMPOTENCY_KEY),
+        header_text(&headers, IDEMPOTENCY_KEY),
+    ) {
         (false, _) => jobs.create(&job).await?,
         (true, Some(key)) => jobs.create_once(key, &job).await?,
-        (true, None) => return Err(ApiError::bad(KEY, "a key is a text of printable ASCII")),
+        (true, None) => {
+            return Err(ApiError::bad_request(
+                IDEMPOTENCY_KEY,
+                "a key is a text of printable ASCII",
+            ));
+        }
     };
-    Ok(is_created(&created, &uri))
+    Ok(created_response(&created, &uri))
 }
 
-fn is_created(job: &Status, request: &Uri) -> axum::response::Response {
+fn created_response(job: &Status, request: &Uri) -> axum::response::Response {
     // The only parameter is the namespace.
     let query = request.query().map(|query| format!("?{query}"));
-    let place = format!("/api/jobs/{}{}", job.id(), query.unwrap_or_default());
+    let location = format!("/api/jobs/{}{}", job.id(), query.unwrap_or_default());
     let job = response::json(StatusCode::CREATED, &explained_view(job));
-    ([(LOCATION, place)], job).into_response()
+    ([(LOCATION, location)], job).into_response()
 }
 
-fn text<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
+fn header_text<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
     headers.get(name).and_then(|value| value.to_str().ok())
 }
 
-/// The document of a job.
-async fn read(headers: &HeaderMap, body: Body) -> Result<String, ApiError> {
-    // What a page of another site may send without asking is no JSON.
-    let kind = text(headers, CONTENT_TYPE.as_str()).and_then(|kind| kind.split(';').next());
-    if !kind.is_some_and(|kind| kind.trim().eq_ignore_ascii_case("application/json")) {
-        let what = "a job is sent with the header Content-Type: application/json";
-        return Err(ApiError::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, what));
+/// Reads a job document from the request body.
+async fn read_document(headers: &HeaderMap, body: Body) -> Result<String, ApiError> {
+    // Requiring JSON also prevents CSRF, because a cross-site page cannot send it without a
+    // preflight.
+    let content_type = header_text(headers, CONTENT_TYPE.as_str())
+        .and_then(|content_type| content_type.split(';').next());
+    if !content_type
+        .is_some_and(|content_type| content_type.trim().eq_ignore_ascii_case("application/json"))
+    {
+        let message = "a job is sent with the header Content-Type: application/json";
+        return Err(ApiError::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, message));
     }
     let too_large = || ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, "the job exceeds 64 KiB");
     let bytes = body::read(body, DOCUMENT_BYTES_MAX).await?;
     let bytes = bytes.ok_or_else(too_large)?;
-    decode(&bytes).ok_or_else(|| ApiError::bad("", "the job is not valid UTF-8"))
+    decode(&bytes).ok_or_else(|| ApiError::bad_request("", "the job is not valid UTF-8"))
 }
 
-/// One job, as the path names it.
+/// Extractor for the job that the request path identifies.
 pub(super) struct NamedJob {
     name: String,
     jobs: Jobs,
@@ -196,21 +213,22 @@ impl FromRequestParts<Arc<Api>> for NamedJob {
     type Rejection = ApiError;
 
     async fn from_request_parts(parts: &mut Parts, api: &Arc<Api>) -> Result<Self, ApiError> {
-        let asked = Query::of_one(&parts.uri)?;
-        Self::of(parts, api, &asked.namespace).await
+        let query = Query::for_item(&parts.uri)?;
+        Self::extract(parts, api, &query.namespace).await
     }
 }
 
 impl NamedJob {
-    async fn of(
+    async fn extract(
         parts: &mut Parts,
         api: &Arc<Api>,
         namespace: &Option<String>,
     ) -> Result<Self, ApiError> {
         let name = Path::<String>::from_request_parts(parts, api).await;
-        let Path(name) = name.map_err(|_| ApiError::bad("id", "the name is not valid UTF-8"))?;
-        let rights = parts.extensions.get().expect("the guard has added them");
-        let jobs = jobs_of(api, rights, namespace)?;
+        let Path(name) =
+            name.map_err(|_| ApiError::bad_request("id", "the name is not valid UTF-8"))?;
+        let permissions = parts.extensions.get().expect("the guard has added them");
+        let jobs = open_jobs(api, permissions, namespace)?;
         Ok(Self { name, jobs })
     }
 
@@ -226,25 +244,25 @@ impl NamedJob {
     }
 }
 
-/// A job.
+/// Get a job.
 #[utoipa::path(
     get,
     path = "/api/jobs/{id}",
     operation_id = "getJob",
-    params(JobPath, OfNamespace),
-    responses((status = 200, description = "The job.", body = JobView), NoJob, Always, Offline)
+    params(JobPath, NamespaceParam),
+    responses((status = 200, description = "The job.", body = JobView), NoJob, CommonErrors, Offline)
 )]
 pub(super) async fn show(job: NamedJob) -> ApiResult {
     ok(&explained_view(&job.get().await?))
 }
 
-/// Create the job with this name, or make it what the document says. It keeps its number and its
-/// history.
+/// Create the job with this name, or update it to match the document. An updated job keeps its ID
+/// and history.
 #[utoipa::path(
     put,
     path = "/api/jobs/{id}",
     operation_id = "applyJob",
-    params(JobPath, OfNamespace),
+    params(JobPath, NamespaceParam),
     request_body = NewJob,
     responses(
         (status = 200, description = "It is so now.", body = JobView),
@@ -252,42 +270,42 @@ pub(super) async fn show(job: NamedJob) -> ApiResult {
             headers(("Location" = String, description = "Where it is."))),
         Conflict,
         RefusedDocument,
-        Always,
+        CommonErrors,
         Offline,
     )
 )]
 pub(super) async fn apply(job: NamedJob, uri: Uri, headers: HeaderMap, body: Body) -> ApiResult {
-    /// What else there is, the job itself checks.
+    /// Only the name is needed here. `Jobs::apply` validates the other fields.
     #[derive(Deserialize)]
     struct Named {
         name: Option<String>,
     }
-    let document = read(&headers, body).await?;
+    let document = read_document(&headers, body).await?;
     let named = serde_json::from_str::<Named>(&document).ok();
     if named
         .and_then(|named| named.name)
         .is_some_and(|name| name != job.name)
     {
         let message = format!("the path names the job {:?}: leave this out", job.name);
-        return Err(ApiError::bad("name", message));
+        return Err(ApiError::bad_request("name", message));
     }
     let (status, applied) = job.jobs.apply(&job.name, &document).await?;
     match applied {
-        Applied::Created => Ok(is_created(&status, &uri)),
+        Applied::Created => Ok(created_response(&status, &uri)),
         Applied::Changed | Applied::Unchanged => ok(&explained_view(&status)),
     }
 }
 
-/// Delete a job with its history. What runs goes on.
+/// Delete a job and its history. Running executions continue.
 #[utoipa::path(
     delete,
     path = "/api/jobs/{id}",
     operation_id = "deleteJob",
-    params(JobPath, OfNamespace),
-    responses((status = 204, description = "It is gone."), NoJob, Conflict, Always, Offline)
+    params(JobPath, NamespaceParam),
+    responses((status = 204, description = "It is gone."), NoJob, Conflict, CommonErrors, Offline)
 )]
 pub(super) async fn delete(job: NamedJob) -> ApiResult {
-    // A client that deletes what is not there is told so, unless somebody else deletes it just now.
+    // Look the job up first to respond with 404, because `Jobs::delete` succeeds for a missing job.
     let id = job.get().await?.id();
     job.jobs.delete(id).await?;
     Ok(StatusCode::NO_CONTENT.into_response())
@@ -299,30 +317,30 @@ pub(super) async fn delete(job: NamedJob) -> ApiResult {
 #[serde(deny_unknown_fields)]
 pub(super) struct PastView {
     executions: Vec<ExecutionView>,
-    /// When the job runs next, as `once jobs apply` says it. Only the first page has it.
+    /// The upcoming runs, as `once jobs apply` prints them. Present only on the first page.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     explained: Vec<String>,
-    /// Where to go on: `before` of the next page.
+    /// The value of `before` for the next page.
     next: Option<u64>,
 }
 
-/// Its executions, latest first: at least the last 100 are remembered.
+/// List a job's executions, latest first. At least the last 100 are retained.
 #[utoipa::path(
     get,
     path = "/api/jobs/{id}/history",
     operation_id = "jobHistory",
     params(
         JobPath,
-        OfNamespace,
+        NamespaceParam,
         ("before" = Option<u64>, Query, description = "`next` of the page before."),
         ("limit" = Option<u16>, Query, minimum = 1, maximum = 1000),
     ),
-    responses((status = 200, description = "A page of them.", body = PastView), NoJob, Always, Offline)
+    responses((status = 200, description = "A page of them.", body = PastView), NoJob, CommonErrors, Offline)
 )]
 pub(super) async fn history(State(api): State<Arc<Api>>, mut parts: Parts) -> ApiResult {
-    let asked = Query::of_list(&parts.uri, "before")?;
-    let before = asked.number("before")?.map(Version::new);
-    let job = NamedJob::of(&mut parts, &api, &asked.namespace).await?;
+    let query = Query::for_list(&parts.uri, "before")?;
+    let before = query.numeric_cursor("before")?.map(Version::new);
+    let job = NamedJob::extract(&mut parts, &api, &query.namespace).await?;
     let status = match before {
         None => Some(job.get().await?),
         Some(_) => None,
@@ -331,10 +349,10 @@ pub(super) async fn history(State(api): State<Arc<Api>>, mut parts: Parts) -> Ap
         Some(status) => status.id(),
         None => job.id().await?,
     };
-    let executions = job.jobs.executions(id, before, asked.limit).await?;
+    let executions = job.jobs.executions(id, before, query.limit).await?;
     let last = executions
         .last()
-        .filter(|_| executions.len() == asked.limit);
+        .filter(|_| executions.len() == query.limit);
     ok(&PastView {
         next: last.map(|last| last.version.as_u64()),
         explained: status.map_or_else(Vec::new, |status| explain(&status)),
@@ -342,37 +360,37 @@ pub(super) async fn history(State(api): State<Arc<Api>>, mut parts: Parts) -> Ap
     })
 }
 
-/// Start none of its ticks until it is resumed.
+/// Pause a job, so that no tick starts until it is resumed.
 #[utoipa::path(
     post,
     path = "/api/jobs/{id}/pause",
     operation_id = "pauseJob",
-    params(JobPath, OfNamespace),
-    responses((status = 200, description = "The job.", body = JobView), NoJob, Conflict, Always, Offline)
+    params(JobPath, NamespaceParam),
+    responses((status = 200, description = "The job.", body = JobView), NoJob, Conflict, CommonErrors, Offline)
 )]
 pub(super) async fn pause(job: NamedJob) -> ApiResult {
     ok(&job.jobs.pause(job.id().await?).await?.view())
 }
 
-/// Go on with the ticks after now.
+/// Resume a job with the next tick after now.
 #[utoipa::path(
     post,
     path = "/api/jobs/{id}/resume",
     operation_id = "resumeJob",
-    params(JobPath, OfNamespace),
-    responses((status = 200, description = "The job.", body = JobView), NoJob, Conflict, Always, Offline)
+    params(JobPath, NamespaceParam),
+    responses((status = 200, description = "The job.", body = JobView), NoJob, Conflict, CommonErrors, Offline)
 )]
 pub(super) async fn resume(job: NamedJob) -> ApiResult {
     ok(&explained_view(&job.jobs.resume(job.id().await?).await?))
 }
 
-/// Run it once, whatever its schedule says.
+/// Run a job once, regardless of its schedule.
 #[utoipa::path(
     post,
     path = "/api/jobs/{id}/run-now",
     operation_id = "runJob",
-    params(JobPath, OfNamespace),
-    responses((status = 200, description = "The job.", body = JobView), NoJob, Conflict, Always, Offline)
+    params(JobPath, NamespaceParam),
+    responses((status = 200, description = "The job.", body = JobView), NoJob, Conflict, CommonErrors, Offline)
 )]
 pub(super) async fn run_now(job: NamedJob) -> ApiResult {
     ok(&job.jobs.run_now(job.id().await?).await?.view())
@@ -381,7 +399,9 @@ pub(super) async fn run_now(job: NamedJob) -> ApiResult {
 impl From<JobsError> for ApiError {
     fn from(error: JobsError) -> Self {
         let status = match &error {
-            JobsError::Refused(refused) => return Self::bad(&refused.field, &refused.message),
+            JobsError::Refused(refused) => {
+                return Self::bad_request(&refused.field, &refused.message);
+            }
             JobsError::Missing => StatusCode::NOT_FOUND,
             JobsError::AlreadyRequested
             | JobsError::Busy
@@ -395,7 +415,7 @@ impl From<JobsError> for ApiError {
     }
 }
 
-/// A job with the sentences that explain it.
+/// Returns a job's view with `explained` filled in.
 fn explained_view(job: &Status) -> JobView {
     let mut view = job.view();
     view.explained = explain(job);

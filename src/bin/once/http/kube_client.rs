@@ -1,5 +1,4 @@
-//! The API server of the Kubernetes cluster that this process is in, asked in the name of its
-//! service account.
+//! A minimal client for the Kubernetes API server, authenticated as this pod's service account.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -15,31 +14,31 @@ use rustls::{ClientConfig, RootCertStore};
 use serde_json::Value;
 use url::form_urlencoded;
 
-use crate::error::Problem;
+use crate::error::CliError;
 
-/// Each pod has them.
-const HOST: &str = "KUBERNETES_SERVICE_HOST";
-const PORT: &str = "KUBERNETES_SERVICE_PORT";
+/// Environment variables that Kubernetes sets in every pod.
+const HOST_ENV: &str = "KUBERNETES_SERVICE_HOST";
+const PORT_ENV: &str = "KUBERNETES_SERVICE_PORT";
 
-/// In the folder of a service account. The kubelet writes a new token in time.
-const TOKEN: &str = "token";
-const AUTHORITY: &str = "ca.crt";
+/// Files in the service account directory. The kubelet rotates the token, so it is read for each
+/// request.
+const TOKEN_FILE: &str = "token";
+const CA_FILE: &str = "ca.crt";
 
-/// Says who forwards requests to servers behind the API server.
+/// The ConfigMap that tells aggregated API servers how to authenticate the front proxy.
 const CONFIG_MAP: &str =
     "/api/v1/namespaces/kube-system/configmaps/extension-apiserver-authentication";
 
 const NAMESPACES: &str = "/api/v1/namespaces";
 
-/// How many namespaces are asked for at once, and at most.
-const PAGE: usize = 500;
+/// The page size and the total limit for listing namespaces.
+const PAGE_SIZE: usize = 500;
 const NAMESPACES_MAX: usize = 10_000;
 
-/// How long an answer may take, and be, in bytes.
-const WITHIN: Duration = Duration::from_secs(10);
-const ANSWER_BYTES_MAX: usize = 16 * 1024 * 1024;
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+const RESPONSE_BYTES_MAX: usize = 16 * 1024 * 1024;
 
-/// Asks for a list without the specs of its items.
+/// An `Accept` header that requests only the metadata of list items.
 const METADATA_LIST: &str =
     "application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1,application/json";
 
@@ -67,55 +66,54 @@ pub(super) enum NamespacePhase {
 pub(super) struct ApiServer {
     client: Client,
     url: String,
-    folder: PathBuf,
+    service_account_dir: PathBuf,
 }
 
 impl ApiServer {
-    /// `folder` is that of the service account.
-    pub(super) fn new(folder: &Path) -> Result<Self, Problem> {
+    pub(super) fn new(service_account_dir: &Path) -> Result<Self, CliError> {
         let variable = |name: &str| {
             std::env::var(name).map_err(|_| {
-                Problem::usage(format!(
+                CliError::usage(format!(
                     "--service-account is for pods of Kubernetes: the variable {name} is missing"
                 ))
             })
         };
-        let (host, port) = (variable(HOST)?, variable(PORT)?);
+        let (host, port) = (variable(HOST_ENV)?, variable(PORT_ENV)?);
         let host = if host.contains(':') {
             format!("[{host}]")
         } else {
             host
         };
-        let authority = folder.join(AUTHORITY);
-        let broken = |why: String| Problem::usage(format!("{}: {why}", authority.display()));
-        let pem = std::fs::read(&authority).map_err(|error| broken(error.to_string()))?;
-        let mut authorities = RootCertStore::empty();
+        let ca_path = service_account_dir.join(CA_FILE);
+        let ca_error = |reason: String| CliError::usage(format!("{}: {reason}", ca_path.display()));
+        let pem = std::fs::read(&ca_path).map_err(|error| ca_error(error.to_string()))?;
+        let mut roots = RootCertStore::empty();
         for certificate in CertificateDer::pem_slice_iter(&pem) {
-            let certificate = certificate.map_err(|error| broken(error.to_string()))?;
-            let added = authorities.add(certificate);
-            added.map_err(|error| broken(error.to_string()))?;
+            let certificate = certificate.map_err(|error| ca_error(error.to_string()))?;
+            let added = roots.add(certificate);
+            added.map_err(|error| ca_error(error.to_string()))?;
         }
         let tls = ClientConfig::builder_with_provider(crypto::provider())
             .with_safe_default_protocol_versions()
-            .map_err(|error| broken(error.to_string()))?
-            .with_root_certificates(authorities)
+            .map_err(|error| ca_error(error.to_string()))?
+            .with_root_certificates(roots)
             .with_no_client_auth();
         let client = Client::builder()
             .tls_backend_preconfigured(tls)
-            // The token is for this server alone.
+            // The token must never be sent to another server.
             .redirect(Policy::none())
             .no_proxy()
-            .timeout(WITHIN)
+            .timeout(REQUEST_TIMEOUT)
             .build();
         Ok(Self {
-            client: client.map_err(|error| broken(error.to_string()))?,
+            client: client.map_err(|error| ca_error(error.to_string()))?,
             url: format!("https://{host}:{port}"),
-            folder: folder.into(),
+            service_account_dir: service_account_dir.into(),
         })
     }
 
     async fn get(&self, path: &str, accept: &str) -> Result<Value, ApiServerError> {
-        let file = self.folder.join(TOKEN);
+        let file = self.service_account_dir.join(TOKEN_FILE);
         let token = std::fs::read_to_string(&file);
         let token = token.map_err(|error| ApiServerError::Token(file, error))?;
         let request = self.client.get(format!("{}{path}", self.url));
@@ -124,7 +122,7 @@ impl ApiServer {
         let mut body = Vec::new();
         while let Some(chunk) = response.chunk().await? {
             body.extend_from_slice(&chunk);
-            if body.len() > ANSWER_BYTES_MAX {
+            if body.len() > RESPONSE_BYTES_MAX {
                 return Err(ApiServerError::TooLong);
             }
         }
@@ -137,7 +135,7 @@ impl ApiServer {
         }
     }
 
-    /// What it tells to all servers behind it.
+    /// Returns the front proxy configuration that the API server publishes for aggregated servers.
     pub(super) async fn front_proxy(&self) -> Result<Value, ApiServerError> {
         let config_map = self.get(CONFIG_MAP, "application/json").await?;
         Ok(config_map["data"].clone())
@@ -148,7 +146,7 @@ impl ApiServer {
         self.get(&path, METADATA_LIST).await.map(drop)
     }
 
-    /// The names of all namespaces, in order.
+    /// Returns the names of all namespaces, sorted.
     pub(super) async fn namespaces(&self) -> Result<Vec<String>, ApiServerError> {
         Ok(self.list_namespaces("").await?.into_keys().collect())
     }
@@ -171,12 +169,12 @@ impl ApiServer {
         &self,
         selector: &str,
     ) -> Result<BTreeMap<String, NamespacePhase>, ApiServerError> {
-        let (mut namespaces, mut next) = (BTreeMap::new(), String::new());
+        let (mut namespaces, mut continue_token) = (BTreeMap::new(), String::new());
         loop {
             let query = form_urlencoded::Serializer::new(String::new())
-                .append_pair("limit", &PAGE.to_string())
+                .append_pair("limit", &PAGE_SIZE.to_string())
                 .append_pair("fieldSelector", selector)
-                .append_pair("continue", &next)
+                .append_pair("continue", &continue_token)
                 .finish();
             let page = self
                 .get(&format!("{NAMESPACES}?{query}"), METADATA_LIST)
@@ -189,8 +187,8 @@ impl ApiServer {
                 let name = item["metadata"]["name"].as_str();
                 namespaces.extend(name.map(|name| (name.to_owned(), phase)));
             }
-            next = page["metadata"]["continue"].as_str().unwrap_or("").into();
-            if next.is_empty() {
+            continue_token = page["metadata"]["continue"].as_str().unwrap_or("").into();
+            if continue_token.is_empty() {
                 return Ok(namespaces);
             }
             if namespaces.len() > NAMESPACES_MAX {
@@ -200,7 +198,7 @@ impl ApiServer {
     }
 }
 
-/// The outer errors only repeat the URL.
+/// Returns the innermost error, because the outer ones only repeat the URL.
 fn root_cause(error: &reqwest::Error) -> String {
     let mut cause: &dyn std::error::Error = error;
     while let Some(inner) = cause.source() {

@@ -1,4 +1,4 @@
-//! Answers HTTP: probes, and the API with its page.
+//! The voter's HTTP server: health checks, the API and the dashboard.
 //!
 //! ```text
 //! connection -> Port::serve (limits) -> axum -> probes.rs
@@ -8,8 +8,8 @@
 //!
 //! The API server of a Kubernetes cluster may forward requests: see `front_proxy.rs`.
 //!
-//! One request a connection, so that nobody holds one for long. The port of the API also speaks
-//! TLS.
+//! Each connection serves one request under a deadline, so a slow client cannot hold it for long.
+//! The API port accepts both plaintext and TLS.
 
 mod aggregator;
 mod api;
@@ -46,7 +46,7 @@ use hyper::body::{Body as _, Incoming};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
-use raft_once::internal::transport::NewcomerPermits;
+use raft_once::internal::transport::AdmissionSlots;
 use tokio::io::{copy, sink};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
@@ -58,68 +58,67 @@ use tower::ServiceExt;
 pub(super) use aggregator::Aggregator;
 pub(super) use api::Api;
 pub(super) use certificate_authority::Authority;
-pub(super) use health::{collect_figures, probe};
-pub(super) use routes::answer as answer_api;
+pub(super) use health::{install_metrics_recorder, serve_probes};
+pub(super) use routes::serve_api;
 pub(super) use tls::{CERTIFIED_NAME, Certificate};
 pub(super) use token::Token;
 
 use client_certificate::CertificateRefusals;
 use front_proxy::FrontProxy;
-use permits::{RequestPermits, RequestPlace};
+use permits::{RequestPermit, RequestPermits};
 use tls::Tls;
 
-/// The longest head of a request, in bytes; hyper takes no smaller bound.
+/// The maximum size of a request head, which is the smallest limit that hyper accepts.
 const HEAD_BYTES_MAX: usize = 8 * 1024;
 
-/// The same for the API server of Kubernetes, which sends all groups of its user, and how many headers
-/// these are.
+/// Larger limits for the Kubernetes API server, which sends a header for each of the user's groups.
 const FORWARDED_HEAD_BYTES_MAX: usize = 256 * 1024;
 const FORWARDED_HEADERS_MAX: usize = 4_096;
 
-/// The most connections that have not sent a request yet. The oldest of them makes way for a new
-/// one.
-const SILENT_MAX: usize = 256;
+/// Maximum connections that have not sent a request yet. A new connection evicts the oldest.
+const IDLE_CONNECTIONS_MAX: usize = 256;
 
-/// The pause after a connection could not be accepted: descriptors may be short.
-const ACCEPT_AGAIN: Duration = Duration::from_millis(200);
+/// The delay after a failed `accept`, which may mean that file descriptors have run out.
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(200);
 
 /// How long the rest of a refused request is read and discarded.
 const LINGER_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A watch ends after so long at the latest, in seconds. Clients begin another one then.
+/// The maximum duration of a watch, in seconds. The client then starts a new one.
 const WATCH_S_MAX: u64 = 3_600;
 
-/// How long a client may take.
+/// The timeouts of one connection.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Within {
-    /// To say what it asks for.
+pub(super) struct Timeouts {
+    /// For receiving the request head.
     head: Duration,
-    /// For all of it.
-    all: Duration,
+    /// For the rest of the exchange.
+    total: Duration,
 }
 
-impl Within {
-    /// Resolves when a client has had its time. `is_long` is cancelled if it gets a [`LongAnswer`].
-    async fn pass(self, is_long: &CancellationToken) {
-        sleep(self.all).await;
-        if is_long.is_cancelled() {
-            // A watch cannot end itself while its client does not read.
+impl Timeouts {
+    /// Waits until the connection's time is up. `is_streaming` is cancelled for a
+    /// [`StreamingResponse`], which extends it.
+    async fn wait_for_expiry(self, is_streaming: &CancellationToken) {
+        sleep(self.total).await;
+        if is_streaming.is_cancelled() {
+            // A watch cannot enforce its own deadline while its client is not reading.
             sleep(Duration::from_secs(WATCH_S_MAX)).await;
         }
     }
 }
 
-/// A port that answers.
+/// An HTTP listener.
 pub(super) struct Port {
     listener: TcpListener,
-    /// Without it, the port speaks no TLS.
+    /// `None` if the port is plaintext only.
     tls: Option<watch::Sender<Tls>>,
     refusals: Arc<CertificateRefusals>,
 }
 
-/// In a response: it is a watch, and may take as long as one.
+/// Response extension that marks a watch, which may last up to `WATCH_S_MAX`.
 #[derive(Clone, Copy)]
-struct LongAnswer;
+struct StreamingResponse;
 
 impl Port {
     pub(super) async fn bind(addr: SocketAddr) -> std::io::Result<Self> {
@@ -131,18 +130,18 @@ impl Port {
         })
     }
 
-    /// From now on it speaks TLS with clients that begin so.
+    /// Enables TLS for clients that start with a TLS handshake.
     pub(super) fn with_tls(self, certificate: Certificate) -> Result<Self, String> {
         let tls = Tls::new(certificate.into(), None, self.refusals.clone())?;
         let tls = Some(watch::Sender::new(tls));
         Ok(Self { tls, ..self })
     }
 
-    /// From now on this client may forward requests.
+    /// Accepts forwarded requests from `front_proxy` on new connections.
     fn trust(&self, front_proxy: FrontProxy) -> Result<(), String> {
         if let Some(tls) = &self.tls {
-            let trusting = tls.borrow().trusting(front_proxy)?;
-            tls.send_replace(trusting);
+            let updated = tls.borrow().with_front_proxy(front_proxy)?;
+            tls.send_replace(updated);
         }
         Ok(())
     }
@@ -155,38 +154,46 @@ impl Port {
         self.listener.local_addr().ok()
     }
 
-    /// Answers, for ever.
-    async fn serve(&self, within: Within, routes: Router) {
-        let permits = NewcomerPermits::new(SILENT_MAX);
-        let places = RequestPermits::new();
+    /// Accepts and serves connections forever.
+    async fn serve(&self, timeouts: Timeouts, routes: Router) {
+        let idle_slots = AdmissionSlots::new(IDLE_CONNECTIONS_MAX);
+        let request_permits = RequestPermits::new();
         loop {
             let Ok((stream, _)) = self.listener.accept().await else {
-                sleep(ACCEPT_AGAIN).await;
+                sleep(ACCEPT_BACKOFF).await;
                 continue;
             };
             let tls = self.tls.as_ref().map(|tls| tls.borrow().clone());
-            let place = permits.take();
-            let (routes, places) = (routes.clone(), places.clone());
+            let idle_slot = idle_slots.acquire();
+            let (routes, request_permits) = (routes.clone(), request_permits.clone());
             tokio::spawn(async move {
-                let (has_asked, is_long) = (CancellationToken::new(), CancellationToken::new());
+                let (request_received, is_streaming) =
+                    (CancellationToken::new(), CancellationToken::new());
                 let signals = RequestSignals {
-                    has_asked: has_asked.clone(),
-                    is_long: is_long.clone(),
+                    has_asked: request_received.clone(),
+                    is_long: is_streaming.clone(),
                 };
-                let mut answered = Box::pin(answer(stream, tls, within, routes, places, signals));
-                let silent = async {
+                let mut connection = Box::pin(serve_connection(
+                    stream,
+                    tls,
+                    timeouts,
+                    routes,
+                    request_permits,
+                    signals,
+                ));
+                let awaiting_request = async {
                     tokio::select! {
-                        // What is no HTTP is answered without a request.
-                        () = &mut answered => false,
-                        () = has_asked.cancelled() => true,
+                        // The connection can end without a request, for example if it is not HTTP.
+                        () = &mut connection => false,
+                        () = request_received.cancelled() => true,
                     }
                 };
-                if place.hold(silent).await == Some(true) {
-                    drop(place);
-                    // A client that is too slow gets no answer.
+                if idle_slot.run_until_evicted(awaiting_request).await == Some(true) {
+                    drop(idle_slot);
+                    // A client that is too slow is disconnected without a response.
                     tokio::select! {
-                        () = answered => {}
-                        () = within.pass(&is_long) => {}
+                        () = connection => {}
+                        () = timeouts.wait_for_expiry(&is_streaming) => {}
                     }
                 }
             });
@@ -200,23 +207,26 @@ struct RequestSignals {
     is_long: CancellationToken,
 }
 
-/// `has_asked` is cancelled when there is a request, and `is_long` when its answer is a
-/// [`LongAnswer`].
-async fn answer(
+/// Serves one connection. Cancels `request_received` once the request head has arrived, and
+/// `is_streaming` if the response is a [`StreamingResponse`].
+async fn serve_connection(
     stream: TcpStream,
     tls: Option<Tls>,
-    within: Within,
+    timeouts: Timeouts,
     routes: Router,
-    places: RequestPermits,
-    RequestSignals { has_asked, is_long }: RequestSignals,
+    request_permits: RequestPermits,
+    RequestSignals {
+        has_asked: request_received,
+        is_long: is_streaming,
+    }: RequestSignals,
 ) {
     let is_tls = match &tls {
-        Some(_) => timeout(within.head, tls::begins_so(&stream)).await,
+        Some(_) => timeout(timeouts.head, tls::starts_with_handshake(&stream)).await,
         None => Ok(false),
     };
     let (mut stream, front_proxy) = match (tls, is_tls) {
         (_, Err(_)) => return,
-        (Some(tls), Ok(true)) => match timeout(within.head, tls.accept(stream)).await {
+        (Some(tls), Ok(true)) => match timeout(timeouts.head, tls.accept(stream)).await {
             Ok(Ok((stream, front_proxy))) => (Either::Left(stream), front_proxy),
             _ => return,
         },
@@ -224,18 +234,24 @@ async fn answer(
     };
     let may_be_sending = CancellationToken::new();
     let service = service_fn(|mut request: Request<Incoming>| {
-        has_asked.cancel();
-        note_user(&mut request, front_proxy.as_deref());
-        let (routes, places, is_long) = (routes.clone(), places.clone(), is_long.clone());
+        request_received.cancel();
+        attach_forwarded_user(&mut request, front_proxy.as_deref());
+        let (routes, request_permits, is_streaming) = (
+            routes.clone(),
+            request_permits.clone(),
+            is_streaming.clone(),
+        );
         let has_body = !request.body().is_end_stream();
         let may_be_sending = may_be_sending.clone();
         async move {
-            let place = RequestPlace::take(places, request.method(), request.uri().path()).await;
+            let permit =
+                RequestPermit::acquire(request_permits, request.method(), request.uri().path())
+                    .await;
             let mut request = request.map(Body::new);
-            request.extensions_mut().insert(place.clone());
+            request.extensions_mut().insert(permit.clone());
             let response = routes.oneshot(request).await?;
-            if response.extensions().get::<LongAnswer>().is_some() {
-                is_long.cancel();
+            if response.extensions().get::<StreamingResponse>().is_some() {
+                is_streaming.cancel();
             }
             if has_body && !response.status().is_success() {
                 may_be_sending.cancel();
@@ -245,14 +261,14 @@ async fn answer(
     });
     let mut http = http1::Builder::new();
     http.timer(TokioTimer::new())
-        .header_read_timeout(within.head)
+        .header_read_timeout(timeouts.head)
         .max_buf_size(HEAD_BYTES_MAX)
         .keep_alive(false);
     if front_proxy.is_some() {
         http.max_buf_size(FORWARDED_HEAD_BYTES_MAX)
             .max_headers(FORWARDED_HEADERS_MAX);
     }
-    // Nobody else is to know that a client has gone.
+    // A client that disconnects is not worth reporting.
     let _ = http
         .serve_connection(TokioIo::new(&mut stream), service)
         .await;
@@ -262,8 +278,9 @@ async fn answer(
     }
 }
 
-/// Only the front proxy names users. What others send is a header as any other.
-fn note_user<T>(request: &mut Request<T>, front_proxy: Option<&FrontProxy>) {
+/// Attaches the forwarded user to a request from the front proxy. The header is ignored from any
+/// other client.
+fn attach_forwarded_user<T>(request: &mut Request<T>, front_proxy: Option<&FrontProxy>) {
     if let Some(user) = front_proxy.and_then(|proxy| proxy.user(request.headers())) {
         request.extensions_mut().insert(user);
     }
@@ -274,16 +291,19 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_watch_that_nobody_reads_ends() {
-        let (second, is_long) = (Duration::from_secs(1), CancellationToken::new());
-        let within = Within {
+    async fn unread_watch_times_out() {
+        let (second, is_streaming) = (Duration::from_secs(1), CancellationToken::new());
+        let timeouts = Timeouts {
             head: second,
-            all: second,
+            total: second,
         };
-        is_long.cancel();
-        let began = tokio::time::Instant::now();
-        let over = timeout(Duration::from_secs(2 * WATCH_S_MAX), within.pass(&is_long));
-        assert_eq!(over.await, Ok(()));
-        assert!(began.elapsed() >= Duration::from_secs(WATCH_S_MAX));
+        is_streaming.cancel();
+        let started_at = tokio::time::Instant::now();
+        let expiry = timeout(
+            Duration::from_secs(2 * WATCH_S_MAX),
+            timeouts.wait_for_expiry(&is_streaming),
+        );
+        assert_eq!(expiry.await, Ok(()));
+        assert!(started_at.elapsed() >= Duration::from_secs(WATCH_S_MAX));
     }
 }

@@ -1,5 +1,5 @@
-//! What the page shows of a namespace. The voter looks at all jobs and tasks, counts what is wrong,
-//! and tells of the first ones only: there may be thousands.
+//! The dashboard's summary of a namespace. There may be thousands of jobs and tasks, so the voter
+//! scans them all, counts the unhealthy ones, and returns only the start of each list.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -17,14 +17,14 @@ use serde_json::Value;
 use utoipa::ToSchema;
 
 use super::api::{Api, ApiResult, ok, resource};
-use super::permissions::Rights;
-use super::query::{OfNamespace, Query};
-use super::response::{Always, ApiError, Offline};
+use super::permissions::Permissions;
+use super::query::{NamespaceParam, Query};
+use super::response::{ApiError, CommonErrors, Offline};
 
-/// How many jobs are looked at in a row. Other requests are answered in between.
-const LOOKED_AT_ONCE: usize = 200;
+/// How many jobs are evaluated before yielding to other requests.
+const JOBS_PER_YIELD: usize = 200;
 
-/// All jobs and tasks of a namespace, at a glance.
+/// A summary of the jobs and tasks of a namespace.
 #[derive(Serialize, ToSchema)]
 #[schema(as = Overview)]
 #[serde(deny_unknown_fields)]
@@ -37,29 +37,30 @@ pub(super) struct OverviewView {
 #[serde(deny_unknown_fields)]
 struct JobsOverview {
     total: usize,
-    /// How many have the words of `find`.
+    /// The number of jobs that match `find`.
     found: usize,
-    /// The first of these: the next run comes first.
+    /// The first matching jobs, ordered by their next run.
     first: Vec<JobView>,
-    /// The job that runs next, of all.
+    /// The job that runs next, regardless of `find`.
     next: Option<JobView>,
-    /// How many jobs are in trouble: `STUCK`, `UNREPORTED`, or as their last run.
+    /// The number of unhealthy jobs by kind: `DISK_STALL_TIMEOUT`, `UNREPORTED`, or the status of
+    /// the last run.
     trouble: BTreeMap<&'static str, usize>,
-    /// What most jobs wait for that do not run.
+    /// Jobs that cannot run, grouped by reason, largest group first.
     stuck: Vec<StuckJobs>,
-    /// Jobs whose last run went wrong, the latest first.
+    /// Jobs whose last run did not succeed, latest first.
     failing: Vec<JobView>,
     /// Jobs whose failure notification has not been delivered.
     unreported: Vec<JobView>,
 }
 
-/// Jobs that do not run, all for the same reason.
+/// Jobs that cannot run for the same reason.
 #[derive(Serialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 struct StuckJobs {
     note: String,
     count: usize,
-    /// One of them.
+    /// An example from the group.
     job: JobView,
 }
 
@@ -67,42 +68,42 @@ struct StuckJobs {
 #[serde(deny_unknown_fields)]
 struct TasksOverview {
     total: usize,
-    /// Those that run, and then the latest.
+    /// Running tasks, followed by the most recently changed ones.
     #[schema(value_type = Vec<Object>)]
     first: Vec<Value>,
-    /// How many tasks have `failed`, or are `abandoned`.
+    /// The number of `failed` and `abandoned` tasks.
     trouble: BTreeMap<&'static str, usize>,
-    /// Some of these, the latest first.
+    /// Failed and abandoned tasks, latest first.
     #[schema(value_type = Vec<Object>)]
     failed: Vec<Value>,
 }
 
-/// All jobs and tasks of a namespace, at a glance: what is wrong, and what runs next.
+/// Summarize the jobs and tasks of a namespace: what is unhealthy, and what runs next.
 #[utoipa::path(
     get,
     path = "/api/overview",
     operation_id = "overview",
     params(
-        OfNamespace,
+        NamespaceParam,
         ("find" = Option<String>, Query, max_length = 200, description = "Words that the first jobs have."),
         ("limit" = Option<u16>, Query, minimum = 1, maximum = 1000, description = "The longest list."),
     ),
-    responses((status = 200, description = "What the page shows.", body = OverviewView), Always, Offline)
+    responses((status = 200, description = "What the page shows.", body = OverviewView), CommonErrors, Offline)
 )]
 pub(super) async fn overview(
     State(api): State<Arc<Api>>,
-    Extension(rights): Extension<Rights>,
+    Extension(permissions): Extension<Permissions>,
     uri: Uri,
 ) -> ApiResult {
-    let asked = Query::of_list(&uri, "find")?;
-    let namespace = api.namespace(&asked.namespace);
+    let query = Query::for_list(&uri, "find")?;
+    let namespace = api.namespace(&query.namespace);
     let handle = Jobs::new(&api.network, namespace);
-    rights.check(Permission::Admin, handle.group_id())?;
-    let all = handle.list().await?;
-    let mut jobs = Vec::with_capacity(all.len());
-    for job in all {
-        jobs.push(SeenJob::of(job));
-        if jobs.len() % LOOKED_AT_ONCE == 0 {
+    permissions.check(Permission::Admin, handle.group_id())?;
+    let statuses = handle.list().await?;
+    let mut jobs = Vec::with_capacity(statuses.len());
+    for job in statuses {
+        jobs.push(JobSummary::new(job));
+        if jobs.len() % JOBS_PER_YIELD == 0 {
             tokio::task::yield_now().await;
         }
     }
@@ -110,31 +111,31 @@ pub(super) async fn overview(
     let tasks = tasks.page("", usize::MAX).await;
     let (tasks, _) = tasks.map_err(ApiError::offline)?;
     ok(&OverviewView {
-        jobs: of_jobs(jobs, &asked.from, asked.limit),
-        tasks: of_tasks(namespace, tasks, asked.limit),
+        jobs: summarize_jobs(jobs, &query.from, query.limit),
+        tasks: summarize_tasks(namespace, tasks, query.limit),
     })
 }
 
-/// A job, and what takes long to find out.
-struct SeenJob {
+/// A job's status with its expensive properties precomputed.
+struct JobSummary {
     status: job::Status,
     next: Option<SystemTime>,
     note: Option<String>,
-    trouble: Option<job::State>,
+    failure: Option<job::State>,
 }
 
-impl SeenJob {
-    fn of(status: job::Status) -> Self {
+impl JobSummary {
+    fn new(status: job::Status) -> Self {
         Self {
             next: status.next_runs(1).first().map(|next| next.at),
             note: status.note(),
-            trouble: status.trouble(),
+            failure: status.trouble(),
             status,
         }
     }
 
-    /// Jobs that will not run come last.
-    fn place(&self) -> impl Ord + use<> {
+    /// Orders jobs by their next run. Jobs that will not run come last.
+    fn sort_key(&self) -> impl Ord + use<> {
         let is_paused = self.status.is_paused();
         let is_over = self.status.is_over();
         (
@@ -147,37 +148,41 @@ impl SeenJob {
     }
 }
 
-fn of_jobs(mut jobs: Vec<SeenJob>, find: &str, limit: usize) -> JobsOverview {
-    let view = |job: &SeenJob| job.status.view();
-    let (mut trouble, mut notes) = (BTreeMap::new(), BTreeMap::<&str, Vec<&SeenJob>>::new());
-    jobs.sort_by_cached_key(SeenJob::place);
+fn summarize_jobs(mut jobs: Vec<JobSummary>, find: &str, limit: usize) -> JobsOverview {
+    let view = |job: &JobSummary| job.status.view();
+    let (mut unhealthy_counts, mut notes) =
+        (BTreeMap::new(), BTreeMap::<&str, Vec<&JobSummary>>::new());
+    jobs.sort_by_cached_key(JobSummary::sort_key);
     for job in &jobs {
         if let Some(note) = &job.note {
             notes.entry(note).or_default().push(job);
         }
         let stuck = job.note.as_ref().map(|_| "STUCK");
         let unreported = job.status.notification_error().map(|_| "UNREPORTED");
-        let last_run = job.trouble.map(job::State::as_str);
+        let last_run = job.failure.map(job::State::as_str);
         for kind in [stuck, unreported, last_run].into_iter().flatten() {
-            *trouble.entry(kind).or_default() += 1;
+            *unhealthy_counts.entry(kind).or_default() += 1;
         }
     }
     let mut stuck: Vec<_> = notes.into_iter().collect();
-    stuck.sort_by_key(|(_, held)| Reverse(held.len()));
-    let stuck = stuck.into_iter().take(limit).map(|(note, held)| StuckJobs {
-        note: note.into(),
-        count: held.len(),
-        job: view(held[0]),
-    });
-    let mut failing: Vec<_> = jobs.iter().filter(|job| job.trouble.is_some()).collect();
+    stuck.sort_by_key(|(_, group)| Reverse(group.len()));
+    let stuck = stuck
+        .into_iter()
+        .take(limit)
+        .map(|(note, group)| StuckJobs {
+            note: note.into(),
+            count: group.len(),
+            job: view(group[0]),
+        });
+    let mut failing: Vec<_> = jobs.iter().filter(|job| job.failure.is_some()).collect();
     failing.sort_by_key(|job| Reverse(job.status.version()));
 
     let words = find.to_lowercase();
     let words: Vec<&str> = words.split_whitespace().collect();
-    let is_found = |job: &&SeenJob| words.is_empty() || has_words(&view(job), &words);
-    let found: Vec<_> = jobs.iter().filter(is_found).collect();
-    let runs = |job: &&SeenJob| job.next.is_some() && job.note.is_none();
-    let is_unreported = |job: &&SeenJob| job.status.notification_error().is_some();
+    let is_match = |job: &&JobSummary| words.is_empty() || has_words(&view(job), &words);
+    let matching: Vec<_> = jobs.iter().filter(is_match).collect();
+    let will_run = |job: &&JobSummary| job.next.is_some() && job.note.is_none();
+    let is_unreported = |job: &&JobSummary| job.status.notification_error().is_some();
     JobsOverview {
         unreported: jobs
             .iter()
@@ -186,16 +191,16 @@ fn of_jobs(mut jobs: Vec<SeenJob>, find: &str, limit: usize) -> JobsOverview {
             .map(view)
             .collect(),
         total: jobs.len(),
-        found: found.len(),
-        first: found.into_iter().take(limit).map(view).collect(),
-        next: jobs.iter().find(runs).map(view),
+        found: matching.len(),
+        first: matching.into_iter().take(limit).map(view).collect(),
+        next: jobs.iter().find(will_run).map(view),
         stuck: stuck.collect(),
         failing: failing.into_iter().take(limit).map(view).collect(),
-        trouble,
+        trouble: unhealthy_counts,
     }
 }
 
-fn of_tasks(namespace: &str, mut tasks: Vec<task::Status>, limit: usize) -> TasksOverview {
+fn summarize_tasks(namespace: &str, mut tasks: Vec<task::Status>, limit: usize) -> TasksOverview {
     tasks.sort_by_cached_key(|task| {
         let changed = task
             .ended_at
@@ -203,7 +208,7 @@ fn of_tasks(namespace: &str, mut tasks: Vec<task::Status>, limit: usize) -> Task
             .unwrap_or(task.created_at);
         (task.state != task::State::Running, Reverse(changed))
     });
-    let mut trouble = BTreeMap::new();
+    let mut unhealthy_counts = BTreeMap::new();
     let mut failed = Vec::new();
     for task in &tasks {
         let kind = match task.state {
@@ -211,7 +216,7 @@ fn of_tasks(namespace: &str, mut tasks: Vec<task::Status>, limit: usize) -> Task
             task::State::Abandoned => "abandoned",
             _ => continue,
         };
-        *trouble.entry(kind).or_default() += 1;
+        *unhealthy_counts.entry(kind).or_default() += 1;
         failed.push(task);
     }
     let view = |task: &task::Status| resource(namespace, task);
@@ -219,11 +224,11 @@ fn of_tasks(namespace: &str, mut tasks: Vec<task::Status>, limit: usize) -> Task
         total: tasks.len(),
         first: tasks.iter().take(limit).map(view).collect(),
         failed: failed.into_iter().take(limit).map(view).collect(),
-        trouble,
+        trouble: unhealthy_counts,
     }
 }
 
-/// Whether a job has all these words, in small letters.
+/// Returns whether a job contains all `words`, which must be lowercase.
 fn has_words(job: &JobView, words: &[&str]) -> bool {
     let id = job.id.to_string();
     let call = [&job.name, &job.api, &job.method].into_iter().flatten();

@@ -1,4 +1,4 @@
-//! What programs name: in a path, and after the question mark.
+//! Parses and validates the path and query parameters of the cell and lease endpoints.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,26 +11,26 @@ use url::form_urlencoded;
 use super::query::EMPTY_NAMESPACE;
 use super::response::ApiError;
 
-/// The longest name of a map or a key, and the longest id of a program, in characters.
+/// The maximum length of a map name, a key or a client ID, in characters.
 const NAME_LENGTH_MAX: usize = 200;
 
-/// The longest wait, in seconds: many proxies end a request after a minute.
+/// The maximum long-poll duration, in seconds. Many proxies time out after a minute.
 const WAIT_S_MAX: u64 = 50;
 
-/// Behind the question mark, by name.
+/// Query parameters by name.
 pub(super) struct Parameters(BTreeMap<String, String>);
 
 impl Parameters {
-    /// Refuses names that are not `known`.
-    pub(super) fn read(uri: &Uri, known: &[&str]) -> Result<Self, ApiError> {
-        let mut all = BTreeMap::new();
+    /// Parses the query string, rejecting parameters that are not in `allowed`.
+    pub(super) fn parse(uri: &Uri, allowed: &[&str]) -> Result<Self, ApiError> {
+        let mut params = BTreeMap::new();
         for (name, value) in form_urlencoded::parse(uri.query().unwrap_or("").as_bytes()) {
-            if !known.contains(&&*name) {
-                return Err(ApiError::bad(&name, "no such parameter"));
+            if !allowed.contains(&&*name) {
+                return Err(ApiError::bad_request(&name, "no such parameter"));
             }
-            all.insert(name.into_owned(), value.into_owned());
+            params.insert(name.into_owned(), value.into_owned());
         }
-        Ok(Self(all))
+        Ok(Self(params))
     }
 
     pub(super) fn get(&self, name: &str) -> Option<&str> {
@@ -39,36 +39,36 @@ impl Parameters {
 
     pub(super) fn namespace(&self) -> Result<Option<&str>, ApiError> {
         match self.get("namespace") {
-            Some("") => Err(ApiError::bad("namespace", EMPTY_NAMESPACE)),
-            named => Ok(named),
+            Some("") => Err(ApiError::bad_request("namespace", EMPTY_NAMESPACE)),
+            namespace => Ok(namespace),
         }
     }
 
     pub(super) fn flag(&self, name: &str) -> Result<bool, ApiError> {
-        let invalid = |_| ApiError::bad(name, format!("{name} must be true or false"));
+        let invalid = |_| ApiError::bad_request(name, format!("{name} must be true or false"));
         self.get(name)
             .map_or(Ok(false), str::parse)
             .map_err(invalid)
     }
 
-    /// A name that the client has chosen.
+    /// Returns a parameter whose value must be a valid name or client ID.
     pub(super) fn name(&self, name: &str) -> Result<Option<&str>, ApiError> {
-        let chosen = self.get(name);
-        chosen.map_or(Ok(()), |chosen| check_name(name, chosen))?;
-        Ok(chosen)
+        let value = self.get(name);
+        value.map_or(Ok(()), |value| check_name(name, value))?;
+        Ok(value)
     }
 
     pub(super) fn duration(&self, name: &str) -> Result<Option<Duration>, ApiError> {
         let parsed = self.get(name).map(duration::parse).transpose();
-        parsed.map_err(|message| ApiError::bad(name, message))
+        parsed.map_err(|message| ApiError::bad_request(name, message))
     }
 
-    /// How long the client waits.
+    /// Returns the requested long-poll duration.
     pub(super) fn wait(&self) -> Result<Option<Duration>, ApiError> {
         let wait = self.duration("wait")?;
         if wait.is_some_and(|wait| wait > Duration::from_secs(WAIT_S_MAX)) {
             let message = format!("a request waits {WAIT_S_MAX}s at most: ask again then");
-            return Err(ApiError::bad("wait", message));
+            return Err(ApiError::bad_request("wait", message));
         }
         Ok(wait)
     }
@@ -82,12 +82,12 @@ pub(super) fn check_name(field: &str, name: &str) -> Result<(), ApiError> {
         let message = format!(
             "{field} must have 1 to {NAME_LENGTH_MAX} characters and no control characters"
         );
-        Err(ApiError::bad(field, message))
+        Err(ApiError::bad_request(field, message))
     }
 }
 
 impl From<PathRejection> for ApiError {
     fn from(_: PathRejection) -> Self {
-        Self::bad("", "the names in a path are UTF-8, with %2F for a slash")
+        Self::bad_request("", "the names in a path are UTF-8, with %2F for a slash")
     }
 }

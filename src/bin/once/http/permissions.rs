@@ -1,4 +1,4 @@
-//! What a client may do: everything with the token of the voter, or what its ticket allows.
+//! Authorization: the API token permits everything, and a ticket permits what its scope allows.
 
 use hyper::StatusCode;
 use raft_once::internal::id::GroupKind;
@@ -6,15 +6,15 @@ use raft_once::{Denied, GroupId, Permission, Ticket, TicketScope};
 
 use super::response::ApiError;
 
-/// In a request that was let in. `None`: its client has the token of this voter.
+/// Request extension with an authenticated client's ticket scope, or `None` for the API token.
 #[derive(Clone)]
-pub(super) struct Rights(Option<TicketScope>);
+pub(super) struct Permissions(Option<TicketScope>);
 
-impl Rights {
+impl Permissions {
     pub(super) const ALL: Self = Self(None);
 
-    /// Returns the rights of a ticket that the voter has accepted.
-    pub(super) fn of(ticket: &Ticket) -> Self {
+    /// Returns the permissions of a ticket that the voter has accepted.
+    pub(super) fn from_ticket(ticket: &Ticket) -> Self {
         Self(Some(ticket.scope().clone()))
     }
 
@@ -23,18 +23,19 @@ impl Rights {
         self.0.as_ref().map(TicketScope::ticket_name)
     }
 
-    /// Refuses what the ticket does not allow with what a group holds.
-    pub(super) fn check(&self, needs: Permission, group: GroupId) -> Result<(), ApiError> {
+    /// Fails unless the client has the `required` permission on `group`.
+    pub(super) fn check(&self, required: Permission, group: GroupId) -> Result<(), ApiError> {
         let Some(scope) = &self.0 else { return Ok(()) };
-        match (scope.allows(needs, group), scope.only_namespace()) {
-            (Err(Denied::Namespace), Some(own)) => {
+        match (scope.allows(required, group), scope.only_namespace()) {
+            (Err(Denied::Namespace), Some(ticket_namespace)) => {
                 let remedy = match group.kind() {
                     GroupKind::Cell | GroupKind::Map => {
                         "cells and maps need a ticket without --namespace"
                     }
                     _ => "select it with ?namespace=, or use a ticket without --namespace",
                 };
-                let message = format!("the ticket is for another namespace, {own:?}: {remedy}");
+                let message =
+                    format!("the ticket is for another namespace, {ticket_namespace:?}: {remedy}");
                 Err(ApiError::new(StatusCode::FORBIDDEN, message))
             }
             (allowed, _) => Ok(allowed?),

@@ -1,4 +1,5 @@
-//! The places of requests: few are answered at a time, and many may wait for something.
+//! Concurrency limits for requests. A few are handled at a time, while many more may wait in a long
+//! poll.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -10,13 +11,13 @@ use tokio::time::timeout;
 
 use super::response::ApiError;
 
-/// The most requests that wait at a time.
-pub(super) const WAITING_MAX: usize = 512;
+/// Maximum concurrent long polls.
+pub(super) const LONG_POLLS_MAX: usize = 512;
 
-/// The most requests of each class that a port handles at a time; others wait for their turn.
+/// Maximum concurrent requests per class and port. Further requests queue.
 const REQUESTS_MAX: usize = 64;
 
-/// A voter serves reads of these from its own state.
+/// Path prefixes whose reads a voter serves from its local state.
 const LOCAL_PATHS: [&str; 3] = ["/api/cells/", "/api/maps/", "/api/status"];
 
 /// Local reads have their own permits, so that they do not queue behind requests that are stuck
@@ -36,21 +37,21 @@ impl RequestPermits {
     }
 }
 
-/// In a request: its place among those that are answered. All clones are one place, which is free
-/// when the last one is dropped.
+/// Request extension that holds the request's concurrency permit. Clones share the permit, which is
+/// released when the last one is dropped.
 #[derive(Clone)]
-pub(super) struct RequestPlace {
+pub(super) struct RequestPermit {
     permit: Arc<Mutex<Option<OwnedSemaphorePermit>>>,
     general: Arc<Semaphore>,
 }
 
-impl RequestPlace {
-    pub(super) async fn take(permits: RequestPermits, method: &Method, path: &str) -> Self {
+impl RequestPermit {
+    pub(super) async fn acquire(permits: RequestPermits, method: &Method, path: &str) -> Self {
         let RequestPermits { local, general } = permits;
         let is_local =
-            method == Method::GET && LOCAL_PATHS.iter().any(|start| path.starts_with(start));
+            method == Method::GET && LOCAL_PATHS.iter().any(|prefix| path.starts_with(prefix));
         let class = if is_local { local } else { general.clone() };
-        // Nobody closes it.
+        // The semaphore is never closed.
         let permit = class.acquire_owned().await.ok();
         Self {
             permit: Arc::new(Mutex::new(permit)),
@@ -58,26 +59,27 @@ impl RequestPlace {
         }
     }
 
-    /// Queues this request with the others that need a quorum.
-    pub(super) async fn need_quorum(&self) {
+    /// Exchanges this request's permit for one of the class that needs a quorum.
+    pub(super) async fn requeue_for_quorum(&self) {
         drop(lock(&self.permit).take());
         let permit = self.general.clone().acquire_owned().await.ok();
         *lock(&self.permit) = permit;
     }
 
-    /// Waits for something in one of the places for that, so that others are answered meanwhile.
-    /// `None`: it has not come in time.
-    pub(super) async fn wait<T>(
+    /// Awaits `future` under a long-poll permit, releasing the regular permit so that other
+    /// requests can proceed. Returns `None` on timeout.
+    pub(super) async fn long_poll<T>(
         &self,
-        places: &Semaphore,
-        within: Duration,
-        something: impl Future<Output = T>,
+        long_polls: &Semaphore,
+        duration: Duration,
+        future: impl Future<Output = T>,
     ) -> Result<Option<T>, ApiError> {
-        let _place = places.try_acquire().map_err(|_| {
-            let message = format!("{WAITING_MAX} requests wait at this voter: ask another voter");
+        let _permit = long_polls.try_acquire().map_err(|_| {
+            let message =
+                format!("{LONG_POLLS_MAX} requests wait at this voter: ask another voter");
             ApiError::new(StatusCode::TOO_MANY_REQUESTS, message)
         })?;
         drop(lock(&self.permit).take());
-        Ok(timeout(within, something).await.ok())
+        Ok(timeout(duration, future).await.ok())
     }
 }

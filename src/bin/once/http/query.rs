@@ -1,4 +1,4 @@
-//! What stands after the question mark.
+//! Parses the query string of the job, task and listing endpoints.
 
 use hyper::Uri;
 use url::form_urlencoded;
@@ -6,83 +6,82 @@ use utoipa::IntoParams;
 
 use super::response::ApiError;
 
-/// How many are listed, if nothing else is asked for, and at most.
-const LIMIT: usize = 100;
+/// The default and maximum page size.
+const DEFAULT_LIMIT: usize = 100;
 const LIMIT_MAX: usize = 1_000;
 
 pub(super) const EMPTY_NAMESPACE: &str = "the namespace must not be empty";
 
-/// The longest name that a page begins with, in characters.
+/// The maximum length of a page cursor, in characters.
 const FROM_LENGTH_MAX: usize = 200;
 
-/// The namespace that is meant.
+/// The `namespace` query parameter.
 #[derive(IntoParams)]
 #[into_params(parameter_in = Query)]
 #[allow(dead_code, reason = "it is a description")]
-pub(super) struct OfNamespace {
-    /// That of --jobs or --namespace, if none is named.
+pub(super) struct NamespaceParam {
+    /// Defaults to the voter's --jobs or --namespace.
     #[param(min_length = 1)]
     namespace: Option<String>,
 }
 
-/// What a client asks for.
+/// The parsed query string.
 pub(super) struct Query {
     pub(super) namespace: Option<String>,
-    /// Where the page of a list begins; empty: at its first entry.
+    /// The page cursor, which is empty for the first page.
     pub(super) from: String,
     pub(super) limit: usize,
 }
 
 impl Query {
-    /// Of one thing.
-    pub(super) fn of_one(uri: &Uri) -> Result<Self, ApiError> {
-        Self::read(uri, None)
+    /// Parses the query of a request for a single item.
+    pub(super) fn for_item(uri: &Uri) -> Result<Self, ApiError> {
+        Self::parse(uri, None)
     }
 
-    /// Of a list. The parameter `begin` says where its page begins.
-    pub(super) fn of_list(uri: &Uri, begin: &str) -> Result<Self, ApiError> {
-        Self::read(uri, Some(begin))
+    /// Parses the query of a listing whose cursor is in the parameter `cursor_param`.
+    pub(super) fn for_list(uri: &Uri, cursor_param: &str) -> Result<Self, ApiError> {
+        Self::parse(uri, Some(cursor_param))
     }
 
-    fn read(uri: &Uri, begin: Option<&str>) -> Result<Self, ApiError> {
-        let mut asked = Self {
+    fn parse(uri: &Uri, cursor_param: Option<&str>) -> Result<Self, ApiError> {
+        let mut query = Self {
             namespace: None,
             from: String::new(),
-            limit: LIMIT,
+            limit: DEFAULT_LIMIT,
         };
-        let bad = |name: &str, message| Err(ApiError::bad(name, message));
+        let invalid = |name: &str, message| Err(ApiError::bad_request(name, message));
         for (name, value) in form_urlencoded::parse(uri.query().unwrap_or("").as_bytes()) {
             let length = value.chars().count();
             match &*name {
                 "namespace" if length > 0 => {
-                    asked.namespace = Some(value.into_owned());
+                    query.namespace = Some(value.into_owned());
                 }
-                "namespace" => return bad(&name, EMPTY_NAMESPACE),
-                name if Some(name) == begin && length > FROM_LENGTH_MAX => {
-                    return bad(name, "the value exceeds 200 characters");
+                "namespace" => return invalid(&name, EMPTY_NAMESPACE),
+                name if Some(name) == cursor_param && length > FROM_LENGTH_MAX => {
+                    return invalid(name, "the value exceeds 200 characters");
                 }
-                name if Some(name) == begin => asked.from = value.into_owned(),
-                "limit" if begin.is_some() => match value.parse() {
-                    Ok(limit @ 1..=LIMIT_MAX) => asked.limit = limit,
-                    _ => return bad(&name, "limit must be an integer from 1 to 1000"),
+                name if Some(name) == cursor_param => query.from = value.into_owned(),
+                "limit" if cursor_param.is_some() => match value.parse() {
+                    Ok(limit @ 1..=LIMIT_MAX) => query.limit = limit,
+                    _ => return invalid(&name, "limit must be an integer from 1 to 1000"),
                 },
-                name => return bad(name, "no such parameter"),
+                name => return invalid(name, "no such parameter"),
             }
         }
-        Ok(asked)
+        Ok(query)
     }
 
-    /// The number with which the page begins, as another page has told it. Clients that know 64 bits
-    /// with a sign can say it.
-    pub(super) fn number(&self, begin: &str) -> Result<Option<u64>, ApiError> {
+    /// Parses the cursor as a number. It must fit in an `i64`, the type that generated clients use.
+    pub(super) fn numeric_cursor(&self, cursor_param: &str) -> Result<Option<u64>, ApiError> {
         if self.from.is_empty() {
             return Ok(None);
         }
         let number = self.from.parse().ok();
         let number = number.filter(|number| i64::try_from(*number).is_ok());
-        let message = format!("{begin} must be an integer: `next` of the previous page");
+        let message = format!("{cursor_param} must be an integer: `next` of the previous page");
         number
             .map(Some)
-            .ok_or_else(|| ApiError::bad(begin, message))
+            .ok_or_else(|| ApiError::bad_request(cursor_param, message))
     }
 }

@@ -1,4 +1,4 @@
-//! The forms of answers.
+//! Response builders and the API's error format.
 
 use axum::response::{IntoResponse, Response};
 use hyper::StatusCode;
@@ -6,23 +6,29 @@ use hyper::header::{CONTENT_TYPE, HeaderName, HeaderValue, RETRY_AFTER, X_CONTEN
 use serde::Serialize;
 use utoipa::{IntoResponses, ToSchema};
 
-/// Its type is that of the text, whatever a browser makes of it.
-pub(super) fn typed(status: StatusCode, kind: &'static str, text: impl Into<String>) -> Response {
-    let headers: [(HeaderName, &str); 2] =
-        [(CONTENT_TYPE, kind), (X_CONTENT_TYPE_OPTIONS, "nosniff")];
+/// Builds a response with a fixed content type and disables browser MIME sniffing.
+pub(super) fn with_content_type(
+    status: StatusCode,
+    content_type: &'static str,
+    text: impl Into<String>,
+) -> Response {
+    let headers: [(HeaderName, &str); 2] = [
+        (CONTENT_TYPE, content_type),
+        (X_CONTENT_TYPE_OPTIONS, "nosniff"),
+    ];
     (status, headers, text.into()).into_response()
 }
 
 pub(super) fn text(status: StatusCode, text: impl Into<String>) -> Response {
-    typed(status, "text/plain; charset=utf-8", text.into() + "\n")
+    with_content_type(status, "text/plain; charset=utf-8", text.into() + "\n")
 }
 
 pub(super) fn json(status: StatusCode, value: &impl Serialize) -> Response {
     let text = serde_json::to_string(value).expect("texts and numbers are JSON");
-    typed(status, "application/json", text + "\n")
+    with_content_type(status, "application/json", text + "\n")
 }
 
-/// Why something was not done.
+/// The reason a request failed.
 #[derive(Debug, Serialize, ToSchema)]
 #[schema(as = Error)]
 #[serde(deny_unknown_fields)]
@@ -33,33 +39,33 @@ pub(super) struct ErrorView {
 #[derive(Debug, Serialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 struct Reason {
-    /// What is wrong, if it is one field of the request.
+    /// The invalid field or parameter, if the error concerns one.
     field: Option<String>,
     message: String,
 }
 
-/// What any request may be answered with.
+/// The error responses that any endpoint can return.
 #[derive(IntoResponses)]
 #[allow(dead_code, reason = "it is a description")]
-pub(super) enum Always {
-    /// A parameter or a field is wrong: `field` names it.
+pub(super) enum CommonErrors {
+    /// A parameter or field is invalid. `field` names it.
     #[response(status = 400)]
-    Bad(ErrorView),
-    /// The request lacks the token of this voter, and a ticket that is good.
+    BadRequest(ErrorView),
+    /// The request has neither this voter's API token nor a valid ticket.
     #[response(status = 401, headers(("WWW-Authenticate" = String, description = "The Bearer challenge.")))]
     Unauthorized(ErrorView),
-    /// The ticket does not allow it, or the request comes from a page of another site.
+    /// The ticket does not permit the operation, or the request is cross-site.
     #[response(status = 403)]
     Forbidden(ErrorView),
 }
 
-/// No leader was reached in time. What was asked for may be done yet: look before asking again.
+/// No leader responded in time. A change may still commit, so check before you retry.
 #[derive(IntoResponses)]
 #[response(status = 503, headers(("Retry-After" = u32, description = "In seconds.")))]
 #[allow(dead_code, reason = "it is a description")]
 pub(super) struct Offline(ErrorView);
 
-/// The field that is wrong, if there is one.
+/// An error response. `field` is empty unless a single field is invalid.
 #[derive(Debug)]
 pub(super) struct ApiError {
     pub(super) status: StatusCode,
@@ -80,8 +86,8 @@ impl ApiError {
         Self::new(StatusCode::SERVICE_UNAVAILABLE, error.to_string())
     }
 
-    /// Of a field, or of the whole request if the name is empty.
-    pub(super) fn bad(field: &str, message: impl Into<String>) -> Self {
+    /// Returns a 400 error for `field`, or for the whole request if `field` is empty.
+    pub(super) fn bad_request(field: &str, message: impl Into<String>) -> Self {
         Self {
             field: field.into(),
             ..Self::new(StatusCode::BAD_REQUEST, message)

@@ -1,5 +1,5 @@
-//! All that the port of the API answers: the API, and the page with its scripts, style and icons and the
-//! description of the API. These hold nothing secret, and ask for the token.
+//! The router of the API port. The dashboard's static files and the OpenAPI description contain no
+//! secrets and need no authentication; the dashboard prompts for the token.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,22 +13,22 @@ use hyper::{StatusCode, Uri};
 use utoipa::openapi::security::{HttpAuthScheme, HttpBuilder, SecurityScheme};
 use utoipa::{Modify, OpenApi};
 
-use super::response::{ApiError, typed};
-use super::{Api, Port, Token, Within, api, auth, cells, jobs, kube, leases, overview};
+use super::response::{ApiError, with_content_type};
+use super::{Api, Port, Timeouts, Token, api, auth, cells, jobs, kube, leases, overview};
 
-const WITHIN: Within = Within {
+const TIMEOUTS: Timeouts = Timeouts {
     head: Duration::from_secs(5),
-    all: Duration::from_secs(60),
+    total: Duration::from_secs(60),
 };
 
 /// Below these paths, 404 means that a value has not been written.
 const NAMED_PATHS: [&str; 3] = ["/api/cells/", "/api/maps/", "/api/leases/"];
 
-/// Answers those that have the token, for ever.
-pub(crate) async fn answer(api: Api, port: &Port, token: Token) {
+/// Serves the API and the dashboard forever.
+pub(crate) async fn serve_api(api: Api, port: &Port, token: Token) {
     let api = Arc::new(api);
     let kube = kube::KubeApi::new(&api);
-    let asked = Router::new()
+    let authenticated = Router::new()
         .route("/api/status", get(api::status))
         .route("/api/tasks", get(api::tasks))
         .route("/api/leases", get(api::leases))
@@ -36,14 +36,16 @@ pub(crate) async fn answer(api: Api, port: &Port, token: Token) {
         .merge(leases::routes())
         .route("/api/overview", get(overview::overview))
         .merge(jobs::routes())
-        .fallback(missing)
+        .fallback(not_found)
         .method_not_allowed_fallback(not_allowed)
-        .layer(from_fn_with_state((token, api.clone()), auth::with_rights))
+        .layer(from_fn_with_state((token, api.clone()), auth::authenticate))
         .layer(map_response(uncached))
         .with_state(api);
-    let routes = page().merge(asked).merge(kube::routes(token, &kube));
-    let served = port.serve(WITHIN, routes.layer(from_fn(auth::one_host)));
-    tokio::join!(served, kube.run_feed());
+    let routes = dashboard_routes()
+        .merge(authenticated)
+        .merge(kube::routes(token, &kube));
+    let server = port.serve(TIMEOUTS, routes.layer(from_fn(auth::require_single_host)));
+    tokio::join!(server, kube.run_feed());
 }
 
 /// A cache would serve a stale lease holder, or 404 for a cell that has since been written.
@@ -51,14 +53,14 @@ async fn uncached(response: Response) -> Response {
     ([(CACHE_CONTROL, "no-store")], response).into_response()
 }
 
-async fn missing(uri: Uri) -> ApiError {
+async fn not_found(uri: Uri) -> ApiError {
     if NAMED_PATHS
         .iter()
-        .any(|start| uri.path().starts_with(start))
+        .any(|prefix| uri.path().starts_with(prefix))
     {
         let message = "the path has too many or too few segments: write a slash in a name as %2F, \
                        and make sure that no proxy decodes it";
-        return ApiError::bad("name", message);
+        return ApiError::bad_request("name", message);
     }
     let message = "no such endpoint; /api/openapi.json lists them";
     ApiError::new(StatusCode::NOT_FOUND, message)
@@ -87,37 +89,43 @@ const SCRIPTS: [(&str, &str); 6] = [
     ("/format.js", include_str!("dashboard/format.js")),
 ];
 
-/// The page loads its own files, asks this API, and nothing else.
-const POLICY: &str = "default-src 'none'; script-src 'self'; connect-src 'self'; style-src 'self'; \
-                      img-src 'self'; form-action 'none'; frame-ancestors 'none'; base-uri 'none'";
+/// The content security policy: the dashboard may load only its own files and call only this API.
+const DASHBOARD_CSP: &str = "default-src 'none'; script-src 'self'; connect-src 'self'; style-src 'self'; img-src \
+     'self'; form-action 'none'; frame-ancestors 'none'; base-uri 'none'";
 
-fn page() -> Router {
-    let page = Router::new()
-        .route("/", get(|| file("text/html; charset=utf-8", PAGE)))
-        .route("/style.css", get(|| file("text/css; charset=utf-8", STYLE)))
+fn dashboard_routes() -> Router {
+    let router = Router::new()
+        .route("/", get(|| static_file("text/html; charset=utf-8", PAGE)))
+        .route(
+            "/style.css",
+            get(|| static_file("text/css; charset=utf-8", STYLE)),
+        )
         .route(
             "/api/openapi.json",
-            get(|| file("application/json", description())),
+            get(|| static_file("application/json", openapi_json())),
         );
     let scripts = SCRIPTS.map(|(path, text)| (path, "text/javascript; charset=utf-8", text));
     let icons = ICONS.map(|(path, text)| (path, "image/svg+xml", text));
-    let others = scripts.into_iter().chain(icons);
-    others.fold(page, |page, (path, kind, text)| {
-        page.route(path, get(move || file(kind, text)))
+    let assets = scripts.into_iter().chain(icons);
+    assets.fold(router, |router, (path, content_type, text)| {
+        router.route(path, get(move || static_file(content_type, text)))
     })
 }
 
-async fn file(kind: &'static str, text: impl Into<String>) -> Response {
+async fn static_file(content_type: &'static str, text: impl Into<String>) -> Response {
     let headers = [
-        (CONTENT_SECURITY_POLICY, POLICY),
-        // Of this build, and of no other.
+        (CONTENT_SECURITY_POLICY, DASHBOARD_CSP),
+        // Revalidate, so that a browser never mixes files from different builds.
         (CACHE_CONTROL, "no-cache"),
     ];
-    (headers, typed(StatusCode::OK, kind, text)).into_response()
+    (
+        headers,
+        with_content_type(StatusCode::OK, content_type, text),
+    )
+        .into_response()
 }
 
-/// Jobs with a schedule: one worker of a cluster runs each tick, at most once, or until it
-/// succeeds. `once serve --http ADDR` answers this.
+/// The HTTP API of `once serve --http ADDR`: write-once cells, leases, tasks and scheduled jobs.
 #[derive(OpenApi)]
 #[openapi(
     info(title = "once"),
@@ -146,7 +154,7 @@ async fn file(kind: &'static str, text: impl Into<String>) -> Response {
     modifiers(&TokenScheme),
     security(("token" = []))
 )]
-struct Description;
+struct ApiDoc;
 
 struct TokenScheme;
 
@@ -164,8 +172,8 @@ impl Modify for TokenScheme {
     }
 }
 
-fn description() -> String {
-    Description::openapi()
+fn openapi_json() -> String {
+    ApiDoc::openapi()
         .to_json()
         .expect("texts and numbers are JSON")
 }

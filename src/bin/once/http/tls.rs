@@ -1,7 +1,6 @@
-//! TLS for the port of the API, with a certificate that the first start makes.
+//! TLS for the API port, with a self-signed certificate that is generated on first use.
 //!
-//! `kubectl` sends no token without TLS. Its configuration names this very certificate, so that
-//! nobody needs to sign it.
+//! `kubectl` sends a token only over TLS. Its kubeconfig pins this certificate, so no CA is needed.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -19,54 +18,54 @@ use tokio_rustls::server::TlsStream;
 use super::certificate_authority::Authority;
 use super::client_certificate::CertificateRefusals;
 use super::front_proxy::FrontProxy;
-use crate::error::{FAILED, Problem};
+use crate::error::{CliError, FAILED};
 use crate::files::secret_file;
 
-/// The name in each certificate. Clients expect it, whatever the address of the server is.
+/// The name in every certificate. Clients verify it instead of the server's address.
 pub(crate) const CERTIFIED_NAME: &str = "once";
 
-/// Others by which programs on this machine find the server.
+/// Additional names for clients on the same machine.
 const LOCAL_NAMES: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
 
-/// The longest file of a certificate and its key, in bytes.
+/// The maximum size of the file that holds the certificate and key.
 const BYTES_MAX: u64 = 64 * 1024;
 
-/// The first byte of a connection that begins with TLS: of a record that shakes hands.
+/// The TLS record type of a handshake, which is the first byte of a TLS connection.
 const HANDSHAKE: u8 = 22;
 
 /// A certificate with its key.
 #[derive(Debug)]
 pub(crate) struct Certificate {
-    own: Arc<CertifiedKey>,
-    /// For the API server of a Kubernetes cluster, if there is one.
+    self_signed: Arc<CertifiedKey>,
+    /// Issues the certificates for a Kubernetes API server, if there is one.
     authority: Option<Authority>,
 }
 
 impl ResolvesServerCert for Certificate {
-    fn resolve(&self, client: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        let authority = self.authority.as_ref().zip(client.server_name());
-        let of_service = authority.and_then(|(authority, name)| authority.certify(name));
-        of_service.or_else(|| Some(self.own.clone()))
+    fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
+        let authority = self.authority.as_ref().zip(hello.server_name());
+        let service_certificate = authority.and_then(|(authority, name)| authority.issue(name));
+        service_certificate.or_else(|| Some(self.self_signed.clone()))
     }
 }
 
 impl Certificate {
-    /// Reads the file, or makes it with a new key.
-    pub(crate) fn read_or_make(path: &Path) -> Result<Self, Problem> {
+    /// Loads the certificate from `path`, generating the file if it does not exist.
+    pub(crate) fn load_or_generate(path: &Path) -> Result<Self, CliError> {
         if !path.exists() {
             let names = [CERTIFIED_NAME].iter().chain(&LOCAL_NAMES);
             let names = names.map(ToString::to_string).collect::<Vec<_>>();
-            let made = rcgen::generate_simple_self_signed(names).map_err(|error| {
-                Problem::new(FAILED, format!("cannot make a certificate: {error}"))
+            let generated = rcgen::generate_simple_self_signed(names).map_err(|error| {
+                CliError::new(FAILED, format!("cannot make a certificate: {error}"))
             })?;
-            let text = made.cert.pem() + &made.signing_key.serialize_pem();
+            let text = generated.cert.pem() + &generated.signing_key.serialize_pem();
             secret_file::write_new(path, text.trim_end())?;
         }
-        Self::parse(&secret_file::read_own(path, BYTES_MAX)?).map_err(|error| {
+        Self::parse(&secret_file::read_generated(path, BYTES_MAX)?).map_err(|error| {
             let path = path.display();
-            Problem::usage(format!(
-                "the certificate in {path} cannot be used ({error}): delete the file, and the next start \
-                 makes a new one"
+            CliError::usage(format!(
+                "the certificate in {path} cannot be used ({error}): delete the file, and the \
+                 next start makes a new one"
             ))
         })
     }
@@ -76,9 +75,9 @@ impl Certificate {
         let certificate = certificate.map_err(|error| error.to_string())?;
         let key = PrivateKeyDer::from_pem_slice(text.as_bytes());
         let key = key.map_err(|error| error.to_string())?;
-        let own = CertifiedKey::from_der(vec![certificate], key, &crypto::provider());
+        let self_signed = CertifiedKey::from_der(vec![certificate], key, &crypto::provider());
         Ok(Self {
-            own: own.map_err(|error| error.to_string())?.into(),
+            self_signed: self_signed.map_err(|error| error.to_string())?.into(),
             authority: None,
         })
     }
@@ -88,7 +87,7 @@ impl Certificate {
     }
 }
 
-/// How a port speaks TLS.
+/// The TLS configuration of a port.
 #[derive(Clone)]
 pub(super) struct Tls {
     certificate: Arc<Certificate>,
@@ -98,7 +97,8 @@ pub(super) struct Tls {
 }
 
 impl Tls {
-    /// Only clients of the front proxy's authority can show a certificate. Others need none.
+    /// Builds the configuration. A client certificate is optional, but one that is presented must
+    /// come from the front proxy's CA.
     pub(super) fn new(
         certificate: Arc<Certificate>,
         front_proxy: Option<FrontProxy>,
@@ -122,7 +122,7 @@ impl Tls {
         })
     }
 
-    pub(super) fn trusting(&self, front_proxy: FrontProxy) -> Result<Self, String> {
+    pub(super) fn with_front_proxy(&self, front_proxy: FrontProxy) -> Result<Self, String> {
         Self::new(
             self.certificate.clone(),
             Some(front_proxy),
@@ -130,14 +130,16 @@ impl Tls {
         )
     }
 
-    /// Returns the front proxy, too, if it is the client.
+    /// Performs the handshake. Also returns the front proxy if the client authenticated as it.
     pub(super) async fn accept(
         self,
         stream: TcpStream,
     ) -> std::io::Result<(TlsStream<TcpStream>, Option<Arc<FrontProxy>>)> {
         let stream = self.acceptor.accept(stream).await?;
         let certificates = stream.get_ref().1.peer_certificates();
-        let client = self.front_proxy.filter(|proxy| proxy.is(certificates));
+        let client = self
+            .front_proxy
+            .filter(|proxy| proxy.matches_client(certificates));
         if let (None, Some([certificate, ..])) = (&client, certificates) {
             let cause = "its common name is not allowed; if this is the API server, add the name \
                          to --front-proxy-names";
@@ -147,8 +149,8 @@ impl Tls {
     }
 }
 
-/// Whether a client speaks TLS, once it has said anything.
-pub(super) async fn begins_so(stream: &TcpStream) -> bool {
+/// Waits for the client's first byte, and returns whether it starts a TLS handshake.
+pub(super) async fn starts_with_handshake(stream: &TcpStream) -> bool {
     let mut first = [0];
     matches!(stream.peek(&mut first).await, Ok(1)) && first == [HANDSHAKE]
 }

@@ -1,10 +1,11 @@
-//! Who is alive: a claim has a file, and the command that runs for it holds a lock on that file.
-//! The system frees the lock when the command ends, however it ends, also if `once` has died
-//! before.
+//! Liveness of local claims, based on file locks. Each claim has a file that its command keeps
+//! locked. The kernel releases the lock however the command exits, even if `once` has died first.
 //!
-//! Such a file is made only within a transaction that writes, and before the claim is committed. A
-//! script that claims ends before its action does, and has nothing to hold a lock with: its file
-//! says so, and counts as held for as long as it is there.
+//! Invariant: a claim file is created only inside a write transaction, before the claim is
+//! committed.
+//!
+//! `once claim` exits before the script's work is done and cannot hold a lock. Its file contains a
+//! marker instead, and counts as held as long as it exists.
 
 use std::fs::{self, File, OpenOptions, Permissions, TryLockError};
 use std::io::{self, ErrorKind, Read, Write};
@@ -14,54 +15,54 @@ use std::path::PathBuf;
 use raft_once::internal::protocol::Process;
 use raft_once::task::ClaimId;
 
-use super::state_dir::Folder;
+use super::state_dir::StateDir;
 
-/// The folder of these files.
-pub(super) const CLAIMS: &str = "claims";
+/// The directory of claim files, within the state directory.
+pub(super) const CLAIMS_DIR: &str = "claims";
 
-const SCRIPT: &str = "script";
+const SCRIPT_MARKER: &str = "script";
 
-/// Who is to keep the task, once it is claimed.
+/// What keeps a claim alive.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Keeper {
-    /// This process and its command, until both have ended.
+pub(crate) enum ClaimHolder {
+    /// This process and its command, until both have exited.
     Process,
-    /// Nobody, until the claim is finished.
+    /// No process: the claim stays alive until it is finished.
     Script,
 }
 
-fn claims(folder: &Folder) -> PathBuf {
-    folder.path().join(CLAIMS)
+fn claims_dir(dir: &StateDir) -> PathBuf {
+    dir.path().join(CLAIMS_DIR)
 }
 
-fn path(folder: &Folder, claim: ClaimId) -> PathBuf {
-    claims(folder).join(claim.to_string())
+fn claim_path(dir: &StateDir, claim: ClaimId) -> PathBuf {
+    claims_dir(dir).join(claim.to_string())
 }
 
-/// Makes the file of a claim that is about to be made, and locks it.
-pub(super) fn hold(folder: &Folder, claim: ClaimId, keeper: Keeper) -> io::Result<File> {
-    folder.create_dir(&claims(folder))?;
+/// Creates the file for a claim that is about to be committed, and locks or marks it.
+pub(super) fn acquire(dir: &StateDir, claim: ClaimId, holder: ClaimHolder) -> io::Result<File> {
+    dir.create_dir(&claims_dir(dir))?;
     let mut options = OpenOptions::new();
     options.read(true).write(true).create_new(true);
-    let mode = folder.file_mode();
-    let mut file = options.mode(mode).open(path(folder, claim))?;
-    // Whatever the umask.
+    let mode = dir.file_mode();
+    let mut file = options.mode(mode).open(claim_path(dir, claim))?;
+    // Override the umask.
     file.set_permissions(Permissions::from_mode(mode))?;
-    match keeper {
-        Keeper::Process => file.lock()?,
-        Keeper::Script => file.write_all(SCRIPT.as_bytes())?,
+    match holder {
+        ClaimHolder::Process => file.lock()?,
+        ClaimHolder::Script => file.write_all(SCRIPT_MARKER.as_bytes())?,
     }
     Ok(file)
 }
 
-/// Notes what runs now for a claim whose file this is, for people.
-pub(crate) fn note(mut file: &File, process: &Process) {
-    // It changes nothing if this is lost.
+/// Records the PID and command line in a claim file, for display.
+pub(crate) fn write_process(mut file: &File, process: &Process) {
+    // This is only informational, so errors are ignored.
     let _ = write!(file, "{} {}", process.pid, process.command);
 }
 
-pub(super) fn process(folder: &Folder, claim: ClaimId) -> Option<Process> {
-    let text = fs::read_to_string(path(folder, claim)).ok()?;
+pub(super) fn read_process(dir: &StateDir, claim: ClaimId) -> Option<Process> {
+    let text = fs::read_to_string(claim_path(dir, claim)).ok()?;
     let (pid, command) = text.split_once(' ')?;
     Some(Process {
         pid: pid.parse().ok()?,
@@ -69,53 +70,54 @@ pub(super) fn process(folder: &Folder, claim: ClaimId) -> Option<Process> {
     })
 }
 
-pub(super) fn release(folder: &Folder, claim: ClaimId) {
-    // What is left is swept away later.
-    let _ = fs::remove_file(path(folder, claim));
+pub(super) fn release(dir: &StateDir, claim: ClaimId) {
+    // A leftover file is removed by a later sweep.
+    let _ = fs::remove_file(claim_path(dir, claim));
 }
 
-/// Whether nobody runs a claim any more. Called within a transaction, so that a process that has
-/// just recorded its outcome is not taken for dead.
-pub(super) fn has_died(folder: &Folder, claim: ClaimId) -> bool {
-    match File::open(path(folder, claim)) {
+/// Returns whether a claim's executor is dead. Must be called inside a transaction, so that a
+/// process that has just recorded its outcome is not mistaken for dead.
+pub(super) fn has_died(dir: &StateDir, claim: ClaimId) -> bool {
+    match File::open(claim_path(dir, claim)) {
         Ok(file) => is_free(&file) && !is_script(&file),
         Err(error) => error.kind() == ErrorKind::NotFound,
     }
 }
 
-/// Whether a process holds the lock of a claim.
-pub(super) fn is_held(folder: &Folder, claim: ClaimId) -> bool {
-    let file = File::open(path(folder, claim));
+/// Returns whether a process holds the claim's lock.
+pub(super) fn is_held(dir: &StateDir, claim: ClaimId) -> bool {
+    let file = File::open(claim_path(dir, claim));
     file.is_ok_and(|file| !is_free(&file))
 }
 
 fn is_free(file: &File) -> bool {
     match file.try_lock_shared() {
         Ok(()) => true,
-        // An error tells nothing, and what may run counts as running.
+        // After an error the state is unknown, so assume that the command is still running.
         Err(TryLockError::WouldBlock | TryLockError::Error(_)) => false,
     }
 }
 
 fn is_script(mut file: &File) -> bool {
     let mut text = String::new();
-    file.read_to_string(&mut text).is_ok() && text == SCRIPT
+    file.read_to_string(&mut text).is_ok() && text == SCRIPT_MARKER
 }
 
-/// Returns when nobody runs a claim any more, or at once if that cannot be waited for.
-pub(super) fn wait(folder: &Folder, claim: ClaimId) {
-    if let Ok(file) = File::open(path(folder, claim))
+/// Blocks until the claim's lock is released. Returns immediately for a script's claim or a missing
+/// file.
+pub(super) fn wait_for_release_blocking(dir: &StateDir, claim: ClaimId) {
+    if let Ok(file) = File::open(claim_path(dir, claim))
         && !is_script(&file)
     {
-        // The caller looks at the task then.
+        // The caller rereads the task afterwards, so errors are ignored.
         let _ = file.lock_shared();
     }
 }
 
-/// Removes the files of dead executors: without its file, a claim counts as dead, too. Called
-/// within a transaction that writes, or a file could go that is about to be locked.
-pub(super) fn sweep(folder: &Folder) {
-    let files = fs::read_dir(claims(folder)).into_iter().flatten();
+/// Removes the files of dead executors; a claim without a file also counts as dead. Must be called
+/// inside a write transaction, or it could remove a file that is about to be locked.
+pub(super) fn sweep(dir: &StateDir) {
+    let files = fs::read_dir(claims_dir(dir)).into_iter().flatten();
     for entry in files.flatten() {
         let file = File::open(entry.path());
         if file.is_ok_and(|file| is_free(&file) && !is_script(&file)) {

@@ -1,7 +1,8 @@
-//! The tasks of one machine in one SQLite file: rows, as the voters of a cluster keep them.
+//! Local storage: one SQLite file that holds the same key-value rows as a voter.
 //!
-//! Each step is a short transaction, by the same rules as in a cluster
-//! ([`apply`](raft_once::internal::state_machine::apply)). None is open while a command runs.
+//! Each step is a short transaction that runs the cluster's state machine (`state_machine::apply`).
+//! No transaction is open while a command runs. A lost or corrupt database is never recreated
+//! automatically, because every task would run again.
 
 use std::cell::RefCell;
 use std::fs;
@@ -11,340 +12,354 @@ use std::time::{Duration, Instant};
 
 use raft_once::internal::codec::MalformedError;
 use raft_once::internal::state_machine::{KeyRange, Rows, RowsMut};
-use raft_once::internal::storage::{StorageFailed, is_damage};
+use raft_once::internal::storage::{StorageError, is_corruption};
 use rusqlite::{Connection, ErrorCode, OpenFlags, OptionalExtension};
 use tokio_util::sync::CancellationToken;
 
-use super::claim_locks::CLAIMS;
-use super::state_dir::Folder;
-use crate::error::{IN_DOUBT, Problem, UNAVAILABLE};
+use super::claim_locks::CLAIMS_DIR;
+use super::state_dir::StateDir;
+use crate::error::{CliError, IN_DOUBT, UNAVAILABLE};
 
-const FILE: &str = "once.db";
+const DATABASE_FILE: &str = "once.db";
 
-/// SQLite undoes with it what a dead process has begun.
-const JOURNAL: &str = "once.db-journal";
+/// SQLite's rollback journal, which undoes the transaction of a crashed process.
+const JOURNAL_FILE: &str = "once.db-journal";
 
-/// The number of the format, in the file's `user_version`.
-const FORMAT: i64 = 1;
+/// The format version, stored in the file's `user_version`.
+const FORMAT_VERSION: i64 = 1;
 
-/// The checksum finds what a failing disk has changed: SQLite would believe it.
-const TABLE: &str = "
+/// Each row has a checksum, because SQLite does not detect values corrupted by a failing disk.
+const SCHEMA: &str = "
     PRAGMA synchronous = FULL; PRAGMA fullfsync = 1;
     BEGIN IMMEDIATE;
     CREATE TABLE IF NOT EXISTS rows (key BLOB PRIMARY KEY, value BLOB NOT NULL, crc INTEGER NOT NULL) WITHOUT ROWID;
     PRAGMA user_version = 1;
     COMMIT;";
 
-/// For how long others who use the file are waited for. Each does so for milliseconds.
-const LOCK_WITHIN: Duration = Duration::from_secs(10);
+/// How long to wait for other processes to unlock the database. Each normally holds the lock for
+/// milliseconds.
+const LOCK_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long SQLite itself waits for a lock. A request to stop goes unnoticed meanwhile.
 const BUSY_TIMEOUT: Duration = Duration::from_millis(250);
 
-/// `once` 0.1.0 made an empty file and then filled it. One that is older than this stays empty.
-const FILLED_WITHIN: Duration = Duration::from_secs(5);
+/// `once` 0.1.0 created an empty file and then added the schema. An empty file older than this will
+/// stay empty.
+const INIT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The pauses in between: doubling from the first to the second.
-const LOCK_AGAIN: (Duration, Duration) = (Duration::from_micros(200), Duration::from_millis(10));
+/// The initial and maximum delay of the exponential backoff between lock attempts.
+const LOCK_BACKOFF: (Duration, Duration) = (Duration::from_micros(200), Duration::from_millis(10));
 
 pub(super) struct Database {
     connection: Connection,
     path: PathBuf,
-    /// The first change that failed in a transaction.
-    failed: RefCell<Option<StorageFailed>>,
+    /// The first error in the current transaction.
+    first_error: RefCell<Option<StorageError>>,
 }
 
 impl Database {
-    /// Opens the file to read. `None`: there is none yet, and so no task.
+    /// Opens the database for reading. Returns `None` if it has never been created, in which case
+    /// there are no tasks.
     pub(super) fn open_to_read(
-        folder: &Folder,
+        dir: &StateDir,
         stop: &CancellationToken,
-    ) -> Result<Option<Self>, Problem> {
-        let path = folder.path().join(FILE);
-        if Self::is_new(folder, &path)? {
+    ) -> Result<Option<Self>, CliError> {
+        let path = dir.path().join(DATABASE_FILE);
+        if Self::is_new(dir, &path)? {
             return Ok(None);
         }
         let database = Self::open(path)?;
-        database.wait_until_filled(stop)?;
+        database.wait_for_schema(stop)?;
         Ok(Some(database))
     }
 
-    /// Opens the file to write, and makes it if it is missing.
+    /// Opens the database for writing, creating it if necessary.
     pub(super) fn open_to_write(
-        folder: &Folder,
+        dir: &StateDir,
         stop: &CancellationToken,
-    ) -> Result<Self, Problem> {
-        let path = folder.path().join(FILE);
-        match folder.repair_mode(&path) {
-            Err(error) if error.kind() == ErrorKind::NotFound => Self::make(folder, &path)?,
-            repaired => repaired.map_err(|error| Problem::io("cannot write", &path, &error))?,
+    ) -> Result<Self, CliError> {
+        let path = dir.path().join(DATABASE_FILE);
+        match dir.repair_mode(&path) {
+            Err(error) if error.kind() == ErrorKind::NotFound => Self::create(dir, &path)?,
+            repaired => repaired.map_err(|error| CliError::io("cannot write", &path, &error))?,
         }
         let database = Self::open(path)?;
-        database.wait_until_filled(stop)?;
-        // One file less to make and to remove for each change. PERSIST would be faster still, but
-        // then a user who may not read the journal takes it for that of a dead process.
+        database.wait_for_schema(stop)?;
+        // TRUNCATE avoids creating and deleting the journal for each write. PERSIST would be faster
+        // still, but a user who cannot read the journal would mistake it for a hot journal of a
+        // crashed process.
         let pragmas =
             "PRAGMA journal_mode = TRUNCATE; PRAGMA synchronous = FULL; PRAGMA fullfsync = 1;";
-        database.patiently(stop, || database.connection.execute_batch(pragmas))?;
+        database.retry_while_busy(stop, || database.connection.execute_batch(pragmas))?;
         Ok(database)
     }
 
-    /// Whether no task was ever there: the file is missing, and so is what it leaves beside it.
-    fn is_new(folder: &Folder, path: &Path) -> Result<bool, Problem> {
-        // Looked for first: another process may make all of it right now.
-        let is_left = |name| folder.path().join(name).symlink_metadata().is_ok();
-        let was_there = [JOURNAL, CLAIMS].into_iter().any(is_left);
+    /// Returns whether the database has never been created. Fails if it is missing but its journal
+    /// or claim files exist.
+    fn is_new(dir: &StateDir, path: &Path) -> Result<bool, CliError> {
+        // Check the companion files first, because another process may be creating everything right
+        // now.
+        let has_entry = |name| dir.path().join(name).symlink_metadata().is_ok();
+        let has_companions = [JOURNAL_FILE, CLAIMS_DIR].into_iter().any(has_entry);
         let exists = path.try_exists();
-        let exists = exists.map_err(|error| Problem::io("cannot look at", path, &error))?;
-        if !exists && was_there {
-            return Err(lost(path, "it is missing"));
+        let exists = exists.map_err(|error| CliError::io("cannot look at", path, &error))?;
+        if !exists && has_companions {
+            return Err(data_loss_error(path, "it is missing"));
         }
         Ok(!exists)
     }
 
-    /// Makes the file, unless another process is faster. The file gets its name when it is complete:
-    /// so an empty one is never a new one.
-    fn make(folder: &Folder, path: &Path) -> Result<(), Problem> {
-        if !Self::is_new(folder, path)? {
+    /// Creates the database, unless another process wins the race. It is linked into place only
+    /// when it is complete, so an empty file indicates data loss.
+    fn create(dir: &StateDir, path: &Path) -> Result<(), CliError> {
+        if !Self::is_new(dir, path)? {
             return Ok(());
         }
-        let new = path.with_extension(format!("{:016x}.new", rand::random::<u64>()));
-        let made = Self::fill(folder, &new, path).and_then(|()| match fs::hard_link(&new, path) {
-            Err(refused) if refused.kind() != ErrorKind::AlreadyExists => {
-                // FAT has no hard links. So the file is empty for a moment, and others wait for it.
-                drop(
-                    folder
-                        .open(path)
-                        .map_err(|error| Problem::io("cannot make", path, &error))?,
-                );
-                let database = Self::open(path.into())?;
-                let fill = || database.connection.execute_batch(TABLE);
-                database.patiently(&CancellationToken::new(), fill)
+        let temp_path = path.with_extension(format!("{:016x}.new", rand::random::<u64>()));
+        let created = Self::initialize(dir, &temp_path, path).and_then(|()| {
+            match fs::hard_link(&temp_path, path) {
+                Err(link_error) if link_error.kind() != ErrorKind::AlreadyExists => {
+                    // FAT has no hard links. Initialize the file in place instead, while other
+                    // processes wait for the schema.
+                    drop(
+                        dir.open(path)
+                            .map_err(|error| CliError::io("cannot make", path, &error))?,
+                    );
+                    let database = Self::open(path.into())?;
+                    let create_schema = || database.connection.execute_batch(SCHEMA);
+                    database.retry_while_busy(&CancellationToken::new(), create_schema)
+                }
+                _ => Ok(()),
             }
-            _ => Ok(()),
         });
-        // If it stays, nobody looks at it.
-        let _ = fs::remove_file(&new);
-        made
+        // A leftover temporary file is harmless.
+        let _ = fs::remove_file(&temp_path);
+        created
     }
 
-    fn fill(folder: &Folder, new: &Path, path: &Path) -> Result<(), Problem> {
-        // SQLite gives its own files the mode of this one.
-        let file = folder.open(new);
-        drop(file.map_err(|error| Problem::io("cannot write", path, &error))?);
-        // Nobody else knows this file, so it needs no journal.
-        let fill = format!("PRAGMA journal_mode = MEMORY; {TABLE}");
-        let filled = Self::open(new.into())?.connection.execute_batch(&fill);
-        filled.map_err(|error| failed(path, &error))
+    fn initialize(dir: &StateDir, temp_path: &Path, path: &Path) -> Result<(), CliError> {
+        // SQLite copies this file's mode to the journal.
+        let file = dir.open(temp_path);
+        drop(file.map_err(|error| CliError::io("cannot write", path, &error))?);
+        // No other process knows this file, so it needs no journal on disk.
+        let sql = format!("PRAGMA journal_mode = MEMORY; {SCHEMA}");
+        let result = Self::open(temp_path.into())?.connection.execute_batch(&sql);
+        result.map_err(|error| sqlite_error(path, &error))
     }
 
-    /// Also a process that only reads rolls back what a dead one has begun, if it may write the
-    /// file.
-    fn open(path: PathBuf) -> Result<Self, Problem> {
+    /// Opens a connection. It is read-write even for readers, so that they can roll back the
+    /// transaction of a crashed process if they have write access.
+    fn open(path: PathBuf) -> Result<Self, CliError> {
         let flags = OpenFlags::SQLITE_OPEN_READ_WRITE
             | OpenFlags::SQLITE_OPEN_NO_MUTEX
             | OpenFlags::SQLITE_OPEN_NOFOLLOW;
         let opened = Connection::open_with_flags(&path, flags);
-        let connection = opened.map_err(|error| failed(&path, &error))?;
-        let limited = connection.busy_timeout(BUSY_TIMEOUT);
-        limited.map_err(|error| failed(&path, &error))?;
+        let connection = opened.map_err(|error| sqlite_error(&path, &error))?;
+        let result = connection.busy_timeout(BUSY_TIMEOUT);
+        result.map_err(|error| sqlite_error(&path, &error))?;
         Ok(Self {
             connection,
             path,
-            failed: RefCell::default(),
+            first_error: RefCell::default(),
         })
     }
 
-    /// The file may be one that `once` 0.1.0 makes right now.
-    fn wait_until_filled(&self, stop: &CancellationToken) -> Result<(), Problem> {
-        let since = Instant::now();
-        while !self.is_filled(stop)? {
-            let changed = fs::metadata(&self.path).and_then(|about| about.modified());
-            let age = changed.ok().and_then(|changed| changed.elapsed().ok());
-            let is_new = age.is_some_and(|age| age < FILLED_WITHIN);
-            if !is_new || since.elapsed() >= FILLED_WITHIN {
-                // A copy onto a full disk leaves such a file, for example.
-                return Err(lost(&self.path, "it is empty"));
+    /// Blocks until the schema exists, because `once` 0.1.0 may be creating the file right now.
+    fn wait_for_schema(&self, stop: &CancellationToken) -> Result<(), CliError> {
+        let started_at = Instant::now();
+        while !self.has_schema(stop)? {
+            let modified_at = fs::metadata(&self.path).and_then(|metadata| metadata.modified());
+            let age = modified_at
+                .ok()
+                .and_then(|modified_at| modified_at.elapsed().ok());
+            let is_new = age.is_some_and(|age| age < INIT_TIMEOUT);
+            if !is_new || started_at.elapsed() >= INIT_TIMEOUT {
+                // For example, copying to a full disk leaves an empty file.
+                return Err(data_loss_error(&self.path, "it is empty"));
             }
-            std::thread::sleep(LOCK_AGAIN.1);
+            std::thread::sleep(LOCK_BACKOFF.1);
         }
         Ok(())
     }
 
-    fn is_filled(&self, stop: &CancellationToken) -> Result<bool, Problem> {
-        let format = self.patiently(stop, || {
+    fn has_schema(&self, stop: &CancellationToken) -> Result<bool, CliError> {
+        let format = self.retry_while_busy(stop, || {
             self.connection
                 .query_row("PRAGMA user_version", [], |row| row.get(0))
         })?;
         match format {
             0 => Ok(false),
-            FORMAT => Ok(true),
-            _ => Err(unusable(
+            FORMAT_VERSION => Ok(true),
+            _ => Err(unavailable_error(
                 &self.path,
                 "a newer version of once has written it",
             )),
         }
     }
 
-    /// Looks at one moment of the tasks.
+    /// Runs `query` on a consistent snapshot.
     pub(super) fn read<T>(
         &self,
         stop: &CancellationToken,
-        look: impl FnOnce(Table) -> Result<T, Problem>,
-    ) -> Result<T, Problem> {
-        self.patiently(stop, || {
+        query: impl FnOnce(Table) -> Result<T, CliError>,
+    ) -> Result<T, CliError> {
+        self.retry_while_busy(stop, || {
             self.connection.execute_batch("BEGIN")?;
-            // Only this takes the lock.
+            // BEGIN is deferred, so only the first read takes the shared lock.
             let locked =
                 self.connection
                     .query_row("SELECT count(*) FROM sqlite_schema", [], |_| Ok(()));
             locked.inspect_err(|_| self.roll_back())
         })?;
-        let seen = look(Table(self));
+        let result = query(Table(self));
         self.roll_back();
-        self.check_failed()?;
-        seen
+        self.take_first_error()?;
+        result
     }
 
-    /// Changes the tasks. What was changed is durable when this returns; after an error nothing is,
-    /// unless the error says that it is in doubt.
+    /// Runs `change` in a write transaction. On success the change is durable. On error nothing has
+    /// changed, unless the error is `IN_DOUBT`.
     pub(super) fn write<T>(
         &self,
         stop: &CancellationToken,
-        change: impl FnOnce(Table) -> Result<T, Problem>,
-    ) -> Result<T, Problem> {
-        self.patiently(stop, || self.connection.execute_batch("BEGIN IMMEDIATE"))?;
-        let changed = self.change(change);
-        if changed.is_err() {
+        change: impl FnOnce(Table) -> Result<T, CliError>,
+    ) -> Result<T, CliError> {
+        self.retry_while_busy(stop, || self.connection.execute_batch("BEGIN IMMEDIATE"))?;
+        let result = self.change(change);
+        if result.is_err() {
             self.roll_back();
         }
-        changed
+        result
     }
 
-    fn change<T>(&self, change: impl FnOnce(Table) -> Result<T, Problem>) -> Result<T, Problem> {
-        if !self.is_filled(&CancellationToken::new())? {
-            return Err(lost(&self.path, "it is empty"));
+    fn change<T>(&self, change: impl FnOnce(Table) -> Result<T, CliError>) -> Result<T, CliError> {
+        if !self.has_schema(&CancellationToken::new())? {
+            return Err(data_loss_error(&self.path, "it is empty"));
         }
-        let changed = change(Table(self));
-        self.check_failed()?;
-        let changed = changed?;
-        // Those that read end soon.
-        let (never, mut doubt) = (CancellationToken::new(), None);
-        let committed = self.patiently(&never, || {
+        let result = change(Table(self));
+        self.take_first_error()?;
+        let output = result?;
+        // The commit is not cancelable: it waits only for readers, which finish quickly.
+        let (never_canceled, mut commit_error) = (CancellationToken::new(), None);
+        let committed = self.retry_while_busy(&never_canceled, || {
             let committed = self.connection.execute_batch("COMMIT");
             committed.inspect_err(|error| {
-                // As long as others read, nothing is written.
+                // A busy error means that readers still hold the lock and nothing was written. Any
+                // other error leaves the commit in doubt.
                 let is_busy = error.sqlite_error_code() == Some(ErrorCode::DatabaseBusy);
-                doubt = (!is_busy).then(|| error.to_string());
+                commit_error = (!is_busy).then(|| error.to_string());
             })
         });
-        match doubt {
+        match commit_error {
             Some(reason) => {
                 let message = format!(
                     "cannot use {}: {reason}. Nobody knows whether the change was saved. Repair \
                      the disk, then look with `once get NAME`",
                     self.path.display()
                 );
-                Err(Problem::new(IN_DOUBT, message))
+                Err(CliError::new(IN_DOUBT, message))
             }
-            None => committed.map(|()| changed),
+            None => committed.map(|()| output),
         }
     }
 
     fn roll_back(&self) {
-        // If this fails the end of the connection does it.
+        // If this fails, closing the connection rolls back.
         let _ = self.connection.execute_batch("ROLLBACK");
     }
 
-    /// Why a transaction has failed: the first error is the cause of all that follow.
-    fn check_failed(&self) -> Result<(), Problem> {
-        let Some(error) = self.failed.take() else {
+    /// Returns the transaction's first error, which is the cause of any later ones.
+    fn take_first_error(&self) -> Result<(), CliError> {
+        let Some(error) = self.first_error.take() else {
             return Ok(());
         };
         Err(storage_error(&self.path, error))
     }
 
-    /// Tries again for as long as others use the file.
-    fn patiently<T>(
+    /// Retries `work` with backoff while another process has locked the database, for up to
+    /// `LOCK_TIMEOUT`.
+    fn retry_while_busy<T>(
         &self,
         stop: &CancellationToken,
         mut work: impl FnMut() -> rusqlite::Result<T>,
-    ) -> Result<T, Problem> {
-        let (since, mut pause) = (Instant::now(), LOCK_AGAIN.0);
+    ) -> Result<T, CliError> {
+        let (started_at, mut backoff) = (Instant::now(), LOCK_BACKOFF.0);
         loop {
             let error = match work() {
-                Ok(done) => return Ok(done),
+                Ok(output) => return Ok(output),
                 Err(error) => error,
             };
             if error.sqlite_error_code() != Some(ErrorCode::DatabaseBusy) {
-                return Err(failed(&self.path, &error));
+                return Err(sqlite_error(&self.path, &error));
             }
             if stop.is_cancelled() {
-                return Err(Problem::new(UNAVAILABLE, "told to stop; nothing was done"));
+                return Err(CliError::new(UNAVAILABLE, "told to stop; nothing was done"));
             }
-            if since.elapsed() >= LOCK_WITHIN {
+            if started_at.elapsed() >= LOCK_TIMEOUT {
                 let message = format!(
-                    "another process has used {} for 10 s; nothing was done. Find it with `fuser`, and \
-                     continue or kill it",
+                    "another process has used {} for 10 s; nothing was done. Find it with \
+                     `fuser`, and continue or kill it",
                     self.path.display()
                 );
-                return Err(Problem::new(UNAVAILABLE, message));
+                return Err(CliError::new(UNAVAILABLE, message));
             }
-            std::thread::sleep(pause);
-            pause = (2 * pause).min(LOCK_AGAIN.1);
+            std::thread::sleep(backoff);
+            backoff = (2 * backoff).min(LOCK_BACKOFF.1);
         }
     }
 }
 
-fn storage_error(path: &Path, error: StorageFailed) -> Problem {
+fn storage_error(path: &Path, error: StorageError) -> CliError {
     match error {
-        StorageFailed::Poisoned(reason) => unusable(path, &reason),
-        corrupt => lost(path, &corrupt.to_string()),
+        StorageError::Poisoned(reason) => unavailable_error(path, &reason),
+        corrupt => data_loss_error(path, &corrupt.to_string()),
     }
 }
 
-fn unusable(path: &Path, reason: &str) -> Problem {
+fn unavailable_error(path: &Path, reason: &str) -> CliError {
     let message = format!(
         "cannot use {}: {reason}; nothing was changed",
         path.display()
     );
-    Problem::new(UNAVAILABLE, message)
+    CliError::new(UNAVAILABLE, message)
 }
 
-fn failed(path: &Path, error: &rusqlite::Error) -> Problem {
+fn sqlite_error(path: &Path, error: &rusqlite::Error) -> CliError {
     let reason = error.to_string();
-    if is_damage(error) {
-        lost(path, &reason)
+    if is_corruption(error) {
+        data_loss_error(path, &reason)
     } else {
-        unusable(path, &reason)
+        unavailable_error(path, &reason)
     }
 }
 
-/// No new file takes the place of a lost one by itself: all tasks would run again.
-fn lost(path: &Path, reason: &str) -> Problem {
-    let folder = path.parent().unwrap_or(path).display();
+/// Builds the error for a lost database. It is never replaced automatically, because all tasks
+/// would run again.
+fn data_loss_error(path: &Path, reason: &str) -> CliError {
+    let dir = path.parent().unwrap_or(path).display();
     let reason = format!(
         "{reason}, so nobody knows which tasks have run. Put a good copy in its place. If all its \
-         tasks may run again, delete {FILE}* and {CLAIMS} in {folder}"
+         tasks may run again, delete {DATABASE_FILE}* and {CLAIMS_DIR} in {dir}"
     );
-    unusable(path, &reason)
+    unavailable_error(path, &reason)
 }
 
-/// The rows, within a transaction.
+/// Access to the rows within a transaction.
 #[derive(Clone, Copy)]
 pub(super) struct Table<'a>(&'a Database);
 
 impl Table<'_> {
     /// Returns the message and exit code for a storage error in this transaction.
-    pub(super) fn describe(&self, error: StorageFailed) -> Problem {
+    pub(super) fn describe(&self, error: StorageError) -> CliError {
         storage_error(&self.0.path, error)
     }
 
-    fn change(&self, sql: &str, params: impl rusqlite::Params) {
-        let mut failed = self.0.failed.borrow_mut();
-        // On a full disk, SQLite ends the transaction itself. A later change would commit alone.
-        if failed.is_none() {
-            *failed = self.0.connection.execute(sql, params).err().map(Into::into);
+    fn execute(&self, sql: &str, params: impl rusqlite::Params) {
+        let mut first_error = self.0.first_error.borrow_mut();
+        // On a full disk, SQLite rolls back the transaction itself, so a later statement would
+        // autocommit on its own.
+        if first_error.is_none() {
+            *first_error = self.0.connection.execute(sql, params).err().map(Into::into);
         }
     }
 }
@@ -356,8 +371,8 @@ fn crc(key: &[u8], value: &[u8]) -> u32 {
     hasher.finalize()
 }
 
-fn check(key: &[u8], value: &[u8], found: u32) -> Result<(), MalformedError> {
-    if crc(key, value) == found {
+fn verify_crc(key: &[u8], value: &[u8], stored_crc: u32) -> Result<(), MalformedError> {
+    if crc(key, value) == stored_crc {
         Ok(())
     } else {
         Err(MalformedError::Body("a row has another checksum".into()))
@@ -365,18 +380,18 @@ fn check(key: &[u8], value: &[u8], found: u32) -> Result<(), MalformedError> {
 }
 
 impl Rows for Table<'_> {
-    type Error = StorageFailed;
+    type Error = StorageError;
 
-    fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, StorageFailed> {
-        let found = self.0.connection.query_row(
+    fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, StorageError> {
+        let result = self.0.connection.query_row(
             "SELECT value, crc FROM rows WHERE key = ?1",
             [key],
             |row| Ok((row.get::<_, Vec<u8>>(0)?, row.get::<_, u32>(1)?)),
         );
-        match found.optional()? {
+        match result.optional()? {
             None => Ok(None),
             Some((value, crc)) => {
-                check(key, &value, crc)?;
+                verify_crc(key, &value, crc)?;
                 Ok(Some(value))
             }
         }
@@ -386,14 +401,14 @@ impl Rows for Table<'_> {
         &self,
         range: &KeyRange,
         visit: &mut dyn FnMut(&[u8], &[u8]) -> bool,
-    ) -> Result<(), StorageFailed> {
-        let mut found = self.0.connection.prepare(
+    ) -> Result<(), StorageError> {
+        let mut statement = self.0.connection.prepare(
             "SELECT key, value, crc FROM rows WHERE key >= ?1 AND key < ?2 ORDER BY key",
         )?;
-        let mut rows = found.query([&range.start, &range.end])?;
+        let mut rows = statement.query([&range.start, &range.end])?;
         while let Some(row) = rows.next()? {
             let (key, value): (Vec<u8>, Vec<u8>) = (row.get(0)?, row.get(1)?);
-            check(&key, &value, row.get(2)?)?;
+            verify_crc(&key, &value, row.get(2)?)?;
             if !visit(&key, &value) {
                 break;
             }
@@ -405,14 +420,14 @@ impl Rows for Table<'_> {
 impl RowsMut for Table<'_> {
     fn put(&mut self, key: Vec<u8>, value: Vec<u8>) {
         let crc = crc(&key, &value);
-        self.change(
+        self.execute(
             "INSERT OR REPLACE INTO rows (key, value, crc) VALUES (?1, ?2, ?3)",
             (key, value, crc),
         );
     }
 
     fn delete(&mut self, key: Vec<u8>) {
-        self.change("DELETE FROM rows WHERE key = ?1", [key]);
+        self.execute("DELETE FROM rows WHERE key = ?1", [key]);
     }
 }
 

@@ -1,10 +1,10 @@
 //! The error of task operations that may run against SQLite.
 
-use raft_once::internal::client::NoAnswer;
+use raft_once::internal::client::RequestError;
 use raft_once::internal::task::TaskLinkError;
 use raft_once::task::TaskError;
 
-use crate::error::Problem;
+use crate::error::CliError;
 
 /// Why a task operation failed.
 #[derive(Debug)]
@@ -12,7 +12,7 @@ pub(crate) enum TaskStoreError {
     /// An error that a cluster can return, too.
     Task(TaskError),
     /// The state directory or its database failed. Carries the message and the exit code.
-    Local(Problem),
+    Local(CliError),
 }
 
 impl TaskLinkError for TaskStoreError {
@@ -30,13 +30,13 @@ impl From<TaskError> for TaskStoreError {
     }
 }
 
-impl From<NoAnswer> for TaskStoreError {
-    fn from(error: NoAnswer) -> Self {
+impl From<RequestError> for TaskStoreError {
+    fn from(error: RequestError) -> Self {
         Self::Task(error.into())
     }
 }
 
-impl From<TaskStoreError> for Problem {
+impl From<TaskStoreError> for CliError {
     fn from(error: TaskStoreError) -> Self {
         match error {
             TaskStoreError::Task(error) => error.into(),

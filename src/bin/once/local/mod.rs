@@ -1,4 +1,4 @@
-//! The tasks of one machine, in the user's state directory.
+//! The local backend, used without a ticket: tasks, cells and locks in the user's state directory.
 //!
 //! ```text
 //! LocalTasks -> tasks.rs: one transaction, by the rules of a cluster
@@ -24,175 +24,182 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
 use futures::FutureExt;
-use raft_once::internal::protocol::{Response, TasksAnswer, TasksQuery};
+use raft_once::internal::protocol::{Response, TasksQuery, TasksResponse};
 use raft_once::internal::state_machine::task::{self, TaskCommand};
 use raft_once::internal::sync::lock;
-use raft_once::internal::task::TaskLink;
+use raft_once::internal::task::TaskService;
 use raft_once::task::{ClaimId, TaskError};
 use raft_once::{GroupId, NodeId, Version};
 use tokio::task::spawn_blocking;
 use tokio_util::sync::CancellationToken;
 
 pub(super) use cells::LocalCells;
-pub(super) use claim_locks::{Keeper, note};
+pub(super) use claim_locks::{ClaimHolder, write_process};
 use database::{Database, Table};
 pub(super) use error::TaskStoreError;
-use state_dir::Folder;
-pub(super) use state_dir::{make, make_anywhere, state_dir};
+use state_dir::StateDir;
+pub(super) use state_dir::{create_private_dir, create_state_dir, state_dir};
 use tasks::Transaction;
 
-use crate::error::{IN_DOUBT, Problem};
-use crate::resource::desired::{AppliedTask, WantedTask};
-use crate::task_steps::new_id;
+use crate::error::{CliError, IN_DOUBT};
+use crate::resource::desired::{AppliedTask, DesiredTask};
+use crate::task_steps::new_claim_id;
 
-/// The longest name of a namespace, in bytes.
 const NAMESPACE_BYTES_MAX: usize = 80;
 
-/// A namespace of this machine.
+/// The local tasks of one namespace.
 #[derive(Debug, Clone)]
 pub(super) struct LocalTasks {
-    state: PathBuf,
+    state_dir: PathBuf,
     group: GroupId,
-    /// Who acts.
-    who: String,
-    /// Who keeps a task that is claimed.
-    keeper: Keeper,
-    /// Ends a wait for others who use the file.
+    /// The name that is recorded as the executor or operator.
+    identity: String,
+    holder: ClaimHolder,
+    /// Cancels a wait for the database lock.
     stop: CancellationToken,
-    last: Arc<Mutex<LastStep>>,
+    last_step: Arc<Mutex<LastStep>>,
 }
 
-/// What the last step has left, beside its answer.
+/// Side results of the last step that `TaskService` cannot return.
 #[derive(Debug, Default)]
 struct LastStep {
-    /// Of a claim that holds: until this is dropped, and the command that inherits it has ended.
+    /// The lock of a successful claim. The claim is alive until this is dropped and the command
+    /// that inherits it has exited.
     lock: Option<File>,
 }
 
 impl LocalTasks {
-    pub(super) fn open(state: &Path, namespace: &str, who: &str) -> Result<Self, Problem> {
-        let is_good = (1..=NAMESPACE_BYTES_MAX).contains(&namespace.len());
-        if !is_good || namespace.chars().any(char::is_control) {
-            return Err(Problem::usage(
+    pub(super) fn open(
+        state_dir: &Path,
+        namespace: &str,
+        identity: &str,
+    ) -> Result<Self, CliError> {
+        let has_valid_length = (1..=NAMESPACE_BYTES_MAX).contains(&namespace.len());
+        if !has_valid_length || namespace.chars().any(char::is_control) {
+            return Err(CliError::usage(
                 "a namespace has 1 to 80 bytes and no control characters",
             ));
         }
         Ok(Self {
-            state: state.into(),
+            state_dir: state_dir.into(),
             group: GroupId::of_tasks(namespace),
-            who: who.into(),
-            keeper: Keeper::Process,
+            identity: identity.into(),
+            holder: ClaimHolder::Process,
             stop: CancellationToken::new(),
-            last: Arc::default(),
+            last_step: Arc::default(),
         })
     }
 
-    /// The same tasks, for a claim.
-    pub(super) fn claiming(&self, keeper: Keeper, stop: &CancellationToken) -> Self {
+    /// Returns a handle to the same tasks for making one claim.
+    pub(super) fn for_claim(&self, holder: ClaimHolder, stop: &CancellationToken) -> Self {
         Self {
-            keeper,
+            holder,
             stop: stop.clone(),
-            last: Arc::default(),
+            last_step: Arc::default(),
             ..self.clone()
         }
     }
 
-    /// The lock of the claim that was made last.
+    /// Takes the lock of the most recent claim.
     pub(super) fn take_lock(&self) -> Option<File> {
-        lock(&self.last).lock.take()
+        lock(&self.last_step).lock.take()
     }
 
-    /// Why what is kept here will soon be forgotten.
-    pub(super) fn is_short_lived(&self) -> Option<&'static str> {
-        state_dir::is_short_lived(&self.state)
+    /// Describes the state directory's file system if it is ephemeral.
+    pub(super) fn ephemeral_storage(&self) -> Option<&'static str> {
+        state_dir::ephemeral_storage(&self.state_dir)
     }
 
-    fn on<'a>(
+    fn transaction<'a>(
         &'a self,
-        folder: &'a Folder,
+        dir: &'a StateDir,
         table: Table<'a>,
-        keeper: Option<Keeper>,
+        holder: Option<ClaimHolder>,
     ) -> Transaction<'a> {
         Transaction {
             group: self.group,
-            who: &self.who,
-            folder,
+            identity: &self.identity,
+            dir,
             table,
-            keeper,
+            holder,
             locks: Default::default(),
-            began: Default::default(),
+            start_version: Default::default(),
         }
     }
 
-    /// `None` if there is no task at all.
+    /// Runs `query` in a read transaction. Returns `None` if the database does not exist yet.
     fn read<T>(
         &self,
-        look: impl FnOnce(&Transaction) -> Result<T, Problem>,
-    ) -> Result<Option<T>, Problem> {
-        let Some(folder) = Folder::find(&self.state)? else {
+        query: impl FnOnce(&Transaction) -> Result<T, CliError>,
+    ) -> Result<Option<T>, CliError> {
+        let Some(dir) = StateDir::find(&self.state_dir)? else {
             return Ok(None);
         };
-        let _owner = folder.act_as_owner()?;
-        let Some(database) = Database::open_to_read(&folder, &self.stop)? else {
+        let _owner = dir.act_as_owner()?;
+        let Some(database) = Database::open_to_read(&dir, &self.stop)? else {
             return Ok(None);
         };
-        let seen = database.read(&self.stop, |table| look(&self.on(&folder, table, None)));
-        seen.map(Some)
+        let result = database.read(&self.stop, |table| {
+            query(&self.transaction(&dir, table, None))
+        });
+        result.map(Some)
     }
 
+    /// Runs `change` in a write transaction, then updates the claim files to match its result.
     fn write<T>(
         &self,
-        change: impl FnOnce(&Transaction) -> Result<T, Problem>,
-    ) -> Result<T, Problem> {
-        let folder = Folder::make(&self.state)?;
-        let _owner = folder.act_as_owner()?;
+        change: impl FnOnce(&Transaction) -> Result<T, CliError>,
+    ) -> Result<T, CliError> {
+        let dir = StateDir::create(&self.state_dir)?;
+        let _owner = dir.act_as_owner()?;
         let mut locks = Default::default();
-        let changed = Database::open_to_write(&folder, &self.stop)?.write(&self.stop, |table| {
-            let transaction = self.on(&folder, table, Some(self.keeper));
-            let changed = change(&transaction);
+        let result = Database::open_to_write(&dir, &self.stop)?.write(&self.stop, |table| {
+            let transaction = self.transaction(&dir, table, Some(self.holder));
+            let result = change(&transaction);
             locks = transaction.locks.take();
-            changed
+            result
         });
-        match &changed {
-            // Only after that is recorded: a process that finds a lock free must find the outcome,
-            // too.
+        match &result {
+            // Release locks only after the commit: a process that finds a lock free must also find
+            // the outcome.
             Ok(_) => {
                 let freed = locks.freed.into_iter();
-                freed.for_each(|claim| claim_locks::release(&folder, claim));
-                lock(&self.last).lock = locks.held.map(|(_, lock)| lock);
+                freed.for_each(|claim| claim_locks::release(&dir, claim));
+                lock(&self.last_step).lock = locks.held.map(|(_, lock)| lock);
             }
-            // The claim may be recorded.
-            Err(problem) if problem.code == IN_DOUBT => {}
+            // The claim may have been committed, so keep its file.
+            Err(error) if error.code == IN_DOUBT => {}
             Err(_) => {
                 let held = locks.held.iter();
-                held.for_each(|(claim, _)| claim_locks::release(&folder, *claim));
+                held.for_each(|(claim, _)| claim_locks::release(&dir, *claim));
             }
         }
-        changed
+        result
     }
 
-    /// Does it on a thread that may wait for others who use the file.
-    async fn on_thread<T: Send + 'static>(
+    /// Runs `work` on a blocking thread, because it may wait for the database lock. An error is
+    /// saved for `explain`.
+    async fn run_blocking<T: Send + 'static>(
         &self,
-        work: impl FnOnce(&Self) -> Result<T, Problem> + Send + 'static,
+        work: impl FnOnce(&Self) -> Result<T, CliError> + Send + 'static,
     ) -> Result<T, TaskStoreError> {
         let this = self.clone();
-        let done = spawn_blocking(move || work(&this)).await;
-        let done = done.unwrap_or_else(|error| Err(Problem::new(IN_DOUBT, error.to_string())));
-        done.map_err(TaskStoreError::Local)
+        let result = spawn_blocking(move || work(&this)).await;
+        let result = result.unwrap_or_else(|error| Err(CliError::new(IN_DOUBT, error.to_string())));
+        result.map_err(TaskStoreError::Local)
     }
 
-    /// Creates and updates all of these tasks, or none.
-    pub(super) fn apply(&self, wanted: &[WantedTask]) -> Result<Vec<AppliedTask>, Problem> {
-        let wanted = wanted.iter().map(|task| {
-            let tasks = Self::open(&self.state, &task.namespace, &self.who)?;
+    /// Creates or updates all of these tasks atomically.
+    pub(super) fn apply(&self, desired: &[DesiredTask]) -> Result<Vec<AppliedTask>, CliError> {
+        let desired = desired.iter().map(|task| {
+            let tasks = Self::open(&self.state_dir, &task.namespace, &self.identity)?;
             Ok((tasks, task))
         });
-        let wanted = wanted.collect::<Result<Vec<_>, Problem>>()?;
+        let desired = desired.collect::<Result<Vec<_>, CliError>>()?;
         self.write(|transaction| {
-            let applied = wanted.iter().map(|(tasks, task)| {
-                let (folder, table) = (transaction.folder, transaction.table);
-                let transaction = tasks.on(folder, table, transaction.keeper);
+            let applied = desired.iter().map(|(tasks, task)| {
+                let (dir, table) = (transaction.dir, transaction.table);
+                let transaction = tasks.transaction(dir, table, transaction.holder);
                 let applied = task.apply(&transaction).now_or_never();
                 applied.unwrap_or(Err(TaskError::Busy.into()))
             });
@@ -200,74 +207,76 @@ impl LocalTasks {
         })
     }
 
-    fn running(transaction: &Transaction, name: &str) -> Result<Option<ClaimId>, Problem> {
+    fn running_claim(transaction: &Transaction, name: &str) -> Result<Option<ClaimId>, CliError> {
         let task = task::get(&transaction.table, transaction.group, name);
         let task = task.map_err(|error| transaction.table.describe(error))?;
-        Ok(task.and_then(|task| task.running()))
+        Ok(task.and_then(|task| task.running_claim()))
     }
 
-    /// Whether a task is claimed and nobody holds its lock. A script's claim has none that tells of
-    /// its end.
-    pub(super) fn is_free(&self, name: &str) -> Result<bool, Problem> {
+    /// Returns whether a task is claimed but no process holds its lock, which is always true of a
+    /// script's claim.
+    pub(super) fn is_free(&self, name: &str) -> Result<bool, CliError> {
         let is_free = self.read(|transaction| {
-            let running = Self::running(transaction, name)?;
-            Ok(running.is_some_and(|claim| !claim_locks::is_held(transaction.folder, claim)))
+            let running = Self::running_claim(transaction, name)?;
+            Ok(running.is_some_and(|claim| !claim_locks::is_held(transaction.dir, claim)))
         });
         Ok(is_free?.unwrap_or(false))
     }
 
-    /// Blocks until the executor of the task that runs has ended or died, if that can be waited
-    /// for.
-    pub(super) fn wait_for_executor(&self, name: &str) -> Result<(), Problem> {
-        let running = self.read(|transaction| Self::running(transaction, name))?;
-        if let Some((claim, folder)) = running.flatten().zip(Folder::find(&self.state)?) {
-            claim_locks::wait(&folder, claim);
+    /// Blocks until the executor of a running task exits. Returns immediately if there is no
+    /// process to wait for.
+    pub(super) fn wait_for_executor_blocking(&self, name: &str) -> Result<(), CliError> {
+        let running = self.read(|transaction| Self::running_claim(transaction, name))?;
+        if let Some((claim, dir)) = running.flatten().zip(StateDir::find(&self.state_dir)?) {
+            claim_locks::wait_for_release_blocking(&dir, claim);
         }
         Ok(())
     }
 }
 
-impl TaskLink for LocalTasks {
+impl TaskService for LocalTasks {
     type Error = TaskStoreError;
 
-    fn who(&self) -> &str {
-        &self.who
+    fn caller(&self) -> &str {
+        &self.identity
     }
 
     fn new_claim_id(&self) -> ClaimId {
-        new_id()
+        new_claim_id()
     }
 
-    async fn ask(&self, query: TasksQuery) -> Result<TasksAnswer, TaskStoreError> {
-        let nothing = match &query {
-            TasksQuery::Page { .. } => TasksAnswer::Page {
+    async fn query(&self, query: TasksQuery) -> Result<TasksResponse, TaskStoreError> {
+        let empty_response = match &query {
+            TasksQuery::Page { .. } => TasksResponse::Page {
                 tasks: Vec::new(),
                 next: None,
                 version: Version::ZERO,
             },
-            TasksQuery::History => TasksAnswer::History {
+            TasksQuery::History => TasksResponse::History {
                 history: Vec::new(),
                 leader: NodeId::from_u64(0),
             },
-            _ => TasksAnswer::Seen {
+            _ => TasksResponse::Task {
                 version: Version::ZERO,
-                seen: None,
+                observed: None,
             },
         };
-        let answer =
-            self.on_thread(|this| this.read(|transaction| at_once(transaction.ask(query))));
-        Ok(answer.await?.unwrap_or(nothing))
+        let response = self
+            .run_blocking(|this| this.read(|transaction| resolve_now(transaction.query(query))));
+        Ok(response.await?.unwrap_or(empty_response))
     }
 
     async fn commit(&self, command: TaskCommand) -> Result<Response, TaskStoreError> {
-        let committed =
-            |this: &Self| this.write(|transaction| at_once(transaction.commit(command)));
-        self.on_thread(committed).await
+        let commit =
+            |this: &Self| this.write(|transaction| resolve_now(transaction.commit(command)));
+        self.run_blocking(commit).await
     }
 }
 
 /// Returns the result of a request within a transaction, whose future is always ready.
-fn at_once<T>(response: impl Future<Output = Result<T, TaskStoreError>>) -> Result<T, Problem> {
+fn resolve_now<T>(
+    response: impl Future<Output = Result<T, TaskStoreError>>,
+) -> Result<T, CliError> {
     Ok(response.now_or_never().ok_or(TaskError::Offline)??)
 }
 
@@ -275,56 +284,56 @@ fn at_once<T>(response: impl Future<Output = Result<T, TaskStoreError>>) -> Resu
 mod tests {
     use super::*;
     use raft_once::internal::state_machine::task::{AttemptRow, TaskSpec};
-    use raft_once::internal::task::steps::{Steps, TaskClaim};
+    use raft_once::internal::task::steps::{TaskClaim, TaskClient};
     use raft_once::task::{Outcome, Policy, State};
 
-    fn open(folder: &Path) -> LocalTasks {
-        LocalTasks::open(folder, "default", "tests").unwrap()
+    fn open(dir: &Path) -> LocalTasks {
+        LocalTasks::open(dir, "default", "tests").unwrap()
     }
 
-    fn task(tasks: &LocalTasks, name: &str, spec: TaskSpec) -> Steps<LocalTasks> {
-        Steps::new(tasks.clone(), name.into(), spec)
+    fn task(tasks: &LocalTasks, name: &str, spec: TaskSpec) -> TaskClient<LocalTasks> {
+        TaskClient::new(tasks.clone(), name.into(), spec)
     }
 
-    async fn claim(task: &Steps<LocalTasks>) -> TaskClaim {
-        task.claim(new_id()).await.unwrap()
+    async fn claim(task: &TaskClient<LocalTasks>) -> TaskClaim {
+        task.claim(new_claim_id()).await.unwrap()
     }
 
-    async fn held(task: &Steps<LocalTasks>) -> AttemptRow {
+    async fn expect_claimed(task: &TaskClient<LocalTasks>) -> AttemptRow {
         match claim(task).await {
             TaskClaim::Here(attempt) => attempt,
             TaskClaim::Elsewhere(status) => panic!("claimed elsewhere: {status:?}"),
-            TaskClaim::RetryAfter(pause) => panic!("not yet: {pause:?}"),
+            TaskClaim::RetryAfter(delay) => panic!("not yet: {delay:?}"),
         }
     }
 
-    async fn state(task: &Steps<LocalTasks>) -> State {
+    async fn state(task: &TaskClient<LocalTasks>) -> State {
         task.status().await.unwrap().unwrap().state
     }
 
     #[tokio::test]
-    async fn a_claim_stands_while_its_lock_is_held_and_is_abandoned_then() {
-        let folder = tempfile::tempdir().unwrap();
-        let tasks = open(folder.path());
+    async fn claim_is_abandoned_when_its_lock_is_released() {
+        let dir = tempfile::tempdir().unwrap();
+        let tasks = open(dir.path());
         let [a, b] = ["a", "b"].map(|name| task(&tasks, name, TaskSpec::default()));
-        let mine = held(&a).await;
+        let attempt = expect_claimed(&a).await;
         let lock = tasks.take_lock().unwrap();
         assert_eq!(state(&a).await, State::Running);
         let is_elsewhere = async |state| matches!(claim(&a).await, TaskClaim::Elsewhere(status) if status.state == state);
         assert!(is_elsewhere(State::Running).await);
-        assert!(b.finish(mine.claim, Outcome::SUCCESS).await.is_err());
+        assert!(b.finish(attempt.claim, Outcome::SUCCESS).await.is_err());
         assert_eq!(state(&a).await, State::Running);
         drop(lock);
         assert!(is_elsewhere(State::Abandoned).await);
-        // Late, and recorded all the same.
-        a.finish(mine.claim, Outcome::SUCCESS).await.unwrap();
+        // A late outcome is still recorded.
+        a.finish(attempt.claim, Outcome::SUCCESS).await.unwrap();
         assert_eq!(state(&a).await, State::Succeeded);
     }
 
     #[tokio::test]
-    async fn a_dead_executor_is_followed_if_the_task_may_be_started_again() {
-        let folder = tempfile::tempdir().unwrap();
-        let tasks = open(folder.path());
+    async fn at_least_once_task_is_retried_after_its_executor_dies() {
+        let dir = tempfile::tempdir().unwrap();
+        let tasks = open(dir.path());
         let policy = Policy::AtLeastOnce {
             retries_max: 1,
             backoff_first_ms: 0,
@@ -335,26 +344,26 @@ mod tests {
             ttl_ms: None,
         };
         let a = task(&tasks, "a", spec);
-        held(&a).await;
+        expect_claimed(&a).await;
         assert!(matches!(claim(&a).await, TaskClaim::Elsewhere(_)));
         drop(tasks.take_lock());
-        assert_eq!(held(&a).await.number, 2);
+        assert_eq!(expect_claimed(&a).await.number, 2);
         drop(tasks.take_lock());
-        // It was started as often as it may be.
+        // The retries are exhausted.
         assert!(matches!(claim(&a).await, TaskClaim::Elsewhere(_)));
         assert_eq!(state(&a).await, State::Failed);
     }
 
     #[tokio::test]
-    async fn a_script_s_claim_stands_until_it_is_finished_or_resolved() {
-        let folder = tempfile::tempdir().unwrap();
-        let tasks = open(folder.path()).claiming(Keeper::Script, &CancellationToken::new());
+    async fn script_claim_stays_running_until_finished_or_resolved() {
+        let dir = tempfile::tempdir().unwrap();
+        let tasks = open(dir.path()).for_claim(ClaimHolder::Script, &CancellationToken::new());
         let [a, b] = ["a", "b"].map(|name| task(&tasks, name, TaskSpec::default()));
-        let first = held(&a).await.claim;
+        let first = expect_claimed(&a).await.claim;
         drop(tasks.take_lock());
         assert_eq!(state(&a).await, State::Running);
         a.finish(first, Outcome::SUCCESS).await.unwrap();
-        held(&b).await;
+        expect_claimed(&b).await;
         drop(tasks.take_lock());
         let is_free = tasks.is_free("b").unwrap();
         b.resolve(Outcome::SUCCESS, is_free).await.unwrap();
@@ -365,15 +374,15 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_task_that_is_over_runs_again() {
-        let folder = tempfile::tempdir().unwrap();
+    async fn expired_task_runs_again() {
+        let dir = tempfile::tempdir().unwrap();
         let spec = TaskSpec {
             ttl_ms: Some(0),
             ..TaskSpec::default()
         };
-        let a = task(&open(folder.path()), "a", spec);
+        let a = task(&open(dir.path()), "a", spec);
         for _ in 0..3 {
-            let claim = held(&a).await.claim;
+            let claim = expect_claimed(&a).await.claim;
             a.finish(claim, Outcome::SUCCESS).await.unwrap();
             assert!(a.status().await.unwrap().is_none());
         }

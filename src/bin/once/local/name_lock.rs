@@ -1,7 +1,8 @@
-//! Locks with names, on one machine: a file for each name, and a lock of the system on that file.
+//! Local named locks: one file lock per name, with a FIFO queue in which each waiter watches its
+//! predecessor.
 //!
-//! The command inherits the lock, so the name is free when the command and all that it has left in
-//! the background have ended, however they end.
+//! The command inherits the lock, so it is released when the command and all its background
+//! processes have exited, however they exit.
 //!
 //! ```text
 //! locks/NAME      locked by the holder
@@ -9,7 +10,7 @@
 //! locks/NAME.8    waits until 7 has left the queue, however it does
 //! ```
 //!
-//! `once` 0.1.0 knows no queue, and takes a name that is free.
+//! `once` 0.1.0 ignores the queue and takes any lock that is free.
 
 use std::fs::{File, Metadata, TryLockError, read_dir, remove_file};
 use std::io::{self, ErrorKind, Read, Write};
@@ -19,20 +20,20 @@ use std::path::{Path, PathBuf};
 use raft_once::GroupId;
 use serde::{Deserialize, Serialize};
 
-use super::state_dir::Folder;
-use crate::error::Problem;
+use super::state_dir::StateDir;
+use crate::error::CliError;
 use crate::nesting;
 use crate::output::console;
 
-const LOCKS: &str = "locks";
+const LOCKS_DIR: &str = "locks";
 
-/// Whether somebody waits for a lock, and does not hold it.
-pub(crate) type Waits = bool;
+/// `true` for a waiter, `false` for the holder of a lock.
+pub(crate) type IsWaiting = bool;
 
-/// What is read of a file at most.
+/// The maximum number of bytes read from a lock file.
 const USER_BYTES_MAX: u64 = 4 * 1024;
 
-/// Who holds a lock or waits for it. It stands in the file, for people.
+/// A holder or waiter of a lock. It is stored in the lock file or queue entry, for display.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct LockUser {
     pub(crate) namespace: String,
@@ -41,19 +42,19 @@ pub(crate) struct LockUser {
 }
 
 impl LockUser {
-    /// For [`inside`].
+    /// Returns the ID by which a nested `once` detects a self-deadlock.
     pub(crate) fn id(&self) -> String {
         nesting::id(&format!("{self:?}"))
     }
 
-    /// Notes in a file that this process uses it from now on.
-    fn note(&self, mut file: &File) -> Self {
-        let who = console::this_process(&self.who);
+    /// Records this process in `file`, and returns the record.
+    fn write_to(&self, mut file: &File) -> Self {
+        let who = console::process_label(&self.who);
         let user = Self {
             who,
             ..self.clone()
         };
-        // It decides nothing, so it changes nothing if this is lost.
+        // Mutual exclusion does not depend on this, so errors are ignored.
         let _ = file.set_len(0);
         let _ = serde_json::to_vec(&user).map(|text| file.write_all(&text));
         user
@@ -67,124 +68,126 @@ impl LockUser {
     }
 }
 
-/// A name that is locked, until this is dropped and all who inherit it have ended.
+/// A held lock. It is released when this is dropped and all processes that inherited it have
+/// exited.
 pub(crate) struct NameLock {
     file: File,
     files: LockFiles,
-    /// This process, since it has the lock.
+    /// The record of this process as the holder.
     pub(crate) user: LockUser,
 }
 
-/// The files of one name.
+/// The lock file and queue entries of one name.
 #[derive(Clone)]
 pub(crate) struct LockFiles {
-    folder: Folder,
-    locks: PathBuf,
-    /// Of the lock itself.
+    dir: StateDir,
+    locks_dir: PathBuf,
+    /// The path of the lock file.
     path: PathBuf,
-    /// Who asks.
+    /// The requester.
     user: LockUser,
 }
 
 impl LockFiles {
-    pub(crate) fn of(state: &Path, user: LockUser) -> Result<Self, Problem> {
-        let folder = Folder::make(state)?;
-        let locks = folder.path().join(LOCKS);
-        // A name may have characters that no file can have.
+    pub(crate) fn new(state_dir: &Path, user: LockUser) -> Result<Self, CliError> {
+        let dir = StateDir::create(state_dir)?;
+        let locks_dir = dir.path().join(LOCKS_DIR);
+        // Hash the name, because it may contain characters that are invalid in a file name.
         let group = GroupId::of_leases(&user.namespace);
-        let digits = blake3::keyed_hash(group.as_bytes(), user.name.as_bytes()).to_hex();
-        let path = locks.join(digits.as_str());
-        let owner = folder.act_as_owner()?;
-        let made = folder.create_dir(&locks);
-        made.map_err(|error| Problem::io("cannot lock", &path, &error))?;
+        let digest = blake3::keyed_hash(group.as_bytes(), user.name.as_bytes()).to_hex();
+        let path = locks_dir.join(digest.as_str());
+        let owner = dir.act_as_owner()?;
+        let created = dir.create_dir(&locks_dir);
+        created.map_err(|error| CliError::io("cannot lock", &path, &error))?;
         drop(owner);
         Ok(Self {
-            folder,
-            locks,
+            dir,
+            locks_dir,
             path,
             user,
         })
     }
 
-    /// Locks the name. `None`: somebody else holds it, or waits for it.
-    pub(crate) fn try_lock(&self) -> Result<Option<NameLock>, Problem> {
-        let queue = self.queue().map_err(|error| self.failed(&error))?;
+    /// Acquires the lock without waiting. Returns `None` if it has a holder or waiters.
+    pub(crate) fn try_lock(&self) -> Result<Option<NameLock>, CliError> {
+        let queue = self.queue().map_err(|error| self.lock_error(&error))?;
         if queue.is_empty() {
-            self.take(false)
+            self.lock_file(false)
         } else {
             Ok(None)
         }
     }
 
-    /// Locks the name when all who have asked before have had it, or have given up. Calls
+    /// Blocks until all earlier waiters have had the lock or given up, then acquires it. Calls
     /// `on_queued` as soon as this process has its position in the queue.
-    pub(crate) fn lock(&self, on_queued: impl FnOnce()) -> Result<NameLock, Problem> {
-        let failed = |error| self.failed(&error);
-        let (number, place) = self.queue_up()?;
+    pub(crate) fn lock_blocking(&self, on_queued: impl FnOnce()) -> Result<NameLock, CliError> {
+        let lock_error = |error| self.lock_error(&error);
+        let (number, entry) = self.enqueue()?;
         on_queued();
-        let before = || {
-            let queue = self.queue().map_err(failed)?;
-            let mut before = queue.into_iter().rev().filter(|(other, _)| *other < number);
-            Ok::<_, Problem>(before.next())
+        let predecessor = || {
+            let queue = self.queue().map_err(lock_error)?;
+            let mut earlier = queue.into_iter().rev().filter(|(other, _)| *other < number);
+            Ok::<_, CliError>(earlier.next())
         };
-        while let Some((_, path)) = before()? {
-            // It may have left just now.
+        while let Some((_, path)) = predecessor()? {
+            // The predecessor may have just left the queue.
             if let Ok(file) = File::open(path) {
-                file.lock_shared().map_err(failed)?;
+                file.lock_shared().map_err(lock_error)?;
             }
         }
-        let lock = self.take(true)?;
-        // What is left is swept away later.
-        let _ = remove_file(self.place(number));
-        drop(place);
-        lock.ok_or_else(|| failed(ErrorKind::WouldBlock.into()))
+        let lock = self.lock_file(true)?;
+        // A leftover entry is removed by a later sweep.
+        let _ = remove_file(self.entry_path(number));
+        drop(entry);
+        lock.ok_or_else(|| lock_error(ErrorKind::WouldBlock.into()))
     }
 
-    /// Who holds the name, if it is known.
+    /// Returns the lock's holder, if it is recorded.
     pub(crate) fn holder(&self) -> Option<LockUser> {
         LockUser::read(&self.path)
     }
 
-    fn failed(&self, error: &io::Error) -> Problem {
-        Problem::io("cannot lock", &self.path, error)
+    fn lock_error(&self, error: &io::Error) -> CliError {
+        CliError::io("cannot lock", &self.path, error)
     }
 
-    fn take(&self, is_patient: bool) -> Result<Option<NameLock>, Problem> {
-        let failed = |error| self.failed(&error);
+    fn lock_file(&self, should_block: bool) -> Result<Option<NameLock>, CliError> {
+        let lock_error = |error| self.lock_error(&error);
         loop {
             let file = {
-                let _owner = self.folder.act_as_owner()?;
-                self.folder.open(&self.path).map_err(failed)?
+                let _owner = self.dir.act_as_owner()?;
+                self.dir.open(&self.path).map_err(lock_error)?
             };
-            if is_patient {
-                file.lock().map_err(failed)?;
+            if should_block {
+                file.lock().map_err(lock_error)?;
             } else {
                 match file.try_lock() {
                     Ok(()) => {}
                     Err(TryLockError::WouldBlock) => return Ok(None),
-                    Err(TryLockError::Error(error)) => return Err(failed(error)),
+                    Err(TryLockError::Error(error)) => return Err(lock_error(error)),
                 }
             }
-            // The one before may have removed the file, and another one locks a new file now.
-            if is_at(&file, &self.path) {
-                let user = self.user.note(&file);
+            // The previous holder may have unlinked this file, and another process may have locked
+            // a new one at the same path.
+            if is_same_file(&file, &self.path) {
+                let user = self.user.write_to(&file);
                 let files = self.clone();
                 return Ok(Some(NameLock { file, files, user }));
             }
         }
     }
 
-    fn place(&self, number: u64) -> PathBuf {
+    fn entry_path(&self, number: u64) -> PathBuf {
         self.path.with_extension(number.to_string())
     }
 
-    /// The places in which somebody waits for this name, in their order.
+    /// Returns the live queue entries of this name, in order.
     fn queue(&self) -> io::Result<Vec<(u64, PathBuf)>> {
         let mut queue = Vec::new();
-        for entry in read_dir(&self.locks)? {
+        for entry in read_dir(&self.locks_dir)? {
             let path = entry?.path();
-            let is_own = path.with_extension("") == self.path;
-            if let Some(number) = number_of(&path).filter(|_| is_own)
+            let is_same_lock = path.with_extension("") == self.path;
+            if let Some(number) = queue_position(&path).filter(|_| is_same_lock)
                 && is_held(&path)
             {
                 queue.push((number, path));
@@ -194,27 +197,28 @@ impl LockFiles {
         Ok(queue)
     }
 
-    /// Takes the last place in the queue, until the file is dropped.
-    fn queue_up(&self) -> Result<(u64, File), Problem> {
-        let _owner = self.folder.act_as_owner()?;
-        let queue_up = || {
-            // One process at a time, also to sweep: a new file is not locked at once.
-            let locks = File::open(&self.locks)?;
-            locks.lock()?;
-            for entry in read_dir(&self.locks)? {
+    /// Appends a queue entry, which is live until the returned file is dropped.
+    fn enqueue(&self) -> Result<(u64, File), CliError> {
+        let _owner = self.dir.act_as_owner()?;
+        let enqueue = || {
+            // Serialize enqueuing and sweeping, because a new entry is briefly unlocked and would
+            // look stale.
+            let locks_dir = File::open(&self.locks_dir)?;
+            locks_dir.lock()?;
+            for entry in read_dir(&self.locks_dir)? {
                 let path = entry?.path();
-                if number_of(&path).is_some() && !is_held(&path) {
+                if queue_position(&path).is_some() && !is_held(&path) {
                     let _ = remove_file(path);
                 }
             }
             let last = self.queue()?.pop();
             let number = last.map_or(0, |(number, _)| number + 1);
-            let place = self.folder.open(&self.place(number))?;
-            place.lock()?;
-            self.user.note(&place);
-            Ok((number, place))
+            let entry = self.dir.open(&self.entry_path(number))?;
+            entry.lock()?;
+            self.user.write_to(&entry);
+            Ok((number, entry))
         };
-        queue_up().map_err(|error| self.failed(&error))
+        enqueue().map_err(|error| self.lock_error(&error))
     }
 }
 
@@ -223,48 +227,56 @@ impl NameLock {
         &self.file
     }
 
-    /// Frees the name, if nobody has inherited the lock, and removes its file then.
+    /// Releases the lock and removes its file, unless a process that inherited the lock is still
+    /// running.
     pub(crate) fn release(self) {
         let Self { file, files, .. } = self;
         drop(file);
-        let Ok(_owner) = files.folder.act_as_owner() else {
+        let Ok(_owner) = files.dir.act_as_owner() else {
             return;
         };
-        if let Ok(there) = File::open(&files.path)
-            && there.try_lock().is_ok()
-            && is_at(&there, &files.path)
+        if let Ok(current) = File::open(&files.path)
+            && current.try_lock().is_ok()
+            && is_same_file(&current, &files.path)
         {
-            // What is left is used again.
+            // A leftover file is reused.
             let _ = remove_file(&files.path);
         }
     }
 }
 
-/// The locks of a namespace: who holds each, and then who waits for it. Locks that `once` 0.1.0 holds
-/// are not among them.
-pub(crate) fn lock_users(state: &Path, namespace: &str) -> Result<Vec<(LockUser, Waits)>, Problem> {
-    let Some(folder) = Folder::find(state)? else {
+/// Lists the locks of a namespace, each with its holder followed by its waiters. Locks held by
+/// `once` 0.1.0 are not included.
+pub(crate) fn lock_users(
+    state_dir: &Path,
+    namespace: &str,
+) -> Result<Vec<(LockUser, IsWaiting)>, CliError> {
+    let Some(dir) = StateDir::find(state_dir)? else {
         return Ok(Vec::new());
     };
-    let _owner = folder.act_as_owner()?;
-    let locks = folder.path().join(LOCKS);
-    let files = match read_dir(&locks) {
+    let _owner = dir.act_as_owner()?;
+    let locks_dir = dir.path().join(LOCKS_DIR);
+    let files = match read_dir(&locks_dir) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
-        files => files.map_err(|error| Problem::io("cannot look at", &locks, &error))?,
+        files => files.map_err(|error| CliError::io("cannot look at", &locks_dir, &error))?,
     };
     let users = files.flatten().filter_map(|entry| {
         let path = entry.path();
         let user = LockUser::read(&path).filter(|user| user.namespace == namespace)?;
-        is_held(&path).then(|| (user, number_of(&path)))
+        is_held(&path).then(|| (user, queue_position(&path)))
     });
     let mut users: Vec<_> = users.collect();
-    users.sort_unstable_by(|(a, at), (b, bt)| (&a.name, at).cmp(&(&b.name, bt)));
+    users.sort_unstable_by(|(a, a_position), (b, b_position)| {
+        (&a.name, a_position).cmp(&(&b.name, b_position))
+    });
     let users = users.into_iter();
-    Ok(users.map(|(user, place)| (user, place.is_some())).collect())
+    Ok(users
+        .map(|(user, position)| (user, position.is_some()))
+        .collect())
 }
 
-/// The number of a place in a queue. The file of a lock itself has none.
-fn number_of(path: &Path) -> Option<u64> {
+/// Returns the sequence number of a queue entry, or `None` for a lock file.
+fn queue_position(path: &Path) -> Option<u64> {
     path.extension()?.to_str()?.parse().ok()
 }
 
@@ -273,67 +285,67 @@ fn is_held(path: &Path) -> bool {
     file.is_ok_and(|file| matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock)))
 }
 
-/// Whether a path still leads to this file.
-pub(crate) fn is_at(file: &File, path: &Path) -> bool {
-    let place = |about: Metadata| (about.dev(), about.ino());
-    let (locked, there) = (file.metadata().map(place), path.metadata().map(place));
-    matches!((locked, there), (Ok(locked), Ok(there)) if locked == there)
+/// Returns whether `path` still refers to the same inode as `file`.
+pub(crate) fn is_same_file(file: &File, path: &Path) -> bool {
+    let inode = |metadata: Metadata| (metadata.dev(), metadata.ino());
+    let (locked, current) = (file.metadata().map(inode), path.metadata().map(inode));
+    matches!((locked, current), (Ok(locked), Ok(current)) if locked == current)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn files(state: &Path, name: &str) -> LockFiles {
+    fn files(state_dir: &Path, name: &str) -> LockFiles {
         let user = LockUser {
             namespace: "default".into(),
             name: name.into(),
             who: "tests".into(),
         };
-        LockFiles::of(state, user).unwrap()
+        LockFiles::new(state_dir, user).unwrap()
     }
 
-    fn lock(state: &Path, name: &str) -> Option<NameLock> {
-        files(state, name).try_lock().unwrap()
+    fn lock(state_dir: &Path, name: &str) -> Option<NameLock> {
+        files(state_dir, name).try_lock().unwrap()
     }
 
     #[test]
-    fn name_has_one_holder_and_leaves_no_file() {
-        let state = tempfile::tempdir().unwrap();
-        let held = lock(state.path(), "a/b\n").unwrap();
-        assert!(lock(state.path(), "a/b\n").is_none());
-        lock(state.path(), "other").unwrap().release();
+    fn lock_is_exclusive_and_leaves_no_file() {
+        let state_dir = tempfile::tempdir().unwrap();
+        let held = lock(state_dir.path(), "a/b\n").unwrap();
+        assert!(lock(state_dir.path(), "a/b\n").is_none());
+        lock(state_dir.path(), "other").unwrap().release();
         held.release();
-        let left = read_dir(state.path().join(LOCKS)).unwrap();
-        assert_eq!(left.count(), 0);
-        lock(state.path(), "a/b\n").unwrap();
+        let entries = read_dir(state_dir.path().join(LOCKS_DIR)).unwrap();
+        assert_eq!(entries.count(), 0);
+        lock(state_dir.path(), "a/b\n").unwrap();
     }
 
     #[test]
     fn inherited_lock_outlives_its_holder() {
-        let state = tempfile::tempdir().unwrap();
-        let held = lock(state.path(), "a").unwrap();
+        let state_dir = tempfile::tempdir().unwrap();
+        let held = lock(state_dir.path(), "a").unwrap();
         let inherited = held.file().try_clone().unwrap();
         held.release();
-        assert!(lock(state.path(), "a").is_none());
+        assert!(lock(state_dir.path(), "a").is_none());
         drop(inherited);
-        assert!(lock(state.path(), "a").is_some());
+        assert!(lock(state_dir.path(), "a").is_some());
     }
 
     #[test]
-    fn lock_is_given_in_the_order_of_asking() {
-        const WAITING: usize = 8;
-        let state = tempfile::tempdir().unwrap();
-        let held = lock(state.path(), "a").unwrap();
-        let files = files(state.path(), "a");
+    fn lock_is_granted_in_fifo_order() {
+        const WAITERS: usize = 8;
+        let state_dir = tempfile::tempdir().unwrap();
+        let held = lock(state_dir.path(), "a").unwrap();
+        let files = files(state_dir.path(), "a");
         let order = std::sync::Mutex::new(Vec::new());
         std::thread::scope(|scope| {
-            // This one gives up.
-            let gone = files.queue_up().unwrap();
-            for number in 0..WAITING {
+            // This waiter gives up later.
+            let canceled_entry = files.enqueue().unwrap();
+            for number in 0..WAITERS {
                 let (files, order) = (&files, &order);
                 scope.spawn(move || {
-                    let held = files.lock(|| {}).unwrap();
+                    let held = files.lock_blocking(|| {}).unwrap();
                     raft_once::internal::sync::lock(order).push(number);
                     held.release();
                 });
@@ -341,18 +353,18 @@ mod tests {
                     std::thread::yield_now();
                 }
             }
-            let users = lock_users(state.path(), "default").unwrap();
-            let waiting = users.iter().map(|(_, waits)| *waits);
+            let users = lock_users(state_dir.path(), "default").unwrap();
+            let waiting = users.iter().map(|(_, is_waiting)| *is_waiting);
             assert_eq!(
                 waiting.collect::<Vec<_>>(),
                 [[false].as_slice(), &[true; 9]].concat()
             );
             held.release();
-            // The name is free now, and only those who wait may have it.
+            // The lock is free now, but a new request must not jump the queue.
             assert!(files.try_lock().unwrap().is_none());
-            drop(gone);
+            drop(canceled_entry);
         });
-        assert_eq!(order.into_inner().unwrap(), Vec::from_iter(0..WAITING));
-        lock(state.path(), "a").unwrap().release();
+        assert_eq!(order.into_inner().unwrap(), Vec::from_iter(0..WAITERS));
+        lock(state_dir.path(), "a").unwrap().release();
     }
 }

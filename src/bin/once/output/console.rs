@@ -1,4 +1,6 @@
-//! What is said to people and to machines.
+//! Console output. Results go to standard output; notes and errors go to standard error.
+//!
+//! Untrusted text is escaped before it reaches a terminal, to prevent escape sequence injection.
 
 use std::fs::File;
 use std::io::{self, IsTerminal, Write};
@@ -10,27 +12,27 @@ use raft_once::internal::storage::permissions;
 use raft_once::task::State;
 use serde::Serialize;
 
-use crate::error::{ExitResult, Problem};
+use crate::error::{CliError, ExitResult};
 
-/// How often it is looked whether somebody reads.
-const LOOK_AGAIN: Duration = Duration::from_millis(200);
+/// How often to check whether standard output is closed.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Prints to the standard output.
+/// Prints to standard output.
 ///
 /// # Errors
 ///
-/// Without a message if the reader is gone. Then this process is to end, too.
+/// On a broken pipe, the error has exit code 0 and no message, so the process exits quietly.
 pub(crate) fn print(text: &str) -> ExitResult {
     print_bytes(text.as_bytes())
 }
 
-/// The same, for what may be no text.
+/// Prints raw bytes to standard output, with the same errors as `print`.
 pub(crate) fn print_bytes(bytes: &[u8]) -> ExitResult {
     let mut out = io::stdout().lock();
-    let done = out.write_all(bytes).and_then(|()| out.flush());
-    match done {
-        Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Err(Problem::new(0, "")),
-        Err(error) => Err(Problem::new(
+    let result = out.write_all(bytes).and_then(|()| out.flush());
+    match result {
+        Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Err(CliError::new(0, "")),
+        Err(error) => Err(CliError::new(
             crate::error::FAILED,
             format!("cannot write: {error}"),
         )),
@@ -38,8 +40,8 @@ pub(crate) fn print_bytes(bytes: &[u8]) -> ExitResult {
     }
 }
 
-/// Returns when nobody reads the standard output any more.
-pub(crate) async fn until_unread() {
+/// Waits until the reader of standard output is gone.
+pub(crate) async fn wait_for_stdout_close() {
     use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
     loop {
         let out = io::stdout();
@@ -54,110 +56,112 @@ pub(crate) async fn until_unread() {
         if is_gone {
             return;
         }
-        tokio::time::sleep(LOOK_AGAIN).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
 pub(crate) fn print_json(value: &impl Serialize) -> ExitResult {
-    let text = serde_json::to_string(value).map_err(|error| Problem::usage(error.to_string()))?;
-    print(&format!("{}\n", plain_json(&text)))
+    let text = serde_json::to_string(value).map_err(|error| CliError::usage(error.to_string()))?;
+    print(&format!("{}\n", escape_json(&text)))
 }
 
-/// Prints a secret. It warns if the output is a file that others can read.
+/// Prints a secret, with a warning if standard output is a file that other users can read.
 pub(crate) fn print_secret(json: bool, text: &str) -> ExitResult {
     let out = io::stdout().as_fd().try_clone_to_owned().map(File::from);
-    let about = out.and_then(|out| out.metadata());
-    if about.is_ok_and(|about| permissions::is_open_to_others(&about)) {
-        let warning = "other users can read this file, and it holds a secret: run `umask 077` first, \
-                       and make a new file";
+    let metadata = out.and_then(|out| out.metadata());
+    if metadata.is_ok_and(|metadata| permissions::is_open_to_others(&metadata)) {
+        let warning = "other users can read this file, and it holds a secret: run `umask 077` first, and \
+             make a new file";
         note(json, warning);
     }
     print(text)
 }
 
-/// Prints a result: as JSON for programs, or in words.
-pub(crate) fn result(
+/// Prints a result as JSON or as text.
+pub(crate) fn print_result(
     json: bool,
     value: &impl Serialize,
-    words: impl FnOnce() -> String,
+    render_text: impl FnOnce() -> String,
 ) -> ExitResult {
     if json {
         print_json(value)
     } else {
-        print(&words())
+        print(&render_text())
     }
 }
 
-/// How a hint calls `once`, so that it acts on this namespace.
-pub(crate) fn once_in(namespace: &str) -> String {
-    let is_usual = namespace == "default" && std::env::var_os("ONCE_NAMESPACE").is_none();
-    if is_usual {
+/// Returns the `once` invocation to show in a hint, with `-n` if the namespace needs it.
+pub(crate) fn hint_command(namespace: &str) -> String {
+    let is_default = namespace == "default" && std::env::var_os("ONCE_NAMESPACE").is_none();
+    if is_default {
         "once".into()
     } else {
         format!("once -n {namespace}")
     }
 }
 
-/// Tells of something beside the result.
+/// Prints a note or warning to standard error.
 pub(crate) fn note(json: bool, text: &str) {
     let mut out = io::stderr().lock();
     let text = if json {
         serde_json::json!({ "message": text }).to_string()
     } else {
-        format!("once: {}", plain(text))
+        format!("once: {}", escape(text))
     };
-    // Nobody else could be told that this did not work.
+    // There is nowhere left to report a failure to print.
     let _ = writeln!(out, "{text}");
 }
 
-pub(crate) fn problem(json: bool, problem: &Problem) {
-    if problem.message.is_empty() {
+/// Prints an error to standard error, unless its message is empty.
+pub(crate) fn error(json: bool, error: &CliError) {
+    if error.message.is_empty() {
         return;
     }
     let mut out = io::stderr().lock();
     let text = if json {
-        serde_json::json!({ "error": problem.message, "exitCode": problem.code }).to_string()
+        serde_json::json!({ "error": error.message, "exitCode": error.code }).to_string()
     } else {
-        // Some quote what is in files, or what others have said.
-        let lines: Vec<String> = problem.message.lines().map(plain).collect();
-        let name = if out.is_terminal() && has_colours() {
+        // Messages may quote untrusted text from files or peers.
+        let lines: Vec<String> = error.message.lines().map(escape).collect();
+        let prefix = if out.is_terminal() && colors_enabled() {
             "\x1b[31monce:\x1b[0m"
         } else {
             "once:"
         };
-        format!("{name} {}", lines.join("\n"))
+        format!("{prefix} {}", lines.join("\n"))
     };
     let _ = writeln!(out, "{text}");
 }
 
-/// This process, as others are told of it: where it is, and since when it holds or wants something.
-pub(crate) fn this_process(who: &str) -> String {
-    let now = time(SystemTime::now());
-    format!("{who} (pid {}, since {now})", std::process::id())
+/// Describes this process as a lock holder or waiter: its name, its PID and the current time.
+pub(crate) fn process_label(name: &str) -> String {
+    let now = format_time(SystemTime::now());
+    format!("{name} (pid {}, since {now})", std::process::id())
 }
 
-/// The name, the pid and the time in what [`this_process`] has made. Programs of the library say
-/// something else.
-pub(crate) fn parts_of_process(text: &str) -> Option<(&str, u32, &str)> {
-    let (who, rest) = text.rsplit_once(" (pid ")?;
-    let (pid, since) = rest.strip_suffix(')')?.split_once(", since ")?;
-    Some((who, pid.parse().ok()?, since))
+/// Parses the name, PID and time from a `process_label`. Returns `None` for other formats, which
+/// library users may choose.
+pub(crate) fn parse_process_label(text: &str) -> Option<(&str, u32, &str)> {
+    let (name, details) = text.rsplit_once(" (pid ")?;
+    let (pid, since) = details.strip_suffix(')')?.split_once(", since ")?;
+    Some((name, pid.parse().ok()?, since))
 }
 
-/// A time as in RFC 3339, of whole seconds.
-pub(crate) fn time(at: SystemTime) -> String {
+/// Formats a time as RFC 3339 in UTC, in whole seconds.
+pub(crate) fn format_time(at: SystemTime) -> String {
     let at = Timestamp::try_from(at).unwrap_or(Timestamp::UNIX_EPOCH);
     at.strftime("%Y-%m-%dT%H:%M:%SZ").to_string()
 }
 
-/// See no-color.org. A dumb terminal has none.
-fn has_colours() -> bool {
+/// Returns whether colors are enabled: `NO_COLOR` is unset (see no-color.org) and the terminal is
+/// not dumb.
+fn colors_enabled() -> bool {
     let is_dumb = std::env::var_os("TERM").is_some_and(|name| name == "dumb");
     !is_dumb && std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty())
 }
 
-/// The word for a state, and its colour.
-pub(crate) fn word_of(state: State) -> (&'static str, u8) {
+/// Returns the label of a state and its ANSI color code.
+pub(crate) fn state_label(state: State) -> (&'static str, u8) {
     match state {
         State::Pending => ("pending", 0),
         State::Running => ("running", 36),
@@ -167,18 +171,19 @@ pub(crate) fn word_of(state: State) -> (&'static str, u8) {
     }
 }
 
-/// The same, on a terminal in its colour.
-pub(crate) fn state(state: State) -> String {
-    let (word, colour) = word_of(state);
-    if io::stdout().is_terminal() && has_colours() && colour > 0 {
-        format!("\x1b[{colour}m{word}\x1b[0m")
+/// Returns the label of a state, colored if standard output is a terminal.
+pub(crate) fn colored_state(colored_state: State) -> String {
+    let (label, color) = state_label(colored_state);
+    if io::stdout().is_terminal() && colors_enabled() && color > 0 {
+        format!("\x1b[{color}m{label}\x1b[0m")
     } else {
-        word.into()
+        label.into()
     }
 }
 
-/// These turn the direction of a text or break its line: `exe.txt` may look like `txt.exe`. Or nobody
-/// sees them, so that two names look the same: Unicode calls them "default ignorable".
+/// Returns whether a character enables spoofing. Bidirectional controls can make `exe.txt` look
+/// like `txt.exe`, separators break the line, and Unicode's "default ignorable" characters make
+/// different names look identical.
 fn is_misleading(c: char) -> bool {
     matches!(
         c,
@@ -189,68 +194,70 @@ fn is_misleading(c: char) -> bool {
     )
 }
 
-/// A text of somebody else, for a terminal: what would move its cursor, or worse, is spelled out.
-pub(crate) fn plain(text: &str) -> String {
-    let mut plain = String::with_capacity(text.len());
+/// Escapes control and misleading characters, so that untrusted text is safe to print on a
+/// terminal.
+pub(crate) fn escape(text: &str) -> String {
+    let mut escaped = String::with_capacity(text.len());
     for c in text.chars() {
         if c.is_control() || is_misleading(c) {
-            plain.extend(c.escape_default());
+            escaped.extend(c.escape_default());
         } else {
-            plain.push(c);
+            escaped.push(c);
         }
     }
-    plain
+    escaped
 }
 
-/// The same JSON for a terminal. In JSON, such letters stand only in texts.
-pub(crate) fn plain_json(json: &str) -> String {
-    let mut plain = String::with_capacity(json.len());
+/// Escapes control and misleading characters in serialized JSON. They occur only inside strings, so
+/// the value is unchanged.
+pub(crate) fn escape_json(json: &str) -> String {
+    let mut escaped = String::with_capacity(json.len());
     for c in json.chars() {
         if (c.is_control() && c != '\n') || is_misleading(c) {
             for unit in c.encode_utf16(&mut [0; 2]) {
-                plain.push_str(&format!("\\u{unit:04x}"));
+                escaped.push_str(&format!("\\u{unit:04x}"));
             }
         } else {
-            plain.push(c);
+            escaped.push(c);
         }
     }
-    plain
+    escaped
 }
 
-/// A name that a script may read, and give to another `once`. Only a terminal gets it as [`plain`].
-pub(crate) fn name(name: &str) -> String {
+/// Escapes a name only on a terminal, so that a script can pass it to another `once` verbatim.
+pub(crate) fn escape_on_terminal(escape_on_terminal: &str) -> String {
     if io::stdout().is_terminal() {
-        plain(name)
+        escape(escape_on_terminal)
     } else {
-        name.into()
+        escape_on_terminal.into()
     }
 }
 
-/// Rows below a head, in columns.
-pub(crate) fn table(head: &[&str], rows: &[Vec<String>]) -> String {
+/// Formats a table with aligned columns. Cells are not escaped.
+pub(crate) fn table(header: &[&str], rows: &[Vec<String>]) -> String {
     let width = |text: &str| {
-        // Colours take no room.
+        // Color codes have no width.
         let mut is_code = false;
-        let shown = text.chars().filter(|c| {
+        let visible = text.chars().filter(|c| {
             let was_code = is_code;
             is_code = *c == '\x1b' || (is_code && *c != 'm');
             !was_code && !is_code
         });
-        shown.count()
+        visible.count()
     };
-    let mut widths: Vec<usize> = head.iter().map(|text| width(text)).collect();
+    let mut widths: Vec<usize> = header.iter().map(|text| width(text)).collect();
     for row in rows {
-        for (known, text) in widths.iter_mut().zip(row) {
-            *known = (*known).max(width(text));
+        for (column_width, text) in widths.iter_mut().zip(row) {
+            *column_width = (*column_width).max(width(text));
         }
     }
-    let head: Vec<String> = head.iter().map(ToString::to_string).collect();
+    let header: Vec<String> = header.iter().map(ToString::to_string).collect();
     let mut text = String::new();
-    for row in [&head].into_iter().chain(rows) {
+    for row in [&header].into_iter().chain(rows) {
         let mut line = String::new();
-        for (cell, known) in row.iter().zip(&widths) {
+        for (cell, column_width) in row.iter().zip(&widths) {
             line.push_str(cell);
-            line.push_str(&" ".repeat(known + 3 - width(cell)));
+            line.push_str(&" ".repeat(column_width + 3 - width(cell)));
         }
         text.push_str(line.trim_end());
         text.push('\n');
@@ -258,13 +265,13 @@ pub(crate) fn table(head: &[&str], rows: &[Vec<String>]) -> String {
     text
 }
 
-/// The same for texts of anybody.
-pub(crate) fn plain_table<const N: usize>(
-    head: [&str; N],
+/// Formats a table of untrusted text, escaping each cell.
+pub(crate) fn escaped_table<const N: usize>(
+    header: [&str; N],
     rows: impl Iterator<Item = [String; N]>,
 ) -> String {
-    let rows = rows.map(|row| row.iter().map(|cell| plain(cell)).collect());
-    table(&head, &rows.collect::<Vec<_>>())
+    let rows = rows.map(|row| row.iter().map(|cell| escape(cell)).collect());
+    table(&header, &rows.collect::<Vec<_>>())
 }
 
 #[cfg(test)]
@@ -272,7 +279,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn colours_take_no_room_in_columns() {
+    fn color_codes_do_not_affect_column_width() {
         let rows = [
             vec!["\x1b[32mab\x1b[0m".to_string(), "x".into()],
             vec!["abc".into(), "y".into()],
@@ -284,31 +291,31 @@ mod tests {
     }
 
     #[test]
-    fn what_moves_the_cursor_is_spelled_out() {
-        assert_eq!(plain("a\x1b[2Jb\n\u{9b}é"), "a\\u{1b}[2Jb\\n\\u{9b}é");
-        assert_eq!(plain("\u{202e}x\u{2066}"), "\\u{202e}x\\u{2066}");
+    fn control_and_invisible_characters_are_escaped() {
+        assert_eq!(escape("a\x1b[2Jb\n\u{9b}é"), "a\\u{1b}[2Jb\\n\\u{9b}é");
+        assert_eq!(escape("\u{202e}x\u{2066}"), "\\u{202e}x\\u{2066}");
         for invisible in ['\u{200b}', '\u{ad}', '\u{feff}', '\u{3164}'] {
-            let shown = format!("a{}b", invisible.escape_unicode());
-            assert_eq!(plain(&format!("a{invisible}b")), shown);
+            let expected = format!("a{}b", invisible.escape_unicode());
+            assert_eq!(escape(&format!("a{invisible}b")), expected);
         }
     }
 
     #[test]
-    fn json_stays_json_and_means_the_same() {
+    fn escaped_json_parses_to_the_same_value() {
         let text = "\u{e0001}a\u{200f}\u{202e}\u{2028}\u{85}\u{7f}é\n";
         let json = serde_json::to_string_pretty(&[text]).unwrap();
-        let plain = plain_json(&json);
+        let escaped = escape_json(&json);
         assert!(
-            plain.contains("a\\u200f\\u202e\\u2028\\u0085\\u007fé\\n"),
-            "{plain}"
+            escaped.contains("a\\u200f\\u202e\\u2028\\u0085\\u007fé\\n"),
+            "{escaped}"
         );
-        let read: Vec<String> = serde_json::from_str(&plain).unwrap();
-        assert_eq!(read, [text]);
+        let parsed: Vec<String> = serde_json::from_str(&escaped).unwrap();
+        assert_eq!(parsed, [text]);
     }
 
     #[test]
-    fn times_are_those_of_rfc_3339() {
+    fn time_is_formatted_as_rfc_3339() {
         let at = SystemTime::UNIX_EPOCH + Duration::from_millis(1_705_314_600_999);
-        assert_eq!(time(at), "2024-01-15T10:30:00Z");
+        assert_eq!(format_time(at), "2024-01-15T10:30:00Z");
     }
 }

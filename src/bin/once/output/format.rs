@@ -1,12 +1,12 @@
-//! The formats in which tasks are printed: those of `kubectl`.
+//! The `--output` formats, and the subset of kubectl's JSONPath templates that they support.
 
 use std::str::FromStr;
 
 use serde_json::Value;
 
-/// As what tasks are printed.
+/// The output format for tasks.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Output {
+pub(crate) enum OutputFormat {
     Table,
     Wide,
     Name,
@@ -15,7 +15,7 @@ pub(crate) enum Output {
     JsonPath(Vec<TemplatePart>),
 }
 
-/// A part of a template: `{.status.state}`, or text around it.
+/// A part of a template: an expression such as `{.status.state}`, or literal text.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum TemplatePart {
     Text(String),
@@ -27,11 +27,11 @@ pub(crate) enum TemplatePart {
 pub(crate) enum PathStep {
     Name(String),
     All,
-    /// The items in which this field has this text.
-    Where(Vec<PathStep>, String),
+    /// Selects the items whose field at this path equals this text.
+    Filter(Vec<PathStep>, String),
 }
 
-impl FromStr for Output {
+impl FromStr for OutputFormat {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
@@ -42,65 +42,66 @@ impl FromStr for Output {
             "json" => Self::Json,
             "yaml" => Self::Yaml,
             _ => match text.strip_prefix("jsonpath=") {
-                Some(template) => Self::JsonPath(parse(template)?),
+                Some(template) => Self::JsonPath(parse_template(template)?),
                 None => return Err("use table, wide, name, json, yaml or jsonpath=TEMPLATE".into()),
             },
         })
     }
 }
 
-fn parse(template: &str) -> Result<Vec<TemplatePart>, String> {
-    let (mut parts, mut rest) = (Vec::new(), template);
-    while let Some((text, behind)) = rest.split_once('{') {
-        let (path, behind) = behind.split_once('}').ok_or("a `}` is missing")?;
+fn parse_template(template: &str) -> Result<Vec<TemplatePart>, String> {
+    let (mut parts, mut remaining) = (Vec::new(), template);
+    while let Some((text, tail)) = remaining.split_once('{') {
+        let (path, tail) = tail.split_once('}').ok_or("a `}` is missing")?;
         if !text.is_empty() {
             parts.push(TemplatePart::Text(text.into()));
         }
-        // {"\n"}
+        // A quoted string literal.
         parts.push(match path.strip_prefix('"') {
             Some(quoted) => {
                 let quoted = quoted.strip_suffix('"').ok_or("a `\"` is missing")?;
                 TemplatePart::Text(quoted.replace("\\n", "\n").replace("\\t", "\t"))
             }
-            None => TemplatePart::Field(path_of(path)?),
+            None => TemplatePart::Field(parse_path(path)?),
         });
-        rest = behind;
+        remaining = tail;
     }
-    if !rest.is_empty() {
-        parts.push(TemplatePart::Text(rest.into()));
+    if !remaining.is_empty() {
+        parts.push(TemplatePart::Text(remaining.into()));
     }
     Ok(parts)
 }
 
-fn path_of(path: &str) -> Result<Vec<PathStep>, String> {
+fn parse_path(path: &str) -> Result<Vec<PathStep>, String> {
     let path = path.trim().trim_start_matches('$');
     if !path.starts_with(['.', '[']) {
-        let why = "it begins with a dot, as {.status.state}";
-        return Err(format!("invalid path {path:?}: {why}"));
+        let reason = "it begins with a dot, as {.status.state}";
+        return Err(format!("invalid path {path:?}: {reason}"));
     }
     if path.contains("..") {
         return Err(format!("{path:?}: write each name between the dots"));
     }
-    let (mut steps, mut rest) = (Vec::new(), path);
-    while !rest.is_empty() {
-        let (step, behind) = match rest.strip_prefix('[') {
-            Some(inner) => bracket(inner)?,
-            None => name(rest.strip_prefix('.').unwrap_or(rest)),
+    let (mut steps, mut remaining) = (Vec::new(), path);
+    while !remaining.is_empty() {
+        let (step, tail) = match remaining.strip_prefix('[') {
+            Some(inner) => parse_bracket(inner)?,
+            None => parse_name(remaining.strip_prefix('.').unwrap_or(remaining)),
         };
         steps.extend(step);
-        rest = behind;
+        remaining = tail;
     }
     Ok(steps)
 }
 
-/// A name up to the next dot or bracket. `\.` is a dot of the name.
-fn name(text: &str) -> (Option<PathStep>, &str) {
-    let (mut name, mut at, mut is_escaped) = (String::new(), text.len(), false);
-    for (place, c) in text.char_indices() {
+/// Parses a field name up to the next dot or bracket, and returns the remaining input. `\.` is a
+/// literal dot.
+fn parse_name(text: &str) -> (Option<PathStep>, &str) {
+    let (mut name, mut end, mut is_escaped) = (String::new(), text.len(), false);
+    for (index, c) in text.char_indices() {
         match c {
             '\\' if !is_escaped => is_escaped = true,
             '.' | '[' if !is_escaped => {
-                at = place;
+                end = index;
                 break;
             }
             _ => {
@@ -114,23 +115,23 @@ fn name(text: &str) -> (Option<PathStep>, &str) {
         "*" => Some(PathStep::All),
         _ => Some(PathStep::Name(name)),
     };
-    (step, &text[at..])
+    (step, &text[end..])
 }
 
-/// What stands in brackets, and what after them.
-fn bracket(text: &str) -> Result<(Option<PathStep>, &str), String> {
-    let unknown = || {
-        let known = "a number, *, 'a name' or ?(@.type==\"Ready\")";
-        format!("[{text}: in brackets stands {known}")
+/// Parses the contents of a bracket step, and returns the input after the closing bracket.
+fn parse_bracket(text: &str) -> Result<(Option<PathStep>, &str), String> {
+    let syntax_error = || {
+        let supported = "a number, *, 'a name' or ?(@.type==\"Ready\")";
+        format!("[{text}: in brackets stands {supported}")
     };
     if let Some(filter) = text.strip_prefix("?(@") {
-        let (filter, behind) = filter.split_once(")]").ok_or_else(unknown)?;
-        let (field, wanted) = filter.split_once("==").ok_or_else(unknown)?;
-        let wanted = wanted.trim().trim_matches(['"', '\'']);
-        let step = PathStep::Where(path_of(field)?, wanted.into());
-        return Ok((Some(step), behind));
+        let (filter, tail) = filter.split_once(")]").ok_or_else(syntax_error)?;
+        let (field, expected) = filter.split_once("==").ok_or_else(syntax_error)?;
+        let expected = expected.trim().trim_matches(['"', '\'']);
+        let step = PathStep::Filter(parse_path(field)?, expected.into());
+        return Ok((Some(step), tail));
     }
-    let (inner, behind) = text.split_once(']').ok_or_else(unknown)?;
+    let (inner, tail) = text.split_once(']').ok_or_else(syntax_error)?;
     let quoted = inner
         .strip_prefix('\'')
         .and_then(|name| name.strip_suffix('\''));
@@ -138,16 +139,16 @@ fn bracket(text: &str) -> Result<(Option<PathStep>, &str), String> {
         Some(name) => PathStep::Name(name.into()),
         None if inner == "*" => PathStep::All,
         None if inner.parse::<usize>().is_ok() => PathStep::Name(inner.into()),
-        None => return Err(unknown()),
+        None => return Err(syntax_error()),
     };
-    Ok((Some(step), behind))
+    Ok((Some(step), tail))
 }
 
-fn find<'a>(value: &'a Value, path: &[PathStep]) -> Vec<&'a Value> {
-    let Some((step, rest)) = path.split_first() else {
+fn select<'a>(value: &'a Value, path: &[PathStep]) -> Vec<&'a Value> {
+    let Some((step, remaining)) = path.split_first() else {
         return vec![value];
     };
-    let found: Vec<&Value> = match (step, value) {
+    let matches: Vec<&Value> = match (step, value) {
         (PathStep::All, Value::Array(items)) => items.iter().collect(),
         (PathStep::All, Value::Object(fields)) => fields.values().collect(),
         // `kubectl` prints a list as an object with `items`.
@@ -158,36 +159,36 @@ fn find<'a>(value: &'a Value, path: &[PathStep]) -> Vec<&'a Value> {
             item.into_iter().collect()
         }
         (PathStep::Name(name), _) => value.get(name).into_iter().collect(),
-        (PathStep::Where(field, wanted), Value::Array(items)) => {
-            let is_meant = |item: &&Value| {
-                find(item, field)
+        (PathStep::Filter(field, expected), Value::Array(items)) => {
+            let is_match = |item: &&Value| {
+                select(item, field)
                     .into_iter()
-                    .map(text)
-                    .any(|is| is == *wanted)
+                    .map(to_text)
+                    .any(|actual| actual == *expected)
             };
-            items.iter().filter(is_meant).collect()
+            items.iter().filter(is_match).collect()
         }
-        (PathStep::All | PathStep::Where(..), _) => Vec::new(),
+        (PathStep::All | PathStep::Filter(..), _) => Vec::new(),
     };
-    found
+    matches
         .into_iter()
-        .flat_map(|inner| find(inner, rest))
+        .flat_map(|inner| select(inner, remaining))
         .collect()
 }
 
-fn text(value: &Value) -> String {
+fn to_text(value: &Value) -> String {
     match value {
         Value::String(text) => text.clone(),
         value => value.to_string(),
     }
 }
 
-pub(crate) fn fill(parts: &[TemplatePart], value: &Value) -> String {
+pub(crate) fn render_template(parts: &[TemplatePart], value: &Value) -> String {
     let texts = parts.iter().map(|part| match part {
         TemplatePart::Text(text) => text.clone(),
         TemplatePart::Field(path) => {
-            let found = find(value, path).into_iter().map(text);
-            found.collect::<Vec<_>>().join(" ")
+            let matches = select(value, path).into_iter().map(to_text);
+            matches.collect::<Vec<_>>().join(" ")
         }
     });
     texts.collect()
@@ -200,9 +201,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn templates_are_those_of_kubectl() {
+    fn templates_render_as_in_kubectl() {
         let value = json!({"a": {"b": "x"}, "c": [{"d": 1}, {"d": 2}]});
-        for (template, filled) in [
+        for (template, expected) in [
             ("{.a.b}", "x"),
             ("{.a.b}{\"\\n\"}", "x\n"),
             ("b={.a.b}, d={.c[1].d}", "b=x, d=2"),
@@ -210,12 +211,12 @@ mod tests {
             ("{.missing}", ""),
             ("{.a}", "{\"b\":\"x\"}"),
         ] {
-            let Ok(Output::JsonPath(parts)) = format!("jsonpath={template}").parse() else {
+            let Ok(OutputFormat::JsonPath(parts)) = format!("jsonpath={template}").parse() else {
                 panic!("{template}");
             };
-            assert_eq!(fill(&parts, &value), filled, "{template}");
+            assert_eq!(render_template(&parts, &value), expected, "{template}");
         }
-        for wrong in [
+        for invalid in [
             "jsonpath={.a",
             "jsonpath={a}",
             "jsonpath={range .items[*]}",
@@ -224,7 +225,7 @@ mod tests {
             "jsonpath={.a[?(@.b)]}",
             "xml",
         ] {
-            assert!(wrong.parse::<Output>().is_err(), "{wrong}");
+            assert!(invalid.parse::<OutputFormat>().is_err(), "{invalid}");
         }
     }
 
@@ -236,8 +237,8 @@ mod tests {
                 "conditions": [{"type": "Ready", "ok": "True"}, {"type": "Failed", "ok": "False"}],
             })
         };
-        let all = json!([task("a"), task("b")]);
-        for (template, filled) in [
+        let tasks = json!([task("a"), task("b")]);
+        for (template, expected) in [
             ("{.items[*].metadata.name}", "a b"),
             ("{[*].metadata.name}", "a b"),
             ("{.items[1].metadata.name}", "b"),
@@ -245,10 +246,10 @@ mod tests {
             ("{[0].metadata.labels.app\\.kubernetes\\.io/name}", "web"),
             ("{[0].metadata.labels['app.kubernetes.io/name']}", "web"),
         ] {
-            let Ok(Output::JsonPath(parts)) = format!("jsonpath={template}").parse() else {
+            let Ok(OutputFormat::JsonPath(parts)) = format!("jsonpath={template}").parse() else {
                 panic!("{template}");
             };
-            assert_eq!(fill(&parts, &all), filled, "{template}");
+            assert_eq!(render_template(&parts, &tasks), expected, "{template}");
         }
     }
 }

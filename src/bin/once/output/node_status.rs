@@ -1,4 +1,4 @@
-//! The status of a node, as JSON.
+//! The JSON representation of a node's status.
 
 use std::time::Duration;
 
@@ -6,24 +6,24 @@ use raft_once::NetworkStatus;
 use serde::Serialize;
 use utoipa::ToSchema;
 
-/// What a node says about itself and the cluster.
+/// A node's view of itself and the cluster.
 #[derive(Serialize, ToSchema)]
 #[schema(as = Status)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub(crate) struct StatusView {
     cluster: String,
-    /// The namespace of the API, if no other one is named.
+    /// The namespace that the API uses by default.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) namespace: Option<String>,
-    /// Of `once`.
+    /// The version of `once`.
     version: &'static str,
     node_id: String,
-    /// A majority of the voters answers.
+    /// Whether this node reaches a quorum of the voters. An observer needs to reach only one voter.
     is_connected: bool,
-    /// The name of the voter that leads, if this node knows it.
+    /// The name of the Raft leader, if known.
     leader: Option<String>,
     term: u64,
-    /// What a start waits for.
+    /// What this node is waiting for before it can start.
     waiting_for: Option<String>,
     /// Why this node has stopped.
     failure: Option<String>,
@@ -39,17 +39,18 @@ struct VoterView {
     node_id: Option<String>,
     address: String,
     linked: bool,
-    /// Why it is not linked.
+    /// Why the voter is not connected.
     error: Option<String>,
-    /// Committed log entries that it has not applied. This and the following are null if unknown.
+    /// Committed log entries that the voter has not applied. This and the following fields are null
+    /// if unknown.
     lag: Option<u64>,
-    /// It lacks entries that were committed at least three seconds ago.
+    /// Whether the voter lacks entries that were committed at least three seconds ago.
     behind: Option<bool>,
-    /// Its round-trip time to the nearest quorum.
+    /// The voter's round-trip time to the nearest quorum.
     round_trip_ms: Option<f64>,
-    /// The duration of its last log fsync, or of the running one if that is longer.
+    /// The duration of the voter's last log fsync, or of the one in progress if that is longer.
     fsync_ms: Option<f64>,
-    /// Its disk has not completed a write within three seconds.
+    /// Whether the voter's disk has failed to complete a write within three seconds.
     disk_stalled: Option<bool>,
 }
 
@@ -86,7 +87,7 @@ impl StatusView {
     }
 }
 
-/// The name of the voter that leads, if this node knows it.
+/// Returns the name of the Raft leader, if known.
 pub(crate) fn leader(status: &NetworkStatus) -> Option<&str> {
     let id = status.leader?;
     let mut voters = status.voters.iter();

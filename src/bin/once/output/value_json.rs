@@ -1,7 +1,7 @@
 //! Shows a value in the self-describing format as JSON, without knowing its type.
 //!
-//! What JSON lacks is approximated: byte strings become arrays, NaN and infinities become `null`, and
-//! a map key that is no string becomes its own JSON text.
+//! What JSON lacks is approximated: byte strings become arrays, NaN and infinities become `null`,
+//! and a non-string map key becomes its JSON text.
 
 use std::fmt;
 
@@ -10,7 +10,7 @@ use serde::de::{Deserialize, Deserializer, MapAccess, SeqAccess, Visitor};
 use serde_json::{Map, Value};
 
 /// Returns a stored value as JSON, or `None` if only its type could decode it.
-pub(crate) fn of(encoded: &[u8]) -> Option<Value> {
+pub(crate) fn to_json(encoded: &[u8]) -> Option<Value> {
     let decoded = is_self_describing(encoded).then(|| decode_value::<AnyJson>(encoded))?;
     decoded.ok().map(|json| json.0)
 }

@@ -1,5 +1,7 @@
-//! The command, while it runs: in the process group of `once`, so that the terminal, its keys and
-//! the shell treat both as one, as with `env` or `flock`.
+//! Spawns and supervises the user's command, and forwards signals to it.
+//!
+//! The command stays in the process group of `once`, so the terminal and the shell's job control
+//! treat both as one job, as with `env` or `flock`.
 
 use std::collections::VecDeque;
 use std::fs::File;
@@ -23,20 +25,21 @@ use tokio_util::sync::CancellationToken;
 
 use super::program::Program;
 use super::signal_origin::is_from_terminal;
-use crate::args::Common;
+use crate::args::CommonArgs;
 use crate::store::TaskStore;
 
-/// Where `once` finds a ticket or a secret. A command acts for its task, and not for the operator.
-const TICKET_VARIABLES: [&str; 4] = [
+/// Environment variables that hold credentials. They are removed by default, because a command acts
+/// for its task and not for the operator.
+const CREDENTIAL_ENV_VARS: [&str; 4] = [
     "ONCE_TICKET",
     "ONCE_TICKET_FILE",
     "ONCE_SECRET",
     "ONCE_SECRET_FILE",
 ];
 
-/// Signals that are passed on: all that would end this process and can be caught, but those of real
-/// time and those that tell of a fault of this process itself.
-const PASSED: &[Signal] = &[
+/// Signals that are forwarded to the command: every catchable signal that would terminate this
+/// process, except real-time signals and those that report a fault in this process itself.
+const FORWARDED_SIGNALS: &[Signal] = &[
     Signal::SIGTERM,
     Signal::SIGINT,
     Signal::SIGHUP,
@@ -48,7 +51,7 @@ const PASSED: &[Signal] = &[
     Signal::SIGPROF,
     Signal::SIGXCPU,
     Signal::SIGXFSZ,
-    // Other systems discard it by default.
+    // Other systems ignore it by default.
     #[cfg(target_os = "linux")]
     Signal::SIGIO,
     Signal::SIGABRT,
@@ -60,47 +63,50 @@ const PASSED: &[Signal] = &[
     Signal::SIGSTKFLT,
 ];
 
-/// These tell a program to end.
-const ENDING: [Signal; 4] = [
+/// Signals that request termination.
+const TERMINATION_SIGNALS: [Signal; 4] = [
     Signal::SIGTERM,
     Signal::SIGINT,
     Signal::SIGHUP,
     Signal::SIGQUIT,
 ];
 
-/// The most signals that wait to be passed on; more are as good as these.
+/// The capacity of the signal queue. Further signals are dropped as redundant.
 const SIGNALS_MAX: usize = 64;
 
-/// A signal that came, and whether the terminal sent it to the whole process group.
+/// A caught signal, and whether the terminal sent it to the whole process group.
 #[derive(Debug, Clone, Copy)]
 struct ReceivedSignal {
     signal: Signal,
     is_for_group: bool,
 }
 
-/// The signals that this process gets from now on, in place of being ended by them.
+/// A queue of caught signals. Once it is created, they no longer terminate this process.
 pub(crate) struct Signals {
-    received: mpsc::Receiver<ReceivedSignal>,
-    /// Those that came before there was a command to pass them on to.
-    early: VecDeque<ReceivedSignal>,
+    rx: mpsc::Receiver<ReceivedSignal>,
+    /// Signals that arrived before there was a command to forward them to.
+    deferred: VecDeque<ReceivedSignal>,
 }
 
 impl Signals {
     pub(super) fn catch() -> io::Result<Self> {
-        // As by `nohup`: it is ignored here, and by the command.
-        let caught = PASSED.iter().filter(|signal| !is_ignored(**signal));
+        // A signal that is already ignored, as under `nohup`, stays ignored here and in the
+        // command.
+        let caught = FORWARDED_SIGNALS
+            .iter()
+            .filter(|signal| !is_ignored(**signal));
         let caught = caught.map(|signal| *signal as i32);
         let mut signals = SignalsInfo::<WithOrigin>::new(caught.collect::<Vec<_>>())?;
-        let (send, receive) = mpsc::channel(SIGNALS_MAX);
-        // It ends with the process.
+        let (tx, rx) = mpsc::channel(SIGNALS_MAX);
+        // The thread is detached and exits with the process.
         std::thread::Builder::new().spawn(move || {
             for origin in signals.forever() {
                 if let Ok(signal) = Signal::try_from(origin.signal) {
-                    // The terminal sends these two to the command as well, but a hangup perhaps
-                    // not.
+                    // The terminal also sends these two to the command, which is not guaranteed for
+                    // SIGHUP.
                     let is_for_group = matches!(signal, Signal::SIGINT | Signal::SIGQUIT)
                         && is_from_terminal(&origin);
-                    let _ = send.try_send(ReceivedSignal {
+                    let _ = tx.try_send(ReceivedSignal {
                         signal,
                         is_for_group,
                     });
@@ -108,26 +114,28 @@ impl Signals {
             }
         })?;
         Ok(Self {
-            received: receive,
-            early: VecDeque::new(),
+            rx,
+            deferred: VecDeque::new(),
         })
     }
 
+    /// Waits for the next signal.
+    ///
     /// # Cancel safety
     ///
     /// Cancel safe.
     pub(crate) async fn next(&mut self) -> Signal {
-        self.came().await.signal
+        self.recv().await.signal
     }
 
-    /// A signal that has told this process to end, before there is a command to pass it on to. The
-    /// command gets all others.
-    pub(crate) fn has_told_to_end(&mut self) -> Option<Signal> {
-        while let Ok(came) = self.received.try_recv() {
-            if ends(came.signal) {
-                return Some(came.signal);
+    /// Returns a termination signal that has arrived before the command starts, without waiting.
+    /// Other signals are deferred and forwarded to the command later.
+    pub(crate) fn poll_termination(&mut self) -> Option<Signal> {
+        while let Ok(received) = self.rx.try_recv() {
+            if is_termination(received.signal) {
+                return Some(received.signal);
             }
-            self.early.push_back(came);
+            self.deferred.push_back(received);
         }
         None
     }
@@ -143,27 +151,26 @@ impl Signals {
             tokio::select! {
                 biased;
                 result = &mut work => return result,
-                signal = self.next() => if ends(signal) {
+                signal = self.next() => if is_termination(signal) {
                     stop.cancel();
                 },
             }
         }
     }
 
-    async fn came(&mut self) -> ReceivedSignal {
-        if let Some(came) = self.early.pop_front() {
-            return came;
+    async fn recv(&mut self) -> ReceivedSignal {
+        if let Some(received) = self.deferred.pop_front() {
+            return received;
         }
-        match self.received.recv().await {
-            Some(came) => came,
+        match self.rx.recv().await {
+            Some(received) => received,
             None => std::future::pending().await,
         }
     }
 }
 
-/// Whether a signal tells a program to end.
-fn ends(signal: Signal) -> bool {
-    ENDING.contains(&signal)
+fn is_termination(signal: Signal) -> bool {
+    TERMINATION_SIGNALS.contains(&signal)
 }
 
 /// Returns whether this process ignores a signal, for example because `nohup` started it.
@@ -180,16 +187,16 @@ pub(crate) fn is_ignored(signal: Signal) -> bool {
 }
 
 /// Reads a bit mask from `/proc/self/status`, which only Linux has.
-pub(crate) fn own_mask(name: &str) -> Option<u64> {
+pub(crate) fn proc_status_mask(name: &str) -> Option<u64> {
     let status = std::fs::read_to_string("/proc/self/status").ok()?;
     let mask = status.lines().find_map(|line| line.strip_prefix(name))?;
     u64::from_str_radix(mask.trim(), 16).ok()
 }
 
-/// Returns the environment variables for a `once` in the command.
-pub(crate) fn for_nested_once(
+/// Returns the environment variables for a nested `once` that the command may run.
+pub(crate) fn nested_once_env(
     store: &TaskStore,
-    common: &Common,
+    common: &CommonArgs,
     passes_ticket: bool,
 ) -> Vec<(&'static str, String)> {
     let mut variables = Vec::new();
@@ -197,28 +204,29 @@ pub(crate) fn for_nested_once(
         variables.push((OUTER_CLUSTER, "1".into()));
     }
     if passes_ticket {
-        variables.extend(same_tasks(store, common));
+        variables.extend(inherited_store_env(store, common));
     }
     variables
 }
 
-/// The variables that make a `once` in the command use the same tasks as this one.
-fn same_tasks(store: &TaskStore, common: &Common) -> Vec<(&'static str, String)> {
+/// Returns the environment variables that give a nested `once` the same cluster and namespace as
+/// this one.
+fn inherited_store_env(store: &TaskStore, common: &CommonArgs) -> Vec<(&'static str, String)> {
     let mut variables = Vec::new();
     if let Some(namespace) = &common.namespace {
         variables.push(("ONCE_NAMESPACE", namespace.clone()));
     }
     if let TaskStore::Cluster(cluster) = store {
         let file = common.ticket_file.as_ref().filter(|path| path.is_file());
-        // The command may go to another folder.
+        // The command may change its working directory.
         let file = file.and_then(|path| std::path::absolute(path).ok());
         let file = file.and_then(|path| path.into_os_string().into_string().ok());
         let ticket = match &file {
             Some(_) => String::new(),
-            // A pipe can be read only once.
+            // The ticket came from the environment or from a pipe, which can be read only once.
             None => cluster.network.ticket().to_string(),
         };
-        // An empty variable counts as missing.
+        // An empty variable counts as unset.
         variables.push(("ONCE_TICKET_FILE", file.unwrap_or_default()));
         variables.push(("ONCE_TICKET", ticket));
         if let Some(relay) = &common.relay {
@@ -228,9 +236,9 @@ fn same_tasks(store: &TaskStore, common: &Common) -> Vec<(&'static str, String)>
     variables
 }
 
-/// Starts the program. `lock`: the lock of its claim, which the program inherits, so that the claim
-/// lasts as long as the program, also if this process dies before.
-pub(crate) fn start(
+/// Spawns the program. It inherits `lock`, the file lock of its claim, so the claim lasts as long
+/// as the program even if this process dies first.
+pub(crate) fn spawn(
     program: &Program,
     environment: &[(&str, String)],
     gets_ticket: bool,
@@ -242,35 +250,34 @@ pub(crate) fn start(
         .args(&program.args)
         .envs(environment.iter().map(|(name, value)| (name, value)));
     if !gets_ticket {
-        for name in TICKET_VARIABLES {
+        for name in CREDENTIAL_ENV_VARS {
             command.env_remove(name);
         }
     }
     if let Some(lock) = lock {
         fcntl(lock, FcntlArg::F_SETFD(FdFlag::empty()))?;
     }
-    // If the caller ignores this signal, the system forgets how the command ended.
-    default_handler(Signal::SIGCHLD);
-    // First the thread that waits for the command. If the system refused it afterwards, the command
-    // would have run already.
-    let (started, start) = std::sync::mpsc::sync_channel(1);
-    let (send, ended) = oneshot::channel();
+    // If our parent ignores SIGCHLD, the kernel would discard the command's exit status.
+    reset_signal_handler(Signal::SIGCHLD);
+    // Spawn the reaper thread first. If that failed afterwards, the command would already have run.
+    let (pid_tx, pid_rx) = std::sync::mpsc::sync_channel(1);
+    let (exit_tx, exit_rx) = oneshot::channel();
     std::thread::Builder::new().spawn(move || {
-        if let Ok(pid) = start.recv() {
-            // The receiver may be gone with the process that ends.
-            let _ = send.send(wait_for(pid));
+        if let Ok(pid) = pid_rx.recv() {
+            // The receiver is gone if this process is exiting.
+            let _ = exit_tx.send(wait_for_exit_blocking(pid));
         }
     })?;
     let child = command.spawn()?;
-    // It cannot fail: the thread waits for this.
-    let _ = started.send(rustix::process::Pid::from_child(&child));
+    // This cannot fail, because the reaper thread is waiting for it.
+    let _ = pid_tx.send(rustix::process::Pid::from_child(&child));
     let pid = Pid::from_raw(child.id() as i32);
-    Ok(Child { pid, ended })
+    Ok(Child { pid, exit_rx })
 }
 
 pub(crate) struct Child {
     pid: Pid,
-    ended: oneshot::Receiver<io::Result<ExitStatus>>,
+    exit_rx: oneshot::Receiver<io::Result<ExitStatus>>,
 }
 
 impl Child {
@@ -278,46 +285,50 @@ impl Child {
         self.pid.as_raw() as u32
     }
 
-    /// Passes signals on until the command has ended. Returns how it ended, and the signal that
-    /// told it to, if one did.
-    pub(crate) async fn end(mut self, signals: &mut Signals) -> (Outcome, Option<Signal>) {
-        let mut told = None;
-        let ended = loop {
+    /// Forwards signals until the command exits. Returns its outcome, and the termination signal
+    /// that it received, if any.
+    pub(crate) async fn wait(mut self, signals: &mut Signals) -> (Outcome, Option<Signal>) {
+        let mut termination = None;
+        let exit_status = loop {
             tokio::select! {
-                ended = &mut self.ended => break ended,
-                came = signals.came() => {
-                    if ends(came.signal) {
-                        told = told.or(Some(came.signal));
+                exit_status = &mut self.exit_rx => break exit_status,
+                received = signals.recv() => {
+                    if is_termination(received.signal) {
+                        termination = termination.or(Some(received.signal));
                     }
-                    // A command such as `timeout` has a process group of its own.
-                    if !came.is_for_group || getpgid(Some(self.pid)) != Ok(getpgrp()) {
-                        // It may have ended just now.
-                        let _ = kill(self.pid, came.signal);
+                    // A signal from the terminal has already reached the command, unless the
+                    // command has its own process group, as `timeout` does.
+                    if !received.is_for_group || getpgid(Some(self.pid)) != Ok(getpgrp()) {
+                        // The command may have just exited.
+                        let _ = kill(self.pid, received.signal);
                     }
                 }
             }
         };
-        let lost = || Err(io::Error::other("nobody waits for the command any more"));
-        let ended = outcome(ended.unwrap_or_else(|_| lost()));
-        let by_signal = match ended {
+        let reaper_gone = || Err(io::Error::other("nobody waits for the command any more"));
+        let command_outcome = outcome(exit_status.unwrap_or_else(|_| reaper_gone()));
+        let fatal_signal = match command_outcome {
             Outcome::Failed(Failure::Signal(number)) => Signal::try_from(number).ok(),
             _ => None,
         };
-        (ended, told.or(by_signal.filter(|signal| ends(*signal))))
+        (
+            command_outcome,
+            termination.or(fatal_signal.filter(|signal| is_termination(*signal))),
+        )
     }
 }
 
-/// Waits until the command has ended. Process 1 of a container also inherits all orphans, and has
-/// to wait for each of them, or they stay in the table of processes.
-fn wait_for(command: rustix::process::Pid) -> io::Result<ExitStatus> {
+/// Blocks until the command exits. As PID 1 of a container, this process also inherits all orphans
+/// and must reap them, or they remain zombies.
+fn wait_for_exit_blocking(command: rustix::process::Pid) -> io::Result<ExitStatus> {
     let is_init = getpid().as_raw() == 1;
     loop {
-        let ended = if is_init {
+        let reaped = if is_init {
             wait(WaitOptions::empty())
         } else {
             waitpid(Some(command), WaitOptions::empty())
         };
-        match ended {
+        match reaped {
             Ok(Some((pid, status))) if pid == command => {
                 return Ok(ExitStatus::from_raw(status.as_raw()));
             }
@@ -327,8 +338,8 @@ fn wait_for(command: rustix::process::Pid) -> io::Result<ExitStatus> {
     }
 }
 
-fn outcome(ended: io::Result<ExitStatus>) -> Outcome {
-    match ended.map(|status| (status.code(), status.signal())) {
+fn outcome(exit_status: io::Result<ExitStatus>) -> Outcome {
+    match exit_status.map(|status| (status.code(), status.signal())) {
         Ok((Some(0), _)) => Outcome::SUCCESS,
         Ok((Some(code), _)) => Outcome::Failed(Failure::Exit(code)),
         Ok((None, Some(signal))) => Outcome::Failed(Failure::Signal(signal)),
@@ -339,24 +350,25 @@ fn outcome(ended: io::Result<ExitStatus>) -> Outcome {
     }
 }
 
-/// Ends this process by a signal, as the command was ended: a shell goes on with its script after
-/// Ctrl-C if the process only exits. Returns if the system does not allow it, as in process 1.
-pub(crate) fn die_of(signal: Signal) {
-    if !ends(signal) {
+/// Terminates this process with the signal that terminated the command, because a shell continues
+/// its script after Ctrl-C if the process merely exits. Returns for other than termination signals,
+/// or if the signal has no effect, as in PID 1.
+pub(crate) fn reraise(signal: Signal) {
+    if !is_termination(signal) {
         return;
     }
-    // Its memory is of no interest.
+    // A core dump of `once` would be useless.
     let _ = setrlimit(Resource::RLIMIT_CORE, 0, 0);
     let mut mask = SigSet::empty();
     mask.add(signal);
-    default_handler(signal);
+    reset_signal_handler(signal);
     let _ = mask.thread_unblock();
     let _ = raise(signal);
 }
 
-/// Gives a signal its default action, whatever the caller of this process chose.
+/// Restores the default action of a signal, whatever disposition this process inherited.
 #[allow(unsafe_code)]
-pub(crate) fn default_handler(signal: Signal) {
+pub(crate) fn reset_signal_handler(signal: Signal) {
     // SAFETY: the default handler runs no code of this process.
     let _ = unsafe { set_handler(signal, SigHandler::SigDfl) };
 }

@@ -21,9 +21,9 @@ fn is_in_foreground() -> bool {
     File::open("/dev/tty").is_ok_and(|terminal| tcgetpgrp(&terminal) == Ok(getpgrp()))
 }
 
-/// macOS has no `SI_KERNEL`. It names the process that wrote the key to the terminal as the sender: a
-/// terminal emulator or sshd, which is alive and outside this session. The built-in `kill` of a shell
-/// in another terminal looks the same, so its SIGINT is not forwarded.
+/// macOS has no `SI_KERNEL`. It names the process that wrote the key to the terminal as the sender:
+/// a terminal emulator or sshd, which is alive and outside this session. The built-in `kill` of a
+/// shell in another terminal looks the same, so its SIGINT is not forwarded.
 fn may_be_terminal(sender: Option<Pid>) -> bool {
     let Some(sender) = sender.filter(|pid| pid.as_raw() > 0) else {
         return true;

@@ -1,33 +1,33 @@
-//! Tasks as a manifest wants them.
+//! Reconciles a task with the desired state from a manifest, using optimistic concurrency.
 
 use std::fmt;
 use std::time::SystemTime;
 
 use raft_once::Network;
 use raft_once::internal::state_machine::task::{TaskMetadata, TaskSpec};
-use raft_once::internal::task::steps::Steps;
-use raft_once::internal::task::{TaskLink, TaskLinkError};
+use raft_once::internal::task::steps::TaskClient;
+use raft_once::internal::task::{TaskLinkError, TaskService};
 use raft_once::task::{Status, TaskError};
 
 use super::kube_fields::KubeFields;
-use crate::error::{FAILED, Problem};
+use crate::error::{CliError, FAILED};
 use crate::output::console;
 use crate::task_steps::{
     TTL_NEEDS_UPGRADE, can_change_ttl, create, expiry_warning, ttl_of, update,
 };
 
-pub(crate) struct WantedTask {
+pub(crate) struct DesiredTask {
     pub(crate) namespace: String,
     pub(crate) name: String,
     pub(crate) spec: TaskSpec,
     pub(crate) metadata: TaskMetadata,
 }
 
-/// What became of a task that was wanted.
+/// The result of applying a desired task.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum AppliedTask {
     Created,
-    /// It has another TTL, or other labels and annotations.
+    /// Its TTL, labels or annotations changed.
     Configured {
         warning: Option<String>,
     },
@@ -53,9 +53,9 @@ impl fmt::Display for AppliedTask {
     }
 }
 
-impl WantedTask {
-    /// What is to be done with a task that stands so.
-    pub(super) fn compare(&self, status: Option<&Status>) -> Result<AppliedTask, Problem> {
+impl DesiredTask {
+    /// Determines what applying this would do to a task with `status`, or to a missing task.
+    pub(super) fn compare(&self, status: Option<&Status>) -> Result<AppliedTask, CliError> {
         let Some(status) = status else {
             return Ok(AppliedTask::Created);
         };
@@ -69,12 +69,12 @@ impl WantedTask {
         })
     }
 
-    /// Fails if this cluster cannot give a task with this status what is wanted.
+    /// Fails if this cluster cannot bring a task with `status` to the desired state.
     pub(crate) async fn check(
         &self,
         status: Option<&Status>,
         network: &Network,
-    ) -> Result<(), Problem> {
+    ) -> Result<(), CliError> {
         self.compare(status)?;
         let changes_ttl = status.is_some_and(|status| status.ttl != ttl_of(self.spec));
         if changes_ttl && !can_change_ttl(network).await? {
@@ -82,17 +82,17 @@ impl WantedTask {
             let message = format!(
                 "{name} exists with another TTL, so nothing was created; {TTL_NEEDS_UPGRADE}"
             );
-            return Err(Problem::new(FAILED, message));
+            return Err(CliError::new(FAILED, message));
         }
         Ok(())
     }
 
-    /// Creates the task, or updates it. Others may do the same at the same time.
-    pub(crate) async fn apply<L: TaskLink>(&self, tasks: L) -> Result<AppliedTask, Problem>
+    /// Creates or updates the task, retrying if another process changes it concurrently.
+    pub(crate) async fn apply<L: TaskService>(&self, tasks: L) -> Result<AppliedTask, CliError>
     where
-        Problem: From<L::Error>,
+        CliError: From<L::Error>,
     {
-        let task = Steps::new(tasks, self.name.clone(), self.spec);
+        let task = TaskClient::new(tasks, self.name.clone(), self.spec);
         loop {
             let status = task.status().await?;
             let applied = self.compare(status.as_ref())?;
@@ -113,7 +113,8 @@ impl WantedTask {
         }
     }
 
-    /// Other tools add labels and annotations, too. Those stay.
+    /// Merges the desired state into `status`. Labels and annotations that other tools added are
+    /// kept.
     fn desired(&self, status: &Status) -> Status {
         let mut desired = status.clone();
         desired.ttl = ttl_of(self.spec);
@@ -129,20 +130,21 @@ impl WantedTask {
         desired
     }
 
-    /// Scripts rely on a conflict for any other spec. The exception is the TTL of a task that has
-    /// run, because deleting that task to resolve the conflict would run it again.
-    fn check_spec(&self, status: &Status) -> Result<(), Problem> {
+    /// Fails if the existing task has another spec; scripts rely on this conflict. The exception is
+    /// the TTL of a task that has run, because deleting that task to resolve the conflict would run
+    /// it again.
+    fn check_spec(&self, status: &Status) -> Result<(), CliError> {
         let allows_ttl = status.executed() || status.ttl == ttl_of(self.spec);
         if status.policy == self.spec.policy && allows_ttl {
             return Ok(());
         }
-        let (name, once) = (&self.name, console::once_in(&self.namespace));
+        let (name, once) = (&self.name, console::hint_command(&self.namespace));
         let advice = if status.executed() {
             format!("only its TTL can change, and after `{once} delete {name}` it would run again")
         } else {
             format!("run `{once} delete {name}` first")
         };
         let message = format!("{name} exists with another spec, so nothing was created: {advice}");
-        Err(Problem::new(FAILED, message))
+        Err(CliError::new(FAILED, message))
     }
 }

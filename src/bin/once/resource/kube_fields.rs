@@ -1,4 +1,4 @@
-//! What Kubernetes keeps of an object and a task's row has no field for.
+//! Kubernetes object metadata that has no field in a task's row.
 //!
 //! It is stored as JSON in one reserved annotation, which changes atomically with the labels and
 //! survives a rollback, because every release preserves annotations.

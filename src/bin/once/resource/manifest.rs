@@ -1,4 +1,4 @@
-//! A file with tasks, beside which resources of other kinds may stand.
+//! Parses Kubernetes-style manifests, which may mix tasks with resources of other kinds.
 
 use std::fmt;
 use std::iter::repeat_n;
@@ -10,32 +10,31 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use super::{KIND, Resource};
-use crate::error::{Problem, USAGE};
-use crate::files::text::{files_of, read_input};
+use crate::error::{CliError, USAGE};
+use crate::files::text::{expand_paths, read_input};
 
-/// The largest manifest, in bytes.
 const MANIFEST_BYTES_MAX: u64 = 4 * 1024 * 1024;
 
 pub(crate) struct Manifest {
     pub(crate) tasks: Vec<Resource>,
-    /// Where each task stands.
+    /// The source file of each task, by index.
     pub(crate) files: Vec<String>,
-    pub(crate) others: Vec<Other>,
+    pub(crate) others: Vec<ForeignResource>,
 }
 
-/// A resource that is no task.
-pub(crate) struct Other {
+/// A resource that is not a task.
+pub(crate) struct ForeignResource {
     kind: String,
     name: String,
 }
 
-impl fmt::Display for Other {
+impl fmt::Display for ForeignResource {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}/{}", self.kind.to_lowercase(), self.name)
     }
 }
 
-/// The begin of any resource.
+/// The fields that all resources have in common.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct ManifestHead {
@@ -43,7 +42,7 @@ struct ManifestHead {
     kind: String,
     #[serde(default)]
     metadata: HeadMetadata,
-    /// Of a `List`, as `kubectl get -o yaml` prints it.
+    /// The items of a `List`, as `kubectl get -o yaml` prints it.
     items: Option<Vec<Value>>,
 }
 
@@ -51,7 +50,7 @@ struct ManifestHead {
 #[serde(rename_all = "camelCase")]
 struct HeadMetadata {
     name: Option<String>,
-    /// Kubernetes makes the name, and this is its begin.
+    /// The prefix of a name that Kubernetes generates.
     generate_name: Option<String>,
 }
 
@@ -60,12 +59,12 @@ impl ManifestHead {
         self.kind == KIND || self.api_version.starts_with("konductor.io/")
     }
 
-    fn other(self) -> Other {
+    fn into_foreign(self) -> ForeignResource {
         let HeadMetadata {
             name,
             generate_name,
         } = self.metadata;
-        Other {
+        ForeignResource {
             kind: self.kind,
             name: name.or(generate_name).unwrap_or_default(),
         }
@@ -73,66 +72,67 @@ impl ManifestHead {
 }
 
 impl Manifest {
-    /// Reads files, those of folders, and the standard input if it is called `-`.
-    pub(crate) fn read(paths: &[PathBuf]) -> Result<Self, Problem> {
-        let mut all = Self {
+    /// Reads manifests from files, directories and, for `-`, standard input.
+    pub(crate) fn read(paths: &[PathBuf]) -> Result<Self, CliError> {
+        let mut merged = Self {
             tasks: Vec::new(),
             files: Vec::new(),
             others: Vec::new(),
         };
-        for path in files_of(paths, &[".yaml", ".yml", ".json"])? {
+        for path in expand_paths(paths, &[".yaml", ".yml", ".json"])? {
             let manifest = Self::read_one(&path)?;
             let file = path.display().to_string();
-            all.files.extend(repeat_n(file, manifest.tasks.len()));
-            all.tasks.extend(manifest.tasks);
-            all.others.extend(manifest.others);
+            merged.files.extend(repeat_n(file, manifest.tasks.len()));
+            merged.tasks.extend(manifest.tasks);
+            merged.others.extend(manifest.others);
         }
-        Ok(all)
+        Ok(merged)
     }
 
-    fn read_one(path: &Path) -> Result<Self, Problem> {
+    fn read_one(path: &Path) -> Result<Self, CliError> {
         let name = path.display().to_string();
         let text = read_input(path, MANIFEST_BYTES_MAX)?;
-        let too_long = || Problem::usage(format!("{name}: a manifest has 4 MiB at most"));
+        let too_long = || CliError::usage(format!("{name}: a manifest has 4 MiB at most"));
         Self::parse(&name, &text.ok_or_else(too_long)?)
     }
 
-    /// `file` is the name of the file in an error.
-    fn parse(file: &str, text: &str) -> Result<Self, Problem> {
-        let refused = |error: serde_saphyr::Error| {
+    /// Parses one manifest. `file` is used in error messages.
+    fn parse(file: &str, text: &str) -> Result<Self, CliError> {
+        let syntax_error = |error: serde_saphyr::Error| {
             let reason = error.without_snippet().to_string();
-            // The place stands in front.
+            // Move the location to the front of the message.
             let reason = without_rust_types(reason.split(" at line ").next().unwrap_or_default());
-            let place = error.location().map_or(String::new(), |at| {
-                format!(":{}:{}", at.line(), at.column())
+            let location = error.location().map_or(String::new(), |position| {
+                format!(":{}:{}", position.line(), position.column())
             });
-            Problem::new(USAGE, format!("{file}{place}: {reason}"))
+            CliError::new(USAGE, format!("{file}{location}: {reason}"))
         };
-        let mut found = Manifest {
+        let mut manifest = Manifest {
             tasks: Vec::new(),
             files: Vec::new(),
             others: Vec::new(),
         };
-        let text = found.take_others(text);
-        let text = text.map_err(|reason| Problem::new(USAGE, format!("{file}: {reason}")))?;
+        let text = manifest.extract_non_tasks(text);
+        let text = text.map_err(|reason| CliError::new(USAGE, format!("{file}: {reason}")))?;
         let options = serde_saphyr::options! {
             budget: serde_saphyr::budget! { max_documents: TASKS_MAX as usize },
         };
         let tasks = serde_saphyr::from_multiple_with_options(&text, options);
-        let tasks: Vec<Resource> = tasks.map_err(refused)?;
-        found.tasks.extend(tasks);
-        if found.tasks.is_empty() && found.others.is_empty() {
-            return Err(Problem::usage(format!("{file}: there is nothing in it")));
+        let tasks: Vec<Resource> = tasks.map_err(syntax_error)?;
+        manifest.tasks.extend(tasks);
+        if manifest.tasks.is_empty() && manifest.others.is_empty() {
+            return Err(CliError::usage(format!("{file}: there is nothing in it")));
         }
-        Ok(found)
+        Ok(manifest)
     }
 
-    /// Takes out other resources and lists, and leaves their lines empty. So the lines of an error
-    /// stay right.
-    fn take_others(&mut self, text: &str) -> Result<String, String> {
-        let mut left = String::with_capacity(text.len());
-        for document in documents(text) {
-            // A document with a mistake in its head counts as a task: then the error names the mistake.
+    /// Extracts lists and foreign resources, and returns the remaining text. Their lines are
+    /// blanked, so that line numbers in errors stay correct.
+    fn extract_non_tasks(&mut self, text: &str) -> Result<String, String> {
+        let mut remaining = String::with_capacity(text.len());
+        for document in split_documents(text) {
+            // Treat a document with an invalid header as a task, so that parsing it later reports
+            // the error.
             let head = serde_saphyr::from_str::<ManifestHead>(document).ok();
             match head {
                 Some(ManifestHead {
@@ -140,45 +140,45 @@ impl Manifest {
                     kind,
                     ..
                 }) if kind.ends_with("List") => self.add_items(items)?,
-                Some(head) if !head.is_task() => self.others.push(head.other()),
+                Some(head) if !head.is_task() => self.others.push(head.into_foreign()),
                 _ => {
-                    left.push_str(document);
+                    remaining.push_str(document);
                     continue;
                 }
             }
-            left.push_str("---\n");
-            left.extend(document.lines().skip(1).map(|_| '\n'));
+            remaining.push_str("---\n");
+            remaining.extend(document.lines().skip(1).map(|_| '\n'));
         }
-        Ok(left)
+        Ok(remaining)
     }
 
     fn add_items(&mut self, items: Vec<Value>) -> Result<(), String> {
-        for (at, item) in items.into_iter().enumerate() {
-            let named = |error: serde_json::Error| {
-                format!("items[{at}]: {}", without_rust_types(&error.to_string()))
+        for (index, item) in items.into_iter().enumerate() {
+            let item_error = |error: serde_json::Error| {
+                format!("items[{index}]: {}", without_rust_types(&error.to_string()))
             };
-            let head = ManifestHead::deserialize(&item).map_err(named)?;
+            let head = ManifestHead::deserialize(&item).map_err(item_error)?;
             if head.is_task() {
                 self.tasks
-                    .push(serde_json::from_value(item).map_err(named)?);
+                    .push(serde_json::from_value(item).map_err(item_error)?);
             } else {
-                self.others.push(head.other());
+                self.others.push(head.into_foreign());
             }
         }
         Ok(())
     }
 }
 
-/// Each from its line `---` on, if it has one.
-fn documents(text: &str) -> Vec<&str> {
-    let (mut documents, mut start, mut at) = (Vec::new(), 0, 0);
+/// Splits YAML text into documents, each including its leading `---` line, if any.
+fn split_documents(text: &str) -> Vec<&str> {
+    let (mut documents, mut start, mut offset) = (Vec::new(), 0, 0);
     for line in text.split_inclusive('\n') {
         let is_marker = line.trim_end() == "---" || line.starts_with("--- ");
-        if is_marker && at > start {
-            documents.push(&text[start..at]);
-            start = at;
+        if is_marker && offset > start {
+            documents.push(&text[start..offset]);
+            start = offset;
         }
-        at += line.len();
+        offset += line.len();
     }
     documents.push(&text[start..]);
     documents

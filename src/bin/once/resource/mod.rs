@@ -1,4 +1,4 @@
-//! A task as a resource: what manifests say, and what `get -o yaml` prints.
+//! A task as a Kubernetes-style resource: the schema of manifests and of `get -o yaml`.
 
 pub(crate) mod desired;
 pub(crate) mod kube_fields;
@@ -15,7 +15,7 @@ use serde::de::{Error as _, IgnoredAny};
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::{Value, json};
 
-use crate::error::{Problem, words};
+use crate::error::{CliError, describe_outcome};
 use crate::output::console;
 
 pub(super) const API_VERSION: &str = "konductor.io/v1";
@@ -30,8 +30,8 @@ pub(super) struct Resource {
     kind: String,
     pub(super) metadata: Metadata,
     #[serde(default, deserialize_with = "checked")]
-    spec: SpecOf,
-    /// As it stood; of no meaning in a manifest.
+    spec: ResourceSpec,
+    /// Output only; ignored in a manifest.
     #[serde(
         default,
         skip_serializing_if = "Option::is_none",
@@ -51,7 +51,7 @@ pub(super) struct Metadata {
     pub(super) labels: BTreeMap<String, String>,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(super) annotations: BTreeMap<String, String>,
-    /// These are known of a task that exists, and mean nothing in a manifest.
+    /// The server sets the following fields, so they are accepted and ignored in a manifest.
     #[serde(default, skip_serializing)]
     uid: IgnoredAny,
     #[serde(default, skip_serializing)]
@@ -64,7 +64,7 @@ pub(super) struct Metadata {
     managed_fields: IgnoredAny,
     #[serde(default, skip_serializing)]
     self_link: IgnoredAny,
-    /// Kubernetes keeps these, and `once` does not.
+    /// Kubernetes stores the following fields, but `once` ignores them.
     #[serde(default, skip_serializing)]
     finalizers: IgnoredAny,
     #[serde(default, skip_serializing)]
@@ -84,8 +84,8 @@ impl Metadata {
         }
     }
 
-    /// What is kept with the task.
-    pub(super) fn kept(&self) -> task::TaskMetadata {
+    /// Returns the metadata that is stored with the task.
+    pub(super) fn to_task_metadata(&self) -> task::TaskMetadata {
         task::TaskMetadata {
             labels: self.labels.clone(),
             annotations: kube_fields::visible(&self.annotations),
@@ -95,63 +95,63 @@ impl Metadata {
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
-struct SpecOf {
+struct ResourceSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    ttl: Option<Long>,
+    ttl: Option<DurationText>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    policy: Option<NamedSpec>,
+    policy: Option<PolicyName>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     retries: Option<u32>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    backoff: Option<Long>,
+    backoff: Option<DurationText>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    backoff_max: Option<Long>,
+    backoff_max: Option<DurationText>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-enum NamedSpec {
+enum PolicyName {
     AtMostOnce,
     AtLeastOnce,
 }
 
-/// A duration in words.
+/// A duration that serializes as text, such as `90m`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Long(Duration);
+struct DurationText(Duration);
 
-impl Serialize for Long {
+impl Serialize for DurationText {
     fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.serialize_str(&duration::format(self.0))
     }
 }
 
-impl<'de> Deserialize<'de> for Long {
+impl<'de> Deserialize<'de> for DurationText {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let text = String::deserialize(deserializer)?;
         duration::parse(&text).map(Self).map_err(D::Error::custom)
     }
 }
 
-fn exactly<'de, D: Deserializer<'de>>(
+fn expect_literal<'de, D: Deserializer<'de>>(
     deserializer: D,
-    what: &str,
-    wanted: &str,
+    field: &str,
+    expected: &str,
 ) -> Result<String, D::Error> {
-    let found = String::deserialize(deserializer)?;
-    if found == wanted {
-        Ok(found)
+    let actual = String::deserialize(deserializer)?;
+    if actual == expected {
+        Ok(actual)
     } else {
         Err(D::Error::custom(format!(
-            "{what} is {found:?}, and only {wanted} can be applied"
+            "{field} is {actual:?}, and only {expected} can be applied"
         )))
     }
 }
 
 fn api_version<'de, D: Deserializer<'de>>(deserializer: D) -> Result<String, D::Error> {
-    exactly(deserializer, "apiVersion", API_VERSION)
+    expect_literal(deserializer, "apiVersion", API_VERSION)
 }
 
 fn kind<'de, D: Deserializer<'de>>(deserializer: D) -> Result<String, D::Error> {
-    exactly(deserializer, "kind", KIND)
+    expect_literal(deserializer, "kind", KIND)
 }
 
 fn task_name<'de, D: Deserializer<'de>>(deserializer: D) -> Result<String, D::Error> {
@@ -160,8 +160,8 @@ fn task_name<'de, D: Deserializer<'de>>(deserializer: D) -> Result<String, D::Er
     Ok(name)
 }
 
-fn checked<'de, D: Deserializer<'de>>(deserializer: D) -> Result<SpecOf, D::Error> {
-    let spec = SpecOf::deserialize(deserializer)?;
+fn checked<'de, D: Deserializer<'de>>(deserializer: D) -> Result<ResourceSpec, D::Error> {
+    let spec = ResourceSpec::deserialize(deserializer)?;
     spec.resolve().map_err(D::Error::custom)?;
     Ok(spec)
 }
@@ -173,11 +173,12 @@ fn ignored<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Value>, 
 
 impl Resource {
     pub(super) fn of(namespace: &str, status: &Status) -> Self {
-        let mut spec = SpecOf {
-            ttl: status.ttl.map(Long),
-            // Always there: for `kubectl apply`, a field that is gone has changed.
-            policy: Some(NamedSpec::AtMostOnce),
-            ..SpecOf::default()
+        let mut spec = ResourceSpec {
+            ttl: status.ttl.map(DurationText),
+            // Always include the policy, because `kubectl apply` treats a missing field as a
+            // change.
+            policy: Some(PolicyName::AtMostOnce),
+            ..ResourceSpec::default()
         };
         if let Policy::AtLeastOnce {
             retries_max,
@@ -185,22 +186,22 @@ impl Resource {
             backoff_max_ms,
         } = status.policy
         {
-            let long = |ms| Some(Long(Duration::from_millis(ms)));
-            spec.policy = Some(NamedSpec::AtLeastOnce);
+            let duration_text = |ms| Some(DurationText(Duration::from_millis(ms)));
+            spec.policy = Some(PolicyName::AtLeastOnce);
             spec.retries = Some(retries_max);
-            spec.backoff = long(backoff_first_ms);
-            spec.backoff_max = long(backoff_max_ms);
+            spec.backoff = duration_text(backoff_first_ms);
+            spec.backoff_max = duration_text(backoff_max_ms);
         }
         Self {
             api_version: API_VERSION.into(),
             kind: KIND.into(),
             metadata: Metadata::of(namespace, status),
             spec,
-            status: Some(status_of(status)),
+            status: Some(status_json(status)),
         }
     }
 
-    /// Adds what runs for it now.
+    /// Adds the PID and command line of the running command to the status.
     pub(super) fn with_process(mut self, process: Option<Process>) -> Self {
         if let (Some(status), Some(process)) = (&mut self.status, process) {
             status["pid"] = process.pid.into();
@@ -209,20 +210,21 @@ impl Resource {
         self
     }
 
-    pub(super) fn spec(&self) -> Result<TaskSpec, Problem> {
+    pub(super) fn spec(&self) -> Result<TaskSpec, CliError> {
         let spec = self.spec.resolve();
-        spec.map_err(|reason| Problem::usage(format!("{}: {reason}", self.metadata.name)))
+        spec.map_err(|reason| CliError::usage(format!("{}: {reason}", self.metadata.name)))
     }
 }
 
-impl SpecOf {
+impl ResourceSpec {
     fn resolve(&self) -> Result<TaskSpec, String> {
         let has_retries =
             self.retries.is_some() || self.backoff.is_some() || self.backoff_max.is_some();
         let policy = match self.policy {
-            Some(NamedSpec::AtLeastOnce) => {
-                let ms = |long: Option<Long>, default: u64| {
-                    long.map_or(default, |long| long.0.as_millis() as u64)
+            Some(PolicyName::AtLeastOnce) => {
+                let ms = |duration_text: Option<DurationText>, default: u64| {
+                    duration_text
+                        .map_or(default, |duration_text| duration_text.0.as_millis() as u64)
                 };
                 Policy::AtLeastOnce {
                     retries_max: self.retries.unwrap_or(3),
@@ -242,16 +244,16 @@ impl SpecOf {
     }
 }
 
-fn status_of(status: &Status) -> Value {
+fn status_json(status: &Status) -> Value {
     let (exit_code, error) = match &status.outcome {
         None => (None, None),
         Some(Outcome::Succeeded { code } | Outcome::Failed(Failure::Exit(code))) => {
             (Some(code), None)
         }
-        Some(outcome) => (None, Some(words(outcome))),
+        Some(outcome) => (None, Some(describe_outcome(outcome))),
     };
     let conditions = status.conditions().into_iter().map(|condition| {
-        let since = match condition.kind {
+        let transition_at = match condition.kind {
             "Executed" => status.executed_at,
             "Complete" | "Failed" | "Abandoned" if condition.holds => {
                 status.ended_at.or(status.executed_at)
@@ -263,23 +265,23 @@ fn status_of(status: &Status) -> Value {
             "status": if condition.holds { "True" } else { "False" },
             "reason": condition.reason,
             "message": condition.message,
-            "lastTransitionTime": console::time(since.unwrap_or(status.created_at)),
+            "lastTransitionTime": console::format_time(transition_at.unwrap_or(status.created_at)),
         })
     });
     let executed = status.executed();
     let mut fields = json!({
         "executed": executed,
         "executor": status.executor,
-        "executedAt": status.executed_at.map(console::time),
+        "executedAt": status.executed_at.map(console::format_time),
         "phase": if executed { "Executed" } else { "Pending" },
-        "state": console::word_of(status.state).0,
+        "state": console::state_label(status.state).0,
         "attempt": status.attempt,
-        "endedAt": status.ended_at.map(console::time),
+        "endedAt": status.ended_at.map(console::format_time),
         "exitCode": exit_code,
         "error": error,
         "resolvedBy": status.resolved_by,
         "createdBy": status.created_by,
-        "createdAt": console::time(status.created_at),
+        "createdAt": console::format_time(status.created_at),
         "generation": status.generation.as_u64(),
         "version": status.version.as_u64(),
         "conditions": conditions.collect::<Value>(),
@@ -290,6 +292,6 @@ fn status_of(status: &Status) -> Value {
     fields
 }
 
-pub(super) fn yaml(resource: &Resource) -> Result<String, Problem> {
-    serde_saphyr::to_string(resource).map_err(|error| Problem::usage(error.to_string()))
+pub(super) fn yaml(resource: &Resource) -> Result<String, CliError> {
+    serde_saphyr::to_string(resource).map_err(|error| CliError::usage(error.to_string()))
 }

@@ -1,87 +1,91 @@
-//! The tasks of a cluster, as an observer that lives as long as one command.
+//! The CLI's connection to a cluster: an observer that lives for one invocation, with retries and
+//! outage reporting.
 
 use std::convert::Infallible;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use raft_once::internal::node;
-use raft_once::internal::task::steps::{Steps, TaskClaim};
+use raft_once::internal::task::steps::{TaskClaim, TaskClient};
 use raft_once::task::{ClaimId, TaskError, Tasks};
 use raft_once::{Network, Ticket};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-use super::dial_permit::DialTurn;
-use crate::args::Common;
-use crate::error::{Problem, UNAVAILABLE};
+use super::dial_permit::DialPermit;
+use crate::args::CommonArgs;
+use crate::error::{CliError, UNAVAILABLE};
 use crate::output::console;
-use crate::task_steps::new_id;
+use crate::task_steps::new_claim_id;
 
-/// The pause before something that failed is tried again.
-pub(crate) const AGAIN: Duration = Duration::from_millis(200);
+/// The delay before a failed request is retried.
+pub(crate) const RETRY_BACKOFF: Duration = Duration::from_millis(200);
 
-/// When it is time to say who does not answer.
-const SAY_AFTER: Duration = Duration::from_millis(900);
+/// How long a request may take before the user is told which voters are unresponsive.
+const SLOW_NOTICE_DELAY: Duration = Duration::from_millis(900);
 
-/// How often in a row nobody answers before a command that waits for long says so.
-const OUTAGE_LOOKS: u32 = 5;
+/// The number of consecutive checks without a quorum after which a long wait reports an outage.
+const OUTAGE_THRESHOLD: u32 = 5;
 
-/// For how long a claim in doubt is asked about.
-const DOUBT: Duration = Duration::from_secs(30);
+/// How long an in-doubt claim is retried to learn its result.
+const IN_DOUBT_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// How long a process that ends may take to release what it holds.
-const LEAVE_WITHIN: Duration = Duration::from_secs(2);
+/// How long an exiting process may take to release what it holds.
+const LEAVE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How long voters may then take to confirm that their links are closed. One that is up does so
-/// within a round trip. Nobody waits for one that is down.
-const CONFIRM_WITHIN: Duration = Duration::from_millis(50);
+/// How long voters then get to acknowledge that their connections are closed. A live voter needs
+/// one round trip, and a dead one is not worth waiting for.
+const CLOSE_ACK_TIMEOUT: Duration = Duration::from_millis(50);
 
-/// Joins the cluster of a ticket. A ticket that the voters refuse is an error at once.
-pub(crate) async fn join(ticket: Ticket, common: &Common) -> Result<Network, Problem> {
-    let within = common.answer_within;
-    let turn = DialTurn::take(within).await;
-    let network = node::join::briefly(&ticket, within, common.relay.clone()).await?;
-    // If the voters do not say so soon, the first question has time to wait for them.
-    let answer = timeout(SAY_AFTER, network.refusal()).await;
-    turn.end(answer.is_ok());
-    let Ok(Some(why)) = answer else {
+/// Joins the ticket's cluster. Fails immediately if the voters reject the ticket.
+pub(crate) async fn join(ticket: Ticket, common: &CommonArgs) -> Result<Network, CliError> {
+    let join_timeout = common.answer_within;
+    let permit = DialPermit::acquire(join_timeout).await;
+    let network = node::join::briefly(&ticket, join_timeout, common.relay.clone()).await?;
+    // If the voters are slow to accept or reject the ticket, continue: the first request waits for
+    // them.
+    let response = timeout(SLOW_NOTICE_DELAY, network.wait_for_admission()).await;
+    permit.release(response.is_ok());
+    let Ok(Some(reason)) = response else {
         return Ok(network);
     };
     leave(&network).await;
-    Err(Problem::new(UNAVAILABLE, why))
+    Err(CliError::new(UNAVAILABLE, reason))
 }
 
-/// Leaves a cluster, since this process ends.
+/// Leaves the cluster gracefully before this process exits.
 pub(crate) async fn leave(network: &Network) {
     let released = async {
         network.stopped().await;
-        sleep(CONFIRM_WITHIN).await;
+        sleep(CLOSE_ACK_TIMEOUT).await;
     };
-    let left = async {
+    let shutdown = async {
         tokio::select! {
             () = network.shutdown() => {}
             () = released => {}
         }
     };
-    // What is not released by then is lost soon enough.
-    let _ = timeout(LEAVE_WITHIN, left).await;
+    // Whatever is not released in time expires on its own.
+    let _ = timeout(LEAVE_TIMEOUT, shutdown).await;
 }
 
-/// Asks again for as long as `--answer-within` says, while the answer is `offline`. Only for what
-/// is safe to repeat.
-pub(crate) async fn ask_again<T, E: PartialEq, F>(
-    answer_within: Duration,
+/// Retries `request` for up to `retry_timeout` while it fails with `offline`. The request must be
+/// idempotent.
+pub(crate) async fn retry_while_offline<T, E: PartialEq, F>(
+    retry_timeout: Duration,
     offline: E,
-    mut ask: impl FnMut() -> F,
+    mut request: impl FnMut() -> F,
 ) -> Result<T, E>
 where
     F: Future<Output = Result<T, E>>,
 {
-    let until = Instant::now() + answer_within;
+    let deadline = Instant::now() + retry_timeout;
     loop {
-        match ask().await {
-            Err(error) if error == offline && Instant::now() < until => sleep(AGAIN).await,
-            answer => return answer,
+        match request().await {
+            Err(error) if error == offline && Instant::now() < deadline => {
+                sleep(RETRY_BACKOFF).await
+            }
+            result => return result,
         }
     }
 }
@@ -90,136 +94,143 @@ pub(crate) struct Cluster {
     pub(crate) network: Network,
     pub(crate) tasks: Tasks,
     pub(crate) namespace: String,
-    /// Which one it is: two may have one name.
+    /// Identifies the cluster, because names are not unique.
     pub(crate) id: String,
-    /// For how long it asks again.
-    pub(crate) answer_within: Duration,
+    /// How long requests are retried (`--answer-within`).
+    pub(crate) retry_timeout: Duration,
     pub(crate) json: bool,
-    /// It has said whom it asks.
-    pub(crate) has_said: AtomicBool,
+    /// Whether the notice about a slow cluster has been printed or is suppressed.
+    pub(crate) has_reported_slow: AtomicBool,
 }
 
 impl Cluster {
-    /// Says whom it asks, once, if there is no answer soon.
-    pub(crate) async fn saying<T>(&self, work: impl Future<Output = T>) -> T {
-        let slowly = async {
-            sleep(SAY_AFTER).await;
-            if !self.has_said.swap(true, Ordering::Relaxed) {
-                let why = self.network.status().reason();
-                console::note(self.json, &format!("no answer yet, trying again: {why}"));
+    /// Runs `work`, and prints which voters are unresponsive if it is slow. The notice appears at
+    /// most once per process.
+    pub(crate) async fn with_slow_notice<T>(&self, work: impl Future<Output = T>) -> T {
+        let notice = async {
+            sleep(SLOW_NOTICE_DELAY).await;
+            if !self.has_reported_slow.swap(true, Ordering::Relaxed) {
+                let reason = self.network.status().reason();
+                console::note(self.json, &format!("no answer yet, trying again: {reason}"));
             }
             std::future::pending().await
         };
         tokio::select! {
-            done = work => done,
-            never = slowly => never,
+            result = work => result,
+            never = notice => never,
         }
     }
 
-    /// Says why nothing is heard, once in each outage. It ends when the voters refuse the ticket.
-    pub(crate) async fn say_outages(&self) -> Problem {
+    /// Prints the cause of each outage once. Returns only when the voters reject the ticket.
+    pub(crate) async fn report_outages(&self) -> CliError {
         tokio::select! {
-            never = self.say_all_outages() => match never {},
-            why = self.refusal() => Problem::new(UNAVAILABLE, why),
+            never = self.run_outage_reporter() => match never {},
+            reason = self.wait_for_refusal() => CliError::new(UNAVAILABLE, reason),
         }
     }
 
-    async fn say_all_outages(&self) -> Infallible {
-        let (mut silent, mut has_said) = (0, false);
+    async fn run_outage_reporter(&self) -> Infallible {
+        let (mut failed_checks, mut has_reported) = (0, false);
         loop {
-            sleep(SAY_AFTER).await;
-            silent = if self.network.can_write() {
+            sleep(SLOW_NOTICE_DELAY).await;
+            failed_checks = if self.network.can_write() {
                 0
             } else {
-                silent + 1
+                failed_checks + 1
             };
-            if silent == 0 {
-                has_said = false;
-            } else if silent >= OUTAGE_LOOKS && !has_said {
-                has_said = true;
-                let why = self.network.status().reason();
+            if failed_checks == 0 {
+                has_reported = false;
+            } else if failed_checks >= OUTAGE_THRESHOLD && !has_reported {
+                has_reported = true;
+                let reason = self.network.status().reason();
                 console::note(
                     self.json,
-                    &format!("no majority answers, still waiting: {why}"),
+                    &format!("no majority answers, still waiting: {reason}"),
                 );
             }
         }
     }
 
-    /// As [`ask_again`].
-    pub(crate) async fn ask<T, F>(&self, ask: impl FnMut() -> F) -> Result<T, Problem>
+    /// Retries an idempotent task request while the cluster is unreachable. Reports a slow cluster,
+    /// and fails if the ticket is rejected.
+    pub(crate) async fn request<T, F>(&self, request: impl FnMut() -> F) -> Result<T, CliError>
     where
         F: Future<Output = Result<T, TaskError>>,
     {
-        let asking = ask_again(self.answer_within, TaskError::Offline, ask);
-        Ok(self.unless_refused(self.saying(asking)).await??)
+        let retrying = retry_while_offline(self.retry_timeout, TaskError::Offline, request);
+        Ok(self
+            .unless_refused(self.with_slow_notice(retrying))
+            .await??)
     }
 
-    /// Ends the work when the voters refuse the ticket: somebody may revoke it at any time.
+    /// Runs `work`, but aborts if the voters reject the ticket, which can be revoked at any time.
     pub(crate) async fn unless_refused<T>(
         &self,
         work: impl Future<Output = T>,
-    ) -> Result<T, Problem> {
+    ) -> Result<T, CliError> {
         tokio::select! {
             biased;
-            done = work => Ok(done),
-            why = self.refusal() => Err(Problem::new(UNAVAILABLE, why)),
+            result = work => Ok(result),
+            reason = self.wait_for_refusal() => Err(CliError::new(UNAVAILABLE, reason)),
         }
     }
 
-    /// Returns when the voters refuse the ticket.
-    async fn refusal(&self) -> String {
+    /// Waits until the voters reject the ticket, and returns the reason.
+    async fn wait_for_refusal(&self) -> String {
         loop {
-            match self.network.refusal().await {
-                Some(why) => return why,
-                // A voter is linked.
-                None => sleep(AGAIN).await,
+            match self.network.wait_for_admission().await {
+                Some(reason) => return reason,
+                // A voter is connected.
+                None => sleep(RETRY_BACKOFF).await,
             }
         }
     }
 
-    /// Says no more that there is no answer yet.
-    pub(crate) fn be_quiet(&self) {
-        self.has_said.store(true, Ordering::Relaxed);
+    /// Suppresses the notice about a slow cluster.
+    pub(crate) fn suppress_slow_notice(&self) {
+        self.has_reported_slow.store(true, Ordering::Relaxed);
     }
 
-    /// One claim, asked for by one id until it is known what became of it.
+    /// Claims a task, retrying with the same claim ID until the result is known.
     pub(crate) async fn claim(
         &self,
-        task: &Steps,
+        task: &TaskClient,
         id: ClaimId,
         stop: &CancellationToken,
-    ) -> Result<TaskClaim, Problem> {
-        self.saying(self.claim_by(task, id, stop)).await
+    ) -> Result<TaskClaim, CliError> {
+        self.with_slow_notice(self.claim_with_retry(task, id, stop))
+            .await
     }
 
-    async fn claim_by(
+    async fn claim_with_retry(
         &self,
-        task: &Steps,
+        task: &TaskClient,
         mut id: ClaimId,
         stop: &CancellationToken,
-    ) -> Result<TaskClaim, Problem> {
-        let until = Instant::now() + self.answer_within;
-        let mut doubtful_since = None;
+    ) -> Result<TaskClaim, CliError> {
+        let deadline = Instant::now() + self.retry_timeout;
+        let mut in_doubt_since = None;
         loop {
             match task.claim(id).await {
                 Ok(claim) => return Ok(claim),
                 Err(TaskError::InDoubt(_)) => {
-                    doubtful_since.get_or_insert_with(Instant::now);
+                    in_doubt_since.get_or_insert_with(Instant::now);
                 }
-                // It held, nobody was told, and it has expired.
+                // The claim committed, but its response was lost and it has since expired.
                 Err(TaskError::Superseded) => {
-                    id = new_id();
+                    id = new_claim_id();
                     continue;
                 }
-                Err(TaskError::Offline) if doubtful_since.is_some() => {}
-                Err(TaskError::Offline) if Instant::now() < until && !stop.is_cancelled() => {}
+                // An in-doubt claim may block other claimants, so keep retrying despite the
+                // deadline and `stop`.
+                Err(TaskError::Offline) if in_doubt_since.is_some() => {}
+                Err(TaskError::Offline) if Instant::now() < deadline && !stop.is_cancelled() => {}
                 Err(error) => return Err(error.into()),
             }
-            if doubtful_since.is_some_and(|since| since.elapsed() >= DOUBT) {
+            if in_doubt_since.is_some_and(|since| since.elapsed() >= IN_DOUBT_TIMEOUT) {
                 return Err(TaskError::InDoubt(id).into());
             }
-            sleep(AGAIN).await;
+            sleep(RETRY_BACKOFF).await;
         }
     }
 }

@@ -1,6 +1,7 @@
-//! Hundreds of processes that start on one machine at the same second dial in turn. All at once,
-//! each would get so little of the processor that no handshake ended in time, not even in a voter
-//! that runs here, too.
+//! A cross-process semaphore that limits concurrent handshakes on one machine.
+//!
+//! It prevents a thundering herd: if hundreds of processes dialed in the same second, each would
+//! get so little CPU that no handshake finished in time, not even in a voter on the same machine.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, ErrorKind};
@@ -13,69 +14,72 @@ use nix::unistd::geteuid;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
-/// So many processes of a user dial at a time, for each core.
-const DIALERS_A_CORE: u32 = 2;
+/// The number of a user's processes that may dial concurrently, per CPU core.
+const DIALERS_PER_CORE: u32 = 2;
 
-/// A turn lasts about a second at most. If none ends for this long, its holder has been stopped.
+/// A permit is held for about a second at most. If none is released for this long, its holder has
+/// been suspended.
 const STALL_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A turn to dial, until it is dropped.
+/// Permission to dial, released on drop.
 ///
-/// It is a lock on a file in the folder for temporary files, so it ends with the process. The file has
-/// one byte if no voter has answered the last dialer. Then nobody waits for his turn: each voter may
-/// be down. Without such a file, nobody waits either.
-pub(super) struct DialTurn(io::Result<File>);
+/// The permit is a lock on a file in the temporary directory, so it is also released when the
+/// process dies. The file is one byte long if no voter responded to the last dialer. In that case
+/// dialers do not wait for each other, because all voters may be down. They also do not wait if the
+/// file cannot be opened.
+pub(super) struct DialPermit(io::Result<File>);
 
-impl DialTurn {
-    /// Waits for a turn, for `within` at most. Turns only smooth the load, so the caller dials even
+impl DialPermit {
+    /// Waits up to `max_wait` for a permit. Permits only smooth the load, so the caller dials even
     /// if it got none.
     ///
     /// # Cancel safety
     ///
     /// Cancel safe.
-    pub(super) async fn take(within: Duration) -> Self {
-        Self::at(open(), within).await
+    pub(super) async fn acquire(max_wait: Duration) -> Self {
+        Self::acquire_file(open_permit_file(), max_wait).await
     }
 
-    async fn at(file: io::Result<File>, within: Duration) -> Self {
-        let turn = async {
+    async fn acquire_file(file: io::Result<File>, max_wait: Duration) -> Self {
+        let permit = async {
             let file = file?;
             if file.try_lock().is_err() {
-                timeout(within, lock_unless_stalled(&file)).await??;
+                timeout(max_wait, lock_unless_stalled(&file)).await??;
             }
             if file.metadata()?.len() > 0 {
                 file.unlock()?;
             }
             Ok(file)
         };
-        Self(turn.await)
+        Self(permit.await)
     }
 
-    /// Ends the turn, and says whether a voter has answered.
-    pub(super) fn end(self, is_linked: bool) {
+    /// Releases the permit, and records whether a voter responded.
+    pub(super) fn release(self, has_response: bool) {
         if let Ok(file) = self.0 {
-            let _ = file.set_len(u64::from(!is_linked));
+            let _ = file.set_len(u64::from(!has_response));
             // Not every system counts an unchanged length as a modification.
             let _ = file.set_modified(SystemTime::now());
         }
     }
 }
 
-/// Waits for the lock as long as the queue moves. Each turn that ends modifies the file.
+/// Waits for the lock as long as the queue makes progress. Each release updates the file's
+/// modification time.
 async fn lock_unless_stalled(file: &File) -> io::Result<()> {
     let modified = || file.metadata()?.modified();
     let mut last_modified = modified()?;
-    let (sender, mut locked) = oneshot::channel();
+    let (tx, mut rx) = oneshot::channel();
     let clone = file.try_clone()?;
     // A wait for a file lock cannot be canceled. If the caller has closed its file by the time this
     // thread gets the lock, closing the clone releases it.
     thread::Builder::new().spawn(move || {
         let result = clone.lock();
         drop(clone);
-        let _ = sender.send(result);
+        let _ = tx.send(result);
     })?;
     loop {
-        if let Ok(result) = timeout(STALL_TIMEOUT, &mut locked).await {
+        if let Ok(result) = timeout(STALL_TIMEOUT, &mut rx).await {
             return result.map_err(io::Error::other)?;
         }
         if std::mem::replace(&mut last_modified, modified()?) == last_modified {
@@ -84,11 +88,11 @@ async fn lock_unless_stalled(file: &File) -> io::Result<()> {
     }
 }
 
-fn open() -> io::Result<File> {
+fn open_permit_file() -> io::Result<File> {
     let user = geteuid().as_raw();
     let cores = thread::available_parallelism()?.get() as u32;
-    let number = std::process::id() % (DIALERS_A_CORE * cores);
-    let path = std::env::temp_dir().join(format!("once-{user}-dials.{number}"));
+    let shard = std::process::id() % (DIALERS_PER_CORE * cores);
+    let path = std::env::temp_dir().join(format!("once-{user}-dials.{shard}"));
     let file = OpenOptions::new()
         .create(true)
         .write(true)
@@ -96,9 +100,9 @@ fn open() -> io::Result<File> {
         .mode(0o600)
         .custom_flags(OFlag::O_NOFOLLOW.bits())
         .open(path)?;
-    // Anybody may put a file there, or a link to another one.
-    let found = file.metadata()?;
-    if found.uid() == user && found.nlink() == 1 && found.len() <= 1 {
+    // Any user can plant a file there, or a hard link to another file.
+    let metadata = file.metadata()?;
+    if metadata.uid() == user && metadata.nlink() == 1 && metadata.len() <= 1 {
         Ok(file)
     } else {
         Err(ErrorKind::PermissionDenied.into())
@@ -117,38 +121,42 @@ mod tests {
 
     const HOUR: Duration = Duration::from_secs(3_600);
 
-    async fn take_within(path: &Path, within: Duration) -> DialTurn {
-        DialTurn::at(File::options().create(true).append(true).open(path), within).await
+    async fn acquire_at(path: &Path, max_wait: Duration) -> DialPermit {
+        DialPermit::acquire_file(
+            File::options().create(true).append(true).open(path),
+            max_wait,
+        )
+        .await
     }
 
     #[tokio::test]
-    async fn next_one_waits_for_his_turn_unless_no_voter_has_answered() {
+    async fn dialer_waits_for_permit_unless_no_voter_responded() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("turn");
-        let take = || take_within(&path, HOUR);
-        let first = take().await;
-        let mut second = pin!(take());
+        let acquire = || acquire_at(&path, HOUR);
+        let first = acquire().await;
+        let mut second = pin!(acquire());
         assert!(poll!(&mut second).is_pending());
-        first.end(true);
-        second.await.end(false);
-        let (third, fourth) = (take().await, take().await);
-        third.end(true);
+        first.release(true);
+        second.await.release(false);
+        let (third, fourth) = (acquire().await, acquire().await);
+        third.release(true);
         drop(fourth);
-        let _fifth = take().await;
-        assert!(poll!(pin!(take())).is_pending());
+        let _fifth = acquire().await;
+        assert!(poll!(pin!(acquire())).is_pending());
     }
 
     #[tokio::test(start_paused = true)]
     async fn stalled_holder_delays_others_by_the_stall_timeout_or_their_deadline() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("turn");
-        let _stalled = take_within(&path, HOUR).await;
-        for within in [Duration::from_secs(2), HOUR] {
+        let _stalled = acquire_at(&path, HOUR).await;
+        for max_wait in [Duration::from_secs(2), HOUR] {
             let start = Instant::now();
-            take_within(&path, within).await;
+            acquire_at(&path, max_wait).await;
             assert_eq!(
                 start.elapsed().as_secs(),
-                within.min(STALL_TIMEOUT).as_secs()
+                max_wait.min(STALL_TIMEOUT).as_secs()
             );
         }
     }
@@ -157,8 +165,8 @@ mod tests {
     async fn moving_queue_is_waited_for_until_the_deadline() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("turn");
-        let holder = take_within(&path, HOUR).await.0.unwrap();
-        let end_turns = async {
+        let holder = acquire_at(&path, HOUR).await.0.unwrap();
+        let simulate_releases = async {
             for second in 0.. {
                 let time = SystemTime::UNIX_EPOCH + Duration::from_secs(second);
                 holder.set_modified(time).unwrap();
@@ -167,8 +175,8 @@ mod tests {
         };
         let start = Instant::now();
         tokio::select! {
-            _ = take_within(&path, Duration::from_secs(30)) => {}
-            () = end_turns => {}
+            _ = acquire_at(&path, Duration::from_secs(30)) => {}
+            () = simulate_releases => {}
         }
         assert_eq!(start.elapsed().as_secs(), 30);
     }

@@ -1,5 +1,5 @@
-//! Where the tasks are: on this machine, or in a cluster. Both have the same rules, and are asked in
-//! the same way ([`TaskLink`]).
+//! One interface to local and clustered tasks. Both backends follow the same rules and implement
+//! `TaskService`.
 
 use std::fs::File;
 use std::time::Duration;
@@ -7,44 +7,44 @@ use std::time::Duration;
 use futures::stream::iter;
 use futures::{FutureExt, StreamExt, TryStreamExt};
 use raft_once::Ticket;
-use raft_once::internal::protocol::{Process, Response, TasksAnswer, TasksQuery};
-use raft_once::internal::server::RENEW_MS;
+use raft_once::internal::protocol::{Process, Response, TasksQuery, TasksResponse};
+use raft_once::internal::server::HEARTBEAT_INTERVAL_MS;
 use raft_once::internal::state_machine::task::{AttemptRow, TaskCommand, TaskSpec};
-use raft_once::internal::task::steps::{Steps, TaskClaim};
-use raft_once::internal::task::{TaskLink, history, page_at};
+use raft_once::internal::task::steps::{TaskClaim, TaskClient};
+use raft_once::internal::task::{TaskService, history, page_at};
 use raft_once::job::{Jobs, JobsError};
 use raft_once::task::{ClaimId, HistoryEntry, Outcome, State, Status, Tasks};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-use crate::args::Common;
-use crate::error::{FAILED, IN_DOUBT, NO_TASK, Problem, UNAVAILABLE};
+use crate::args::CommonArgs;
+use crate::error::{CliError, FAILED, IN_DOUBT, NO_TASK, UNAVAILABLE};
 use crate::files::secret_file;
-use crate::local::{Keeper, LocalTasks, TaskStoreError, state_dir};
+use crate::local::{ClaimHolder, LocalTasks, TaskStoreError, state_dir};
 use crate::nesting;
 use crate::output::console;
-use crate::resource::desired::{AppliedTask, WantedTask};
-use crate::task_steps::{new_id, release};
-use cluster::{AGAIN, Cluster, join, leave};
-use outbox::{KEEP_AFTER, deliver, deliver_or_save};
+use crate::resource::desired::{AppliedTask, DesiredTask};
+use crate::task_steps::{new_claim_id, release};
+use cluster::{Cluster, RETRY_BACKOFF, join, leave};
+use outbox::{SAVE_DELAY, deliver, deliver_or_save};
 
-/// Holds a ticket, in place of a file.
-const TICKET: &str = "ONCE_TICKET";
+/// Holds the ticket, as an alternative to a file.
+const TICKET_ENV: &str = "ONCE_TICKET";
 
-/// How often a process that waits looks whether the task still has the same executor.
-const EXECUTOR_CHECK_EVERY: Duration = Duration::from_secs(1);
+/// How often a waiter checks whether the task still has the same executor.
+const EXECUTOR_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How often the embedded store is looked at where nothing tells of changes.
-pub(super) const LOOK_AGAIN: Duration = Duration::from_millis(100);
+/// How often the local store is polled, because it has no change notifications.
+pub(super) const LOCAL_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// How many tasks of a manifest are created at a time.
-const AT_ONCE: usize = 32;
+/// How many tasks of a manifest are applied concurrently.
+const APPLY_CONCURRENCY: usize = 32;
 
-/// The longest file of a ticket, in bytes; one with five voters has less than a tenth.
+/// The size limit for a ticket file. A ticket with five voters needs less than a tenth of it.
 const TICKET_BYTES_MAX: u64 = 64 * 1024;
 
-/// Whether something is about a job, and not about a task.
+/// `true` if a history entry is about a job, `false` if it is about a task.
 pub(super) type IsJob = bool;
 
 /// The tasks of one namespace.
@@ -53,33 +53,33 @@ pub(super) enum TaskStore {
     Cluster(Box<Cluster>),
 }
 
-/// A claim that holds.
+/// A claim that this process has won.
 #[derive(Debug)]
-pub(super) struct Held {
+pub(super) struct HeldClaim {
     pub(super) attempt: AttemptRow,
-    /// On one machine, the claim holds until this is dropped and the command that inherits it has
-    /// ended.
+    /// The lock of a local claim. The claim is alive until this is dropped and the command that
+    /// inherits it has exited.
     pub(super) lock: Option<File>,
 }
 
-impl TaskLink for &TaskStore {
+impl TaskService for &TaskStore {
     type Error = TaskStoreError;
 
-    fn who(&self) -> &str {
+    fn caller(&self) -> &str {
         match self {
-            TaskStore::Local(tasks) => tasks.who(),
-            TaskStore::Cluster(cluster) => cluster.tasks.who(),
+            TaskStore::Local(tasks) => tasks.caller(),
+            TaskStore::Cluster(cluster) => cluster.tasks.caller(),
         }
     }
 
     fn new_claim_id(&self) -> ClaimId {
-        new_id()
+        new_claim_id()
     }
 
-    async fn ask(&self, query: TasksQuery) -> Result<TasksAnswer, TaskStoreError> {
+    async fn query(&self, query: TasksQuery) -> Result<TasksResponse, TaskStoreError> {
         match self {
-            TaskStore::Local(tasks) => tasks.ask(query).await,
-            TaskStore::Cluster(cluster) => Ok(TaskLink::ask(&cluster.tasks, query).await?),
+            TaskStore::Local(tasks) => tasks.query(query).await,
+            TaskStore::Cluster(cluster) => Ok(TaskService::query(&cluster.tasks, query).await?),
         }
     }
 
@@ -91,8 +91,8 @@ impl TaskLink for &TaskStore {
     }
 }
 
-/// In whose name things are done.
-pub(super) fn who(common: &Common) -> String {
+/// Returns the name that is recorded for this process: `--as`, or the host name.
+pub(super) fn identity(common: &CommonArgs) -> String {
     common.who.clone().unwrap_or_else(|| {
         let name = nix::unistd::gethostname().ok();
         name.and_then(|name| name.into_string().ok())
@@ -100,47 +100,49 @@ pub(super) fn who(common: &Common) -> String {
     })
 }
 
-/// The ticket that is to be used, if one is.
-pub(super) fn ticket(common: &Common) -> Result<Option<Ticket>, Problem> {
-    // Empty is as unset: composed files can hardly say it otherwise.
+/// Loads the ticket from `--ticket-file` or `ONCE_TICKET`, if either is set.
+pub(super) fn load_ticket(common: &CommonArgs) -> Result<Option<Ticket>, CliError> {
+    // Empty counts as unset, because Compose files cannot easily unset a variable.
     let file = common.ticket_file.as_ref();
     let text = match file.filter(|path| !path.as_os_str().is_empty()) {
         Some(path) => Some(secret_file::read(path, TICKET_BYTES_MAX)?),
-        None => std::env::var(TICKET).ok().filter(|text| !text.is_empty()),
+        None => std::env::var(TICKET_ENV)
+            .ok()
+            .filter(|text| !text.is_empty()),
     };
     if text.is_none() {
-        nesting::warn_if_cluster_is_left(common.json);
+        nesting::warn_if_outer_uses_cluster(common.json);
     }
     Ok(text.map(|text| text.parse()).transpose()?)
 }
 
 impl TaskStore {
-    /// Opens what the command line names. In a cluster, outcomes that are kept here are delivered
-    /// first.
-    pub(super) async fn open(common: &Common) -> Result<Self, Problem> {
-        Self::open_with(ticket(common)?, common).await
+    /// Opens the store that the command line selects. For a cluster, first delivers any outcomes
+    /// that are saved locally.
+    pub(super) async fn open(common: &CommonArgs) -> Result<Self, CliError> {
+        Self::open_with(load_ticket(common)?, common).await
     }
 
     /// Opens the cluster of `ticket`, or the local store without one. Cancel safe.
     pub(super) async fn open_with(
         ticket: Option<Ticket>,
-        common: &Common,
-    ) -> Result<Self, Problem> {
-        let who = who(common);
+        common: &CommonArgs,
+    ) -> Result<Self, CliError> {
+        let executor = identity(common);
         let Some(ticket) = ticket else {
             // With local state, every host would run the command.
             if common.relay.is_some() {
-                return Err(Problem::usage(
+                return Err(CliError::usage(
                     "a relay is set but no ticket: use --ticket-file (or --pass-ticket on an outer \
                      `once`), or unset --relay and ONCE_RELAY to use local state",
                 ));
             }
-            let tasks = LocalTasks::open(&state_dir()?, common.namespace(), &who)?;
+            let tasks = LocalTasks::open(&state_dir()?, common.namespace(), &executor)?;
             return Ok(Self::Local(tasks));
         };
         let cluster_id = data_encoding::HEXLOWER.encode(&ticket.cluster);
         let network = join(ticket, common).await?;
-        let tasks = Tasks::new(&network, common.namespace()).identity(who);
+        let tasks = Tasks::new(&network, common.namespace()).identity(executor);
         deliver(&network, &cluster_id).await;
         let namespace = common.namespace().to_owned();
         Ok(Self::Cluster(Box::new(Cluster {
@@ -148,226 +150,242 @@ impl TaskStore {
             tasks,
             namespace,
             id: cluster_id,
-            answer_within: common.answer_within,
+            retry_timeout: common.answer_within,
             json: common.json,
-            has_said: Default::default(),
+            has_reported_slow: Default::default(),
         })))
     }
 
-    /// Adds to a problem why the voters are not reached, if that is the cause.
-    pub(super) fn explain(&self, problem: Problem) -> Problem {
+    /// Appends why the voters are unreachable to an error, if that is its cause.
+    pub(super) fn explain(&self, error: CliError) -> CliError {
         match self {
-            Self::Local(_) => problem,
-            Self::Cluster(cluster) => problem.with_reason(&cluster.network),
+            Self::Local(_) => error,
+            Self::Cluster(cluster) => error.with_reason(&cluster.network),
         }
     }
 
-    /// Leaves the cluster in order.
+    /// Leaves the cluster gracefully.
     pub(super) async fn close(self) {
         if let Self::Cluster(cluster) = self {
             leave(&cluster.network).await;
         }
     }
 
-    /// A task by its name.
-    pub(super) fn task(&self, name: &str) -> Steps<&Self> {
-        Steps::new(self, name.into(), TaskSpec::default())
+    /// Returns a handle to the task with this name.
+    pub(super) fn task(&self, name: &str) -> TaskClient<&Self> {
+        TaskClient::new(self, name.into(), TaskSpec::default())
     }
 
-    /// Asks again for as long as `--answer-within` says. One machine answers at once.
-    async fn ask<T, F>(&self, mut ask: impl FnMut() -> F) -> Result<T, Problem>
+    /// Sends an idempotent request. In a cluster, it is retried for up to `--answer-within`.
+    async fn request<T, F>(&self, mut request: impl FnMut() -> F) -> Result<T, CliError>
     where
         F: Future<Output = Result<T, TaskStoreError>>,
     {
         match self {
-            Self::Local(_) => Ok(ask().await?),
+            Self::Local(_) => Ok(request().await?),
             Self::Cluster(cluster) => {
                 // The retry loop handles task errors; any other error passes through it.
                 let attempt = || {
-                    ask().map(|result| match result {
+                    request().map(|result| match result {
                         Err(TaskStoreError::Task(error)) => Err(error),
                         result => Ok(result),
                     })
                 };
-                Ok(cluster.ask(attempt).await??)
+                Ok(cluster.request(attempt).await??)
             }
         }
     }
 
-    /// Changes a task. A cluster is asked for its status before, again and again: once somebody
-    /// answers, the change is not in vain.
+    /// Applies a change that cannot be retried. In a cluster, a retried status read first waits
+    /// until the voters respond.
     pub(super) async fn change<T>(
         &self,
         name: &str,
         change: impl Future<Output = Result<T, TaskStoreError>>,
-    ) -> Result<T, Problem> {
+    ) -> Result<T, CliError> {
         if self.is_cluster() {
             self.status(name).await?;
         }
         Ok(change.await?)
     }
 
-    /// Claims a task by an id that nothing was started under. Told to stop, it is not tried again.
+    /// Claims a task. `id` must not have been used to start a command. Stops retrying when `stop`
+    /// is canceled.
     pub(super) async fn claim(
         &self,
         name: &str,
         spec: TaskSpec,
-        keeper: Keeper,
+        holder: ClaimHolder,
         id: ClaimId,
         stop: &CancellationToken,
-    ) -> Result<TaskClaim<Held>, Problem> {
+    ) -> Result<TaskClaim<HeldClaim>, CliError> {
         match self {
             Self::Local(tasks) => {
-                let tasks = tasks.claiming(keeper, stop);
-                let claim = Steps::new(tasks.clone(), name.into(), spec).claim(id).await;
+                let tasks = tasks.for_claim(holder, stop);
+                let claim = TaskClient::new(tasks.clone(), name.into(), spec)
+                    .claim(id)
+                    .await;
                 let claim = claim.map_err(|error| {
-                    let mut problem = Problem::from(error);
-                    if problem.code == IN_DOUBT {
-                        problem.message = format!("nothing was started here: {}", problem.message);
+                    let mut cli_error = CliError::from(error);
+                    if cli_error.code == IN_DOUBT {
+                        cli_error.message =
+                            format!("nothing was started here: {}", cli_error.message);
                     }
-                    problem
+                    cli_error
                 });
                 let lock = tasks.take_lock();
-                Ok(held(claim?, lock))
+                Ok(attach_lock(claim?, lock))
             }
             Self::Cluster(cluster) => {
-                let task = Steps::new(cluster.tasks.clone(), name.into(), spec);
-                Ok(held(cluster.claim(&task, id, stop).await?, None))
+                let task = TaskClient::new(cluster.tasks.clone(), name.into(), spec);
+                Ok(attach_lock(cluster.claim(&task, id, stop).await?, None))
             }
         }
     }
 
-    /// Records an outcome; `Offline` is an error of the cluster alone.
+    /// Records an outcome. Only a cluster can fail with `Offline`.
     pub(super) async fn finish(
         &self,
         name: &str,
         claim: ClaimId,
         outcome: Outcome,
-    ) -> Result<Status, Problem> {
+    ) -> Result<Status, CliError> {
         let task = self.task(name);
-        self.ask(|| task.finish(claim, outcome.clone())).await
+        self.request(|| task.finish(claim, outcome.clone())).await
     }
 
-    /// Gives back a claim under which nothing was started. Returns whether another process can start
-    /// the task now. If not, `outcome` is recorded, as an older release does it, until `stop`.
-    pub(super) async fn give_back(
+    /// Releases a claim whose command never started, and returns whether another process can start
+    /// the task now. If the release fails, records `outcome` instead, as older releases do,
+    /// retrying until `stop` is canceled.
+    pub(super) async fn release_claim(
         &self,
         name: &str,
         claim: ClaimId,
         outcome: Outcome,
-        within: Duration,
+        record_timeout: Duration,
         stop: &CancellationToken,
-    ) -> Result<bool, Problem> {
-        // If no voter answers, the outcome must be kept here soon.
-        let patience = if self.is_cluster() {
-            KEEP_AFTER
+    ) -> Result<bool, CliError> {
+        // If no voter responds, fall back quickly so that the outcome is saved locally.
+        let release_timeout = if self.is_cluster() {
+            SAVE_DELAY
         } else {
             Duration::MAX
         };
         let task = self.task(name);
-        if let Ok(Ok(is_free)) = timeout(patience, release(&task, claim, outcome.clone())).await {
+        if let Ok(Ok(is_free)) =
+            timeout(release_timeout, release(&task, claim, outcome.clone())).await
+        {
             return Ok(is_free);
         }
-        // Voters of the first release do not know the question.
-        match self.record(name, claim, outcome, within, stop).await {
+        // Voters of the first release do not support this request.
+        match self
+            .record(name, claim, outcome, record_timeout, stop)
+            .await
+        {
             Ok(_) => Ok(false),
-            // The claim holds no more: only the answer was lost.
-            Err(problem) if problem.code == FAILED => Ok(true),
-            Err(problem) => Err(problem),
+            // The claim is already gone: the release succeeded, and only its response was lost.
+            Err(error) if error.code == FAILED => Ok(true),
+            Err(error) => Err(error),
         }
     }
 
-    /// Records an outcome, and tries to for a while if nobody is there to record it. A record of
-    /// it is kept on this machine meanwhile, and left if that was in vain, or if it is told to
-    /// stop.
+    /// Records an outcome, retrying for up to `record_timeout` or until `stop` is canceled. In a
+    /// cluster, the outcome is saved locally meanwhile, and stays there if it could not be
+    /// delivered.
     pub(super) async fn record(
         &self,
         name: &str,
         claim: ClaimId,
         outcome: Outcome,
-        within: Duration,
+        record_timeout: Duration,
         stop: &CancellationToken,
-    ) -> Result<Status, Problem> {
-        let until = Instant::now() + within;
+    ) -> Result<Status, CliError> {
+        let deadline = Instant::now() + record_timeout;
         if let Self::Cluster(cluster) = self {
-            return deliver_or_save(cluster, name, claim, outcome, until, stop).await;
+            return deliver_or_save(cluster, name, claim, outcome, deadline, stop).await;
         }
         loop {
             match self.finish(name, claim, outcome.clone()).await {
-                // The disk may be full for a moment. The same outcome can be recorded twice.
-                Err(Problem {
+                // The disk may be full only briefly, and recording an outcome is idempotent.
+                Err(CliError {
                     code: UNAVAILABLE | IN_DOUBT,
                     ..
-                }) if Instant::now() < until && !stop.is_cancelled() => sleep(AGAIN).await,
+                }) if Instant::now() < deadline && !stop.is_cancelled() => {
+                    sleep(RETRY_BACKOFF).await
+                }
                 finished => return finished,
             }
         }
     }
 
-    /// Tells the leader again and again what runs for the task. Returns when the leader says that
-    /// the task is not run under this claim any more.
-    pub(super) async fn keep(&self, name: &str, claim: ClaimId, process: Process) {
+    /// Sends heartbeats for a running attempt. Returns when the leader reports that the claim is no
+    /// longer current.
+    pub(super) async fn run_heartbeats(&self, name: &str, claim: ClaimId, process: Process) {
         let Self::Cluster(cluster) = self else {
-            // The lock says it.
+            // The claim's file lock already proves liveness.
             return std::future::pending().await;
         };
         let renew = || cluster.tasks.renew(name, claim, Some(process.clone()));
         while !matches!(renew().await, Ok(false)) {
-            sleep(Duration::from_millis(RENEW_MS)).await;
+            sleep(Duration::from_millis(HEARTBEAT_INTERVAL_MS)).await;
         }
     }
 
-    pub(super) async fn status(&self, name: &str) -> Result<Option<Status>, Problem> {
+    pub(super) async fn status(&self, name: &str) -> Result<Option<Status>, CliError> {
         let task = self.task(name);
-        self.ask(|| task.status()).await
+        self.request(|| task.status()).await
     }
 
-    pub(super) async fn list(&self) -> Result<Vec<Status>, Problem> {
+    pub(super) async fn list(&self) -> Result<Vec<Status>, CliError> {
         let list = || page_at(&self, "", usize::MAX);
-        Ok(self.ask(list).await?.0)
+        Ok(self.request(list).await?.0)
     }
 
-    /// Creates the tasks that are not there yet, and updates the labels of others. On one machine
-    /// this happens to all or none; in a cluster all are looked at before the first is created.
-    pub(super) async fn apply(&self, wanted: &[WantedTask]) -> Result<Vec<AppliedTask>, Problem> {
+    /// Creates missing tasks and updates existing ones. Locally this is atomic. In a cluster, all
+    /// tasks are validated before the first is written.
+    pub(super) async fn apply(
+        &self,
+        desired: &[DesiredTask],
+    ) -> Result<Vec<AppliedTask>, CliError> {
         let cluster = match self {
-            Self::Local(tasks) => return tasks.apply(wanted),
+            Self::Local(tasks) => return tasks.apply(desired),
             Self::Cluster(cluster) => cluster,
         };
-        let within = |task: &WantedTask| {
-            Tasks::new(&cluster.network, &task.namespace).identity(cluster.tasks.who())
+        let tasks_for = |task: &DesiredTask| {
+            Tasks::new(&cluster.network, &task.namespace).identity(cluster.tasks.caller())
         };
-        let compared = iter(wanted)
-            .map(Ok)
-            .try_for_each_concurrent(AT_ONCE, async |task| {
-                let there = within(task).task(&task.name);
-                let status = cluster.ask(|| there.status()).await?;
-                task.check(status.as_ref(), &cluster.network).await
-            });
-        compared.await?;
-        let applied = iter(wanted).map(|task| task.apply(within(task)));
-        applied.buffered(AT_ONCE).try_collect().await
+        let validation =
+            iter(desired)
+                .map(Ok)
+                .try_for_each_concurrent(APPLY_CONCURRENCY, async |task| {
+                    let handle = tasks_for(task).task(&task.name);
+                    let status = cluster.request(|| handle.status()).await?;
+                    task.check(status.as_ref(), &cluster.network).await
+                });
+        validation.await?;
+        let applied = iter(desired).map(|task| task.apply(tasks_for(task)));
+        applied.buffered(APPLY_CONCURRENCY).try_collect().await
     }
 
-    /// Without a ticket, each container is a machine of its own. So three containers run each task
-    /// three times.
-    pub(super) fn warn_if_short_lived(&self, json: bool) {
+    /// Warns if local state is private to a container, in which case each container would run every
+    /// task.
+    pub(super) fn warn_if_ephemeral(&self, json: bool) {
         let Self::Local(tasks) = self else { return };
-        let why = match tasks.is_short_lived() {
-            Some(what) => format!("tasks, locks and cells are kept on a disk {what}"),
+        let reason = match tasks.ephemeral_storage() {
+            Some(description) => format!("tasks, locks and cells are kept on a disk {description}"),
             None if std::env::var_os("KUBERNETES_SERVICE_HOST").is_some() => {
                 "tasks, locks and cells are kept in this pod".into()
             }
             None => return,
         };
         let text = format!(
-            "{why}, so other containers cannot see them: use a cluster (--ticket-file), or set \
+            "{reason}, so other containers cannot see them: use a cluster (--ticket-file), or set \
              ONCE_STATE_DIR to a folder that they share on this machine"
         );
         console::note(json, &text);
     }
 
-    pub(super) async fn resolve(&self, name: &str, outcome: Outcome) -> Result<Status, Problem> {
+    pub(super) async fn resolve(&self, name: &str, outcome: Outcome) -> Result<Status, CliError> {
         let task = self.task(name);
         let is_free = match self {
             Self::Local(tasks) => tasks.is_free(name)?,
@@ -376,79 +394,85 @@ impl TaskStore {
         self.change(name, task.resolve(outcome, is_free)).await
     }
 
-    pub(super) async fn history(&self) -> Result<Vec<(HistoryEntry, IsJob)>, Problem> {
-        let of_tasks = self.ask(|| history(&self)).await?;
-        let of_tasks = of_tasks.into_iter().map(|entry| (entry, false));
+    pub(super) async fn history(&self) -> Result<Vec<(HistoryEntry, IsJob)>, CliError> {
+        let task_entries = self.request(|| history(&self)).await?;
+        let task_entries = task_entries.into_iter().map(|entry| (entry, false));
         let Self::Cluster(cluster) = self else {
-            return Ok(of_tasks.collect());
+            return Ok(task_entries.collect());
         };
         let jobs = Jobs::new(&cluster.network, &cluster.namespace);
-        let of_jobs = match jobs.history().await {
-            Ok(of_jobs) => of_jobs,
-            // This ticket sees no jobs.
+        let job_entries = match jobs.history().await {
+            Ok(job_entries) => job_entries,
+            // This ticket has no access to jobs.
             Err(JobsError::Denied(_)) => Vec::new(),
             Err(error) => return Err(error.into()),
         };
-        let of_jobs = of_jobs.into_iter().map(|entry| (entry, true));
-        let mut history: Vec<_> = of_tasks.chain(of_jobs).collect();
+        let job_entries = job_entries.into_iter().map(|entry| (entry, true));
+        let mut history: Vec<_> = task_entries.chain(job_entries).collect();
         history.sort_by_key(|(entry, _)| entry.version);
         Ok(history)
     }
 
-    /// Returns when the task may have left this state. It may also return without a change.
-    pub(super) async fn changed(&self, name: &str, state: Option<State>) -> Result<(), Problem> {
+    /// Waits until the task may have left `state`. Spurious wakeups are possible.
+    pub(super) async fn wait_for_change(
+        &self,
+        name: &str,
+        state: Option<State>,
+    ) -> Result<(), CliError> {
         match (self, state) {
             (Self::Local(tasks), Some(State::Running)) => {
-                let (send, mut is_over) = oneshot::channel();
+                let (exit_tx, mut exit_rx) = oneshot::channel();
                 let version = async || {
                     let status = self.status(name).await?;
-                    Ok::<_, Problem>(status.map(|status| status.version))
+                    Ok::<_, CliError>(status.map(|status| status.version))
                 };
-                let before = version().await?;
-                let (waiting, task) = (tasks.clone(), name.to_owned());
-                // A thread, since nothing ends a wait for a lock; it ends with the process.
+                let initial_version = version().await?;
+                let (local_tasks, task) = (tasks.clone(), name.to_owned());
+                // A wait for a file lock cannot be canceled, so it runs on a detached thread that
+                // exits with the process.
                 std::thread::Builder::new()
-                    .spawn(move || send.send(waiting.wait_for_executor(&task)))?;
+                    .spawn(move || exit_tx.send(local_tasks.wait_for_executor_blocking(&task)))?;
                 loop {
-                    let ended = timeout(EXECUTOR_CHECK_EVERY, &mut is_over).await;
-                    let has_changed = version().await? != before;
-                    if let Ok(how) = ended {
-                        how.unwrap_or(Ok(()))?;
-                        // It may have died, and then nobody changes the task for a while.
+                    let exit = timeout(EXECUTOR_CHECK_INTERVAL, &mut exit_rx).await;
+                    let has_changed = version().await? != initial_version;
+                    if let Ok(wait_result) = exit {
+                        wait_result.unwrap_or(Ok(()))?;
+                        // If the executor died, the task stays unchanged for a while, so avoid a
+                        // busy loop.
                         if !has_changed {
-                            sleep(LOOK_AGAIN).await;
+                            sleep(LOCAL_POLL_INTERVAL).await;
                         }
                         return Ok(());
                     }
-                    // It may have been reset, and that executor runs on for nobody.
+                    // The task may have been reset while its old executor keeps running.
                     if has_changed {
                         return Ok(());
                     }
                 }
             }
             (Self::Local(_), _) => {
-                sleep(LOOK_AGAIN).await;
+                sleep(LOCAL_POLL_INTERVAL).await;
                 Ok(())
             }
             (Self::Cluster(cluster), _) => {
                 let task = cluster.tasks.task(name);
-                match timeout(Duration::from_millis(RENEW_MS), task.wait()).await {
+                match timeout(Duration::from_millis(HEARTBEAT_INTERVAL_MS), task.wait()).await {
                     Ok(Err(error)) => Err(error.into()),
-                    // The caller then claims again: the task may be free by now.
+                    // The caller retries the claim, because the task may be free by now.
                     _ => Ok(()),
                 }
             }
         }
     }
 
-    /// Waits until the task has ended or is abandoned. A task that is not there is an error,
-    /// unless its creation is waited for, too.
-    pub(super) async fn wait(&self, name: &str, for_creation: bool) -> Result<Status, Problem> {
+    /// Waits until the task has ended or is abandoned. A missing task is an error unless
+    /// `for_creation` is set.
+    pub(super) async fn wait(&self, name: &str, for_creation: bool) -> Result<Status, CliError> {
         loop {
             let status = match self.status(name).await {
-                // A majority may come back.
-                Err(problem) if problem.code == UNAVAILABLE && !self.is_refused() => {
-                    sleep(AGAIN).await;
+                // The quorum may recover.
+                Err(error) if error.code == UNAVAILABLE && !self.is_refused() => {
+                    sleep(RETRY_BACKOFF).await;
                     continue;
                 }
                 status => status?,
@@ -463,14 +487,15 @@ impl TaskStore {
                         "there is no task {name}: check the name, or add --for-creation to wait \
                          until somebody creates it"
                     );
-                    return Err(Problem::new(NO_TASK, message));
+                    return Err(CliError::new(NO_TASK, message));
                 }
-                _ => self.changed(name, state).await?,
+                _ => self.wait_for_change(name, state).await?,
             }
         }
     }
 
-    /// The voters refuse the ticket, or there are none and the disk does not answer.
+    /// Returns whether an `UNAVAILABLE` error is permanent: the voters reject the ticket, or the
+    /// store is local.
     pub(super) fn is_refused(&self) -> bool {
         match self {
             Self::Cluster(cluster) => cluster.network.is_refused(),
@@ -483,11 +508,11 @@ impl TaskStore {
     }
 }
 
-fn held(claim: TaskClaim, lock: Option<File>) -> TaskClaim<Held> {
+fn attach_lock(claim: TaskClaim, lock: Option<File>) -> TaskClaim<HeldClaim> {
     match claim {
-        TaskClaim::Here(attempt) => TaskClaim::Here(Held { attempt, lock }),
+        TaskClaim::Here(attempt) => TaskClaim::Here(HeldClaim { attempt, lock }),
         TaskClaim::Elsewhere(status) => TaskClaim::Elsewhere(status),
-        TaskClaim::RetryAfter(pause) => TaskClaim::RetryAfter(pause),
+        TaskClaim::RetryAfter(delay) => TaskClaim::RetryAfter(delay),
     }
 }
 

@@ -1,6 +1,8 @@
-//! Outcomes that no majority could be told of: each is a file in the state directory until a later
-//! `once` has delivered it. A claim stays its executor's, so that it is never too late to say how
-//! it ended, unless an operator or another attempt was faster.
+//! A durable outbox for outcomes that could not reach a quorum.
+//!
+//! Each outcome is a file in the state directory until a later `once` delivers it. A claim stays
+//! with its executor, so a late outcome still counts unless an operator or another attempt got
+//! there first. Delivery is idempotent.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -15,29 +17,29 @@ use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-use super::cluster::{AGAIN, Cluster};
-use crate::error::{FAILED, IN_DOUBT, Problem, code_of, words};
-use crate::local::{make_anywhere, state_dir};
+use super::cluster::{Cluster, RETRY_BACKOFF};
+use crate::error::{CliError, FAILED, IN_DOUBT, describe_outcome, outcome_exit_code};
+use crate::local::{create_private_dir, state_dir};
 use crate::output::console;
 
-/// An outcome that is not recorded by then is kept on this machine meanwhile.
-pub(super) const KEEP_AFTER: Duration = Duration::from_secs(1);
+/// An outcome that is not recorded within this time is saved locally while retries continue.
+pub(super) const SAVE_DELAY: Duration = Duration::from_secs(1);
 
-/// More are not kept: something is wrong for long, and nobody looks.
+/// The maximum number of saved outcomes. Reaching it indicates a long, unnoticed outage.
 const RECORDS_MAX: usize = 10_000;
 
-/// The most that one call delivers, so that none takes long.
-const DELIVERED_AT_ONCE_MAX: usize = 100;
+/// The maximum number of outcomes that one invocation delivers, to bound its startup time.
+const DELIVERY_BATCH_MAX: usize = 100;
 
-/// What a record takes at most.
+/// The size limit for a saved outcome.
 const RECORD_BYTES_MAX: u64 = 16 * 1024;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub(super) struct SavedOutcome {
-    /// By its secret.
+    /// The cluster's ID, derived from its secret.
     cluster: String,
-    /// The same cluster, also after its secret has changed.
+    /// The network ID, which identifies the cluster even after secret rotation.
     network: Option<String>,
     namespace: String,
     task: String,
@@ -80,36 +82,38 @@ impl SavedOutcome {
     }
 
     /// Saves the outcome in the state directory, and returns the path of its file.
-    fn keep(&self) -> Result<PathBuf, Problem> {
-        // No lock is needed there, and users whose home is remote have no other folder.
+    fn save(&self) -> Result<PathBuf, CliError> {
+        // A network file system is acceptable here: no lock is needed, and users with a remote home
+        // have no other directory.
         let state = state_dir()?;
-        make_anywhere(&state)?;
-        // This one is root's own, also where the state is that of another user.
-        let folder = folder()?;
-        if !folder.is_dir() {
-            permissions::create_dir(&folder)
+        create_private_dir(&state)?;
+        // This directory belongs to root even if the state directory belongs to another user.
+        let dir = outbox_dir()?;
+        if !dir.is_dir() {
+            permissions::create_dir(&dir)
                 .and_then(|()| File::open(&state)?.sync_all())
-                .map_err(|error| Problem::io("cannot make the folder", &folder, &error))?;
+                .map_err(|error| CliError::io("cannot make the folder", &dir, &error))?;
         }
-        let path = folder.join(&self.claim);
-        self.write(&folder, &path)
-            .map_err(|error| Problem::io("cannot write", &path, &error))?;
+        let path = dir.join(&self.claim);
+        self.write(&dir, &path)
+            .map_err(|error| CliError::io("cannot write", &path, &error))?;
         Ok(path)
     }
 
-    fn write(&self, folder: &Path, path: &Path) -> io::Result<()> {
-        if fs::read_dir(folder)?.count() >= RECORDS_MAX {
+    fn write(&self, dir: &Path, path: &Path) -> io::Result<()> {
+        if fs::read_dir(dir)?.count() >= RECORDS_MAX {
             return Err(io::Error::other(
                 "10,000 saved outcomes already wait for the cluster",
             ));
         }
-        let new = path.with_extension("new");
+        let temp_path = path.with_extension("new");
         let mut options = File::options();
-        let mut file = permissions::open(options.write(true).create(true).truncate(true), &new)?;
+        let mut file =
+            permissions::open(options.write(true).create(true).truncate(true), &temp_path)?;
         file.write_all(&serde_json::to_vec(self)?)?;
         file.sync_all()?;
-        fs::rename(&new, path)?;
-        File::open(folder)?.sync_all()
+        fs::rename(&temp_path, path)?;
+        File::open(dir)?.sync_all()
     }
 
     async fn deliver(&self, network: &Network) -> Result<(), TaskError> {
@@ -133,59 +137,61 @@ fn is_final(error: &TaskError) -> bool {
     )
 }
 
-/// Users who share the state directory each have one, since nobody else may read it.
-fn folder() -> Result<PathBuf, Problem> {
+/// Returns this user's outbox. Users who share a state directory each have their own, because it is
+/// private.
+fn outbox_dir() -> Result<PathBuf, CliError> {
     Ok(state_dir()?.join(format!("undelivered-{}", geteuid())))
 }
 
-/// Delivers what is kept for this cluster. What cannot be delivered stays for another time.
+/// Delivers the outcomes that are saved for this cluster. Those that fail stay for a later
+/// invocation.
 pub(super) async fn deliver(network: &Network, cluster: &str) {
-    let (Ok(own), Ok(state)) = (folder(), state_dir()) else {
+    let (Ok(outbox), Ok(state)) = (outbox_dir(), state_dir()) else {
         return;
     };
-    // The first builds had one folder for all users.
-    let entries = [own, state.join("undelivered")].map(fs::read_dir);
+    // Early builds used one directory for all users.
+    let entries = [outbox, state.join("undelivered")].map(fs::read_dir);
     let id = network.network_id().map(|id| id.to_string());
     let is_ours =
         |record: &SavedOutcome| record.cluster == cluster || (id.is_some() && record.network == id);
-    let all = entries.into_iter().flatten().flatten().flatten();
-    let ours = all.filter_map(|entry| {
+    let files = entries.into_iter().flatten().flatten().flatten();
+    let records = files.filter_map(|entry| {
         let path = entry.path();
-        let record = read(&path).filter(is_ours)?;
+        let record = read_saved(&path).filter(is_ours)?;
         Some((path, record))
     });
     let mut delivered = 0;
-    for (path, record) in ours {
+    for (path, record) in records {
         match record.deliver(network).await {
             Ok(()) => {}
             // Another ticket may deliver it.
             Err(TaskError::Denied(_)) => continue,
             Err(_) => return,
         }
-        // If it stays it is delivered again, which changes nothing.
+        // If the file stays, it is delivered again, which changes nothing.
         let _ = fs::remove_file(path);
         delivered += 1;
-        if delivered == DELIVERED_AT_ONCE_MAX {
+        if delivered == DELIVERY_BATCH_MAX {
             return;
         }
     }
 }
 
-/// Records an outcome, and tries to until this moment, or until it is told to stop. A record of it is
-/// kept on this machine meanwhile, and left if that was in vain.
+/// Records an outcome, retrying until `deadline` or until `stop` is canceled. The outcome is saved
+/// locally meanwhile, and stays there if it could not be delivered.
 pub(super) async fn deliver_or_save(
     cluster: &Cluster,
     name: &str,
     claim: ClaimId,
     outcome: Outcome,
-    until: Instant,
+    deadline: Instant,
     stop: &CancellationToken,
-) -> Result<Status, Problem> {
+) -> Result<Status, CliError> {
     let record = SavedOutcome::new(cluster, name, claim, &outcome);
     let task = cluster.tasks.task(name);
     let finish = || task.finish(claim, outcome.clone());
-    let save = || record.keep();
-    let (error, saved) = match retry_delivery(finish, save, until, stop).await {
+    let save = || record.save();
+    let (error, saved) = match retry_delivery(finish, save, deadline, stop).await {
         Delivery::Settled(result) => return Ok(result?),
         Delivery::Undelivered(error, saved) => (error, saved),
     };
@@ -194,48 +200,48 @@ pub(super) async fn deliver_or_save(
             "the outcome is saved in {}, and the next `once` here records it",
             path.display()
         ),
-        Err(problem) => format!(
+        Err(save_error) => format!(
             "the outcome could not be saved here either ({}): record it with `{} finish \
              {name} --claim {claim} --exit-code {}`",
-            problem.message,
-            console::once_in(&cluster.namespace),
-            code_of(&outcome)
+            save_error.message,
+            console::hint_command(&cluster.namespace),
+            outcome_exit_code(&outcome)
         ),
     };
     let cause = match &error {
         TaskError::Denied(_) => {
             let message = format!("{error}; {advice}, given a ticket that allows it");
-            return Err(Problem::new(FAILED, message));
+            return Err(CliError::new(FAILED, message));
         }
         TaskError::Offline => "no majority of the voters answers".into(),
         _ => error.to_string(),
     };
     let message = format!(
         "{name} has ended ({}), but {cause}; {advice}",
-        words(&outcome)
+        describe_outcome(&outcome)
     );
-    Err(Problem::new(IN_DOUBT, message))
+    Err(CliError::new(IN_DOUBT, message))
 }
 
 enum Delivery<T> {
     /// The cluster has recorded the outcome or refused it permanently. No file is left.
     Settled(Result<T, TaskError>),
     /// The last error, and the file in which the outcome is saved.
-    Undelivered(TaskError, Result<PathBuf, Problem>),
+    Undelivered(TaskError, Result<PathBuf, CliError>),
 }
 
-/// Calls `finish` until it is no longer offline, `until` has passed, or `stop` is canceled. Calls
-/// `save` once, as soon as the delivery is slow or has failed.
+/// Calls `finish` until it is no longer offline, `deadline` has passed, or `stop` is canceled.
+/// Calls `save` once, as soon as the delivery is slow or has failed.
 async fn retry_delivery<T, F: Future<Output = Result<T, TaskError>>>(
     finish: impl Fn() -> F,
-    save: impl Fn() -> Result<PathBuf, Problem>,
-    until: Instant,
+    save: impl Fn() -> Result<PathBuf, CliError>,
+    deadline: Instant,
     stop: &CancellationToken,
 ) -> Delivery<T> {
     let mut saved = None;
     loop {
         let mut attempt = std::pin::pin!(finish());
-        let result = match timeout(KEEP_AFTER, &mut attempt).await {
+        let result = match timeout(SAVE_DELAY, &mut attempt).await {
             Ok(result) => result,
             Err(_) => {
                 saved.get_or_insert_with(&save);
@@ -244,9 +250,9 @@ async fn retry_delivery<T, F: Future<Output = Result<T, TaskError>>>(
             }
         };
         match result {
-            Err(TaskError::Offline) if Instant::now() < until && !stop.is_cancelled() => {
+            Err(TaskError::Offline) if Instant::now() < deadline && !stop.is_cancelled() => {
                 saved.get_or_insert_with(&save);
-                sleep(AGAIN).await;
+                sleep(RETRY_BACKOFF).await;
             }
             Err(error) if !is_final(&error) => {
                 return Delivery::Undelivered(error, saved.unwrap_or_else(save));
@@ -262,7 +268,7 @@ async fn retry_delivery<T, F: Future<Output = Result<T, TaskError>>>(
     }
 }
 
-fn read(path: &Path) -> Option<SavedOutcome> {
+fn read_saved(path: &Path) -> Option<SavedOutcome> {
     if path.extension().is_some() || fs::metadata(path).ok()?.len() > RECORD_BYTES_MAX {
         return None;
     }
@@ -293,7 +299,7 @@ mod tests {
             (Err(TaskError::Busy), true),
         ] {
             // The result comes before the outcome is first saved, or after.
-            for delay in [Duration::ZERO, 2 * KEEP_AFTER] {
+            for delay in [Duration::ZERO, 2 * SAVE_DELAY] {
                 let dir = tempfile::tempdir().unwrap();
                 let path = dir.path().join("outcome");
                 let save = || {
@@ -304,8 +310,9 @@ mod tests {
                     sleep(delay).await;
                     result.clone()
                 };
-                let until = Instant::now() + Duration::from_secs(10);
-                let delivery = retry_delivery(finish, save, until, &CancellationToken::new()).await;
+                let deadline = Instant::now() + Duration::from_secs(10);
+                let delivery =
+                    retry_delivery(finish, save, deadline, &CancellationToken::new()).await;
                 assert_eq!(path.exists(), is_left, "{result:?} after {delay:?}");
                 assert_eq!(matches!(delivery, Delivery::Undelivered(..)), is_left);
             }

@@ -1,4 +1,4 @@
-//! What lets a node in, and what it accepts from others.
+//! The credentials with which a node authenticates itself and verifies its peers.
 
 use super::proof::AdmissionKeys;
 use super::scope::TicketScope;
@@ -6,46 +6,49 @@ use super::secret::Secret;
 use crate::engine::transport::{PeerKey, public_key};
 
 pub(crate) enum Access {
-    /// The own one, and another one that is accepted, too.
+    /// The primary secret, and a second one that is also accepted during secret rotation.
     Secret(Secret, Option<Secret>),
-    /// The key of a ticket, and its scope, for observers.
+    /// An observer's ticket key and the scope that it grants.
     Ticket([u8; 32], TicketScope),
 }
 
 impl Access {
-    /// All keys that this node accepts. It proves itself with the first.
+    /// Returns every set of keys that this node accepts. It authenticates itself with the first.
     pub(crate) fn admission_keys(&self, network: &str) -> Vec<AdmissionKeys> {
         match self {
-            Self::Ticket(key, scope) => vec![AdmissionKeys::of_ticket(*key, scope.encode())],
+            Self::Ticket(key, scope) => vec![AdmissionKeys::from_ticket(*key, scope.encode())],
             Self::Secret(..) => {
-                let keys = self.secrets();
-                keys.map(|secret| AdmissionKeys::of_secret(secret, network))
+                let secrets = self.secrets();
+                secrets
+                    .map(|secret| AdmissionKeys::from_secret(secret, network))
                     .collect()
             }
         }
     }
 
-    /// The TLS keys that the voter of this name may have. Only who has the secret knows them.
-    pub(crate) fn keys_of(&self, network: &str, voter: &str) -> Vec<PeerKey> {
-        let keys = self.secrets();
-        keys.map(|secret| public_key(&secret.voter_key_seed(network, voter)))
+    /// Derives the TLS public keys that `voter` may have, one per secret. Empty on a node that has
+    /// only a ticket.
+    pub(crate) fn voter_keys(&self, network: &str, voter: &str) -> Vec<PeerKey> {
+        let secrets = self.secrets();
+        secrets
+            .map(|secret| public_key(&secret.voter_key_seed(network, voter)))
             .collect()
     }
 
     fn secrets(&self) -> impl Iterator<Item = &Secret> {
-        let (own, other) = match self {
-            Self::Secret(own, other) => (Some(own), other.as_ref()),
+        let (primary, secondary) = match self {
+            Self::Secret(primary, secondary) => (Some(primary), secondary.as_ref()),
             Self::Ticket(..) => (None, None),
         };
-        own.into_iter().chain(other)
+        primary.into_iter().chain(secondary)
     }
 
-    /// The secret, if this node has it.
+    /// Returns the primary secret, or `None` on a node that has only a ticket.
     pub(crate) fn secret(&self) -> Option<&Secret> {
         self.secrets().next()
     }
 
-    /// What the ticket of this node allows. `None`: this node has the secret.
+    /// Returns the scope of this node's ticket, or `None` if the node has the secret.
     pub(crate) fn scope(&self) -> Option<&TicketScope> {
         match self {
             Self::Secret(..) => None,

@@ -1,4 +1,8 @@
-//! The proof that a node holds the key of its kind, bound to one connection.
+//! Proof of key possession, with TLS channel binding.
+//!
+//! A proof is a keyed BLAKE3 MAC over the connection's exported keying material, both TLS keys, the
+//! prover's side and the admission kind. It can be neither replayed on another connection nor
+//! reflected to its sender.
 
 use std::fmt;
 
@@ -7,12 +11,12 @@ use crate::codec::{Decode, Encode};
 
 const CONTEXT: &[u8] = b"raft-once admission proof v1";
 
-/// As what a node asks to be admitted. The numbers are on the wire for ever.
+/// The role in which a node requests admission. The discriminants are part of the wire format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum AdmissionKind {
-    /// It holds the secret, and its TLS key is that of a voter.
+    /// Holds the secret and a voter's TLS key.
     Voter = 1,
-    /// It holds a ticket, or the secret.
+    /// Holds a ticket or the secret.
     Observer = 2,
 }
 
@@ -30,16 +34,17 @@ impl AdmissionKind {
     }
 }
 
-/// Which side of a connection a node is on. The numbers are in proofs for ever.
+/// A node's side of a connection. The discriminants are hashed into proofs and must not change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ConnectionSide {
     Dialer = 1,
     Acceptor = 2,
 }
 
-/// What both ends of one connection know of it, and nobody else can arrange for another one.
+/// The channel binding: values that both ends know and that an attacker cannot reproduce on another
+/// connection.
 #[derive(Clone, PartialEq, Eq)]
-pub(crate) struct Binding {
+pub(crate) struct ChannelBinding {
     /// TLS keying material exported on this connection.
     pub(crate) exported: [u8; 32],
     /// The TLS key of the dialer.
@@ -48,19 +53,19 @@ pub(crate) struct Binding {
     pub(crate) acceptor: [u8; 32],
 }
 
-/// The keys that this node can prove things with.
+/// The MAC keys with which a node creates and verifies proofs.
 #[derive(Clone)]
 pub(crate) struct AdmissionKeys {
     /// `None` on a node that joined with a ticket.
     voter: Option<[u8; 32]>,
     observer: [u8; 32],
-    /// The encoded scope of the ticket. Empty: this node has the secret.
+    /// The encoded scope of the ticket. Empty if this node has the secret.
     scope: Vec<u8>,
 }
 
 impl AdmissionKeys {
-    /// The keys of a node that has the secret.
-    pub(crate) fn of_secret(secret: &Secret, network: &str) -> Self {
+    /// Derives the keys of a node that has the secret.
+    pub(crate) fn from_secret(secret: &Secret, network: &str) -> Self {
         Self {
             voter: Some(secret.voter_admission_key(network)),
             observer: secret.observer_key(network),
@@ -68,8 +73,8 @@ impl AdmissionKeys {
         }
     }
 
-    /// The keys of a node that has a ticket with this key and encoded scope.
-    pub(crate) const fn of_ticket(key: [u8; 32], scope: Vec<u8>) -> Self {
+    /// Creates the keys of a ticket holder from the ticket's key and encoded scope.
+    pub(crate) const fn from_ticket(key: [u8; 32], scope: Vec<u8>) -> Self {
         Self {
             voter: None,
             observer: key,
@@ -77,12 +82,12 @@ impl AdmissionKeys {
         }
     }
 
-    /// The encoded scope with which this node proves itself as an observer.
+    /// Returns the encoded scope with which this node authenticates as an observer.
     pub(crate) fn scope(&self) -> &[u8] {
         &self.scope
     }
 
-    /// The keys with which a node that has the secret meets the holder of a ticket.
+    /// Derives the keys that a holder of the secret uses to authenticate a ticket with this scope.
     pub(crate) fn for_scope(&self, scope: &[u8]) -> Self {
         if scope == self.scope {
             return self.clone();
@@ -94,43 +99,44 @@ impl AdmissionKeys {
         }
     }
 
-    /// Whether a ticket with this encoded scope has this key.
-    pub(crate) fn has_made(&self, scope: &[u8], key: &[u8; 32]) -> bool {
-        // Comparison of `blake3::Hash` takes the same time whatever differs.
+    /// Returns whether `key` is the ticket key for this encoded scope. Always `false` without the
+    /// secret.
+    pub(crate) fn verify_ticket_key(&self, scope: &[u8], key: &[u8; 32]) -> bool {
+        // `blake3::Hash` compares in constant time.
         let expected = blake3::Hash::from_bytes(ticket_key(&self.observer, scope));
         self.voter.is_some() && expected == blake3::Hash::from_bytes(*key)
     }
 
-    /// The proof that `role` gives on this connection, or `None` if this node lacks the key.
+    /// Computes the proof for `side` of this connection. Returns `None` if this node lacks the key.
     pub(crate) fn prove(
         &self,
         kind: AdmissionKind,
-        role: ConnectionSide,
-        binding: &Binding,
+        side: ConnectionSide,
+        binding: &ChannelBinding,
     ) -> Option<Proof> {
-        let hash = self.expected(kind, role, binding)?;
+        let hash = self.mac(kind, side, binding)?;
         Some(Proof(*hash.as_bytes()))
     }
 
-    /// Whether `proof` is the one that `role` must give on this connection.
+    /// Returns whether `proof` is valid for `side` of this connection.
     pub(crate) fn verify(
         &self,
         proof: &Proof,
         kind: AdmissionKind,
-        role: ConnectionSide,
-        binding: &Binding,
+        side: ConnectionSide,
+        binding: &ChannelBinding,
     ) -> bool {
-        // Comparison of `blake3::Hash` takes the same time whatever differs.
-        let given = Some(blake3::Hash::from_bytes(proof.0));
-        given == self.expected(kind, role, binding)
+        // `blake3::Hash` compares in constant time.
+        let actual = Some(blake3::Hash::from_bytes(proof.0));
+        actual == self.mac(kind, side, binding)
     }
 
-    /// The role is inside, so that a proof cannot be sent back to the one who made it.
-    fn expected(
+    /// Computes the MAC. It covers `side` to prevent reflection attacks.
+    fn mac(
         &self,
         kind: AdmissionKind,
-        role: ConnectionSide,
-        binding: &Binding,
+        side: ConnectionSide,
+        binding: &ChannelBinding,
     ) -> Option<blake3::Hash> {
         let key = match kind {
             AdmissionKind::Voter => self.voter.as_ref()?,
@@ -138,7 +144,7 @@ impl AdmissionKeys {
         };
         let message = length_prefixed(&[
             CONTEXT,
-            &[role as u8],
+            &[side as u8],
             &binding.exported,
             &binding.dialer,
             &binding.acceptor,
@@ -154,7 +160,8 @@ impl fmt::Debug for AdmissionKeys {
     }
 }
 
-/// Good for one role on one connection only. Compared by [`AdmissionKeys::verify`] alone.
+/// A MAC that is valid for one side of one connection. Compare it only with
+/// `AdmissionKeys::verify`, which takes constant time.
 #[derive(Debug, Clone, Encode, Decode)]
 pub(crate) struct Proof(pub(crate) [u8; 32]);
 
@@ -163,39 +170,39 @@ mod tests {
     use super::*;
 
     fn keys() -> AdmissionKeys {
-        AdmissionKeys::of_secret(
+        AdmissionKeys::from_secret(
             &Secret::try_from("correct horse battery").unwrap(),
             "orders",
         )
     }
 
-    fn binding() -> Binding {
-        Binding {
+    fn binding() -> ChannelBinding {
+        ChannelBinding {
             exported: [1; 32],
             dialer: [2; 32],
             acceptor: [3; 32],
         }
     }
 
-    /// Fixtures kept for ever: nodes of other versions must admit each other.
+    /// Golden values: nodes of different releases must admit each other.
     #[test]
-    fn proofs_never_change() {
-        let text = |kind, role| {
-            let proof = keys().prove(kind, role, &binding()).unwrap();
+    fn proofs_are_stable() {
+        let proof_hex = |kind, side| {
+            let proof = keys().prove(kind, side, &binding()).unwrap();
             blake3::Hash::from_bytes(proof.0).to_string()
         };
         assert_eq!(
-            text(AdmissionKind::Voter, ConnectionSide::Dialer),
+            proof_hex(AdmissionKind::Voter, ConnectionSide::Dialer),
             "65fd7c28b0a579a5703d083d11f65eba62bfb47d221a49e433a443d9616d78d2"
         );
         assert_eq!(
-            text(AdmissionKind::Observer, ConnectionSide::Acceptor),
+            proof_hex(AdmissionKind::Observer, ConnectionSide::Acceptor),
             "9caccde0d1542de8560532d0107b4bc007bb4c62e33224175ad1ef6645cdfb1f"
         );
     }
 
     #[test]
-    fn a_proof_holds_for_its_role_kind_and_connection_only() {
+    fn proof_is_bound_to_side_kind_and_connection() {
         let keys = keys();
         let proof = keys
             .prove(AdmissionKind::Voter, ConnectionSide::Dialer, &binding())
@@ -206,7 +213,7 @@ mod tests {
             ConnectionSide::Dialer,
             &binding()
         ));
-        // Reflected to its maker.
+        // Reflected to its sender.
         assert!(!keys.verify(
             &proof,
             AdmissionKind::Voter,
@@ -219,22 +226,23 @@ mod tests {
             ConnectionSide::Dialer,
             &binding()
         ));
-        // Replayed on another connection, by or to somebody else, or with the ends exchanged.
+        // Replayed on another connection, with another dialer or acceptor, or with the ends
+        // swapped.
         let other = [9; 32];
         for replay in [
-            Binding {
+            ChannelBinding {
                 exported: other,
                 ..binding()
             },
-            Binding {
+            ChannelBinding {
                 dialer: other,
                 ..binding()
             },
-            Binding {
+            ChannelBinding {
                 acceptor: other,
                 ..binding()
             },
-            Binding {
+            ChannelBinding {
                 dialer: [3; 32],
                 acceptor: [2; 32],
                 ..binding()
@@ -250,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn every_flipped_bit_of_a_proof_is_noticed() {
+    fn any_flipped_bit_invalidates_proof() {
         let keys = keys();
         let proof = keys
             .prove(AdmissionKind::Voter, ConnectionSide::Dialer, &binding())
@@ -268,15 +276,15 @@ mod tests {
     }
 
     #[test]
-    fn another_secret_or_network_proves_nothing() {
+    fn proof_from_other_secret_or_network_is_rejected() {
         let secret = Secret::try_from("correct horse battery").unwrap();
         let other = Secret::try_from("incorrect horse battery").unwrap();
-        for stranger in [
-            AdmissionKeys::of_secret(&secret, "order"),
-            AdmissionKeys::of_secret(&other, "orders"),
+        for foreign_keys in [
+            AdmissionKeys::from_secret(&secret, "order"),
+            AdmissionKeys::from_secret(&other, "orders"),
         ] {
             for kind in [AdmissionKind::Voter, AdmissionKind::Observer] {
-                let proof = stranger
+                let proof = foreign_keys
                     .prove(kind, ConnectionSide::Dialer, &binding())
                     .unwrap();
                 assert!(!keys().verify(&proof, kind, ConnectionSide::Dialer, &binding()));
@@ -285,10 +293,10 @@ mod tests {
     }
 
     #[test]
-    fn key_of_a_ticket_proves_its_own_scope_and_never_a_voter() {
+    fn ticket_key_proves_only_its_scope_and_never_a_voter() {
         let secret = Secret::try_from("correct horse battery").unwrap();
         let ticket =
-            AdmissionKeys::of_ticket(secret.ticket_key("orders", b"scope"), b"scope".into());
+            AdmissionKeys::from_ticket(secret.ticket_key("orders", b"scope"), b"scope".into());
         assert!(
             ticket
                 .prove(AdmissionKind::Voter, ConnectionSide::Dialer, &binding())
@@ -303,7 +311,7 @@ mod tests {
         };
         assert!(verified(b"scope", AdmissionKind::Observer));
         assert!(!verified(b"scope", AdmissionKind::Voter));
-        // Nor another ticket, nor a node that has the secret.
+        // It authenticates neither another scope nor a holder of the secret.
         assert!(!verified(b"more", AdmissionKind::Observer));
         assert!(!verified(b"", AdmissionKind::Observer));
         assert!(!ticket.verify(

@@ -1,4 +1,4 @@
-//! What the holder of a ticket may do, and for how long.
+//! Authorization: the permissions, namespace and expiry of a ticket.
 
 use std::fmt;
 use std::str::FromStr;
@@ -9,24 +9,24 @@ use crate::id::{GroupId, GroupKind};
 
 const SCOPE_VERSION: u8 = 1;
 
-/// The longest name of a ticket and the longest namespace in one, in bytes.
+/// The longest ticket name and the longest namespace, in bytes.
 const NAME_BYTES_MAX: usize = 64;
 const NAMESPACE_BYTES_MAX: usize = 256;
 
-/// Why there is no such ticket.
+/// Why a [`TicketScope`] is invalid.
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ScopeError {
-    /// A ticket cannot have this name.
+    /// The ticket name is invalid.
     #[error("the name of a ticket has 1 to 64 letters, digits, '.', '_' and '-'")]
     Name,
-    /// A ticket cannot be for this namespace.
+    /// The namespace is empty or too long.
     #[error("the namespace of a ticket has 1 to 256 bytes")]
     Namespace,
 }
 
 debug_is_display!(ScopeError);
 
-/// What a ticket allows. Each one includes those before it.
+/// What a ticket allows. Each permission includes the previous ones.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
 pub enum Permission {
     /// Read cells, maps, tasks and leases.
@@ -53,12 +53,14 @@ impl FromStr for Permission {
 
     fn from_str(text: &str) -> Result<Self, String> {
         let all = [Self::Read, Self::Run, Self::Admin];
-        let found = all.into_iter().find(|one| one.to_string() == text);
-        found.ok_or_else(|| "use read, run or admin".into())
+        let permission = all
+            .into_iter()
+            .find(|permission| permission.to_string() == text);
+        permission.ok_or_else(|| "use read, run or admin".into())
     }
 }
 
-/// What the holder of a [`Ticket`](crate::Ticket) may do. The voters check it.
+/// What the holder of a [`Ticket`](crate::Ticket) may do. The voters enforce it.
 ///
 /// ```
 /// use std::time::{Duration, SystemTime};
@@ -76,38 +78,38 @@ impl FromStr for Permission {
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct TicketScope {
     name: String,
-    may: Permission,
+    permission: Permission,
     namespace: Option<String>,
     expires_at_ms: Option<u64>,
 }
 
 impl TicketScope {
-    /// A scope with this permission, called after it.
-    pub fn new(may: Permission) -> Self {
+    /// Creates a scope with this permission. The ticket name defaults to the permission's name.
+    pub fn new(permission: Permission) -> Self {
         Self {
-            name: may.to_string(),
-            may,
+            name: permission.to_string(),
+            permission,
             namespace: None,
             expires_at_ms: None,
         }
     }
 
-    /// For programs that only look.
+    /// Creates a scope with [`Permission::Read`], for read-only clients.
     pub fn read() -> Self {
         Self::new(Permission::Read)
     }
 
-    /// For applications.
+    /// Creates a scope with [`Permission::Run`], for applications.
     pub fn run() -> Self {
         Self::new(Permission::Run)
     }
 
-    /// For operators.
+    /// Creates a scope with [`Permission::Admin`], for operators.
     pub fn admin() -> Self {
         Self::new(Permission::Admin)
     }
 
-    /// The name by which the ticket is listed and revoked, and which the history shows: 1 to 64
+    /// Sets the name under which the ticket is listed, revoked and shown in the history: 1 to 64
     /// letters, digits, `.`, `_` and `-`.
     #[must_use]
     pub fn name(mut self, name: impl Into<String>) -> Self {
@@ -115,22 +117,23 @@ impl TicketScope {
         self
     }
 
-    /// Only the tasks, leases and jobs of this namespace: no cells, no maps, no voters.
+    /// Restricts the ticket to the tasks, leases and jobs of one namespace. It then has no access
+    /// to cells, maps or voters.
     #[must_use]
     pub fn namespace(mut self, namespace: impl Into<String>) -> Self {
         self.namespace = Some(namespace.into());
         self
     }
 
-    /// The voters refuse the ticket from then on, by their own clocks.
+    /// Sets when the ticket expires, as measured by the voters' clocks.
     #[must_use]
     pub fn expires_at(mut self, at: SystemTime) -> Self {
-        let since = at.duration_since(UNIX_EPOCH).unwrap_or_default();
-        self.expires_at_ms = Some(since.as_millis().try_into().unwrap_or(u64::MAX));
+        let since_epoch = at.duration_since(UNIX_EPOCH).unwrap_or_default();
+        self.expires_at_ms = Some(since_epoch.as_millis().try_into().unwrap_or(u64::MAX));
         self
     }
 
-    /// The name of the ticket.
+    /// Returns the ticket's name.
     pub fn ticket_name(&self) -> &str {
         &self.name
     }
@@ -142,22 +145,22 @@ impl TicketScope {
         self.namespace.as_deref()
     }
 
-    /// When the ticket expires, if it does.
+    /// Returns when the ticket expires, or `None` if it never does.
     pub fn expiry(&self) -> Option<SystemTime> {
         let ms = self.expires_at_ms?;
         UNIX_EPOCH.checked_add(Duration::from_millis(ms))
     }
 
-    /// For how long the ticket is good. `None`: for ever.
+    /// Returns the time until the ticket expires, or `None` if it never does.
     pub(crate) fn time_left(&self, now_ms: u64) -> Option<Duration> {
-        let left = self.expires_at_ms?.saturating_sub(now_ms);
-        Some(Duration::from_millis(left))
+        let remaining_ms = self.expires_at_ms?.saturating_sub(now_ms);
+        Some(Duration::from_millis(remaining_ms))
     }
 
     pub(crate) fn check(&self) -> Result<(), ScopeError> {
         let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
-        let is_name = (1..=NAME_BYTES_MAX).contains(&self.name.len());
-        if !is_name || !self.name.bytes().all(is_allowed) {
+        let has_valid_length = (1..=NAME_BYTES_MAX).contains(&self.name.len());
+        if !has_valid_length || !self.name.bytes().all(is_allowed) {
             return Err(ScopeError::Name);
         }
         let length = self.namespace.as_ref().map(String::len);
@@ -168,49 +171,52 @@ impl TicketScope {
         }
     }
 
-    /// Whether the ticket allows `needs` with what a group holds.
+    /// Checks that the ticket grants `required` on `group`.
     #[doc(hidden)]
-    pub fn allows(&self, needs: Permission, group: GroupId) -> Result<(), Denied> {
-        // Jobs hold credentials, and run with the rights of the voters.
-        let needs = match group.kind() {
+    pub fn allows(&self, required: Permission, group: GroupId) -> Result<(), Denied> {
+        // Jobs contain credentials and run with the voters' privileges, so even reading them
+        // requires admin.
+        let required = match group.kind() {
             GroupKind::Jobs => Permission::Admin,
-            _ => needs,
+            _ => required,
         };
-        let is_inside = self.namespace.as_ref().is_none_or(|namespace| {
-            let of = [GroupId::of_tasks, GroupId::of_jobs, GroupId::of_leases];
-            of.iter().any(|of| of(namespace) == group)
+        let is_in_namespace = self.namespace.as_ref().is_none_or(|namespace| {
+            let group_fns = [GroupId::of_tasks, GroupId::of_jobs, GroupId::of_leases];
+            group_fns
+                .iter()
+                .any(|group_of| group_of(namespace) == group)
         });
-        if is_inside {
-            self.allows_permission(needs)
+        if is_in_namespace {
+            self.allows_permission(required)
         } else {
             Err(Denied::Namespace)
         }
     }
 
-    /// Whether the ticket allows `needs` with the whole cluster.
-    pub(crate) fn allows_everywhere(&self, needs: Permission) -> Result<(), Denied> {
+    /// Checks that the ticket grants `required` on the whole cluster.
+    pub(crate) fn allows_everywhere(&self, required: Permission) -> Result<(), Denied> {
         match self.namespace {
-            None => self.allows_permission(needs),
+            None => self.allows_permission(required),
             Some(_) => Err(Denied::Namespace),
         }
     }
 
-    fn allows_permission(&self, needs: Permission) -> Result<(), Denied> {
-        if needs <= self.may {
+    fn allows_permission(&self, required: Permission) -> Result<(), Denied> {
+        if required <= self.permission {
             Ok(())
         } else {
-            Err(Denied::Permission(needs))
+            Err(Denied::Permission(required))
         }
     }
 }
 
-// The key of the ticket is made from these bytes.
+// The ticket's key is derived from this encoding, so it must not change.
 versioned!(SCOPE_VERSION: TicketScope);
 
-/// What the ticket allows, in words.
+/// Formats the permission and namespace, for example `run in shop`.
 impl fmt::Display for TicketScope {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.may.fmt(f)?;
+        self.permission.fmt(f)?;
         match &self.namespace {
             Some(namespace) => write!(f, " in {}", namespace.escape_debug()),
             None => Ok(()),
@@ -218,16 +224,16 @@ impl fmt::Display for TicketScope {
     }
 }
 
-/// Why the ticket of this node does not allow something. Nothing was done.
+/// Why this node's ticket does not allow an operation. The operation had no effect.
 #[derive(Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Denied {
-    /// It needs a ticket that allows more.
+    /// The operation requires this permission.
     #[error(
         "permission denied: this needs a ticket with `--may {0}`; create one with `once ticket` on \
          a host that has the cluster secret"
     )]
     Permission(Permission),
-    /// The ticket is for one namespace, and this is outside of it.
+    /// The ticket is restricted to a namespace, and the operation is outside it.
     #[error(
         "the ticket is for another namespace: use a ticket for this namespace, or a ticket \
          without --namespace"
@@ -242,7 +248,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn scope_of_a_namespace_ends_at_its_border() {
+    fn namespaced_scope_denies_everything_outside_it() {
         let scope = TicketScope::run().namespace("shop");
         let (tasks, jobs) = (GroupId::of_tasks("shop"), GroupId::of_jobs("shop"));
         assert_eq!(scope.allows(Permission::Run, tasks), Ok(()));
@@ -263,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn impossible_names_are_refused() {
+    fn invalid_names_are_rejected() {
         let named = |name: &str| TicketScope::run().name(name).check();
         assert_eq!(named("web-1.eu_w"), Ok(()));
         for name in ["", "a b", "a\n", "\u{202e}a", &"n".repeat(65)] {
@@ -275,9 +281,9 @@ mod tests {
         assert_eq!(in_namespace(&"n".repeat(257)), Err(ScopeError::Namespace));
     }
 
-    /// A fixture kept for ever: the keys of tickets come from these bytes.
+    /// Golden bytes: ticket keys are derived from them.
     #[test]
-    fn bytes_of_a_scope_never_change() {
+    fn scope_encoding_is_stable() {
         let at = UNIX_EPOCH + Duration::from_secs(1);
         let scope = TicketScope::admin()
             .name("ops")

@@ -1,17 +1,20 @@
-//! The secret of a network and the keys that come from it.
+//! The cluster secret, and the keys derived from it.
+//!
+//! Every key comes from BLAKE3's key derivation function, with its own context string and
+//! length-prefixed inputs. Changing either would lock out existing nodes and tickets.
 
 use std::fmt;
 use std::str::FromStr;
 
 use data_encoding::{HEXLOWER, HEXLOWER_PERMISSIVE};
 
-/// The least strength of a secret, in bits.
+/// The minimum size of a secret, in bits.
 pub(crate) const SECRET_BITS_MIN: usize = 128;
 
-/// The least length of a secret, in bytes.
+/// The minimum size of a secret, in bytes.
 const SECRET_BYTES_MIN: usize = SECRET_BITS_MIN / 8;
 
-/// Why a text or some bytes cannot be the secret of a network.
+/// Why a string or byte slice is not a valid [`Secret`].
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum SecretError {
@@ -21,32 +24,32 @@ pub enum SecretError {
          make one with `once secret` or Secret::generate()"
     )]
     TooShort {
-        /// The most bits that a secret of this length can have.
+        /// The most entropy that a secret of this length can have, in bits.
         bits: usize,
-        /// How many it needs.
+        /// The required minimum, in bits.
         bits_min: usize,
     },
-    /// The secret is one short piece over and over.
+    /// The secret is a short pattern repeated.
     #[error(
         "the secret is easy to guess, because it repeats its first {bytes} bytes; \
          make one with `once secret` or Secret::generate()"
     )]
     Repeated {
-        /// The length of the repeated piece, in bytes.
+        /// The length of the pattern, in bytes.
         bytes: usize,
     },
 }
 
 debug_is_display!(SecretError);
 
-/// The secret that all nodes of a network share. It has at least 128 bits.
+/// The secret that all nodes of a cluster share. It has at least 128 bits.
 ///
-/// A process with the secret can read, write and vote. Keep the secret in a file or the
-/// environment, never in an argument: other users can see arguments. The keys of all voters come
-/// from the secret. So each node needs only the list of voters and the secret.
+/// A process with the secret can read, write and vote. Keep it in a file or an environment
+/// variable, never in a command-line argument, which other users can see. All voter keys are
+/// derived from it, so a node needs only the voter list and the secret.
 ///
-/// A text of 32 or more hexadecimal digits (an even number) is read as bytes. Any other text is
-/// used as it is, without the white space around it.
+/// A string of 32 or more hexadecimal digits (an even number) is decoded to bytes. Any other string
+/// is used as is, after trimming surrounding whitespace.
 ///
 /// ```
 /// use raft_once::Secret;
@@ -61,32 +64,33 @@ debug_is_display!(SecretError);
 /// ```
 #[derive(Clone)]
 pub struct Secret {
-    /// Invariant: at least `SECRET_BYTES_MIN` bytes, not a shorter piece repeated.
+    /// Invariant: at least `SECRET_BYTES_MIN` bytes, and not a repetition of a shorter pattern.
     bytes: Vec<u8>,
 }
 
 impl Secret {
-    /// A new secret of 32 random bytes.
+    /// Generates a secret of 32 random bytes.
     pub fn generate() -> Self {
         Self {
             bytes: rand::random::<[u8; 32]>().to_vec(),
         }
     }
 
-    /// The secret as hexadecimal digits, for the file or the variable that it is kept in.
+    /// Returns the secret as hexadecimal digits, for storing in a file or environment variable.
     ///
-    /// This shows the secret. Parsing the text gives the same secret again.
+    /// This exposes the secret. Parsing the result yields the same secret.
     pub fn to_hex(&self) -> String {
         HEXLOWER.encode(&self.bytes)
     }
 
-    /// The seed of the ed25519 key of the voter called `voter`.
+    /// Derives the seed of the named voter's Ed25519 key.
     pub(crate) fn voter_key_seed(&self, network: &str, voter: &str) -> [u8; 32] {
         let parts = [&*self.bytes, network.as_bytes(), voter.as_bytes()];
         blake3::derive_key("raft-once voter key v1", &length_prefixed(&parts))
     }
 
-    /// The seed of the ed25519 key that certifies the API of all voters to an API server of Kubernetes.
+    /// Derives the seed of the Ed25519 CA key that certifies the voters' API to a Kubernetes API
+    /// server.
     #[cfg(feature = "cli")]
     #[doc(hidden)]
     pub fn api_authority_seed(&self, network: &str) -> [u8; 32] {
@@ -94,20 +98,20 @@ impl Secret {
         blake3::derive_key("raft-once API authority v1", &length_prefixed(&parts))
     }
 
-    /// The key with which voters prove to each other that they hold the secret.
+    /// Derives the key with which voters prove to each other that they hold the secret.
     pub(crate) fn voter_admission_key(&self, network: &str) -> [u8; 32] {
         let parts = [&*self.bytes, network.as_bytes()];
         blake3::derive_key("raft-once voter admission key v1", &length_prefixed(&parts))
     }
 
-    /// The key of observers that have the secret. The keys of tickets are made from it.
+    /// Derives the key of observers that hold the secret. Ticket keys are derived from it in turn.
     pub(crate) fn observer_key(&self, network: &str) -> [u8; 32] {
         let parts = [&*self.bytes, network.as_bytes()];
         blake3::derive_key("raft-once observer key v1", &length_prefixed(&parts))
     }
 
-    /// The key of the tickets with this encoded scope: neither the secret, nor a voter's key, nor
-    /// the key of another scope can be had from it.
+    /// Derives the key of tickets with this encoded scope. It reveals neither the secret, a voter's
+    /// key, nor the key of another scope.
     pub(crate) fn ticket_key(&self, network: &str, scope: &[u8]) -> [u8; 32] {
         ticket_key(&self.observer_key(network), scope)
     }
@@ -118,7 +122,8 @@ pub(crate) fn ticket_key(observer_key: &[u8; 32], scope: &[u8]) -> [u8; 32] {
     blake3::derive_key("raft-once ticket key v1", &parts)
 }
 
-/// The parts one after another, each after its length, so that no two lists give the same bytes.
+/// Concatenates the parts, each prefixed with its length, so that different lists never yield the
+/// same bytes.
 pub(crate) fn length_prefixed(parts: &[&[u8]]) -> Vec<u8> {
     let mut bytes = Vec::new();
     for part in parts {
@@ -131,20 +136,20 @@ pub(crate) fn length_prefixed(parts: &[&[u8]]) -> Vec<u8> {
 impl TryFrom<&[u8]> for Secret {
     type Error = SecretError;
 
-    /// The secret of exactly these bytes.
+    /// Creates a secret from exactly these bytes.
     ///
     /// # Errors
     ///
-    /// [`SecretError`] when there are fewer than 16 of them, or a shorter piece repeats.
+    /// Returns [`SecretError`] if there are fewer than 16 bytes or they repeat a shorter pattern.
     fn try_from(bytes: &[u8]) -> Result<Self, SecretError> {
         if bytes.len() < SECRET_BYTES_MIN {
             return Err(too_short(bytes.len() * 8));
         }
-        let repeats = |piece: &usize| bytes[*piece..] == bytes[..bytes.len() - piece];
-        // A piece must fit in twice: random bytes agree over half their length never, but over
-        // one byte once in 256 times.
-        let pieces = 1..=(bytes.len() / 2).min(SECRET_BYTES_MIN - 1);
-        if let Some(length) = pieces.into_iter().find(repeats) {
+        let repeats = |period: &usize| bytes[*period..] == bytes[..bytes.len() - period];
+        // Require the pattern to fit at least twice. Random bytes practically never match over half
+        // their length, but a one-byte overlap matches once in 256 times.
+        let periods = 1..=(bytes.len() / 2).min(SECRET_BYTES_MIN - 1);
+        if let Some(length) = periods.into_iter().find(repeats) {
             return Err(SecretError::Repeated { bytes: length });
         }
         let bytes = bytes.to_vec();
@@ -155,17 +160,18 @@ impl TryFrom<&[u8]> for Secret {
 impl TryFrom<&str> for Secret {
     type Error = SecretError;
 
-    /// The secret that this text stands for.
+    /// Parses a secret as described for [`Secret`].
     ///
     /// # Errors
     ///
-    /// [`SecretError`] when it has less than 128 bits, or a shorter piece repeats.
+    /// Returns [`SecretError`] if it has fewer than 128 bits or repeats a shorter pattern.
     fn try_from(text: &str) -> Result<Self, SecretError> {
         let text = text.trim();
         if !text.bytes().all(|b| b.is_ascii_hexdigit()) {
             return Self::try_from(text.as_bytes());
         }
-        // A digit has four bits and no more, also where an odd number of them is no byte string.
+        // A hex digit carries only four bits, even if an odd count keeps the string from being
+        // decoded.
         if text.len() * 4 < SECRET_BITS_MIN {
             return Err(too_short(text.len() * 4));
         }
@@ -180,17 +186,17 @@ impl TryFrom<&str> for Secret {
 impl TryFrom<String> for Secret {
     type Error = SecretError;
 
-    /// The same as from `&str`.
+    /// Parses a secret as described for [`Secret`].
     ///
     /// # Errors
     ///
-    /// [`SecretError`] when it has less than 128 bits, or a shorter piece repeats.
+    /// Returns [`SecretError`] if it has fewer than 128 bits or repeats a shorter pattern.
     fn try_from(text: String) -> Result<Self, SecretError> {
         Self::try_from(text.as_str())
     }
 }
 
-/// A [`Secret`] is a secret without fail.
+/// Lets a [`Secret`] be passed where a fallible conversion into one is expected.
 impl From<std::convert::Infallible> for SecretError {
     fn from(never: std::convert::Infallible) -> Self {
         match never {}
@@ -212,7 +218,7 @@ fn too_short(bits: usize) -> SecretError {
     }
 }
 
-/// Takes the same time whatever the secrets are: comparison of `blake3::Hash` does.
+/// Compares in constant time, by way of `blake3::Hash`.
 impl PartialEq for Secret {
     fn eq(&self, other: &Self) -> bool {
         blake3::hash(&self.bytes) == blake3::hash(&other.bytes)
@@ -235,9 +241,9 @@ mod tests {
         crate::UniqueId::from_bytes(bytes).to_string()
     }
 
-    /// Fixtures kept for ever: other keys would shut every node out.
+    /// Golden values: different keys would lock out every node.
     #[test]
-    fn derived_keys_never_change() {
+    fn derived_keys_are_stable() {
         let secret = Secret::try_from("correct horse battery").unwrap();
         assert_eq!(
             hex(secret.voter_key_seed("orders", "a")),
@@ -258,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn the_lengths_of_the_parts_are_in_the_keys() {
+    fn keys_depend_on_input_boundaries() {
         let secret = Secret::try_from("correct horse battery").unwrap();
         assert_ne!(
             secret.voter_key_seed("ab", "c"),
@@ -269,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn hex_digits_stand_for_their_bytes() {
+    fn hex_string_is_decoded_to_bytes() {
         let bytes: Vec<u8> = (0..32).collect();
         let secret = Secret::try_from(&*bytes).unwrap();
         assert_eq!(Secret::try_from(secret.to_hex()).unwrap(), secret);
@@ -294,7 +300,7 @@ mod tests {
     }
 
     #[test]
-    fn less_than_128_bits_are_refused_with_an_offer_to_generate() {
+    fn short_secret_is_rejected_with_advice() {
         let too_short = |bits| {
             Err(SecretError::TooShort {
                 bits,
@@ -317,7 +323,7 @@ mod tests {
     }
 
     #[test]
-    fn a_repeated_piece_is_refused() {
+    fn repeated_pattern_is_rejected() {
         let repeated = |bytes| Err(SecretError::Repeated { bytes });
         assert_eq!(Secret::try_from("zzzzzzzzzzzzzzzzz"), repeated(1));
         assert_eq!(Secret::try_from("passwordpassword"), repeated(8));
@@ -329,10 +335,10 @@ mod tests {
     }
 
     #[test]
-    fn generated_secrets_differ_and_are_not_shown() {
-        let (one, two) = (Secret::generate(), Secret::generate());
-        assert_ne!(one, two);
-        assert_eq!(one.to_hex().len(), 64);
-        assert_eq!(format!("{one:?}"), "Secret(..)");
+    fn generated_secrets_differ_and_debug_is_redacted() {
+        let (first, second) = (Secret::generate(), Secret::generate());
+        assert_ne!(first, second);
+        assert_eq!(first.to_hex().len(), 64);
+        assert_eq!(format!("{first:?}"), "Secret(..)");
     }
 }

@@ -1,4 +1,7 @@
-//! A ticket: all that an observer needs to join a network.
+//! Tickets: bearer credentials that hold everything an observer needs to join a cluster.
+//!
+//! The text form is `once1` followed by the base32 encoding of a versioned body and a checksum. The
+//! checksum detects copying errors only; the key is what authenticates the holder.
 
 use std::fmt;
 use std::str::FromStr;
@@ -16,24 +19,24 @@ use crate::engine::peer::voter_list::{VOTERS_MAX, VoterList, VoterListError, che
 use crate::id::NetworkId;
 
 /// The longest ticket, in characters. Five voters with the longest names and addresses need about
-/// 3,100, and twice as much while the secret changes.
+/// 3,100, and twice that during secret rotation.
 pub(crate) const TICKET_CHARS_MAX: usize = 8 * 1024;
 
-/// The most places of voters in a ticket: while the secret changes, each voter has two keys.
+/// The most contacts in a ticket. During secret rotation each voter has two keys.
 const CONTACTS_MAX: usize = 2 * VOTERS_MAX;
 
 const TICKET_VERSION: u8 = 3;
 const PREFIX: &str = "once1";
 const CHECKSUM_BYTES: usize = 4;
 
-/// Why a text is not a ticket that this build can use.
+/// Why a string cannot be parsed as a [`Ticket`].
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum TicketError {
-    /// The text is something else.
+    /// The string does not have the ticket prefix.
     #[error("this is not a ticket: a ticket starts with \"once1\"")]
     NotATicket,
-    /// The text is longer than any ticket.
+    /// The string is longer than any ticket.
     #[error("this is not a ticket: it is longer than {chars_max} characters")]
     TooLong {
         /// The limit, in characters.
@@ -42,7 +45,7 @@ pub enum TicketError {
     /// Characters are missing or were changed.
     #[error("the ticket is damaged: characters are missing or changed; copy it again")]
     Damaged,
-    /// Another version of this library made the ticket.
+    /// The ticket was created by a release with a different ticket format.
     #[error(
         "the ticket has format version {found} and this build knows {known}; \
          use the newer release of raft-once on both sides"
@@ -50,10 +53,10 @@ pub enum TicketError {
     Version {
         /// The version of the ticket.
         found: u8,
-        /// The version that this build knows.
+        /// The version that this build supports.
         known: u8,
     },
-    /// The checksum of the ticket is right, but its content is wrong.
+    /// The checksum matches, but the content is invalid.
     #[error("the ticket is not valid: {0}; make a new one with `once ticket`")]
     Malformed(String),
 }
@@ -72,12 +75,12 @@ impl From<VoterListError> for TicketError {
     }
 }
 
-/// Lets an observer join a network: `Network::join(ticket)`.
+/// A credential that lets an observer join a cluster: `Network::join(ticket)`.
 ///
-/// A ticket names the network and its voters, and has a key for its [`scope`](Self::scope). The
-/// holder cannot get the network's secret or a voter's key from it, and cannot vote. Keep the
-/// ticket in a file or the environment, never in an argument. `to_string()` shows the key, `Debug`
-/// does not.
+/// A ticket names the cluster and its voters, and contains a key for its [`scope`](Self::scope).
+/// The holder cannot vote, nor derive the cluster secret or a voter's key. Keep the ticket in a
+/// file or an environment variable, never in a command-line argument. `to_string()` exposes the
+/// key; `Debug` does not.
 ///
 /// ```
 /// use raft_once::{Ticket, TicketError};
@@ -88,19 +91,20 @@ impl From<VoterListError> for TicketError {
 #[derive(Clone, PartialEq, Eq)]
 pub struct Ticket {
     pub(crate) network: String,
-    /// Missing in a ticket that was made before the first start of the network.
+    /// `None` if the ticket was created before the cluster was bootstrapped.
     pub(crate) id: Option<NetworkId>,
-    /// Tells clusters apart, of one name too: it comes from their secret.
+    /// A fingerprint derived from the secret, which distinguishes clusters even if they share a
+    /// name.
     #[doc(hidden)]
     pub cluster: [u8; 16],
     pub(crate) scope: TicketScope,
     pub(crate) key: [u8; 32],
-    /// Invariant: a [`VoterList`] can be made of them.
+    /// Invariant: these form a valid `VoterList`.
     pub(crate) voters: Vec<Contact>,
 }
 
 impl Ticket {
-    /// A ticket for `network` and these voters, whose list was checked.
+    /// Creates a ticket for `network`. The caller must have validated `voters`.
     pub(crate) fn new(
         network: &str,
         secret: &Secret,
@@ -121,7 +125,7 @@ impl Ticket {
         }
     }
 
-    /// The same ticket with another scope.
+    /// Replaces the scope and derives the matching key.
     pub(crate) fn with_scope(self, secret: &Secret, scope: TicketScope) -> Self {
         Self {
             key: secret.ticket_key(&self.network, &scope.encode()),
@@ -130,22 +134,22 @@ impl Ticket {
         }
     }
 
-    /// What its holder may do.
+    /// Returns what the holder may do.
     pub fn scope(&self) -> &TicketScope {
         &self.scope
     }
 
-    /// The name of the network that the ticket is for.
+    /// Returns the name of the cluster that the ticket is for.
     pub fn network(&self) -> &str {
         &self.network
     }
 
-    /// The voters that the ticket names.
+    /// Returns the voters that the ticket names.
     pub(crate) fn voter_list(&self) -> Result<VoterList, VoterListError> {
         let mut voters: Vec<(String, String)> = Vec::new();
         for voter in &self.voters {
             let voter = (voter.name.clone(), voter.addr.clone());
-            // While the secret changes, a voter is there with each of its keys.
+            // During secret rotation a voter appears once per key.
             if !voters.contains(&voter) {
                 voters.push(voter);
             }
@@ -153,8 +157,7 @@ impl Ticket {
         VoterList::new(voters)
     }
 
-    /// The content as bytes. Field by field, so that the codec's traits are no part of the
-    /// public type.
+    /// Encodes the body field by field, which keeps the codec's traits off the public type.
     pub(crate) fn encode(&self, version: u8) -> Vec<u8> {
         let (scope, holder) = (&self.scope, (self.cluster, self.key));
         codec::encode(
@@ -192,28 +195,28 @@ impl Ticket {
 
 impl fmt::Display for Ticket {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&sealed(self.encode(TICKET_VERSION)))
+        f.write_str(&to_text(self.encode(TICKET_VERSION)))
     }
 }
 
 impl FromStr for Ticket {
     type Err = TicketError;
 
-    /// Reads a ticket; white space around it and a byte-order mark do not count.
+    /// Parses a ticket, ignoring surrounding whitespace and a byte-order mark.
     fn from_str(text: &str) -> Result<Self, TicketError> {
         let text = text.trim_start_matches('\u{feff}').trim();
         let digits = text.strip_prefix(PREFIX).ok_or(TicketError::NotATicket)?;
-        // Before anything is allocated for it.
+        // Check the length before allocating.
         if text.len() > TICKET_CHARS_MAX {
             return Err(TicketError::TooLong {
                 chars_max: TICKET_CHARS_MAX,
             });
         }
         let bytes = from_base32(digits).ok_or(TicketError::Damaged)?;
-        let (body, end) = bytes
+        let (body, expected) = bytes
             .split_last_chunk::<CHECKSUM_BYTES>()
             .ok_or(TicketError::Damaged)?;
-        if checksum(body) != *end {
+        if checksum(body) != *expected {
             return Err(TicketError::Damaged);
         }
         let ticket = Self::decode(body).map_err(|error| match error {
@@ -251,8 +254,8 @@ impl fmt::Debug for Ticket {
     }
 }
 
-/// The text form of an encoded ticket.
-pub(crate) fn sealed(mut bytes: Vec<u8>) -> String {
+/// Appends the checksum to an encoded ticket and returns its text form.
+pub(crate) fn to_text(mut bytes: Vec<u8>) -> String {
     let checksum = checksum(&bytes);
     bytes.extend_from_slice(&checksum);
     format!("{PREFIX}{}", to_base32(&bytes))
@@ -269,12 +272,12 @@ static BASE32: LazyLock<Encoding> = LazyLock::new(|| {
     base32.encoding().expect("32 different symbols")
 });
 
-/// As lower-case letters and digits, without padding (RFC 4648, section 6).
+/// Encodes as lowercase base32 without padding (RFC 4648, section 6).
 pub(crate) fn to_base32(bytes: &[u8]) -> String {
     BASE32.encode(bytes)
 }
 
-/// The bytes that [`to_base32`] turned into exactly this text, or `None`.
+/// Decodes base32, accepting only the canonical form that `to_base32` produces.
 pub(crate) fn from_base32(text: &str) -> Option<Vec<u8>> {
     BASE32.decode(text.as_bytes()).ok()
 }
@@ -291,10 +294,10 @@ mod tests {
 
     fn ticket() -> Ticket {
         let voters = (0..3).map(|n| contact(format!("v{n}"), format!("10.0.0.{n}:7400")));
-        of_voters("orders", voters.collect())
+        with_voters("orders", voters.collect())
     }
 
-    fn of_voters(network: &str, voters: Vec<Contact>) -> Ticket {
+    fn with_voters(network: &str, voters: Vec<Contact>) -> Ticket {
         let secret = Secret::try_from("correct horse battery").unwrap();
         let ticket = Ticket::new(network, &secret, TicketScope::run(), voters);
         Ticket {
@@ -313,7 +316,7 @@ mod tests {
     }
 
     #[test]
-    fn a_ticket_round_trips_also_with_white_space_around_it() {
+    fn ticket_round_trips_and_ignores_whitespace() {
         let ticket = ticket();
         let text = ticket.to_string();
         assert!(
@@ -326,15 +329,15 @@ mod tests {
         assert_eq!(ticket.voter_list().unwrap().names().len(), 3);
     }
 
-    /// A fixture kept for ever: tickets that people hold must stay good.
+    /// Golden value: issued tickets must stay valid.
     #[test]
-    fn the_text_of_a_ticket_never_changes() {
+    fn ticket_text_is_stable() {
         let hash = blake3::hash(ticket().to_string().as_bytes()).to_hex();
         assert_eq!(&hash[..32], "6a9c0009f6808af661d7d37946345557");
     }
 
     #[test]
-    fn the_largest_ticket_is_within_the_limit() {
+    fn largest_ticket_is_within_limit() {
         let voters = (0..5).map(|n| {
             let host = format!("{n}.{}", "h".repeat(251));
             contact(format!("{n}{}", "n".repeat(63)), format!("{host}:65535"))
@@ -342,7 +345,7 @@ mod tests {
         let scope = TicketScope::admin().name("n".repeat(64));
         let ticket = Ticket {
             scope: scope.namespace("n".repeat(256)),
-            ..of_voters(&"n".repeat(64), voters.collect())
+            ..with_voters(&"n".repeat(64), voters.collect())
         };
         assert!(ticket.to_string().len() <= TICKET_CHARS_MAX);
         assert_eq!(ticket.to_string().parse(), Ok(ticket));
@@ -351,15 +354,15 @@ mod tests {
     #[test]
     fn every_single_changed_character_is_detected() {
         let text = ticket().to_string();
-        for at in 0..text.len() {
-            for with in b"abcdefghijklmnopqrstuvwxyz0123456789AZ -\n" {
+        for index in 0..text.len() {
+            for replacement in b"abcdefghijklmnopqrstuvwxyz0123456789AZ -\n" {
                 let mut changed = text.clone().into_bytes();
-                if changed[at] == *with {
+                if changed[index] == *replacement {
                     continue;
                 }
-                changed[at] = *with;
+                changed[index] = *replacement;
                 let changed = String::from_utf8(changed).unwrap();
-                let expected = if at < PREFIX.len() {
+                let expected = if index < PREFIX.len() {
                     TicketError::NotATicket
                 } else {
                     TicketError::Damaged
@@ -372,33 +375,33 @@ mod tests {
     #[test]
     fn missing_doubled_and_swapped_characters_are_detected() {
         let text = ticket().to_string();
-        for at in 0..text.len() {
-            assert!(text[..at].parse::<Ticket>().is_err(), "cut at {at}");
+        for index in 0..text.len() {
+            assert!(text[..index].parse::<Ticket>().is_err(), "cut at {index}");
             let mut missing = text.clone();
-            let character = missing.remove(at);
-            assert!(missing.parse::<Ticket>().is_err(), "missing {at}");
+            let character = missing.remove(index);
+            assert!(missing.parse::<Ticket>().is_err(), "missing {index}");
             let mut doubled = text.clone();
-            doubled.insert(at, character);
-            assert!(doubled.parse::<Ticket>().is_err(), "doubled {at}");
+            doubled.insert(index, character);
+            assert!(doubled.parse::<Ticket>().is_err(), "doubled {index}");
         }
-        for at in 1..text.len() {
+        for index in 1..text.len() {
             let mut swapped = text.clone().into_bytes();
-            swapped.swap(at - 1, at);
+            swapped.swap(index - 1, index);
             let swapped = String::from_utf8(swapped).unwrap();
             assert!(swapped == text || swapped.parse::<Ticket>().is_err());
         }
     }
 
     #[test]
-    fn another_version_is_named_and_not_called_damage() {
+    fn unknown_version_is_not_reported_as_corruption() {
         let bytes = ticket().encode(TICKET_VERSION + 1);
-        let error = sealed(bytes).parse::<Ticket>().unwrap_err();
+        let error = to_text(bytes).parse::<Ticket>().unwrap_err();
         assert_eq!(error, TicketError::Version { found: 4, known: 3 });
         assert!(error.to_string().contains("newer release"));
     }
 
     #[test]
-    fn a_whole_ticket_with_impossible_content_says_what_is_wrong() {
+    fn invalid_content_is_reported_with_reason() {
         assert!(malformed(|t| t.network.clear()).contains("network name"));
         assert!(malformed(|t| t.voters.clear()).contains("is empty"));
         assert!(malformed(|t| t.voters.truncate(2)).contains("list of 2 voters"));
@@ -407,16 +410,16 @@ mod tests {
         assert!(malformed(|t| t.voters = vec![t.voters[0].clone(); 11]).contains("too many"));
         let mut trailing = ticket().encode(TICKET_VERSION);
         trailing.push(0);
-        let error = sealed(trailing).parse::<Ticket>().unwrap_err();
+        let error = to_text(trailing).parse::<Ticket>().unwrap_err();
         assert!(error.to_string().contains("1 trailing bytes"), "{error}");
         assert!(matches!(
-            sealed(vec![]).parse::<Ticket>(),
+            to_text(vec![]).parse::<Ticket>(),
             Err(TicketError::Malformed(_))
         ));
     }
 
     #[test]
-    fn a_long_text_is_refused_before_it_is_decoded() {
+    fn oversized_text_is_rejected_before_decoding() {
         let text = PREFIX.to_owned() + &"a".repeat(TICKET_CHARS_MAX);
         let error = text.parse::<Ticket>().unwrap_err();
         assert_eq!(
@@ -438,7 +441,7 @@ mod tests {
     }
 
     #[test]
-    fn the_vectors_of_the_rfc_hold() {
+    fn base32_matches_rfc_vectors() {
         for (bytes, text) in [
             ("", ""),
             ("f", "my"),
@@ -454,7 +457,7 @@ mod tests {
     }
 
     #[test]
-    fn there_is_one_text_for_some_bytes() {
+    fn non_canonical_base32_is_rejected() {
         for other in ["mz", "m", "MY", "my=", "my ", "mzxw6a", "m1", "m\u{e9}"] {
             assert_eq!(from_base32(other), None, "{other}");
         }

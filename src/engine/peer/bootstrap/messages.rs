@@ -1,5 +1,6 @@
-//! What voters ask each other at a first start, and the answers. Everybody may ask for whom a voter
-//! does not reach.
+//! Bootstrap messages and their handler.
+//!
+//! Only voters may send these requests, except for `Unreachable`, which any linked node may send.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -7,7 +8,7 @@ use std::sync::Arc;
 use crate::codec::{AtMost, Decode, Encode, versioned};
 use crate::engine::peer::Handler;
 use crate::engine::peer::MembershipPosition;
-use crate::engine::peer::identity::{Disagreement, Identity, Member, NetworkProposal};
+use crate::engine::peer::identity::{Identity, Member, NetworkProposal, ProposalRejection};
 use crate::engine::peer::link::Peer;
 use crate::engine::peer::link::registry::Links;
 use crate::engine::peer::voter_list::VOTERS_MAX;
@@ -16,50 +17,50 @@ use crate::id::NetworkId;
 const VERSION: u8 = 1;
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-pub(crate) enum Question {
-    /// What does this voter have?
-    Standing,
-    /// Does it agree to begin this network? Only if `over` is still the last proposal it accepted.
+pub(crate) enum BootstrapRequest {
+    /// Requests the voter's `BootstrapState`.
+    State,
+    /// Proposes a cluster. It is accepted only if `previous` is still the voter's current proposal.
     Propose {
         proposal: NetworkProposal,
-        over: Option<NetworkId>,
+        previous: Option<NetworkId>,
     },
-    /// The leader of the asking voter's network has taken this disk for a member.
+    /// Announces that the sender's cluster has committed this disk as a member.
     Invite { members: Vec<Member> },
-    /// The asking voter's network has removed this disk, or an earlier change did: the term and the
-    /// index of its members.
+    /// Announces that this disk is no longer a member as of the membership entry with this term and
+    /// index.
     Removed { members_at: (u64, u64) },
-    /// Which voters does this one not reach? Voters of level 1 do not know this question.
-    Unreached,
+    /// Requests the voters that this one cannot reach. Requires feature level 2.
+    Unreachable,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-pub(crate) enum FirstStartAnswer {
-    Standing(DiskStanding),
-    Yes,
-    No(Disagreement),
-    /// The names of these voters, and why.
-    Unreached(AtMost<(String, String), VOTERS_MAX>),
+pub(crate) enum BootstrapResponse {
+    State(BootstrapState),
+    Accepted,
+    Rejected(ProposalRejection),
+    /// The name of each unreachable voter, with the reason.
+    Unreachable(AtMost<(String, String), VOTERS_MAX>),
 }
 
-/// What a voter has before its first start.
+/// The state that decides whether a voter can found a cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-pub(crate) struct DiskStanding {
-    /// The names in the list that it was started with, in order.
-    pub(crate) listed: Vec<String>,
+pub(crate) struct BootstrapState {
+    /// The names of its configured voters, sorted.
+    pub(crate) configured: Vec<String>,
     /// The last proposal that it accepted.
     pub(crate) accepted: Option<NetworkId>,
-    /// It may have voted.
+    /// Whether it has a log or a cluster, and thus may have voted.
     pub(crate) has_log: bool,
 }
 
-versioned!(VERSION: Question, FirstStartAnswer);
+versioned!(VERSION: BootstrapRequest, BootstrapResponse);
 
-pub(crate) fn standing(links: &Links) -> DiskStanding {
+pub(crate) fn local_state(links: &Links) -> BootstrapState {
     let identity = links.identity();
     let identity = identity.borrow();
-    DiskStanding {
-        listed: links.contacts.listed(),
+    BootstrapState {
+        configured: links.contacts.configured_names(),
         accepted: identity.proposal().map(|proposal| proposal.network),
         has_log: has_log(links, &identity),
     }
@@ -69,52 +70,65 @@ fn has_log(links: &Links, identity: &Identity) -> bool {
     identity.network.is_some() || links.store().is_some_and(|store| store.has_log())
 }
 
-/// The voters that this one does not reach, and why.
-pub(crate) fn unreached(links: &Links) -> Vec<(String, String)> {
-    let own = links.identity().borrow().name.clone();
+/// Returns the voters that this node cannot reach, each with the reason.
+pub(crate) fn unreachable_voters(links: &Links) -> Vec<(String, String)> {
+    let local_name = links.identity().borrow().name.clone();
     let names: BTreeSet<_> = links.voters().into_iter().map(|voter| voter.name).collect();
-    let others = names.into_iter().filter(|name| *name != own);
-    let unreached = others.filter(|name| links.peer_named(name).is_none());
-    let why = |name: &str| links.trouble_with(name).map(|trouble| trouble.to_string());
-    let unreached = unreached.map(|name| {
-        let why = why(&name).unwrap_or_else(|| "not linked yet".into());
-        (name, why)
+    let others = names.into_iter().filter(|name| *name != local_name);
+    let unreachable = others.filter(|name| links.peer_named(name).is_none());
+    let link_error = |name: &str| links.link_error(name).map(|error| error.to_string());
+    let unreachable = unreachable.map(|name| {
+        let reason = link_error(&name).unwrap_or_else(|| "not linked yet".into());
+        (name, reason)
     });
-    unreached.take(VOTERS_MAX).collect()
+    unreachable.take(VOTERS_MAX).collect()
 }
 
-/// Answers another voter. What makes no sense is answered by a no.
-pub(crate) fn answer(links: &Arc<Links>, peer: &Peer, question: &[u8]) -> Vec<u8> {
-    let answer = match Question::decode(question) {
-        Ok(Question::Unreached) => FirstStartAnswer::Unreached(AtMost::new(unreached(links))),
-        Ok(question) if links.is_voter() && peer.is_voter() => decide(links, peer, question),
-        _ => FirstStartAnswer::No(Disagreement::NotNow),
+/// Handles an encoded request. A malformed or unauthorized one is rejected.
+pub(crate) fn handle_request(links: &Arc<Links>, peer: &Peer, request: &[u8]) -> Vec<u8> {
+    let response = match BootstrapRequest::decode(request) {
+        Ok(BootstrapRequest::Unreachable) => {
+            BootstrapResponse::Unreachable(AtMost::new(unreachable_voters(links)))
+        }
+        Ok(request) if links.is_voter() && peer.is_voter() => {
+            handle_voter_request(links, peer, request)
+        }
+        _ => BootstrapResponse::Rejected(ProposalRejection::Retry),
     };
-    answer.encode()
+    response.encode()
 }
 
-fn decide(links: &Links, peer: &Peer, question: Question) -> FirstStartAnswer {
-    let no = Err(Disagreement::NotNow);
-    let changed = match question {
-        Question::Standing => return FirstStartAnswer::Standing(standing(links)),
-        Question::Unreached => return FirstStartAnswer::No(Disagreement::NotNow),
-        Question::Propose { proposal, over } => {
+fn handle_voter_request(
+    links: &Links,
+    peer: &Peer,
+    request: BootstrapRequest,
+) -> BootstrapResponse {
+    let rejection = Err(ProposalRejection::Retry);
+    let result = match request {
+        BootstrapRequest::State => return BootstrapResponse::State(local_state(links)),
+        BootstrapRequest::Unreachable => {
+            return BootstrapResponse::Rejected(ProposalRejection::Retry);
+        }
+        BootstrapRequest::Propose {
+            proposal,
+            previous: over,
+        } => {
             let names = proposal.members.iter().map(|member| &member.name);
-            let is_listed = names.eq(&links.contacts.listed());
-            links.change_identity(|identity| {
-                if is_listed && !has_log(links, identity) {
+            let matches_configured = names.eq(&links.contacts.configured_names());
+            links.update_identity(|identity| {
+                if matches_configured && !has_log(links, identity) {
                     identity.accept(proposal, over)
                 } else {
-                    no
+                    rejection
                 }
             })
         }
-        Question::Invite { members } => links.change_identity(|identity| {
+        BootstrapRequest::Invite { members } => links.update_identity(|identity| {
             let is_member = members.iter().any(|member| member.id == identity.id);
             let network = peer
                 .network
                 .filter(|_| is_member)
-                .ok_or(Disagreement::NotNow)?;
+                .ok_or(ProposalRejection::Retry)?;
             if !has_log(links, identity) {
                 identity.join(network);
                 links.set_members(&[], &members);
@@ -122,26 +136,27 @@ fn decide(links: &Links, peer: &Peer, question: Question) -> FirstStartAnswer {
             if identity.network == Some(network) {
                 Ok(())
             } else {
-                no
+                rejection
             }
         }),
-        Question::Removed { members_at } => links.change_identity(|identity| {
-            let is_ours = identity.network.is_some() && identity.network == peer.network;
-            // An old copy of a disk may lead alone, and know no later members.
+        BootstrapRequest::Removed { members_at } => links.update_identity(|identity| {
+            let is_same_network = identity.network.is_some() && identity.network == peer.network;
+            // A voter with a rolled-back disk may lead alone and announce a removal from an
+            // outdated membership.
             let (term, index) = members_at;
             let members_at = MembershipPosition { term, index };
-            let is_old = |handler: Arc<dyn Handler>| handler.is_member_since(members_at);
-            let is_ours = is_ours && !links.handler().is_some_and(is_old);
-            identity.is_removed |= is_ours;
-            if is_ours { Ok(()) } else { no }
+            let is_stale = |handler: Arc<dyn Handler>| handler.is_member_since(members_at);
+            let is_removed = is_same_network && !links.handler().is_some_and(is_stale);
+            identity.is_removed |= is_removed;
+            if is_removed { Ok(()) } else { rejection }
         }),
     };
-    match changed {
-        Ok(Ok(())) => FirstStartAnswer::Yes,
-        Ok(Err(why)) => FirstStartAnswer::No(why),
+    match result {
+        Ok(Ok(())) => BootstrapResponse::Accepted,
+        Ok(Err(reason)) => BootstrapResponse::Rejected(reason),
         Err(error) => {
             tracing::error!(%error, "the identity of this voter cannot be saved");
-            FirstStartAnswer::No(Disagreement::NotNow)
+            BootstrapResponse::Rejected(ProposalRejection::Retry)
         }
     }
 }

@@ -1,17 +1,18 @@
-//! How a voter gets into its network when it starts for the first time.
+//! Cluster bootstrap: how a voter with an empty disk founds or joins a cluster.
 //!
-//! Nothing tells an empty disk that is new from one that was lost. So no voter begins before all
-//! voters in its list have said that they have the same list, no log and no network:
+//! A new disk is indistinguishable from one that lost its data, so bootstrap requires unanimity
+//! rather than a quorum. It is a two-phase agreement that starts only when every configured voter
+//! reports the same voter list, no log and no cluster:
 //!
 //! ```text
-//! all have the same list and nothing else -> the first by name proposes a network to them
-//! all have accepted it                    -> the first takes part in it
-//! a peer takes part in what was accepted  -> so does this voter
-//! a peer takes part in another network    -> this voter is a guest: it waits to be invited
+//! all have the same list and no data   -> the first by name proposes a cluster ID
+//! all have accepted the proposal       -> the proposer joins that cluster
+//! a peer has joined what was accepted  -> this voter joins too
+//! a peer has joined another cluster    -> this voter stays unjoined until invited
 //! ```
 //!
-//! Each step is on disk before anybody hears of it. A voter that crashes goes on with what is
-//! there, and a new proposal replaces one that nobody has begun.
+//! Every step is durable before any peer learns of it. After a crash a voter resumes from its saved
+//! identity, and a new proposal replaces one that no voter has joined.
 
 pub(crate) mod messages;
 
@@ -25,381 +26,413 @@ use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
 use super::MembershipPosition;
-use super::contacts::Trouble;
-use super::identity::{Disagreement, Identity, Member, NetworkProposal};
+use super::contacts::LinkError;
+use super::identity::{Identity, Member, NetworkProposal, ProposalRejection};
 use super::link::registry::Links;
 use super::link::{CallError, Peer, kind};
 use crate::id::{NetworkId, NodeId};
-use messages::{DiskStanding, FirstStartAnswer, Question};
+use messages::{BootstrapRequest, BootstrapResponse, BootstrapState};
 
 /// How long a response may take. Accepting a proposal costs two fsyncs, and each retry is a new
-/// proposal, so a timeout that is too short would prevent the bootstrap for good.
-const ANSWER: Duration = Duration::from_secs(5);
+/// proposal, so a timeout that is too short would prevent the bootstrap permanently.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The pause before the next try, and a random part of it.
-const AGAIN_MS: u64 = 250;
+/// The delay between attempts, before jitter.
+const RETRY_INTERVAL_MS: u64 = 250;
 
-/// After how long the log says for whom this voter waits.
-const LOG_WAIT_AFTER: Duration = Duration::from_millis(1_000);
+/// How long to wait before logging what blocks the bootstrap.
+const WARN_DELAY: Duration = Duration::from_millis(1_000);
 
-/// What a voter is to do when it takes part in a network.
+/// The cluster that a voter has joined, and whether it must initialize Raft.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Begin {
+pub(crate) struct BootstrapOutcome {
     pub(crate) network: NetworkId,
-    pub(crate) initialize: Option<Initialize>,
+    pub(crate) initialize: Option<InitialMembership>,
 }
 
-/// The first membership of a network. All that agreed to it may initialize it, with the same
-/// result; the first by name does it at once, and the others only if they hear nothing of it.
+/// The initial Raft membership. Any founder may apply it, with the same result. The first by name
+/// does so immediately; the others do so after `delay`, and only if they have not heard from an
+/// initialized voter.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Initialize {
+pub(crate) struct InitialMembership {
     pub(crate) members: Vec<Member>,
-    pub(crate) after: Duration,
+    pub(crate) delay: Duration,
 }
 
-/// Why a voter cannot take part in a network at all.
+/// A fatal bootstrap error.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum StartError {
+pub(crate) enum BootstrapError {
     #[error(
         "the data directory has a log, but not the identity of its voter; restore the whole \
          directory"
     )]
     NoIdentity,
     #[error("the identity of this voter cannot be saved: {0}")]
-    NotSaved(#[from] io::Error),
+    SaveFailed(#[from] io::Error),
 }
 
-/// For whom or for what a voter waits.
+/// What keeps a voter from joining or leading its cluster.
 #[derive(Debug, Clone, Default, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum Waiting {
+pub(crate) enum WaitReason {
     #[default]
     #[error("nothing")]
     Nothing,
-    /// These voters, by name, and why.
-    #[error("the first start needs all voters once: {}", in_words(_0))]
-    For(Vec<(String, Missing)>),
-    /// These voters have a network, and this one has an empty disk.
+    /// Bootstrap is blocked by these voters.
+    #[error("the first start needs all voters once: {}", format_missing(_0))]
+    MissingVoters(Vec<(String, MissingReason)>),
+    /// This voter has an empty disk, but the voters in `members` already form a cluster.
     #[error(
         "the network has begun with {}, and the data directory of this voter is empty; {}",
-        of.join(", "),
-        guest_remedy(name)
+        members.join(", "),
+        unjoined_advice(name)
     )]
-    Guest { name: String, of: Vec<String> },
-    /// The same, and so have most voters of its list.
+    Unjoined { name: String, members: Vec<String> },
+    /// The voters in `members` already form a cluster, but a quorum of the configured voters,
+    /// including this one, have empty disks.
     #[error(
-        "the network has begun with {}, and the data directories of most voters are empty; if they are \
-         new, run `once members set`; if not, {MOST_LOST}",
-        of.join(", ")
+        "the network has begun with {}, and the data directories of most voters are empty; if \
+         they are new, run `once members set`; if not, {QUORUM_LOSS_ADVICE}",
+        members.join(", ")
     )]
-    Guests { of: Vec<String> },
-    /// This voter is alone in its network, and these voters of its list belong to another one.
+    QuorumUnjoined { members: Vec<String> },
+    /// This voter is the only member of its cluster, and these configured voters belong to another.
     #[error(
-        "this voter is alone in its network, and others of its list belong to another one: {}. So it does \
-         not lead: {ONE_NETWORK}",
+        "this voter is alone in its network, and others of its list belong to another one: {}. \
+         So it does not lead: {SPLIT_BRAIN_ADVICE}",
         _0.join(", ")
     )]
-    OtherNetwork(Vec<String>),
+    SplitBrain(Vec<String>),
 }
 
-fn in_words(missing: &[(String, Missing)]) -> String {
-    let voters = missing.iter().map(|(name, why)| format!("{name} ({why})"));
+fn format_missing(missing: &[(String, MissingReason)]) -> String {
+    let voters = missing
+        .iter()
+        .map(|(name, reason)| format!("{name} ({reason})"));
     voters.collect::<Vec<_>>().join(", ")
 }
 
+/// Why a particular voter blocks the bootstrap.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum Missing {
+pub(crate) enum MissingReason {
     #[error("not linked yet")]
     NotLinked,
     #[error(transparent)]
-    Unreachable(Trouble),
+    Unreachable(LinkError),
     #[error("does not answer")]
-    Silent,
+    Unresponsive,
     #[error("was started with the voters {}; start all with the same ones", _0.join(", "))]
-    OtherList(Vec<String>),
+    ListMismatch(Vec<String>),
     #[error("has a log without a network; restore its data directory")]
     HasLog,
     #[error("is about to begin the network")]
-    Proposes,
+    IsProposer,
     #[error("{0}")]
-    Disagrees(Disagreement),
+    Rejected(ProposalRejection),
 }
 
-/// What to do about voters that belong to several networks.
-pub(super) const ONE_NETWORK: &str = "keep the data of one network, empty the data directories of the \
-     other voters, and start those again: see docs/operations.md#split-brain";
+/// The advice shown for a split brain.
+pub(super) const SPLIT_BRAIN_ADVICE: &str = "keep the data of one network, empty the data directories of the other voters, and start \
+     those again: see docs/operations.md#split-brain";
 
-/// Nobody can be elected then, so nobody can replace a voter.
-pub(crate) const MOST_LOST: &str =
+/// The advice shown after quorum loss, when no leader can be elected to replace a voter.
+pub(crate) const QUORUM_LOSS_ADVICE: &str =
     "most voters have lost their data: see docs/operations.md#quorum-loss";
 
-/// Whether most voters of the network that this node has met run with an empty disk.
-pub(crate) fn have_most_lost(links: &Links) -> bool {
+/// Returns whether a quorum of this node's cluster is running with empty disks.
+pub(crate) fn has_quorum_lost_data(links: &Links) -> bool {
     let members = links.contacts.members.borrow();
     let names: BTreeSet<&String> = members.iter().map(|member| &member.name).collect();
     let is_empty = |name: &&&String| {
         let peer = links.peer_named(name);
         peer.is_some_and(|peer| peer.network.is_none() && !is_bootstrapping(links, &peer))
     };
-    let empty = names.iter().filter(is_empty).count();
-    links.identity().borrow().network.is_some() && 2 * empty > names.len()
+    let empty_count = names.iter().filter(is_empty).count();
+    links.identity().borrow().network.is_some() && 2 * empty_count > names.len()
 }
 
-/// Returns whether `peer` agreed to found this cluster and has yet to learn that it has begun. Its ID
-/// belongs to its data directory, so a voter that lost its disk has another one.
+/// Returns whether `peer` agreed to found this cluster and has yet to learn that the bootstrap
+/// succeeded. A voter's ID belongs to its data directory, so one that lost its disk does not match.
 pub(crate) fn is_bootstrapping(links: &Links, peer: &Peer) -> bool {
-    let own = links.identity().borrow().clone();
-    let mut founders = own.proposal().into_iter().flat_map(|own| &own.members);
+    let identity = links.identity().borrow().clone();
+    let mut founders = identity
+        .proposal()
+        .into_iter()
+        .flat_map(|proposal| &proposal.members);
     peer.network.is_none() && founders.any(|founder| founder.id == peer.id)
 }
 
-/// What to do about a voter that runs with an empty disk in a network that has begun.
-pub(crate) fn guest_remedy(name: &str) -> String {
+/// Returns the advice for a voter with an empty disk in a cluster that is already bootstrapped.
+pub(crate) fn unjoined_advice(name: &str) -> String {
     format!(
         "if it is new, run `once members set`; if not, bring its old disk back, or run \
          `once members replace {name}`"
     )
 }
 
-/// For whom the voters wait, as an observer sees it.
-pub(crate) fn seen_by_observer(links: &Links) -> Waiting {
+/// Infers from an observer's links which voters block the bootstrap.
+pub(crate) fn observer_wait_reason(links: &Links) -> WaitReason {
     let peers = links.peers();
     let mut voters = peers.iter().filter(|peer| peer.is_voter()).peekable();
     if voters.peek().is_none() || voters.any(|voter| voter.network.is_some()) {
-        return Waiting::Nothing;
+        return WaitReason::Nothing;
     }
-    let listed = links.contacts.listed().into_iter();
-    let missing: Vec<_> = listed
+    let configured = links.contacts.configured_names().into_iter();
+    let missing: Vec<_> = configured
         .filter(|name| links.peer_named(name).is_none())
         .map(|name| {
-            let why = why_not_linked(links, &name);
-            (name, why)
+            let reason = not_linked_reason(links, &name);
+            (name, reason)
         })
         .collect();
     if missing.is_empty() {
-        Waiting::Nothing
+        WaitReason::Nothing
     } else {
-        Waiting::For(missing)
+        WaitReason::MissingVoters(missing)
     }
 }
 
-fn why_not_linked(links: &Links, voter: &str) -> Missing {
-    let trouble = links.trouble_with(voter);
-    trouble.map_or(Missing::NotLinked, Missing::Unreachable)
+fn not_linked_reason(links: &Links, voter: &str) -> MissingReason {
+    let error = links.link_error(voter);
+    error.map_or(MissingReason::NotLinked, MissingReason::Unreachable)
 }
 
-/// Returns when this voter takes part in a network: at once if it did before. Until then `waiting`
-/// says for whom it waits.
+/// Drives the bootstrap until this voter belongs to a cluster, returning immediately if it already
+/// does. Publishes what it is waiting for on `wait_tx`.
 ///
 /// # Cancel safety
 ///
-/// Cancel safe: the next call goes on where this one was.
+/// Cancel safe: the next call resumes from the saved identity.
 pub(crate) async fn run(
     links: &Arc<Links>,
-    waiting: &watch::Sender<Waiting>,
-) -> Result<Begin, StartError> {
-    let (mut changes, mut identity) = (links.changes(), links.identity());
-    let (began_at, mut said) = (Instant::now(), Waiting::Nothing);
+    wait_tx: &watch::Sender<WaitReason>,
+) -> Result<BootstrapOutcome, BootstrapError> {
+    let (mut changes, mut identity_rx) = (links.changes(), links.identity());
+    let (started_at, mut last_logged) = (Instant::now(), WaitReason::Nothing);
     loop {
         changes.mark_unchanged();
-        let now = identity.borrow_and_update().clone();
+        let identity = identity_rx.borrow_and_update().clone();
         let has_log = links.store().is_some_and(|store| store.has_log());
-        if let Some(network) = now.network {
-            waiting.send_replace(Waiting::Nothing);
-            let initialize = initialize(&now).filter(|_| !has_log);
-            return Ok(Begin {
+        if let Some(network) = identity.network {
+            wait_tx.send_replace(WaitReason::Nothing);
+            let initialize = initial_membership(&identity).filter(|_| !has_log);
+            return Ok(BootstrapOutcome {
                 network,
                 initialize,
             });
         }
         if has_log {
-            return Err(StartError::NoIdentity);
+            return Err(BootstrapError::NoIdentity);
         }
-        let why = step(links, &now).await?;
-        let Some(why) = why else { continue };
-        // What this voter has proposed changes its identity, too, and is no reason to go on at
-        // once.
-        if identity.borrow_and_update().network.is_some() {
+        let reason = try_bootstrap(links, &identity).await?;
+        let Some(reason) = reason else { continue };
+        // This voter's own proposal also changes its identity. Mark that change as seen, or a
+        // rejected proposal would be retried without any delay.
+        if identity_rx.borrow_and_update().network.is_some() {
             continue;
         }
-        if why != said && began_at.elapsed() >= LOG_WAIT_AFTER {
-            tracing::warn!(voter = now.name, "this voter takes no part yet: {why}");
-            said = why.clone();
+        if reason != last_logged && started_at.elapsed() >= WARN_DELAY {
+            tracing::warn!(
+                voter = identity.name,
+                "this voter takes no part yet: {reason}"
+            );
+            last_logged = reason.clone();
         }
-        waiting.send_if_modified(|known| std::mem::replace(known, why.clone()) != why);
-        let again = links.pause(AGAIN_MS);
-        let _ = timeout(again, async {
+        wait_tx.send_if_modified(|current| std::mem::replace(current, reason.clone()) != reason);
+        let retry_delay = links.jittered(RETRY_INTERVAL_MS);
+        let _ = timeout(retry_delay, async {
             tokio::select! {
                 _ = changes.changed() => {}
-                _ = identity.changed() => {}
+                _ = identity_rx.changed() => {}
             }
         })
         .await;
     }
 }
 
-/// What the voter is to initialize, if it began the network with others.
-fn initialize(identity: &Identity) -> Option<Initialize> {
+/// Returns the membership to initialize if this voter is a founder. Founders are staggered by one
+/// second each, in name order.
+fn initial_membership(identity: &Identity) -> Option<InitialMembership> {
     let proposal = identity.proposal()?;
     let members = proposal.members.iter();
     let rank = members
         .clone()
         .position(|member| member.id == identity.id)?;
-    Some(Initialize {
+    Some(InitialMembership {
         members: proposal.members.clone(),
-        after: Duration::from_secs(rank as u64),
+        delay: Duration::from_secs(rank as u64),
     })
 }
 
-/// One step ahead, if there is one. Returns what it waits for, or `None` if something has changed.
-async fn step(links: &Arc<Links>, me: &Identity) -> Result<Option<Waiting>, StartError> {
+/// Makes one bootstrap attempt. Returns what blocks it, or `None` if it made progress.
+async fn try_bootstrap(
+    links: &Arc<Links>,
+    local: &Identity,
+) -> Result<Option<WaitReason>, BootstrapError> {
     let peers = links.peers();
-    let begun = peers
+    let joined_peers = peers
         .iter()
         .filter_map(|peer| Some((peer.name()?, peer.id, peer.network?)));
-    for (_, id, network) in begun.clone() {
-        links.change_identity(|identity| identity.hear(id, network))?;
+    for (_, id, network) in joined_peers.clone() {
+        links.update_identity(|identity| identity.observe_joined_peer(id, network))?;
     }
     if links.identity().borrow().network.is_some() {
         return Ok(None);
     }
-    // Also one that is not in the list of this voter: it may be all that is left of an old list,
-    // and the network has moved to other voters.
-    let mut of: Vec<_> = begun.map(|(name, ..)| name.to_owned()).collect();
-    if !of.is_empty() {
-        of.sort_unstable();
-        let listed = links.contacts.listed();
+    // Include peers that are not in the configured list: the list may be outdated and the cluster
+    // may have moved to other voters.
+    let mut members: Vec<_> = joined_peers.map(|(name, ..)| name.to_owned()).collect();
+    if !members.is_empty() {
+        members.sort_unstable();
+        let configured = links.contacts.configured_names();
         let is_empty = |name: &&String| {
             let peer = links.peer_named(name);
-            **name == me.name || peer.is_some_and(|peer| peer.network.is_none())
+            **name == local.name || peer.is_some_and(|peer| peer.network.is_none())
         };
-        let name = me.name.clone();
+        let name = local.name.clone();
         return Ok(Some(
-            if 2 * listed.iter().filter(is_empty).count() > listed.len() {
-                Waiting::Guests { of }
+            if 2 * configured.iter().filter(is_empty).count() > configured.len() {
+                WaitReason::QuorumUnjoined { members }
             } else {
-                Waiting::Guest { name, of }
+                WaitReason::Unjoined { name, members }
             },
         ));
     }
-    let listed = links.contacts.listed();
-    let others = listed.iter().filter(|name| **name != me.name);
-    let asked = others.map(|name| async move {
-        let answer = ask_standing(links, name, &messages::standing(links)).await;
-        answer.map_err(|missing| (name.clone(), missing))
+    // Phase one: check that every other voter is empty, and learn which proposal it last accepted.
+    let configured = links.contacts.configured_names();
+    let others = configured.iter().filter(|name| **name != local.name);
+    let requests = others.map(|name| async move {
+        let response = query_state(links, name, &messages::local_state(links)).await;
+        response.map_err(|missing| (name.clone(), missing))
     });
-    let mut there = Vec::new();
+    let mut ready = Vec::new();
     let mut missing = Vec::new();
-    for answer in join_all(asked).await {
-        match answer {
-            Ok(voter) => there.push(voter),
-            Err(why) => missing.push(why),
+    for response in join_all(requests).await {
+        match response {
+            Ok(voter) => ready.push(voter),
+            Err(reason) => missing.push(reason),
         }
     }
-    if let Some(first) = listed.first().filter(|_| missing.is_empty()) {
-        if *first != me.name {
-            missing.push((first.clone(), Missing::Proposes));
+    if let Some(first) = configured.first().filter(|_| missing.is_empty()) {
+        if *first != local.name {
+            missing.push((first.clone(), MissingReason::IsProposer));
         } else {
-            missing = propose(links, me, there).await?;
+            missing = propose(links, local, ready).await?;
         }
         if missing.is_empty() {
             return Ok(None);
         }
     }
-    Ok(Some(Waiting::For(missing)))
+    Ok(Some(WaitReason::MissingVoters(missing)))
 }
 
-/// A voter that could begin a network with this one, and the proposal that it accepted last.
-async fn ask_standing(
+/// Checks that a voter can found a cluster with this one. Returns it with the proposal that it last
+/// accepted.
+async fn query_state(
     links: &Links,
     name: &str,
-    ours: &DiskStanding,
-) -> Result<(Arc<Peer>, Option<NetworkId>), Missing> {
+    local_state: &BootstrapState,
+) -> Result<(Arc<Peer>, Option<NetworkId>), MissingReason> {
     let peer = links.peer_named(name);
-    let peer = peer.ok_or_else(|| why_not_linked(links, name))?;
-    match ask(links, peer.id, Question::Standing).await {
-        Some(FirstStartAnswer::Standing(theirs)) if theirs.listed != ours.listed => {
-            Err(Missing::OtherList(theirs.listed))
+    let peer = peer.ok_or_else(|| not_linked_reason(links, name))?;
+    match send_request(links, peer.id, BootstrapRequest::State).await {
+        Some(BootstrapResponse::State(peer_state))
+            if peer_state.configured != local_state.configured =>
+        {
+            Err(MissingReason::ListMismatch(peer_state.configured))
         }
-        Some(FirstStartAnswer::Standing(theirs)) if theirs.has_log => Err(Missing::HasLog),
-        Some(FirstStartAnswer::Standing(theirs)) => Ok((peer, theirs.accepted)),
-        _ => Err(Missing::Silent),
+        Some(BootstrapResponse::State(peer_state)) if peer_state.has_log => {
+            Err(MissingReason::HasLog)
+        }
+        Some(BootstrapResponse::State(peer_state)) => Ok((peer, peer_state.accepted)),
+        _ => Err(MissingReason::Unresponsive),
     }
 }
 
-/// Proposes a new network to these voters and this one. If all of them accept, this voter takes
-/// part in it from now on. Returns who has not.
+/// Phase two: proposes a new cluster and joins it if every voter accepts. Returns the voters that
+/// did not.
 async fn propose(
     links: &Arc<Links>,
-    me: &Identity,
+    local: &Identity,
     others: Vec<(Arc<Peer>, Option<NetworkId>)>,
-) -> Result<Vec<(String, Missing)>, StartError> {
-    let own = links.own_member();
+) -> Result<Vec<(String, MissingReason)>, BootstrapError> {
+    let local_member = links.local_member();
     let members = others.iter().filter_map(|(peer, _)| peer.voter.clone());
     let proposal = NetworkProposal {
         network: NetworkId(links.random()),
-        members: own.into_iter().chain(members).collect(),
+        members: local_member.into_iter().chain(members).collect(),
     };
-    let known = me.proposal().map(|known| known.network);
-    let accepted = |identity: &mut Identity| identity.accept(proposal.clone(), known);
-    if let Err(why) = links.change_identity(accepted)? {
-        return Ok(vec![(me.name.clone(), Missing::Disagrees(why))]);
+    let previous = local.proposal().map(|previous| previous.network);
+    let accept = |identity: &mut Identity| identity.accept(proposal.clone(), previous);
+    if let Err(reason) = links.update_identity(accept)? {
+        return Ok(vec![(local.name.clone(), MissingReason::Rejected(reason))]);
     }
-    let asked = others.into_iter().map(|(peer, over)| {
+    let requests = others.into_iter().map(|(peer, previous)| {
         let proposal = proposal.clone();
         async move {
-            let missing = match ask(links, peer.id, Question::Propose { proposal, over }).await {
-                Some(FirstStartAnswer::Yes) => return None,
-                Some(FirstStartAnswer::No(why)) => Missing::Disagrees(why),
-                _ => Missing::Silent,
+            let missing = match send_request(
+                links,
+                peer.id,
+                BootstrapRequest::Propose { proposal, previous },
+            )
+            .await
+            {
+                Some(BootstrapResponse::Accepted) => return None,
+                Some(BootstrapResponse::Rejected(reason)) => MissingReason::Rejected(reason),
+                _ => MissingReason::Unresponsive,
             };
             Some((peer.name().unwrap_or_default().to_owned(), missing))
         }
     });
-    let missing: Vec<_> = join_all(asked).await.into_iter().flatten().collect();
+    let missing: Vec<_> = join_all(requests).await.into_iter().flatten().collect();
     if missing.is_empty() {
-        links.change_identity(|identity| identity.begin(proposal.network))?;
+        links.update_identity(|identity| identity.commit(proposal.network))?;
     }
     Ok(missing)
 }
 
-pub(super) async fn ask(
+/// Sends a bootstrap request. Returns `None` if no valid response arrives in time.
+pub(super) async fn send_request(
     links: &Links,
     voter: NodeId,
-    question: Question,
-) -> Option<FirstStartAnswer> {
+    request: BootstrapRequest,
+) -> Option<BootstrapResponse> {
     let link = links.link(voter)?;
-    let answer = timeout(ANSWER, link.ask(kind::QUESTION, question.encode())).await;
-    FirstStartAnswer::decode(&answer.ok()?.ok()?).ok()
+    let response = timeout(
+        RESPONSE_TIMEOUT,
+        link.request(kind::BOOTSTRAP, request.encode()),
+    )
+    .await;
+    BootstrapResponse::decode(&response.ok()?.ok()?).ok()
 }
 
-/// Tells a guest, or a voter that missed the begin, that the network of this leader has made it a
-/// member. To be called once a majority has committed that; repeated, it does no harm. The link to
-/// the guest is made anew then.
+/// Tells an unjoined voter, or one that missed the bootstrap, that it is a member of this leader's
+/// cluster. Call this only after the membership is committed. Idempotent. The voter reconnects
+/// after joining.
 pub(crate) async fn invite(
     links: &Links,
-    guest: NodeId,
+    voter: NodeId,
     members: Vec<Member>,
 ) -> Result<(), CallError> {
-    tell(links, guest, Question::Invite { members }).await
+    notify(links, voter, BootstrapRequest::Invite { members }).await
 }
 
-/// Tells a voter that its network has removed it. To be called once a majority has committed that.
-/// `members_at`: the term and the index of its members.
-pub(crate) async fn tell_removed(
+/// Tells a voter that it has been removed. Call this only after the removal is committed.
+/// `members_at` is the term and index of the membership entry.
+pub(crate) async fn notify_removed(
     links: &Links,
     voter: NodeId,
     members_at: MembershipPosition,
 ) -> Result<(), CallError> {
     let members_at = (members_at.term, members_at.index);
-    tell(links, voter, Question::Removed { members_at }).await
+    notify(links, voter, BootstrapRequest::Removed { members_at }).await
 }
 
-async fn tell(links: &Links, voter: NodeId, question: Question) -> Result<(), CallError> {
+async fn notify(links: &Links, voter: NodeId, request: BootstrapRequest) -> Result<(), CallError> {
     let link = links.link(voter).ok_or(CallError::NoLink(voter))?;
-    let answer = link.ask(kind::QUESTION, question.encode()).await;
-    match answer.map(|answer| FirstStartAnswer::decode(&answer)) {
-        Ok(Ok(FirstStartAnswer::No(_))) => Err(CallError::NoMember(voter)),
-        // It has closed the link, since it is another node now.
+    let response = link.request(kind::BOOTSTRAP, request.encode()).await;
+    match response.map(|bytes| BootstrapResponse::decode(&bytes)) {
+        Ok(Ok(BootstrapResponse::Rejected(_))) => Err(CallError::NotJoined(voter)),
+        // A voter that joins closes its links, so a lost response counts as success.
         _ => Ok(()),
     }
 }

@@ -1,4 +1,7 @@
-//! An admitted connection to another node.
+//! A link: an authenticated connection to another node.
+//!
+//! Every frame ends with the sender's synced record number (see `stream`). The first frame of a
+//! stream is additionally followed by its `kind`.
 
 pub(crate) mod handshake;
 mod outages;
@@ -21,50 +24,50 @@ use super::refusal::Refusal;
 use crate::codec::FRAME_BYTES_MAX;
 use crate::engine::transport::{Budget, Connection, TransportError};
 use crate::id::{NetworkId, NodeId};
-use stream::{FrameStream, SYNCED_BYTES, SyncedRecords};
+use stream::{FrameStream, SYNCED_BYTES, SyncTracker};
 
 /// How long a ping may take. This limits the round trip between voters.
 const PING_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The last byte of the first frame says what the peer begins with it.
+/// Stream kinds, sent as the last byte of a stream's first frame.
 pub(super) mod kind {
-    /// A hello, which a link never carries: it comes before.
+    /// The admission hello. It precedes the link and is invalid on one.
     pub(crate) const HELLO: u8 = 0;
     /// A request for the peer's `Handler`, with one reply.
     pub(crate) const REQUEST: u8 = 1;
     /// The first frame of a long stream for the peer's `Handler`.
     pub(crate) const STREAM: u8 = 2;
-    /// About a first start, with one reply.
-    pub(crate) const QUESTION: u8 = 3;
-    /// Do you live? Answered by an empty reply.
+    /// A bootstrap request, with one reply.
+    pub(crate) const BOOTSTRAP: u8 = 3;
+    /// A liveness probe, with an empty reply.
     pub(crate) const PING: u8 = 4;
 }
 
-/// Codes with which a connection is closed.
+/// Connection close codes.
 pub(super) mod code {
     pub(crate) const REPLACED: u32 = 1;
     pub(crate) const REFUSED: u32 = 2;
     pub(crate) const SHUTDOWN: u32 = 3;
-    /// This node joined a network: what it said about itself is no longer true.
+    /// This node has joined a cluster, so its handshake information is stale.
     pub(crate) const JOINED: u32 = 4;
 }
 
-/// The longest end of a frame: how far the log is synced, and the kind.
-pub(super) const END_BYTES_MAX: usize = SYNCED_BYTES + 1;
+/// The largest frame trailer: the synced record number and the kind.
+pub(super) const TRAILER_BYTES_MAX: usize = SYNCED_BYTES + 1;
 
-/// A linked node, as it was when the link was made. When one of its ids changes, the link closes.
+/// A linked node as of its handshake. The link closes if its node ID or cluster ID changes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Peer {
     pub(crate) id: NodeId,
-    /// Drawn when its process started.
-    pub(crate) start: u64,
-    /// The network that it takes part in; `None`: it waits for one.
+    /// A random number drawn when the peer's process started.
+    pub(crate) incarnation: u64,
+    /// The peer's cluster, or `None` if it has not joined one.
     pub(crate) network: Option<NetworkId>,
-    /// The newest level that it understands.
+    /// The highest feature level that the peer supports.
     pub(crate) level: u32,
-    /// A voter as a membership would name it now; `None`: an observer.
+    /// The peer's membership record, or `None` for an observer.
     pub(crate) voter: Option<Member>,
-    /// That of the ticket of an observer. `None`: the node has the secret.
+    /// The scope of the peer's ticket, or `None` if it has the secret.
     pub(crate) scope: Option<TicketScope>,
 }
 
@@ -73,20 +76,20 @@ impl Peer {
         self.voter.is_some()
     }
 
-    /// Its ticket allows it to revoke others.
+    /// Returns whether the peer has a cluster-wide admin ticket, which can revoke other tickets.
     pub(super) fn is_operator(&self) -> bool {
-        let may = |scope: &TicketScope| scope.allows_everywhere(Permission::Admin).is_ok();
-        self.scope.as_ref().is_some_and(may)
+        let is_admin = |scope: &TicketScope| scope.allows_everywhere(Permission::Admin).is_ok();
+        self.scope.as_ref().is_some_and(is_admin)
     }
 
-    /// Whether it may be linked in a network of this level. Observers may have any: they get no entries
-    /// of the log.
-    pub(super) fn check_level(&self, known: u32) -> Result<(), Refusal> {
-        if !self.is_voter() || self.level >= known {
+    /// Checks that a voter supports the cluster's feature level. Observers are exempt because they
+    /// receive no log entries.
+    pub(super) fn check_level(&self, required: u32) -> Result<(), Refusal> {
+        if !self.is_voter() || self.level >= required {
             return Ok(());
         }
-        let (found, known) = (self.level as u8, known as u8);
-        Err(Refusal::UnknownVersion { found, known })
+        let (found, supported) = (self.level as u8, required as u8);
+        Err(Refusal::UnknownVersion { found, supported })
     }
 
     pub(super) fn name(&self) -> Option<&str> {
@@ -94,7 +97,7 @@ impl Peer {
     }
 }
 
-/// What a person calls the node.
+/// Formats the peer for logs and messages.
 impl fmt::Display for Peer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match (&self.voter, &self.scope) {
@@ -105,15 +108,15 @@ impl fmt::Display for Peer {
     }
 }
 
-/// Why a node could not be asked.
+/// Why a request to a node failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum CallError {
     #[error("there is no link to node {0}")]
     NoLink(NodeId),
-    /// One of the two waits for its first start.
+    /// One of the two nodes has not joined the cluster.
     #[error("node {0} takes no part in this network yet")]
-    NoMember(NodeId),
-    /// It may have been asked or not.
+    NotJoined(NodeId),
+    /// The request may or may not have been delivered.
     #[error(transparent)]
     Link(#[from] TransportError),
 }
@@ -121,45 +124,48 @@ pub(crate) enum CallError {
 pub(super) struct Link {
     pub(super) peer: Arc<Peer>,
     pub(super) connection: Arc<dyn Connection>,
-    /// The node that dialed: of two links to one process the one dialed by the lower id stays.
+    /// The node that dialed. Of two links to the same process, the one dialed by the lower ID is
+    /// kept.
     pub(super) dialer: NodeId,
-    /// The network that this node said to take part in.
-    pub(super) told: Option<NetworkId>,
-    pub(super) synced: Arc<SyncedRecords>,
-    /// What the peer may make this node hold.
+    /// The cluster ID that this node advertised in the handshake.
+    pub(super) advertised_network: Option<NetworkId>,
+    pub(super) synced: Arc<SyncTracker>,
+    /// Bounds the memory that the peer can consume on this node.
     pub(super) budget: Arc<Budget>,
-    /// One for each request of a program that may be under way. The other streams are for Raft:
-    /// without votes, requests that wait for a leader would wait for ever.
-    pub(super) requests: Semaphore,
+    /// Limits concurrent client requests, reserving the other streams for Raft. Otherwise requests
+    /// that wait for a leader could block the votes needed to elect one.
+    pub(super) client_permits: Semaphore,
 }
 
 impl Link {
-    /// Both ends take part in one network. Without that they speak of nothing but a first start.
-    /// An observer takes part in whatever network it meets.
-    pub(super) fn is_within_network(&self, this_is_voter: bool) -> bool {
-        // Nodes of two networks have no link.
-        let peer_is_in = !self.peer.is_voter() || self.peer.network.is_some();
-        let this_is_in = !this_is_voter || self.told.is_some();
-        peer_is_in && this_is_in
+    /// Returns whether both ends have joined the cluster. Until they have, the link carries only
+    /// bootstrap requests and pings. An observer always counts as joined.
+    pub(super) fn are_both_joined(&self, local_is_voter: bool) -> bool {
+        // The IDs need no comparison, because admission refuses nodes of different clusters.
+        let peer_has_joined = !self.peer.is_voter() || self.peer.network.is_some();
+        let local_has_joined = !local_is_voter || self.advertised_network.is_some();
+        peer_has_joined && local_has_joined
     }
 
-    /// The peer was admitted: it may do more than a stranger.
-    pub(super) fn admit(&self) {
-        self.connection.allow(allowance(self.peer.is_voter()));
+    /// Raises the connection's flow-control limits from those of an unauthenticated peer.
+    pub(super) fn raise_limits(&self) {
+        self.connection
+            .set_allowance(allowance(self.peer.is_voter()));
     }
 
     /// Returns whether the process at the other end responds.
     pub(super) async fn ping(&self) -> bool {
-        let response = timeout(PING_TIMEOUT, self.ask(kind::PING, Vec::new())).await;
+        let response = timeout(PING_TIMEOUT, self.request(kind::PING, Vec::new())).await;
         matches!(response, Ok(Ok(_)))
     }
 
-    pub(super) async fn ask(
+    /// Sends one request of the given `kind` and waits for its reply.
+    pub(super) async fn request(
         &self,
         kind: u8,
         mut frame: Vec<u8>,
     ) -> Result<Vec<u8>, TransportError> {
-        self.synced.tell(&mut frame);
+        self.synced.append_trailer(&mut frame);
         frame.push(kind);
         let reply_bytes_max = if self.peer.is_voter() {
             FRAME_BYTES_MAX
@@ -170,14 +176,14 @@ impl Link {
             .connection
             .request(frame, reply_bytes_max + SYNCED_BYTES);
         let mut reply = reply.await?;
-        self.synced.hear(&mut reply)?;
+        self.synced.strip_trailer(&mut reply)?;
         Ok(reply)
     }
 
     pub(super) async fn open(&self) -> Result<FrameStream, TransportError> {
         let mut stream = self.connection.open().await?;
-        let mut first = Vec::with_capacity(END_BYTES_MAX);
-        self.synced.tell(&mut first);
+        let mut first = Vec::with_capacity(TRAILER_BYTES_MAX);
+        self.synced.append_trailer(&mut first);
         first.push(kind::STREAM);
         stream.sender.send(first).await?;
         Ok(FrameStream::new(

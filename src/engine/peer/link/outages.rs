@@ -1,5 +1,5 @@
-//! Why voters are not linked, and when the log says so. The log leaves out problems that end by
-//! themselves within a few seconds.
+//! Tracks why each voter is not linked, and rate-limits the warnings about it. Transient errors
+//! that clear within a few seconds produce no warning.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -7,13 +7,13 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use crate::engine::peer::contacts::Trouble;
+use crate::engine::peer::contacts::LinkError;
 use crate::engine::peer::refusal::Refusal;
 
-/// After how long the log says why a voter is not linked.
-const SAY_AFTER: Duration = Duration::from_secs(5);
+/// How long an outage must last before it is logged as a warning.
+const WARN_DELAY: Duration = Duration::from_secs(5);
 
-/// So many reasons are said of one outage. A voter with two addresses has two in turn.
+/// The most distinct errors logged per outage. A voter with two addresses alternates between two.
 const REASONS_MAX: usize = 8;
 
 #[derive(Default)]
@@ -23,96 +23,101 @@ pub(crate) struct Outages {
 
 pub(crate) struct Outage {
     since: Instant,
-    last: Trouble,
-    /// The voter belonged to another network when it last answered.
-    other_network: Option<Refusal>,
-    said: Vec<Trouble>,
+    last_error: LinkError,
+    /// Set if the voter belonged to another cluster when it last responded.
+    network_mismatch: Option<Refusal>,
+    logged: Vec<LinkError>,
 }
 
 impl Outages {
-    /// Notes why a voter is not linked.
-    pub(crate) fn note(&self, name: &str, trouble: Trouble) {
-        if self.is_to_be_said(name, &trouble) {
-            tracing::warn!(voter = name, reason = %trouble, "no link to a voter");
+    /// Records why a voter is not linked, and logs it.
+    pub(crate) fn record(&self, name: &str, error: LinkError) {
+        if self.record_and_should_warn(name, &error) {
+            tracing::warn!(voter = name, reason = %error, "no link to a voter");
         } else {
-            tracing::debug!(voter = name, reason = %trouble, "no link");
+            tracing::debug!(voter = name, reason = %error, "no link");
         }
     }
 
-    fn is_to_be_said(&self, name: &str, trouble: &Trouble) -> bool {
-        let mut is_to_be_said = false;
+    /// Records the error. Returns whether it deserves a warning: it is new, and either permanent or
+    /// part of a long outage.
+    fn record_and_should_warn(&self, name: &str, error: &LinkError) -> bool {
+        let mut should_warn = false;
         self.by_voter.send_modify(|outages| {
             let outage = outages.entry(name.into()).or_insert_with(|| Outage {
                 since: Instant::now(),
-                last: trouble.clone(),
-                other_network: None,
-                said: Vec::new(),
+                last_error: error.clone(),
+                network_mismatch: None,
+                logged: Vec::new(),
             });
-            outage.last = trouble.clone();
-            if let Trouble::Refused(other @ Refusal::OtherNetwork { .. }) = trouble {
-                outage.other_network = Some(other.clone());
+            outage.last_error = error.clone();
+            if let LinkError::Refused(mismatch @ Refusal::NetworkMismatch { .. }) = error {
+                outage.network_mismatch = Some(mismatch.clone());
             }
-            let is_due = trouble.lasting_refusal().is_some() || outage.since.elapsed() >= SAY_AFTER;
-            let is_new = outage.said.len() < REASONS_MAX && !outage.said.contains(trouble);
-            is_to_be_said = is_due && is_new;
-            if is_to_be_said {
-                outage.said.push(trouble.clone());
+            let is_due =
+                error.permanent_refusal().is_some() || outage.since.elapsed() >= WARN_DELAY;
+            let is_new = outage.logged.len() < REASONS_MAX && !outage.logged.contains(error);
+            should_warn = is_due && is_new;
+            if should_warn {
+                outage.logged.push(error.clone());
             }
         });
-        is_to_be_said
+        should_warn
     }
 
-    /// The voter is linked: its outage is over.
-    pub(crate) fn end(&self, name: &str) {
+    /// Ends the outage of a voter that is linked again.
+    pub(crate) fn clear(&self, name: &str) {
         let mut outage = None;
-        let end = |outages: &mut BTreeMap<_, _>| outage = outages.remove(name);
-        self.by_voter.send_modify(end);
-        if outage.is_some_and(|outage| !outage.said.is_empty()) {
+        let remove = |outages: &mut BTreeMap<_, _>| outage = outages.remove(name);
+        self.by_voter.send_modify(remove);
+        if outage.is_some_and(|outage| !outage.logged.is_empty()) {
             tracing::warn!(voter = name, "the voter is linked again");
         }
     }
 
-    pub(crate) fn reason(&self, name: &str) -> Option<Trouble> {
+    pub(crate) fn last_error(&self, name: &str) -> Option<LinkError> {
         let outages = self.by_voter.borrow();
-        outages.get(name).map(|outage| outage.last.clone())
+        outages.get(name).map(|outage| outage.last_error.clone())
     }
 
-    /// The voters that belong to another network. Until they are linked, that stays so: one that is
-    /// silent now still has its data.
-    pub(crate) fn of_other_networks(&self) -> Vec<String> {
+    /// Returns the voters known to belong to another cluster. A voter stays in this set until it is
+    /// linked, because an unresponsive one may still have its data.
+    pub(crate) fn foreign_voters(&self) -> Vec<String> {
         let outages = self.by_voter.borrow();
-        let others = outages
+        let foreign = outages
             .iter()
-            .filter(|(_, outage)| outage.other_network.is_some());
-        others.map(|(name, _)| name.clone()).collect()
+            .filter(|(_, outage)| outage.network_mismatch.is_some());
+        foreign.map(|(name, _)| name.clone()).collect()
     }
 
-    /// An observer that meets its network asks all voters anew.
-    pub(crate) fn forget_other_networks(&self) {
+    /// Clears all recorded mismatches. An observer that adopts a cluster must check every voter
+    /// again.
+    pub(crate) fn clear_network_mismatches(&self) {
         self.by_voter.send_modify(|outages| {
             let outages = outages.values_mut();
-            outages.for_each(|outage| outage.other_network = None);
+            outages.for_each(|outage| outage.network_mismatch = None);
         });
     }
 
     /// Returns the refusal of a voter that belongs to another cluster, if there is one.
     pub(crate) fn foreign_cluster_refusal(&self) -> Option<Refusal> {
         let outages = self.by_voter.borrow();
-        let mut others = outages.values().map(|outage| &outage.other_network);
-        others.find_map(Clone::clone)
+        let mut mismatches = outages.values().map(|outage| &outage.network_mismatch);
+        mismatches.find_map(Clone::clone)
     }
 
-    /// Waits until so many voters refuse this node, or are not those that it looks for, and only a
-    /// person can end that. Returns why.
-    pub(crate) async fn until_refused(&self, voters: usize) -> Option<Trouble> {
-        fn refusals(outages: &BTreeMap<String, Outage>) -> impl Iterator<Item = &Trouble> {
-            let last = outages.values().map(|outage| &outage.last);
-            last.filter(|trouble| {
-                trouble.lasting_refusal().is_some() || matches!(trouble, Trouble::OtherKey { .. })
+    /// Waits until `count` voters permanently refuse this node or present the wrong key. Returns
+    /// one of their errors.
+    pub(crate) async fn wait_for_refusals(&self, count: usize) -> Option<LinkError> {
+        fn refusals(outages: &BTreeMap<String, Outage>) -> impl Iterator<Item = &LinkError> {
+            let errors = outages.values().map(|outage| &outage.last_error);
+            errors.filter(|error| {
+                error.permanent_refusal().is_some()
+                    || matches!(error, LinkError::KeyMismatch { .. })
             })
         }
         let mut changes = self.by_voter.subscribe();
-        let is_refused = |outages: &_| refusals(outages).count() >= voters;
+        let is_refused = |outages: &_| refusals(outages).count() >= count;
         let outages = changes.wait_for(is_refused).await.ok()?;
         refusals(&outages).next().cloned()
     }
@@ -123,27 +128,27 @@ mod tests {
     use super::*;
     use crate::engine::peer::refusal::Refusal;
 
-    fn silent(addr: &str) -> Trouble {
-        Trouble::Silent { addr: addr.into() }
+    fn unresponsive(addr: &str) -> LinkError {
+        LinkError::Unresponsive { addr: addr.into() }
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_reason_is_said_once_and_only_if_the_outage_lasts() {
+    async fn error_is_logged_once_and_only_if_outage_lasts() {
         let outages = Outages::default();
-        assert!(!outages.is_to_be_said("b", &silent("h:1")));
-        tokio::time::sleep(SAY_AFTER).await;
-        assert!(outages.is_to_be_said("b", &silent("h:1")));
-        assert!(!outages.is_to_be_said("b", &silent("h:1")));
-        assert!(outages.is_to_be_said("b", &silent("h:2")));
-        assert!(!outages.is_to_be_said("b", &silent("h:1")));
-        assert_eq!(outages.reason("b"), Some(silent("h:1")));
-        outages.end("b");
-        assert_eq!(outages.reason("b"), None);
-        assert!(!outages.is_to_be_said("b", &silent("h:1")));
-        // Only a person can end this.
-        let refused = Trouble::Refused(Refusal::WrongSecret);
-        assert!(outages.is_to_be_said("b", &refused));
-        let busy = Trouble::Refused(Refusal::NotReady);
-        assert!(!outages.is_to_be_said("c", &busy));
+        assert!(!outages.record_and_should_warn("b", &unresponsive("h:1")));
+        tokio::time::sleep(WARN_DELAY).await;
+        assert!(outages.record_and_should_warn("b", &unresponsive("h:1")));
+        assert!(!outages.record_and_should_warn("b", &unresponsive("h:1")));
+        assert!(outages.record_and_should_warn("b", &unresponsive("h:2")));
+        assert!(!outages.record_and_should_warn("b", &unresponsive("h:1")));
+        assert_eq!(outages.last_error("b"), Some(unresponsive("h:1")));
+        outages.clear("b");
+        assert_eq!(outages.last_error("b"), None);
+        assert!(!outages.record_and_should_warn("b", &unresponsive("h:1")));
+        // A permanent refusal is logged immediately.
+        let refused = LinkError::Refused(Refusal::WrongSecret);
+        assert!(outages.record_and_should_warn("b", &refused));
+        let busy = LinkError::Refused(Refusal::NotReady);
+        assert!(!outages.record_and_should_warn("c", &busy));
     }
 }

@@ -1,6 +1,8 @@
-//! A transport keeps something of each node that it ever met. Thousands of short processes may come
-//! every hour, so a voter binds its socket anew from time to time. All its links close then, and come
-//! back at once.
+//! Periodically rebinds a voter's socket to release memory.
+//!
+//! The transport keeps state for every node that it has ever seen, and thousands of short-lived
+//! processes may connect every hour. Rebinding discards that state. It closes all links, which
+//! reconnect immediately.
 
 use std::sync::Arc;
 
@@ -8,26 +10,26 @@ use super::code;
 use super::registry::Links;
 use crate::engine::transport::RebindDue;
 
-/// How often a voter looks whether that is due, in milliseconds, and a random part of it: two voters
-/// should not do it together.
-const LOOK_EVERY_MS: u64 = 2_000;
+/// How often a voter checks whether a rebind is due. Jitter keeps two voters from rebinding
+/// together.
+const CHECK_INTERVAL_MS: u64 = 2_000;
 
-/// Runs for as long as the links.
-pub(crate) async fn keep(links: Arc<Links>) {
+/// Rebinds whenever the transport asks for it, until shutdown.
+pub(crate) async fn run_rebind_loop(links: Arc<Links>) {
     let transport = &links.config.transport;
     loop {
-        tokio::time::sleep(links.pause(LOOK_EVERY_MS)).await;
+        tokio::time::sleep(links.jittered(CHECK_INTERVAL_MS)).await;
         match transport.rebind_due() {
             RebindDue::No => continue,
-            RebindDue::WhenCalm if !is_calm(&links) => continue,
+            RebindDue::WhenIdle if !is_idle(&links) => continue,
             _ => {}
         }
-        let made_way = match links.handler() {
-            Some(handler) => handler.make_way().await,
+        let is_prepared = match links.handler() {
+            Some(handler) => handler.prepare_rebind().await,
             None => true,
         };
-        // The next leader may be a voter that has just done the same.
-        if transport.rebind_due() == RebindDue::Now || made_way && is_calm(&links) {
+        // Check again after the leadership transfer: the new leader may itself have just rebound.
+        if transport.rebind_due() == RebindDue::Now || is_prepared && is_idle(&links) {
             links.close_where(code::REPLACED, |_| {
                 Some("this voter binds its socket anew".into())
             });
@@ -36,10 +38,11 @@ pub(crate) async fn keep(links: Arc<Links>) {
     }
 }
 
-/// The others can do without this voter, and nobody is just being admitted.
-fn is_calm(links: &Links) -> bool {
-    let me = links.identity().borrow().name.clone();
-    let mut others = links.voters().into_iter().map(|voter| voter.name);
-    let all_linked = others.all(|name| name == me || links.peer_named(&name).is_some());
-    all_linked && links.places.iter().all(|places| places.len() == 0)
+/// Returns whether every other voter is linked, so that the cluster can spare this one, and no
+/// handshake is in progress.
+fn is_idle(links: &Links) -> bool {
+    let local_name = links.identity().borrow().name.clone();
+    let mut voters = links.voters().into_iter().map(|voter| voter.name);
+    let all_linked = voters.all(|name| name == local_name || links.peer_named(&name).is_some());
+    all_linked && links.admission_slots.iter().all(|slots| slots.len() == 0)
 }

@@ -1,4 +1,7 @@
-//! The links of this node: at most one to each other node, and who this node says it is on them.
+//! The link table: this node's connections, and the identity that it advertises on them.
+//!
+//! Invariants: at most one link is registered per peer, no link leads to a node of another cluster,
+//! and a voter's identity is durable before any peer sees it.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -12,66 +15,66 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use super::handshake::{About, AboutVoter};
+use super::handshake::{PeerInfo, VoterInfo};
 use super::outages::Outages;
 use super::split_brain_guard::SplitBrainGuard;
 use super::stream::FrameStream;
 use super::{CallError, Link, Peer, code, kind};
 use crate::engine::peer::auth::proof::AdmissionKeys;
-use crate::engine::peer::contacts::{Contact, Contacts, Trouble};
+use crate::engine::peer::contacts::{Contact, Contacts, LinkError};
 use crate::engine::peer::identity::{Identity, Member};
-use crate::engine::peer::limits::{OBSERVERS_BYTES_MAX, OPERATORS_MAX};
+use crate::engine::peer::limits::{OBSERVER_POOL_BYTES_MAX, OPERATOR_LINKS_MAX};
 use crate::engine::peer::refusal::Refusal;
 use crate::engine::peer::{Access, Config, Handler, VoterStore};
-use crate::engine::transport::{NewcomerPermits, PeerKey, Pool};
+use crate::engine::transport::{AdmissionSlots, PeerKey, Pool};
 use crate::id::NodeId;
 use crate::sync::lock;
 
-/// How long a link that was replaced by another one to the same process lives on, so that requests
-/// that are under way on it are answered.
-const LINGER: Duration = Duration::from_millis(2_000);
+/// How long a duplicate link to the same process stays open, so that its in-flight requests can
+/// complete.
+const LINGER_TIMEOUT: Duration = Duration::from_millis(2_000);
 
-/// How long tasks may take to end when the links close.
-const TASKS_END: Duration = Duration::from_millis(2_000);
+/// How long shutdown waits for background tasks.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(2_000);
 
-/// How many connections may be under admission at once: of strangers, of whom the oldest makes
-/// way for the newest, and of those who hold a voter's key.
-pub(crate) const UNADMITTED_MAX: usize = 128;
+/// The most concurrent handshakes in each of the two admission pools. When a pool is full, a new
+/// connection evicts the oldest.
+pub(crate) const HANDSHAKES_MAX: usize = 128;
 
 pub(crate) struct Links {
     pub(crate) config: Config,
-    /// All that are accepted; this node proves itself with the first.
+    /// Every accepted set of keys. This node authenticates itself with the first.
     pub(crate) keys: Vec<AdmissionKeys>,
     identity: watch::Sender<Identity>,
-    /// Held while the identity is changed and saved.
-    changing: Mutex<()>,
-    /// Which start of this process it is.
-    start: u64,
+    /// Serializes changing and saving the identity.
+    identity_lock: Mutex<()>,
+    /// A random number that identifies this process start.
+    incarnation: u64,
     pub(in crate::engine::peer) contacts: Contacts,
     pub(crate) outages: Outages,
     pub(crate) split_brain: SplitBrainGuard,
     table: Mutex<LinkTable>,
-    /// How many times a link came or went.
-    changed: watch::Sender<u64>,
+    /// Incremented when a link to a voter is added or removed.
+    changes_tx: watch::Sender<u64>,
     handler: OnceLock<Weak<dyn Handler>>,
-    /// What a voter must understand to be linked.
+    /// The feature level that a voter must support to be linked.
     required_level: AtomicU32,
-    random: Mutex<StdRng>,
-    /// What all observers may make this node hold beyond their own shares.
-    pub(crate) of_observers: Arc<Pool>,
-    /// Where connections under admission have their places: strangers, and holders of a voter's
-    /// key.
-    pub(crate) places: [Arc<NewcomerPermits>; 2],
+    rng: Mutex<StdRng>,
+    /// The memory that observers can borrow beyond their own shares.
+    pub(crate) observer_pool: Arc<Pool>,
+    /// Slots for handshakes in progress: index 0 for unauthenticated peers, index 1 for holders of
+    /// a voter's TLS key.
+    pub(crate) admission_slots: [Arc<AdmissionSlots>; 2],
     runtime: tokio::runtime::Handle,
     pub(crate) tasks: TaskTracker,
-    down: CancellationToken,
+    shutdown: CancellationToken,
 }
 
 type LinkTable = BTreeMap<NodeId, Arc<Link>>;
 
 impl Links {
     pub(crate) fn new(mut config: Config) -> Self {
-        let mut random = StdRng::from_seed(config.random);
+        let mut rng = StdRng::from_seed(config.rng_seed);
         let key = config.transport.local_key();
         let identity = match &config.voter {
             Some(voter) => voter.identity.clone(),
@@ -84,21 +87,21 @@ impl Links {
         Self {
             keys,
             identity: watch::Sender::new(identity),
-            changing: Mutex::default(),
-            start: random.random(),
+            identity_lock: Mutex::default(),
+            incarnation: rng.random(),
             contacts: Contacts::new(std::mem::take(&mut config.voters)),
             outages: Outages::default(),
             split_brain: SplitBrainGuard::default(),
             table: Mutex::default(),
-            changed: watch::Sender::new(0),
+            changes_tx: watch::Sender::new(0),
             handler: OnceLock::new(),
             required_level: AtomicU32::new(0),
-            random: Mutex::new(random),
-            of_observers: Pool::new(OBSERVERS_BYTES_MAX),
-            places: [(); 2].map(|()| NewcomerPermits::new(UNADMITTED_MAX)),
+            rng: Mutex::new(rng),
+            observer_pool: Pool::new(OBSERVER_POOL_BYTES_MAX),
+            admission_slots: [(); 2].map(|()| AdmissionSlots::new(HANDSHAKES_MAX)),
             runtime: tokio::runtime::Handle::current(),
             tasks: TaskTracker::new(),
-            down: CancellationToken::new(),
+            shutdown: CancellationToken::new(),
             config,
         }
     }
@@ -107,9 +110,9 @@ impl Links {
         lock(&self.table)
     }
 
-    // Who this node is.
+    // Local identity.
 
-    pub(crate) fn me(&self) -> NodeId {
+    pub(crate) fn local_id(&self) -> NodeId {
         self.identity.borrow().id
     }
 
@@ -125,14 +128,14 @@ impl Links {
         self.config.voter.as_ref().map(|voter| voter.store.clone())
     }
 
-    /// What this node says about itself now.
-    pub(crate) fn about(&self) -> About {
+    /// Returns this node's current handshake information.
+    pub(crate) fn local_info(&self) -> PeerInfo {
         let identity = self.identity.borrow();
-        About {
+        PeerInfo {
             network: identity.network,
-            start: self.start,
+            incarnation: self.incarnation,
             level: self.config.level,
-            voter: self.config.voter.as_ref().map(|voter| AboutVoter {
+            voter: self.config.voter.as_ref().map(|voter| VoterInfo {
                 id: identity.id,
                 name: identity.name.clone(),
                 addr: voter.addr.clone(),
@@ -141,33 +144,35 @@ impl Links {
         }
     }
 
-    /// This voter, as a membership would name it now.
-    pub(crate) fn own_member(&self) -> Option<Member> {
-        let about = self.about().voter?;
+    /// Returns this node's membership record, or `None` on an observer.
+    pub(crate) fn local_member(&self) -> Option<Member> {
+        let info = self.local_info().voter?;
         Some(Member {
-            id: about.id,
-            name: about.name,
-            addr: about.addr,
+            id: info.id,
+            name: info.name,
+            addr: info.addr,
             key: self.config.transport.local_key(),
         })
     }
 
-    /// Changes who this node is. A voter's identity is on its disk before anybody hears of it.
-    /// When it joins a network, its links close: they belonged to a node without one.
-    pub(crate) fn change_identity<T>(
+    /// Applies `change` to the identity. A voter saves the result before publishing it, blocking
+    /// the thread. When a voter joins a cluster, its links are closed because they advertised none.
+    pub(crate) fn update_identity<T>(
         &self,
         change: impl FnOnce(&mut Identity) -> T,
     ) -> io::Result<T> {
-        let _changing = lock(&self.changing);
+        let _guard = lock(&self.identity_lock);
         let mut identity = self.identity.borrow().clone();
         let result = change(&mut identity);
         if identity == *self.identity.borrow() {
             return Ok(result);
         }
         if let Some(voter) = &self.config.voter {
-            // A few times in the life of a voter: it may block this thread for a moment.
+            // Blocking is acceptable: this happens only a few times in a voter's life.
             voter.store.save_identity(&identity)?;
         }
+        // Publish under the table lock, so that no link with the old identity can be added
+        // afterward.
         let mut table = self.table();
         let has_joined = identity.network != self.identity.borrow().network;
         self.identity.send_replace(identity);
@@ -184,9 +189,9 @@ impl Links {
         Ok(result)
     }
 
-    /// The TLS keys that the voter of this name may have. Only who has the secret knows them.
-    pub(crate) fn keys_of(&self, name: &str) -> Vec<PeerKey> {
-        self.config.access.keys_of(&self.config.network, name)
+    /// Derives the TLS public keys that the named voter may have. Empty without the secret.
+    pub(crate) fn voter_keys(&self, name: &str) -> Vec<PeerKey> {
+        self.config.access.voter_keys(&self.config.network, name)
     }
 
     pub(crate) fn access(&self) -> &Access {
@@ -194,7 +199,7 @@ impl Links {
     }
 
     /// Closes the links of observers whose tickets were revoked.
-    pub(crate) fn end_revoked(&self) {
+    pub(crate) fn close_revoked(&self) {
         let Some(handler) = self.handler() else {
             return;
         };
@@ -206,25 +211,25 @@ impl Links {
         });
     }
 
-    /// Voters that do not understand this level are linked no more: they would misread what they get.
+    /// Closes and refuses links to voters below this feature level, which would misread the log.
     pub(crate) fn require_level(&self, level: u32) {
-        // Before the links that are there are looked through: new ones see it then.
+        // Store the level before scanning the table, so that a link added concurrently sees it.
         self.required_level.store(level, Ordering::SeqCst);
-        let is_behind = |peer: &Peer| Some(peer.check_level(level).err()?.to_string());
-        self.close_where(code::REFUSED, is_behind);
+        let refusal_reason = |peer: &Peer| Some(peer.check_level(level).err()?.to_string());
+        self.close_where(code::REFUSED, refusal_reason);
     }
 
-    /// Closes the links to the nodes for which there is a reason.
+    /// Closes every link for whose peer `reason` returns `Some`.
     pub(super) fn close_where(&self, code: u32, reason: impl Fn(&Peer) -> Option<String>) {
         let links: Vec<_> = self.table().values().cloned().collect();
         for link in links {
-            if let Some(why) = reason(&link.peer) {
-                link.connection.close(code, &why);
+            if let Some(message) = reason(&link.peer) {
+                link.connection.close(code, &message);
             }
         }
     }
 
-    // Who is linked.
+    // Linked peers.
 
     pub(in crate::engine::peer) fn link(&self, node: NodeId) -> Option<Arc<Link>> {
         self.table().get(&node).cloned()
@@ -234,66 +239,64 @@ impl Links {
         self.link(node).map(|link| link.peer.clone())
     }
 
-    /// All linked nodes.
     pub(crate) fn peers(&self) -> Vec<Arc<Peer>> {
         let table = self.table();
         table.values().map(|link| link.peer.clone()).collect()
     }
 
-    /// The linked voter of this name. While two disks claim it, the one that takes part in a
-    /// network.
+    /// Returns the linked voter with this name. If two disks claim the name, prefers the one that
+    /// has joined a cluster.
     pub(crate) fn peer_named(&self, name: &str) -> Option<Arc<Peer>> {
-        let named = self
+        let candidates = self
             .peers()
             .into_iter()
             .filter(|peer| peer.name() == Some(name));
-        named.max_by_key(|peer| peer.network.is_some())
+        candidates.max_by_key(|peer| peer.network.is_some())
     }
 
-    /// The linked voters that take part in the network of this node.
+    /// Returns the linked voters that have joined this node's cluster.
     pub(crate) fn linked_voters(&self) -> Vec<NodeId> {
         let table = self.table();
         let links = table.values().filter(|link| link.peer.is_voter());
-        let within = links.filter(|link| link.is_within_network(self.is_voter()));
-        within.map(|link| link.peer.id).collect()
+        let joined = links.filter(|link| link.are_both_joined(self.is_voter()));
+        joined.map(|link| link.peer.id).collect()
     }
 
     pub(crate) fn is_linked(&self, node: NodeId) -> bool {
         self.table().contains_key(&node)
     }
 
-    /// Changes whenever a link to a voter comes or goes.
+    /// Returns a receiver that is notified whenever a link to a voter is added or removed.
     pub(crate) fn changes(&self) -> watch::Receiver<u64> {
-        self.changed.subscribe()
+        self.changes_tx.subscribe()
     }
 
-    /// Why the voter of this name is not linked.
-    pub(crate) fn trouble_with(&self, name: &str) -> Option<Trouble> {
+    /// Returns why the named voter is not linked.
+    pub(crate) fn link_error(&self, name: &str) -> Option<LinkError> {
         let stalled = self.contacts.stalled_lookup(name);
         let stalled = stalled.filter(|_| self.peer_named(name).is_none());
-        self.outages.reason(name).or(stalled)
+        self.outages.last_error(name).or(stalled)
     }
 
-    /// The names of the voters that this node was started with, in order.
-    pub(crate) fn listed(&self) -> Vec<String> {
-        self.contacts.listed()
+    /// Returns the names of the configured voters, sorted.
+    pub(crate) fn configured_names(&self) -> Vec<String> {
+        self.contacts.configured_names()
     }
 
-    /// The voters as the network names them. Until this node has heard of them: its own list.
+    /// Returns the voters of the current membership, or the configured voters until it is known.
     pub(crate) fn voters(&self) -> Vec<Contact> {
         self.contacts.voters()
     }
 
-    /// These are the voters now. They and the other members are linked, too, beside the voters that
-    /// were listed at the start.
-    pub(crate) fn set_members(&self, voters: &[Member], others: &[Member]) {
-        self.contacts.set_members(voters, others);
+    /// Sets the current membership. All its members are dialed in addition to the configured
+    /// voters.
+    pub(crate) fn set_members(&self, voters: &[Member], non_voters: &[Member]) {
+        self.contacts.set_members(voters, non_voters);
     }
 
-    // What is said on the links.
+    // Requests and streams.
 
-    /// Answers the requests and streams of other nodes from now on, for as long as the handler
-    /// lives.
+    /// Installs the handler for incoming requests and streams. Only a weak reference is kept.
     pub(crate) fn serve<H: Handler>(&self, handler: &Arc<H>) {
         let handler: Weak<H> = Arc::downgrade(handler);
         let is_first = self.handler.set(handler).is_ok();
@@ -304,99 +307,103 @@ impl Links {
         self.handler.get()?.upgrade()
     }
 
-    fn within_network(&self, to: NodeId) -> Result<Arc<Link>, CallError> {
-        // Nobody else is asked: an observer could answer in the place of a voter.
+    /// Returns the link to a voter, provided that both ends have joined the cluster.
+    fn voter_link(&self, to: NodeId) -> Result<Arc<Link>, CallError> {
+        // Never use a link to an observer, which could respond in place of a voter.
         let link = self.link(to).filter(|link| link.peer.is_voter());
         let link = link.ok_or(CallError::NoLink(to))?;
-        if link.is_within_network(self.is_voter()) {
+        if link.are_both_joined(self.is_voter()) {
             Ok(link)
         } else {
-            Err(CallError::NoMember(to))
+            Err(CallError::NotJoined(to))
         }
     }
 
-    /// Sends a request to exactly this node, and returns the reply. There is no deadline here. The
-    /// future may run on another runtime than the links; dropping it gives up this request alone.
+    /// Sends a request to the given voter and returns the reply, without a timeout. The future may
+    /// run on any runtime, and dropping it cancels only this request.
     pub(crate) fn call(
         &self,
         to: NodeId,
         frame: Vec<u8>,
     ) -> impl Future<Output = Result<Vec<u8>, CallError>> + Send + 'static {
-        let link = self.within_network(to);
-        async move { Ok(link?.ask(kind::REQUEST, frame).await?) }
+        let link = self.voter_link(to);
+        async move { Ok(link?.request(kind::REQUEST, frame).await?) }
     }
 
-    /// The same for a request of a program. It waits while too many are under way to this node.
-    pub(crate) fn call_for_program(
+    /// Sends a client's request to the given voter, first waiting while too many are in flight on
+    /// that link.
+    pub(crate) fn call_for_client(
         &self,
         to: NodeId,
         frame: Vec<u8>,
     ) -> impl Future<Output = Result<Vec<u8>, CallError>> + Send + 'static {
-        let link = self.within_network(to);
+        let link = self.voter_link(to);
         async move {
             let link = link?;
-            // An error is impossible: nobody closes it.
-            let _permit = link.requests.acquire().await;
-            Ok(link.ask(kind::REQUEST, frame).await?)
+            // This cannot fail, because the semaphore is never closed.
+            let _permit = link.client_permits.acquire().await;
+            Ok(link.request(kind::REQUEST, frame).await?)
         }
     }
 
-    /// Opens a long stream to exactly this node.
+    /// Opens a long-lived stream to the given voter.
     pub(crate) fn open(
         &self,
         to: NodeId,
     ) -> impl Future<Output = Result<FrameStream, CallError>> + Send + 'static {
-        let link = self.within_network(to);
+        let link = self.voter_link(to);
         async move { Ok(link?.open().await?) }
     }
 
-    // How links come and go.
+    // Adding and removing links.
 
-    /// Makes an admitted connection the link to its peer. Where both dialed at once, both ends
-    /// keep the link that the lower id dialed, and serve the other one for a while.
+    /// Registers an admitted link. After a simultaneous dial, both ends keep the link dialed by the
+    /// lower ID and serve the other for `LINGER_TIMEOUT`.
     pub(in crate::engine::peer) fn add(&self, link: &Arc<Link>) -> Result<(), Refusal> {
         let (id, is_voter) = (link.peer.id, link.peer.is_voter());
         let mut table = self.table();
-        self.check(&table, link)?;
-        link.admit();
-        let is_same = |old: &Arc<Link>| is_voter && old.peer.start == link.peer.start;
+        self.check_admission(&table, link)?;
+        link.raise_limits();
+        let is_same_process =
+            |old: &Arc<Link>| is_voter && old.peer.incarnation == link.peer.incarnation;
         let old = table.get(&id);
-        let is_spare = old.is_some_and(|old| is_same(old) && old.dialer < link.dialer);
-        let spare = if is_spare {
+        let is_redundant = old.is_some_and(|old| is_same_process(old) && old.dialer < link.dialer);
+        let displaced = if is_redundant {
             Some(link.clone())
         } else {
             table.insert(id, link.clone())
         };
         drop(table);
-        if !is_spare {
-            self.config.counts.link_made(is_voter);
+        if !is_redundant {
+            self.config.metrics.record_link_opened(is_voter);
             tracing::debug!(peer = %link.peer, "linked");
         }
-        if let Some(spare) = spare {
-            if !is_spare {
-                self.config.counts.link_lost(is_voter);
+        if let Some(displaced) = displaced {
+            if !is_redundant {
+                self.config.metrics.record_link_closed(is_voter);
             }
-            // Only a second link to the same process stays open for a while. The requests to a
-            // dead process are lost anyway, and an observer could collect many links.
-            let linger = LINGER * u32::from(is_same(&spare));
+            // Only a duplicate link to the same voter process lingers. Requests to a dead process
+            // are lost anyway, and an observer could accumulate lingering links.
+            let linger = LINGER_TIMEOUT * u32::from(is_same_process(&displaced));
             self.spawn(async move {
                 tokio::time::sleep(linger).await;
-                let connection = &spare.connection;
+                let connection = &displaced.connection;
                 connection.close(code::REPLACED, "there is another link");
             });
         }
         if let Some(name) = link.peer.name() {
-            self.outages.end(name);
+            self.outages.clear(name);
         }
-        self.note_change(is_voter);
+        self.notify_change(is_voter);
         Ok(())
     }
 
-    /// Whether this link may be made, now that all others are known.
-    fn check(&self, table: &LinkTable, link: &Link) -> Result<(), Refusal> {
+    /// Runs the admission checks that need the table lock. An observer without a cluster adopts the
+    /// peer's here.
+    fn check_admission(&self, table: &LinkTable, link: &Link) -> Result<(), Refusal> {
         let network = self.identity.borrow().network;
-        // This voter may have joined a network while the link was made.
-        if self.down.is_cancelled() || (self.is_voter() && network != link.told) {
+        // This voter may have joined a cluster during the handshake.
+        if self.shutdown.is_cancelled() || (self.is_voter() && network != link.advertised_network) {
             return Err(Refusal::NotReady);
         }
         let level = self.required_level.load(Ordering::SeqCst);
@@ -404,93 +411,94 @@ impl Links {
         if let (Some(ours), Some(theirs)) = (network, link.peer.network)
             && ours != theirs
         {
-            return Err(Refusal::OtherNetwork { ours, theirs });
+            return Err(Refusal::NetworkMismatch { ours, theirs });
         }
         if !self.is_voter() && network.is_none() {
-            self.outages.forget_other_networks();
-            // An observer keeps the network that it met first.
+            self.outages.clear_network_mismatches();
+            // An observer stays with the first cluster that it reaches.
             self.identity
                 .send_modify(|identity| identity.network = link.peer.network);
         }
         let observers = table.values().filter(|other| !other.peer.is_voter());
-        // Somebody must be able to revoke the ticket of those who take all places.
-        let more = usize::from(link.peer.is_operator()) * OPERATORS_MAX;
-        let links_max = self.config.limits.observer_links_max + more;
+        // Reserve room for operators, who must be able to revoke a ticket that uses up all links.
+        let reserved = usize::from(link.peer.is_operator()) * OPERATOR_LINKS_MAX;
+        let links_max = self.config.limits.observer_links_max + reserved;
         let is_new = !table.contains_key(&link.peer.id);
         if !link.peer.is_voter() && is_new && observers.count() >= links_max {
             let links_max = u32::try_from(links_max).unwrap_or(u32::MAX);
-            return Err(Refusal::Crowded { links_max });
+            return Err(Refusal::TooManyObservers { links_max });
         }
         Ok(())
     }
 
-    /// The connection of a link has ended. Returns whether it was the link to its peer.
+    /// Unregisters a closed link. Returns `false` if it was not the registered link to its peer.
     pub(in crate::engine::peer) fn remove(&self, link: &Arc<Link>) -> bool {
         let mut table = self.table();
-        let known = table.get(&link.peer.id);
-        if !known.is_some_and(|known| Arc::ptr_eq(known, link)) {
+        let current = table.get(&link.peer.id);
+        if !current.is_some_and(|current| Arc::ptr_eq(current, link)) {
             return false;
         }
         table.remove(&link.peer.id);
         drop(table);
-        self.config.counts.link_lost(link.peer.is_voter());
-        self.note_change(link.peer.is_voter());
+        self.config.metrics.record_link_closed(link.peer.is_voter());
+        self.notify_change(link.peer.is_voter());
         true
     }
 
-    /// Nobody waits for observers, and a thousand of them may come at once.
-    fn note_change(&self, is_voter: bool) {
+    /// Notifies subscribers, but only about voters: nothing waits for observers, and a thousand may
+    /// connect at once.
+    fn notify_change(&self, is_voter: bool) {
         if is_voter {
-            self.changed.send_modify(|changes| *changes += 1);
+            self.changes_tx.send_modify(|changes| *changes += 1);
         }
     }
 
     fn take_all(&self, table: &mut LinkTable) -> Vec<Arc<Link>> {
         let links: Vec<_> = std::mem::take(table).into_values().collect();
         for link in &links {
-            self.config.counts.link_lost(link.peer.is_voter());
+            self.config.metrics.record_link_closed(link.peer.is_voter());
         }
-        self.changed.send_modify(|changes| *changes += 1);
+        self.changes_tx.send_modify(|changes| *changes += 1);
         links
     }
 
-    // The life of this node.
+    // Randomness, tasks and shutdown.
 
     pub(crate) fn random(&self) -> [u8; 16] {
         let mut bytes = [0; 16];
-        lock(&self.random).fill_bytes(&mut bytes);
+        lock(&self.rng).fill_bytes(&mut bytes);
         bytes
     }
 
-    /// A pause of `ms` and a random part of it, so that two nodes do not meet again and again.
-    pub(crate) fn pause(&self, ms: u64) -> Duration {
-        let mut random = lock(&self.random);
-        Duration::from_millis(ms + random.random_range(0..=ms))
+    /// Returns a random delay between `ms` and twice `ms`, so that nodes do not retry in lockstep.
+    pub(crate) fn jittered(&self, ms: u64) -> Duration {
+        let mut rng = lock(&self.rng);
+        Duration::from_millis(ms + rng.random_range(0..=ms))
     }
 
-    /// Runs a task until it ends or the links close.
+    /// Spawns a task that is canceled on shutdown.
     pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        let down = self.down.clone();
+        let shutdown = self.shutdown.clone();
         let task = async move {
-            down.run_until_cancelled(task).await;
+            shutdown.run_until_cancelled(task).await;
         };
         self.tasks.spawn_on(task, &self.runtime);
     }
 
-    /// Cancelled when the links close.
-    pub(crate) fn down(&self) -> &CancellationToken {
-        &self.down
+    /// Returns the token that is canceled on shutdown.
+    pub(crate) fn shutdown_token(&self) -> &CancellationToken {
+        &self.shutdown
     }
 
-    /// Closes all links, then the transport. The peers are told why.
+    /// Closes all links, sending `reason` to the peers, and then closes the transport.
     pub(crate) async fn close(&self, reason: &str) {
-        self.down.cancel();
+        self.shutdown.cancel();
         let links = self.take_all(&mut self.table());
         for link in links {
             link.connection.close(code::SHUTDOWN, reason);
         }
         self.tasks.close();
-        if tokio::time::timeout(TASKS_END, self.tasks.wait())
+        if tokio::time::timeout(SHUTDOWN_TIMEOUT, self.tasks.wait())
             .await
             .is_err()
         {

@@ -13,18 +13,18 @@ use crate::engine::peer::refusal::Refusal;
 /// What this node has established about being in the only cluster of its voter list.
 #[derive(Default)]
 pub(crate) struct SplitBrainGuard {
-    /// Cancelled when another voter has said that the disk of this one was put back from a copy.
-    pub(crate) has_old_disk: CancellationToken,
-    /// A voter does not know yet whether it may lead. See `one_network.rs`.
+    /// Canceled when another voter reports that this voter's disk was rolled back.
+    pub(crate) rollback_detected: CancellationToken,
+    /// Set while the split-brain guard has not allowed this voter to lead.
     pub(crate) is_closed_to_observers: AtomicBool,
-    /// An observer knows of no network but the one that it has met.
-    pub(crate) is_one_network: OnceCell<()>,
-    /// Since when it waits for the other voters of its list, to know that.
-    pub(crate) awaits_others_since: OnceLock<Instant>,
+    /// Initialized once an observer has ruled out a split brain.
+    pub(crate) network_confirmed: OnceCell<()>,
+    /// When the observer began waiting for the other configured voters.
+    pub(crate) discovery_started_at: OnceLock<Instant>,
 }
 
 impl SplitBrainGuard {
-    /// Why this voter takes no observers now.
+    /// Returns the refusal for observers if this voter currently accepts none.
     pub(crate) fn refuses_observers(&self, outages: &Outages) -> Option<Refusal> {
         if !self.is_closed_to_observers.load(Ordering::SeqCst) {
             return None;

@@ -1,5 +1,7 @@
-//! Frames between linked nodes. Behind each frame the sender tells how far its log is synced: a
-//! peer that heard more notices a disk that was put back from a copy.
+//! Framed streams between linked nodes, with piggybacked rollback detection.
+//!
+//! Every frame ends with the number of the sender's last fsynced log record. That number never
+//! decreases, so a peer that has seen a higher one knows that the sender's disk was rolled back.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -13,25 +15,25 @@ use crate::engine::peer::VoterStore;
 use crate::engine::transport::{self, Budget, Charge, TransportError};
 use crate::id::NodeId;
 
-/// What is told after each frame, in bytes.
+/// The size of the synced record number that ends each frame.
 pub(crate) const SYNCED_BYTES: usize = 8;
 
-/// What this node and one peer tell each other about their logs.
-pub(crate) struct SyncedRecords {
-    /// A voter's.
+/// The synced record numbers exchanged with one peer.
+pub(crate) struct SyncTracker {
+    /// `None` unless both ends are voters and this one has joined a cluster.
     store: Option<Arc<dyn VoterStore>>,
     peer: NodeId,
-    heard: AtomicU64,
-    told: AtomicU64,
+    max_received: AtomicU64,
+    max_sent: AtomicU64,
 }
 
-impl SyncedRecords {
+impl SyncTracker {
     pub(crate) fn new(store: Option<Arc<dyn VoterStore>>, peer: NodeId) -> Self {
         Self {
             store,
             peer,
-            heard: AtomicU64::new(0),
-            told: AtomicU64::new(0),
+            max_received: AtomicU64::new(0),
+            max_sent: AtomicU64::new(0),
         }
     }
 
@@ -39,59 +41,60 @@ impl SyncedRecords {
         self.store.as_ref().map_or(0, |store| store.synced())
     }
 
-    /// The log of this voter has grown since the peer was told.
-    pub(crate) fn has_news(&self) -> bool {
-        self.synced() > self.told.load(Ordering::Relaxed)
+    /// Returns whether this voter's log has grown since the last frame to the peer.
+    pub(crate) fn has_unreported(&self) -> bool {
+        self.synced() > self.max_sent.load(Ordering::Relaxed)
     }
 
-    pub(crate) fn tell(&self, frame: &mut Vec<u8>) {
+    pub(crate) fn append_trailer(&self, frame: &mut Vec<u8>) {
         let synced = self.synced();
-        self.told.fetch_max(synced, Ordering::Relaxed);
+        self.max_sent.fetch_max(synced, Ordering::Relaxed);
         frame.extend_from_slice(&synced.to_le_bytes());
     }
 
-    pub(crate) fn hear(&self, frame: &mut Vec<u8>) -> Result<(), TransportError> {
+    /// Removes the peer's synced record number from the frame and records it.
+    pub(crate) fn strip_trailer(&self, frame: &mut Vec<u8>) -> Result<(), TransportError> {
         let Some((_, synced)) = frame.split_last_chunk::<SYNCED_BYTES>() else {
             return Err(TransportError::Malformed("a frame without its end"));
         };
         let synced = u64::from_le_bytes(*synced);
         frame.truncate(frame.len() - SYNCED_BYTES);
-        // Messages overtake each other: a lower number says nothing. An observer tells 0.
-        if synced > self.heard.fetch_max(synced, Ordering::Relaxed)
+        // Frames on different streams can be reordered, so ignore a lower number. Observers send 0.
+        if synced > self.max_received.fetch_max(synced, Ordering::Relaxed)
             && let Some(store) = &self.store
         {
-            store.note_peer(self.peer, synced);
+            store.record_peer_synced(self.peer, synced);
         }
         Ok(())
     }
 }
 
-/// Frames both ways with one peer, in order. A slow reader holds up the writer.
+/// A bidirectional, ordered stream of frames. A slow reader applies backpressure to the writer.
 pub(crate) struct FrameStream {
     sender: FrameSender,
     receiver: FrameReceiver,
 }
 
-/// Dropped without [`finish`](Self::finish), it breaks the stream.
+/// The sending half of a stream. Dropping it without calling `finish` resets the stream.
 pub(crate) struct FrameSender {
     sender: transport::WireSender,
-    synced: Arc<SyncedRecords>,
+    synced: Arc<SyncTracker>,
     budget: Arc<Budget>,
 }
 
-/// The frames of the peer. As a [`Stream`] it ends at the first error.
+/// The receiving half of a stream. As a `Stream`, it ends at the first error.
 pub(crate) struct FrameReceiver {
     receiver: transport::WireReceiver,
-    synced: Arc<SyncedRecords>,
+    synced: Arc<SyncTracker>,
     budget: Arc<Budget>,
-    /// For the last frame: it counts until the next one is asked for.
+    /// The budget charged for the last frame, held until the next one is requested.
     charge: Option<Charge>,
 }
 
 impl FrameStream {
     pub(crate) fn new(
         stream: transport::WireStream,
-        synced: Arc<SyncedRecords>,
+        synced: Arc<SyncTracker>,
         budget: Arc<Budget>,
     ) -> Self {
         Self {
@@ -130,39 +133,40 @@ impl FrameStream {
 }
 
 impl FrameSender {
-    /// Waits until there is room for the frame on its way to the peer.
+    /// Sends a frame, waiting until flow control has room for it.
     ///
     /// # Cancel safety
     ///
-    /// Not cancel safe: if the future is dropped, the stream is broken.
+    /// Not cancel safe: dropping the future breaks the stream.
     pub(crate) async fn send(&mut self, mut frame: Vec<u8>) -> Result<(), TransportError> {
-        self.synced.tell(&mut frame);
+        self.synced.append_trailer(&mut frame);
         self.sender.send(frame).await
     }
 
-    /// The same for answers to an observer. If it does not read them, it makes this node hold them, so
-    /// they count like its requests.
-    pub(crate) async fn send_counted(&mut self, frame: Vec<u8>) -> Result<(), TransportError> {
+    /// Sends a frame and charges it to the peer's budget meanwhile. An observer that does not read
+    /// its responses would otherwise make this node buffer them without limit.
+    pub(crate) async fn send_charged(&mut self, frame: Vec<u8>) -> Result<(), TransportError> {
         let bytes = frame.len();
-        let charge = self.budget.take(bytes);
+        let charge = self.budget.try_acquire(bytes);
         let _charge = charge.ok_or(TransportError::OverBudget { bytes })?;
         self.send(frame).await
     }
 
-    /// There will be no more frames. The peer gets those that are under way: a broken stream loses
-    /// them.
+    /// Ends the stream gracefully. Unlike after a reset, the peer still receives the frames in
+    /// flight.
     pub(crate) fn finish(self) {
         self.sender.finish();
     }
 }
 
 impl FrameReceiver {
-    /// The next frame; `None` once the peer has finished. Cancel safe.
+    /// Receives the next frame, or `None` once the peer has finished. Cancel safe.
     pub(crate) async fn recv(&mut self) -> Result<Option<Vec<u8>>, TransportError> {
         std::future::poll_fn(|cx| self.poll_recv(cx)).await
     }
 
-    /// What counts for the last frame, for somebody who holds it for longer.
+    /// Takes the last frame's budget charge, for a caller that keeps the frame beyond the next
+    /// `recv`.
     pub(crate) fn take_charge(&mut self) -> Option<Charge> {
         self.charge.take()
     }
@@ -175,7 +179,7 @@ impl FrameReceiver {
             return Poll::Ready(Ok(None));
         };
         self.charge = charge;
-        Poll::Ready(self.synced.hear(&mut frame).map(|()| Some(frame)))
+        Poll::Ready(self.synced.strip_trailer(&mut frame).map(|()| Some(frame)))
     }
 }
 

@@ -1,11 +1,11 @@
-//! Links, and who is refused.
+//! Establishing, replacing and refusing links.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use futures::StreamExt;
 
-use super::super::contacts::Trouble;
-use super::super::limits::REQUESTS_OF_PROGRAMS_MAX;
+use super::super::contacts::LinkError;
+use super::super::limits::VOTER_CLIENT_REQUESTS_MAX;
 use super::super::refusal::Refusal;
 use super::*;
 
@@ -17,8 +17,8 @@ fn id(n: u64) -> NodeId {
     NodeId::from_u64(n)
 }
 
-async fn all_linked(nodes: &[Arc<Links>]) {
-    until("all are linked", || {
+async fn wait_for_full_mesh(nodes: &[Arc<Links>]) {
+    wait_until("all are linked", || {
         nodes
             .iter()
             .all(|node| node.linked_voters().len() == nodes.len() - 1)
@@ -26,21 +26,21 @@ async fn all_linked(nodes: &[Arc<Links>]) {
     .await;
 }
 
-/// Three voters of one network.
-async fn three(net: &SimNet) -> (Vec<Arc<Links>>, [Disk; 3]) {
+/// Starts three linked voters of one cluster.
+async fn start_three_voters(net: &SimNet) -> (Vec<Arc<Links>>, [Disk; 3]) {
     let disks = voters_in(7);
     let nodes = ["a", "b", "c"].iter().zip(&disks);
     let nodes: Vec<_> = nodes
         .map(|(name, disk)| start_voter(net, name, disk, "abc"))
         .collect();
-    all_linked(&nodes).await;
+    wait_for_full_mesh(&nodes).await;
     (nodes, disks)
 }
 
 #[tokio::test(start_paused = true)]
-async fn voters_of_one_network_link_and_answer_each_other() {
+async fn voters_of_one_network_link_and_exchange_requests() {
     let net = SimNet::new(1);
-    let (nodes, _) = three(&net).await;
+    let (nodes, _) = start_three_voters(&net).await;
     assert_eq!(nodes[0].linked_voters(), [id(2), id(3)]);
     assert_eq!(nodes[0].call(id(2), b"x".to_vec()).await.unwrap(), b"a x");
     assert_eq!(nodes[2].call(id(2), b"x".to_vec()).await.unwrap(), b"c x");
@@ -52,9 +52,9 @@ async fn voters_of_one_network_link_and_answer_each_other() {
     let (mut frames, mut echoes) = stream.split();
     frames.send(vec![9]).await.unwrap();
     assert_eq!(echoes.next().await, Some(vec![9]));
-    let nobody = nodes[0].call(id(9), Vec::new()).await;
-    assert_eq!(nobody, Err(CallError::NoLink(id(9))));
-    // Both dialed each other: one link is left, and it stays.
+    let unknown = nodes[0].call(id(9), Vec::new()).await;
+    assert_eq!(unknown, Err(CallError::NoLink(id(9))));
+    // After a simultaneous dial one link remains, and it is stable.
     tokio::time::sleep(Duration::from_secs(10)).await;
     let before = net.counts().connections;
     tokio::time::sleep(Duration::from_secs(60)).await;
@@ -65,14 +65,18 @@ async fn voters_of_one_network_link_and_answer_each_other() {
     assert!(nodes[0].call(id(2), Vec::new()).await.is_err());
 }
 
-/// Answers nothing that is to wait, as a voter without a leader.
+/// Never responds to `wait` requests, like a voter without a leader.
 #[derive(Default)]
-struct WithoutLeader {
+struct LeaderlessHandler {
     waiting: AtomicUsize,
 }
 
-impl Handler for WithoutLeader {
-    fn answer(self: Arc<Self>, _: Arc<Peer>, frame: Vec<u8>) -> BoxFuture<'static, Vec<u8>> {
+impl Handler for LeaderlessHandler {
+    fn handle_request(
+        self: Arc<Self>,
+        _: Arc<Peer>,
+        frame: Vec<u8>,
+    ) -> BoxFuture<'static, Vec<u8>> {
         Box::pin(async move {
             if frame == b"wait" {
                 self.waiting.fetch_add(1, Ordering::Relaxed);
@@ -82,7 +86,7 @@ impl Handler for WithoutLeader {
         })
     }
 
-    fn stream(self: Arc<Self>, _: Arc<Peer>, _: FrameStream) -> BoxFuture<'static, ()> {
+    fn handle_stream(self: Arc<Self>, _: Arc<Peer>, _: FrameStream) -> BoxFuture<'static, ()> {
         Box::pin(async {})
     }
 
@@ -94,39 +98,39 @@ impl Handler for WithoutLeader {
         false
     }
 
-    fn ticket_used(self: Arc<Self>, _: &TicketScope) {}
+    fn on_ticket_used(self: Arc<Self>, _: &TicketScope) {}
 }
 
 #[tokio::test(start_paused = true)]
-async fn requests_of_programs_leave_streams_for_votes() {
+async fn client_requests_leave_streams_for_votes() {
     let net = SimNet::new(1);
     let [a, b, _] = voters_in(7);
-    let asks = start_voter(&net, "a", &a, "ab");
-    let busy = Arc::<WithoutLeader>::default();
-    let answers = start(voter_config(&net, ("b", addr_of("b")), &b, "ab"));
-    answers.serve(&busy);
-    all_linked(&[asks.clone(), answers.clone()]).await;
-    let requests = (0..1_000).map(|_| asks.call_for_program(id(2), b"wait".to_vec()));
+    let client = start_voter(&net, "a", &a, "ab");
+    let busy = Arc::<LeaderlessHandler>::default();
+    let server = start(voter_config(&net, ("b", addr_of("b")), &b, "ab"));
+    server.serve(&busy);
+    wait_for_full_mesh(&[client.clone(), server.clone()]).await;
+    let requests = (0..1_000).map(|_| client.call_for_client(id(2), b"wait".to_vec()));
     let requests = tokio::spawn(futures::future::join_all(requests));
     tokio::time::sleep(Duration::from_secs(1)).await;
     let waiting = || busy.waiting.load(Ordering::Relaxed);
-    assert_eq!(waiting(), REQUESTS_OF_PROGRAMS_MAX);
-    assert_eq!(asks.call(id(2), b"vote".to_vec()).await.unwrap(), b"vote");
-    // Those that are given up make room.
+    assert_eq!(waiting(), VOTER_CLIENT_REQUESTS_MAX);
+    assert_eq!(client.call(id(2), b"vote".to_vec()).await.unwrap(), b"vote");
+    // Canceled requests release their permits.
     requests.abort();
-    let later = asks.call_for_program(id(2), b"later".to_vec());
+    let later = client.call_for_client(id(2), b"later".to_vec());
     assert_eq!(later.await.unwrap(), b"later");
-    answers.close("done").await;
-    asks.close("done").await;
+    server.close("done").await;
+    client.close("done").await;
 }
 
-/// Each dials the other at the same time, and both must keep the same one of the two connections.
+/// Both ends must keep the same one of the two connections.
 #[tokio::test(start_paused = true)]
-async fn a_link_stays_when_both_ends_dialed_at_once() {
+async fn link_is_stable_after_simultaneous_dial() {
     for seed in 0..30 {
         let net = SimNet::new(seed);
         net.set_delay(Duration::ZERO, Duration::from_millis(30));
-        let (nodes, _) = three(&net).await;
+        let (nodes, _) = start_three_voters(&net).await;
         for _ in 0..3_000 {
             tokio::time::sleep(Duration::from_millis(1)).await;
             for node in &nodes {
@@ -140,51 +144,49 @@ async fn a_link_stays_when_both_ends_dialed_at_once() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_link_that_broke_is_made_anew() {
+async fn broken_link_is_reestablished() {
     let net = SimNet::new(1);
-    let (nodes, _) = three(&net).await;
+    let (nodes, _) = start_three_voters(&net).await;
     net.isolate(addr_of("a"));
-    until("a is alone", || nodes[0].linked_voters().is_empty()).await;
-    until("a says why", || {
-        let trouble = nodes[0]
-            .trouble_with("b")
-            .map(|trouble| trouble.to_string());
-        trouble.is_some_and(|trouble| trouble.contains("no answer from 127.0.0.1:98"))
+    wait_until("a is alone", || nodes[0].linked_voters().is_empty()).await;
+    wait_until("a says why", || {
+        let error = nodes[0].link_error("b").map(|error| error.to_string());
+        error.is_some_and(|error| error.contains("no answer from 127.0.0.1:98"))
     })
     .await;
     net.heal_all();
-    all_linked(&nodes).await;
-    assert_eq!(nodes[0].trouble_with("b"), None);
+    wait_for_full_mesh(&nodes).await;
+    assert_eq!(nodes[0].link_error("b"), None);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_voter_that_is_started_anew_replaces_its_dead_link_at_once() {
+async fn restarted_voter_replaces_its_dead_link_promptly() {
     let net = SimNet::new(1);
-    let (nodes, disks) = three(&net).await;
-    let unanswered = nodes[0].call(id(2), Vec::new());
-    // The request is on its way to a process that is dead.
+    let (nodes, disks) = start_three_voters(&net).await;
+    let pending = nodes[0].call(id(2), Vec::new());
+    // The request is addressed to the dead process.
     net.kill(addr_of("b"));
     let b = start_voter(&net, "b", &disks[1], "abc");
-    let began = tokio::time::Instant::now();
-    assert!(unanswered.await.is_err());
-    until("b is linked anew", || b.linked_voters().len() == 2).await;
-    // In simulated time: long before the old link would have timed out.
-    assert!(began.elapsed() < Duration::from_millis(1_000));
+    let started_at = tokio::time::Instant::now();
+    assert!(pending.await.is_err());
+    wait_until("b is linked anew", || b.linked_voters().len() == 2).await;
+    // In simulated time, this is long before the old link would time out.
+    assert!(started_at.elapsed() < Duration::from_millis(1_000));
     assert_eq!(nodes[0].call(id(2), b"x".to_vec()).await.unwrap(), b"a x");
 }
 
-/// Schedules 13 and 3: what meets is not always one network.
+/// Voters with the same list and secret can still belong to different clusters.
 #[tokio::test(start_paused = true)]
 async fn voters_of_two_networks_refuse_each_other() {
     let net = SimNet::new(1);
     let a = start_voter(&net, "a", &disk_in("a", 1, Some(7)), "abc");
     let b = start_voter(&net, "b", &disk_in("b", 2, Some(8)), "abc");
-    let other = Refusal::OtherNetwork {
+    let other = Refusal::NetworkMismatch {
         theirs: NetworkId([7; 16]),
         ours: NetworkId([8; 16]),
     };
-    until("a hears why", || {
-        a.trouble_with("b") == Some(Trouble::Refused(other.clone()))
+    wait_until("a hears why", || {
+        a.link_error("b") == Some(LinkError::Refused(other.clone()))
     })
     .await;
     assert!(a.peers().is_empty() && b.peers().is_empty());
@@ -192,34 +194,34 @@ async fn voters_of_two_networks_refuse_each_other() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_voter_without_a_network_is_linked_and_asked_nothing() {
+async fn unjoined_voter_is_linked_but_gets_no_requests() {
     let net = SimNet::new(1);
     let a = start_voter(&net, "a", &disk_in("a", 1, Some(7)), "abc");
-    let guest = start_voter(&net, "b", &disk_in("b", 2, None), "abc");
-    until("they are linked", || {
-        a.is_linked(id(2)) && guest.is_linked(id(1))
+    let unjoined = start_voter(&net, "b", &disk_in("b", 2, None), "abc");
+    wait_until("they are linked", || {
+        a.is_linked(id(2)) && unjoined.is_linked(id(1))
     })
     .await;
-    assert!(a.linked_voters().is_empty() && guest.linked_voters().is_empty());
+    assert!(a.linked_voters().is_empty() && unjoined.linked_voters().is_empty());
     assert_eq!(
         a.call(id(2), Vec::new()).await,
-        Err(CallError::NoMember(id(2)))
+        Err(CallError::NotJoined(id(2)))
     );
     assert_eq!(
-        guest.call(id(1), Vec::new()).await,
-        Err(CallError::NoMember(id(1)))
+        unjoined.call(id(1), Vec::new()).await,
+        Err(CallError::NotJoined(id(1)))
     );
-    assert!(guest.open(id(1)).await.is_err());
+    assert!(unjoined.open(id(1)).await.is_err());
     let peer = a.peer_named("b").unwrap();
     assert_eq!((peer.id, peer.network, peer.level), (id(2), None, 1));
     assert_eq!(peer.voter.as_ref().unwrap().addr, addr_of("b").to_string());
 }
 
-/// Schedule 8 is not here: indexes go back, the numbers of records never do.
+/// Log truncation is no rollback: Raft indexes can decrease, but record numbers never do.
 #[tokio::test(start_paused = true)]
-async fn a_disk_that_was_put_back_from_a_copy_is_refused_by_who_knows_more() {
+async fn rolled_back_disk_is_refused() {
     let net = SimNet::new(1);
-    let (nodes, disks) = three(&net).await;
+    let (nodes, disks) = start_three_voters(&net).await;
     let copy = disks[1].copy();
     for synced in [4, 5] {
         disks[1].with(|data| data.synced = synced);
@@ -227,60 +229,67 @@ async fn a_disk_that_was_put_back_from_a_copy_is_refused_by_who_knows_more() {
         assert_eq!(disks[0].peer_synced(id(2)), synced);
     }
     net.kill(addr_of("b"));
-    // It knows no less than it told: a sound disk.
-    let sound = start_voter(&net, "b", &disks[1], "abc");
-    until("b is linked", || sound.is_linked(id(1))).await;
-    until("c hears it, too", || disks[2].peer_synced(id(2)) == 5).await;
-    sound.close("").await;
+    // An intact disk has at least the records that it reported.
+    let intact = start_voter(&net, "b", &disks[1], "abc");
+    wait_until("b is linked", || intact.is_linked(id(1))).await;
+    wait_until("c hears it, too", || disks[2].peer_synced(id(2)) == 5).await;
+    intact.close("").await;
     disks[0].with(|data| data.synced = 9);
-    let noted = copy.with(|data| data.peers.clone());
+    let recorded = copy.with(|data| data.peers.clone());
     let restored = start_voter(&net, "b", &copy, "abc");
-    let expected = Refusal::Restored { has: 0, had: 5 };
-    until("b hears why", || {
+    let expected = Refusal::RolledBack {
+        actual: 0,
+        expected: 5,
+    };
+    wait_until("b hears why", || {
         ["a", "c"]
             .iter()
-            .all(|name| restored.trouble_with(name) == Some(Trouble::Refused(expected.clone())))
+            .all(|name| restored.link_error(name) == Some(LinkError::Refused(expected.clone())))
     })
     .await;
     assert!(restored.peers().is_empty());
-    // Notes are records. With a few of them, the copy would know enough, and vote a second time.
+    // Recording a peer's number appends a log record. After a few of those, the copy would look
+    // current and could vote twice.
     tokio::time::sleep(Duration::from_secs(60)).await;
-    assert_eq!(copy.with(|data| data.peers.clone()), noted);
+    assert_eq!(copy.with(|data| data.peers.clone()), recorded);
 }
 
-/// Its process goes on where the snapshot was taken.
+/// A VM snapshot resumes the same process with an older disk.
 #[tokio::test(start_paused = true)]
-async fn a_machine_that_was_put_back_with_its_memory_is_refused() {
+async fn voter_restored_from_vm_snapshot_is_refused() {
     let net = SimNet::new(1);
-    let (nodes, disks) = three(&net).await;
+    let (nodes, disks) = start_three_voters(&net).await;
     disks[1].with(|data| data.synced = 5);
     nodes[1].call(id(1), Vec::new()).await.unwrap();
     assert_eq!(disks[0].peer_synced(id(2)), 5);
     disks[1].with(|data| data.synced = 3);
     net.isolate(addr_of("b"));
-    until("the links are lost", || nodes[1].peers().is_empty()).await;
+    wait_until("the links are lost", || nodes[1].peers().is_empty()).await;
     net.heal_all();
-    let expected = Refusal::Restored { has: 3, had: 5 };
-    until("b hears why", || {
-        nodes[1].trouble_with("a") == Some(Trouble::Refused(expected.clone()))
+    let expected = Refusal::RolledBack {
+        actual: 3,
+        expected: 5,
+    };
+    wait_until("b hears why", || {
+        nodes[1].link_error("a") == Some(LinkError::Refused(expected.clone()))
     })
     .await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn voters_that_ask_each_other_nothing_know_how_far_their_logs_are() {
+async fn idle_voters_exchange_synced_record_numbers() {
     let net = SimNet::new(1);
-    let (_nodes, disks) = three(&net).await;
+    let (_nodes, disks) = start_three_voters(&net).await;
     for synced in [5, 6] {
         disks[1].with(|data| data.synced = synced);
-        until("the others know it", || {
+        wait_until("the others know it", || {
             [0, 2]
                 .iter()
                 .all(|n| disks[*n].peer_synced(id(2)) == synced)
         })
         .await;
     }
-    // Logs that do not grow cost nothing.
+    // No traffic is sent while the logs do not grow.
     tokio::time::sleep(Duration::from_secs(10)).await;
     let before = net.counts().delivered;
     tokio::time::sleep(Duration::from_secs(60)).await;
@@ -288,70 +297,70 @@ async fn voters_that_ask_each_other_nothing_know_how_far_their_logs_are() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_second_process_with_the_same_data_is_refused_while_the_first_lives() {
+async fn cloned_voter_is_refused_while_original_is_alive() {
     let net = SimNet::new(1);
-    // A distant process must not be taken for dead.
+    // High latency must not make the original look dead.
     let delay = Duration::from_millis(200);
     net.set_delay(delay, delay);
-    let (nodes, disks) = three(&net).await;
-    let elsewhere = "127.0.0.1:500".parse().unwrap();
+    let (nodes, disks) = start_three_voters(&net).await;
+    let clone_addr = "127.0.0.1:500".parse().unwrap();
     let clone = start(voter_config(
         &net,
-        ("b", elsewhere),
+        ("b", clone_addr),
         &disks[1].copy(),
         "abc",
     ));
-    until("the clone hears why", || {
+    wait_until("the clone hears why", || {
         ["a", "c"]
             .iter()
-            .all(|name| clone.trouble_with(name) == Some(Trouble::Refused(Refusal::Duplicate)))
+            .all(|name| clone.link_error(name) == Some(LinkError::Refused(Refusal::Duplicate)))
     })
     .await;
     assert!(clone.peers().is_empty());
-    all_linked(&nodes).await;
+    wait_for_full_mesh(&nodes).await;
     nodes[1].close("").await;
-    until("there is one left", || clone.linked_voters().len() == 2).await;
+    wait_until("there is one left", || clone.linked_voters().len() == 2).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_observer_keeps_the_network_that_it_met_first() {
+async fn observer_stays_with_first_network() {
     let net = SimNet::new(1);
     let a = start_voter(&net, "a", &disk_in("a", 1, Some(7)), "abc");
     let observer = start(observer_config(&net, "abc"));
-    until("it is linked", || observer.linked_voters() == [id(1)]).await;
-    let answer = observer.call(id(1), b"x".to_vec()).await.unwrap();
+    wait_until("it is linked", || observer.linked_voters() == [id(1)]).await;
+    let response = observer.call(id(1), b"x".to_vec()).await.unwrap();
     assert_eq!(
-        answer,
-        format!("observer {} (run) x", observer.me()).into_bytes()
+        response,
+        format!("observer {} (run) x", observer.local_id()).into_bytes()
     );
     assert_eq!(
         observer.identity().borrow().network,
         Some(NetworkId([7; 16]))
     );
-    assert_eq!(a.call(observer.me(), Vec::new()).await.ok(), None);
+    assert_eq!(a.call(observer.local_id(), Vec::new()).await.ok(), None);
     let b = start_voter(&net, "b", &disk_in("b", 2, Some(8)), "b");
-    until("it refuses another one", || {
-        let trouble = observer.trouble_with("b");
+    wait_until("it refuses another one", || {
+        let error = observer.link_error("b");
         matches!(
-            trouble,
-            Some(Trouble::Refused(Refusal::OtherNetwork { .. }))
+            error,
+            Some(LinkError::Refused(Refusal::NetworkMismatch { .. }))
         )
     })
     .await;
     assert!(b.peers().is_empty());
-    // So does one whose ticket names the network.
+    // An observer whose ticket names a cluster ID links only to that cluster.
     let mut config = observer_config(&net, "abc");
     config.network_id = Some(NetworkId([8; 16]));
     let other = start(config);
-    until("it finds its own", || other.linked_voters() == [id(2)]).await;
+    wait_until("it finds its own", || other.linked_voters() == [id(2)]).await;
     assert!(!other.is_linked(id(1)));
 }
 
 #[tokio::test(start_paused = true)]
-async fn members_are_dialed_beside_the_listed_voters() {
+async fn members_are_dialed_in_addition_to_configured_voters() {
     let net = SimNet::new(1);
     let a = start_voter(&net, "a", &disk_in("a", 1, Some(7)), "a");
-    // Its own list does not name a: it will not dial.
+    // b's list does not include a, so b never dials.
     let b = start_voter(&net, "b", &disk_in("b", 2, Some(7)), "b");
     tokio::time::sleep(Duration::from_secs(5)).await;
     assert!(a.peers().is_empty());
@@ -362,14 +371,14 @@ async fn members_are_dialed_beside_the_listed_voters() {
         key: key_of("b"),
     };
     a.set_members(&[member], &[]);
-    until("they are linked", || {
+    wait_until("they are linked", || {
         a.is_linked(id(2)) && b.is_linked(id(1))
     })
     .await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_hello_that_arrives_twice_is_no_request() {
+async fn duplicated_hello_is_not_treated_as_request() {
     let net = SimNet::new(1);
     net.set_duplication(1_000);
     let disks = [disk_in("a", 1, Some(7)), disk_in("b", 2, Some(7))];
@@ -378,29 +387,32 @@ async fn a_hello_that_arrives_twice_is_no_request() {
         .for_each(|disk| disk.with(|data| data.synced = 3));
     let a = start_voter(&net, "a", &disks[0], "ab");
     let b = start_voter(&net, "b", &disks[1], "ab");
-    until("a link", || a.is_linked(b.me()) && b.is_linked(a.me())).await;
-    let has_heard = |disk: &Disk| disk.with(|data| !data.peers.is_empty());
-    until("both have heard", || disks.iter().all(has_heard)).await;
+    wait_until("a link", || {
+        a.is_linked(b.local_id()) && b.is_linked(a.local_id())
+    })
+    .await;
+    let has_peer_number = |disk: &Disk| disk.with(|data| !data.peers.is_empty());
+    wait_until("both have heard", || disks.iter().all(has_peer_number)).await;
     tokio::time::sleep(Duration::from_secs(1)).await;
     for disk in disks {
-        let heard = disk.with(|data| data.peers.values().copied().max());
-        assert_eq!(heard, Some(3));
+        let highest = disk.with(|data| data.peers.values().copied().max());
+        assert_eq!(highest, Some(3));
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_observer_dials_one_voter_after_the_other() {
+async fn observer_staggers_its_dials() {
     let net = SimNet::new(1);
-    let (voters, _) = three(&net).await;
+    let (voters, _) = start_three_voters(&net).await;
     let before = net.counts().connections;
     let observer = start(observer_config(&net, "abc"));
-    until("it is linked", || !observer.linked_voters().is_empty()).await;
+    wait_until("it is linked", || !observer.linked_voters().is_empty()).await;
     assert_eq!(net.counts().connections, before + 1);
-    until("all are", || observer.linked_voters().len() == voters.len()).await;
+    wait_until("all are", || observer.linked_voters().len() == voters.len()).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn voter_below_the_level_of_its_network_is_out_and_an_observer_is_not() {
+async fn required_level_excludes_old_voter_but_not_observer() {
     let net = SimNet::new(1);
     let start_at = |name: &str, number, level| {
         let disk = disk_in(name, number, Some(7));
@@ -412,19 +424,19 @@ async fn voter_below_the_level_of_its_network_is_out_and_an_observer_is_not() {
     };
     let (new, old) = (start_at("a", 1, 2), start_at("b", 2, 1));
     let observer = start(observer_config(&net, "abc"));
-    until("all are linked", || {
+    wait_until("all are linked", || {
         new.is_linked(id(2)) && old.is_linked(id(1)) && observer.linked_voters().len() == 2
     })
     .await;
     new.require_level(2);
-    until("the old voter is out", || {
+    wait_until("the old voter is out", || {
         !new.is_linked(id(2)) && !old.is_linked(id(1))
     })
     .await;
-    // Both dial again, and hear why they are refused.
-    until("the old voter knows why", || {
-        let trouble = old.trouble_with("a").map(|trouble| trouble.to_string());
-        trouble.is_some_and(|trouble| trouble.contains("run the newer release"))
+    // Both redial and receive the refusal.
+    wait_until("the old voter knows why", || {
+        let error = old.link_error("a").map(|error| error.to_string());
+        error.is_some_and(|error| error.contains("run the newer release"))
     })
     .await;
     assert!(!new.is_linked(id(2)) && observer.is_linked(id(1)));

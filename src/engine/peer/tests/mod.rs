@@ -1,4 +1,4 @@
-//! Nodes on a simulated network, in paused time.
+//! Fixtures for nodes on a simulated network with paused time.
 
 mod bootstrap;
 mod hostile;
@@ -19,33 +19,33 @@ use crate::engine::transport::{PeerKey, public_key};
 
 pub(super) const NETWORK: &str = "orders";
 
-/// The name of a ticket that was revoked.
+/// The name of the ticket that `Echo` treats as revoked.
 pub(super) const REVOKED: &str = "revoked";
 
 pub(super) fn secret() -> Secret {
     Secret::try_from("correct horse battery").unwrap()
 }
 
-/// The disk of a voter: what is on it stays when its process dies.
+/// A simulated voter disk, which outlives its process.
 #[derive(Clone, Default)]
-pub(super) struct Disk(Arc<Mutex<Data>>);
+pub(super) struct Disk(Arc<Mutex<DiskData>>);
 
 #[derive(Default, Clone)]
-pub(super) struct Data {
+pub(super) struct DiskData {
     pub(super) identity: Option<Vec<u8>>,
     pub(super) synced: u64,
     pub(super) has_log: bool,
     pub(super) peers: BTreeMap<NodeId, u64>,
-    /// The disk is full from here on, after so many more writes of an identity.
+    /// How many more identity writes succeed before the disk is full. `None` means unlimited.
     pub(super) saves_left: Option<usize>,
 }
 
 impl Disk {
-    pub(super) fn with<T>(&self, change: impl FnOnce(&mut Data) -> T) -> T {
+    pub(super) fn with<T>(&self, change: impl FnOnce(&mut DiskData) -> T) -> T {
         change(&mut self.0.lock().unwrap())
     }
 
-    /// Another disk with the same content.
+    /// Returns an independent disk with the same content.
     pub(super) fn copy(&self) -> Self {
         Self(Arc::new(Mutex::new(self.with(|data| data.clone()))))
     }
@@ -65,17 +65,17 @@ impl VoterStore for Disk {
         self.with(|data| data.peers.get(&peer).copied().unwrap_or(0))
     }
 
-    fn note_peer(&self, peer: NodeId, synced: u64) {
+    fn record_peer_synced(&self, peer: NodeId, synced: u64) {
         self.with(|data| {
-            let known = data.peers.entry(peer).or_default();
-            *known = synced.max(*known);
+            let highest = data.peers.entry(peer).or_default();
+            *highest = synced.max(*highest);
         });
     }
 
     fn save_identity(&self, identity: &Identity) -> io::Result<()> {
         self.with(|data| {
-            if let Some(left) = &mut data.saves_left {
-                *left = left.checked_sub(1).ok_or(io::ErrorKind::StorageFull)?;
+            if let Some(remaining) = &mut data.saves_left {
+                *remaining = remaining.checked_sub(1).ok_or(io::ErrorKind::StorageFull)?;
             }
             data.identity = Some(identity.encode());
             Ok(())
@@ -87,15 +87,23 @@ impl VoterStore for Disk {
     }
 }
 
-/// Answers with the name of who asked and the frame, and sends streams back as they came.
+/// Responds with the sender's name followed by the request, and echoes streams.
 pub(super) struct Echo;
 
 impl Handler for Echo {
-    fn answer(self: Arc<Self>, from: Arc<Peer>, frame: Vec<u8>) -> BoxFuture<'static, Vec<u8>> {
+    fn handle_request(
+        self: Arc<Self>,
+        from: Arc<Peer>,
+        frame: Vec<u8>,
+    ) -> BoxFuture<'static, Vec<u8>> {
         Box::pin(async move { [from.to_string().as_bytes(), b" ", &frame].concat() })
     }
 
-    fn stream(self: Arc<Self>, _: Arc<Peer>, mut stream: FrameStream) -> BoxFuture<'static, ()> {
+    fn handle_stream(
+        self: Arc<Self>,
+        _: Arc<Peer>,
+        mut stream: FrameStream,
+    ) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             while let Ok(Some(frame)) = stream.recv().await {
                 if stream.send(frame).await.is_err() {
@@ -113,10 +121,10 @@ impl Handler for Echo {
         ticket == REVOKED
     }
 
-    fn ticket_used(self: Arc<Self>, _: &TicketScope) {}
+    fn on_ticket_used(self: Arc<Self>, _: &TicketScope) {}
 }
 
-/// The address of a voter: its name is a letter.
+/// Returns a voter's address. The port is the ASCII code of its one-letter name.
 pub(super) fn addr_of(name: &str) -> SocketAddr {
     SocketAddr::from(([127, 0, 0, 1], u16::from(name.as_bytes()[0])))
 }
@@ -145,13 +153,12 @@ fn config(net: &SimNet, seed: [u8; 32], addr: SocketAddr, names: &str) -> Config
         transport: Arc::new(net.bind(seed, addr).unwrap()),
         level: 1,
         limits: Limits::default(),
-        counts: Arc::default(),
+        metrics: Arc::default(),
         clock: Clock::default(),
-        random: net.random(),
+        rng_seed: net.random(),
     }
 }
 
-/// What a voter is started with.
 pub(super) fn voter_config(
     net: &SimNet,
     (name, addr): (&str, SocketAddr),
@@ -166,7 +173,7 @@ pub(super) fn voter_config(
         disk.save_identity(&identity).unwrap();
         identity
     });
-    config.voter = Some(VoterSetup {
+    config.voter = Some(VoterConfig {
         identity,
         addr: addr.to_string(),
         store: Arc::new(disk.clone()),
@@ -174,14 +181,13 @@ pub(super) fn voter_config(
     config
 }
 
-/// A voter with `names` in its list, at its usual address.
+/// Starts a voter at its default address. Each letter of `names` is a configured voter.
 pub(super) fn start_voter(net: &SimNet, name: &str, disk: &Disk, names: &str) -> Arc<Links> {
     let links = start(voter_config(net, (name, addr_of(name)), disk, names));
     links.serve(echo());
     links
 }
 
-/// What the holder of a ticket has.
 pub(super) fn ticket_access(scope: TicketScope) -> Access {
     let key = secret().ticket_key(NETWORK, &scope.encode());
     Access::Ticket(key, scope)
@@ -193,13 +199,13 @@ pub(super) fn observer_config(net: &SimNet, names: &str) -> Config {
     config
 }
 
-/// It lives as long as the tests.
+/// Returns a static handler, because `Links` keeps only a weak reference.
 pub(super) fn echo() -> &'static Arc<Echo> {
     static ECHO: std::sync::LazyLock<Arc<Echo>> = std::sync::LazyLock::new(|| Arc::new(Echo));
     &ECHO
 }
 
-/// A disk that takes part in this network already.
+/// Returns a disk with an identity. If `network` is given, the disk has joined it and has a log.
 pub(super) fn disk_in(name: &str, id: u64, network: Option<u8>) -> Disk {
     let disk = Disk::default();
     let mut identity = Identity::new(NETWORK, name, id.to_le_bytes());
@@ -209,13 +215,13 @@ pub(super) fn disk_in(name: &str, id: u64, network: Option<u8>) -> Disk {
     disk
 }
 
-/// Waits for something that must happen; time is simulated.
-pub(super) async fn until(awaited: &str, mut reached: impl FnMut() -> bool) {
-    let reached = async {
-        while !reached() {
+/// Polls `condition` in simulated time, and panics after 60 s.
+pub(super) async fn wait_until(description: &str, mut condition: impl FnMut() -> bool) {
+    let poll = async {
+        while !condition() {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    let reached = tokio::time::timeout(Duration::from_secs(60), reached).await;
-    assert!(reached.is_ok(), "in vain awaited: {awaited}");
+    let result = tokio::time::timeout(Duration::from_secs(60), poll).await;
+    assert!(result.is_ok(), "in vain awaited: {description}");
 }

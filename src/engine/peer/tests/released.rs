@@ -1,13 +1,13 @@
-//! What nodes of all releases say to each other before and while they are linked, and the texts that
-//! people hand on. See `codec/released.rs`.
+//! Golden encodings of the handshake, bootstrap messages, identities and tickets. See
+//! `codec/released.rs`.
 
 use std::time::{Duration, UNIX_EPOCH};
 
-use super::super::auth::proof::{AdmissionKeys, AdmissionKind, Binding};
-use super::super::bootstrap::messages::{DiskStanding, FirstStartAnswer, Question};
-use super::super::identity::{Disagreement, Identity, Member, NetworkProposal};
+use super::super::auth::proof::{AdmissionKeys, AdmissionKind, ChannelBinding};
+use super::super::bootstrap::messages::{BootstrapRequest, BootstrapResponse, BootstrapState};
+use super::super::identity::{Identity, Member, NetworkProposal, ProposalRejection};
 use super::super::link::handshake::{
-    About, AboutVoter, Hello, Welcome, answer_from_bytes, answer_to_bytes,
+    Hello, PeerInfo, VoterInfo, Welcome, decode_response, encode_response,
 };
 use super::super::link::kind;
 use super::super::refusal::Refusal;
@@ -30,12 +30,12 @@ fn scope() -> TicketScope {
         .expires_at(at)
 }
 
-fn about(voter: bool) -> About {
-    About {
+fn peer_info(is_voter: bool) -> PeerInfo {
+    PeerInfo {
         network: Some(NETWORK),
-        start: 300,
+        incarnation: 300,
         level: 1,
-        voter: voter.then(|| AboutVoter {
+        voter: is_voter.then(|| VoterInfo {
             id: NodeId::from_u64(70_000),
             name: "b".into(),
             addr: "b.example:7400".into(),
@@ -44,33 +44,37 @@ fn about(voter: bool) -> About {
     }
 }
 
-/// A hello, a welcome and each refusal.
-fn of_admission() -> Vec<Line> {
-    let binding = Binding {
+/// Returns samples of each hello, a welcome and each refusal.
+fn admission_lines() -> Vec<Line> {
+    let binding = ChannelBinding {
         exported: [1; 32],
         dialer: [2; 32],
         acceptor: [3; 32],
     };
-    let keys = AdmissionKeys::of_secret(&secret(), "orders");
+    let keys = AdmissionKeys::from_secret(&secret(), "orders");
     let scope = scope().encode();
-    let of_ticket = AdmissionKeys::of_ticket(secret().ticket_key("orders", &scope), scope);
+    let ticket_keys = AdmissionKeys::from_ticket(secret().ticket_key("orders", &scope), scope);
     let mut lines = Vec::new();
-    for (name, own, is_voter) in [
+    for (name, dialer_keys, is_voter) in [
         ("hello of a voter", &keys, true),
         ("hello of an observer with the secret", &keys, false),
-        ("hello of an observer with a ticket", &of_ticket, false),
+        ("hello of an observer with a ticket", &ticket_keys, false),
     ] {
-        let bytes = Hello::new(own, &binding, about(is_voter))
+        let bytes = Hello::new(dialer_keys, &binding, peer_info(is_voter))
             .unwrap()
             .to_bytes();
-        let (admitted, _) = Hello::admit(&bytes, &keys, &binding).unwrap();
-        assert_eq!(admitted.about, about(is_voter), "{name}");
+        let (admitted, _) = Hello::authenticate(&bytes, &keys, &binding).unwrap();
+        assert_eq!(admitted.info, peer_info(is_voter), "{name}");
         lines.push((name.into(), hex(&bytes)));
     }
-    let welcome = Welcome::new(&keys, AdmissionKind::Observer, &binding, about(true)).unwrap();
-    let bytes = answer_to_bytes(&Ok(welcome));
-    let read = answer_from_bytes(&bytes).unwrap().unwrap();
-    assert!(read.check(&keys, AdmissionKind::Observer, &binding).is_ok());
+    let welcome = Welcome::new(&keys, AdmissionKind::Observer, &binding, peer_info(true)).unwrap();
+    let bytes = encode_response(&Ok(welcome));
+    let decoded = decode_response(&bytes).unwrap().unwrap();
+    assert!(
+        decoded
+            .check(&keys, AdmissionKind::Observer, &binding)
+            .is_ok()
+    );
     lines.push(("welcome".into(), hex(&bytes)));
 
     let (theirs, ours) = (NETWORK, NetworkId([8; 16]));
@@ -78,20 +82,29 @@ fn of_admission() -> Vec<Line> {
         ("WrongSecret", Refusal::WrongSecret),
         (
             "UnknownVersion",
-            Refusal::UnknownVersion { found: 5, known: 4 },
+            Refusal::UnknownVersion {
+                found: 5,
+                supported: 4,
+            },
         ),
         ("Malformed", Refusal::Malformed("why".into())),
         ("NotAVoter", Refusal::NotAVoter),
-        ("OtherNetwork", Refusal::OtherNetwork { theirs, ours }),
-        ("Restored", Refusal::Restored { has: 1, had: 300 }),
+        ("OtherNetwork", Refusal::NetworkMismatch { theirs, ours }),
+        (
+            "Restored",
+            Refusal::RolledBack {
+                actual: 1,
+                expected: 300,
+            },
+        ),
         ("Duplicate", Refusal::Duplicate),
-        ("Crowded", Refusal::Crowded { links_max: 1_000 }),
+        ("Crowded", Refusal::TooManyObservers { links_max: 1_000 }),
         ("NotReady", Refusal::NotReady),
         ("Expired", Refusal::Expired),
         ("Revoked", Refusal::Revoked { name: "web".into() }),
     ] {
-        let bytes = answer_to_bytes(&Err(refusal.clone()));
-        assert_eq!(answer_from_bytes(&bytes).unwrap().unwrap_err(), refusal);
+        let bytes = encode_response(&Err(refusal.clone()));
+        assert_eq!(decode_response(&bytes).unwrap().unwrap_err(), refusal);
         lines.push((format!("refusal {name}"), hex(&bytes)));
     }
     lines
@@ -110,25 +123,31 @@ fn proposal() -> NetworkProposal {
     }
 }
 
-fn of_first_start() -> Vec<Line> {
-    let ask = |name: &str, question| {
+fn bootstrap_lines() -> Vec<Line> {
+    let request = |name: &str, request| {
         let name = format!("question {name}");
-        line(&name, &question, Question::encode, Question::decode)
+        line(
+            &name,
+            &request,
+            BootstrapRequest::encode,
+            BootstrapRequest::decode,
+        )
     };
-    let answer = |name: &str, answer| {
+    let response = |name: &str, response| {
         let name = format!("answer {name}");
         line(
             &name,
-            &answer,
-            FirstStartAnswer::encode,
-            FirstStartAnswer::decode,
+            &response,
+            BootstrapResponse::encode,
+            BootstrapResponse::decode,
         )
     };
-    let keep = |name: &str, identity| line(name, &identity, Identity::encode, Identity::decode);
+    let identity_line =
+        |name: &str, identity| line(name, &identity, Identity::encode, Identity::decode);
     let (proposal, members) = (proposal(), proposal().members);
-    let over = Some(NetworkId([8; 16]));
-    let standing = DiskStanding {
-        listed: vec!["a".into(), "b".into(), "c".into()],
+    let previous = Some(NetworkId([8; 16]));
+    let state = BootstrapState {
+        configured: vec!["a".into(), "b".into(), "c".into()],
         accepted: Some(NETWORK),
         has_log: true,
     };
@@ -139,26 +158,32 @@ fn of_first_start() -> Vec<Line> {
     removed.join(NETWORK);
     removed.is_removed = true;
     vec![
-        ask("Standing", Question::Standing),
-        ask("Propose", Question::Propose { proposal, over }),
-        ask("Invite", Question::Invite { members }),
-        ask(
+        request("Standing", BootstrapRequest::State),
+        request("Propose", BootstrapRequest::Propose { proposal, previous }),
+        request("Invite", BootstrapRequest::Invite { members }),
+        request(
             "Removed",
-            Question::Removed {
+            BootstrapRequest::Removed {
                 members_at: (3, 300),
             },
         ),
-        answer("Standing", FirstStartAnswer::Standing(standing)),
-        answer("Yes", FirstStartAnswer::Yes),
-        answer("No, NotNow", FirstStartAnswer::No(Disagreement::NotNow)),
-        answer("No, Bound", FirstStartAnswer::No(Disagreement::Bound)),
-        keep("identity of a new disk", new),
-        keep("identity that has agreed", agreed),
-        keep("identity that was removed", removed),
+        response("Standing", BootstrapResponse::State(state)),
+        response("Yes", BootstrapResponse::Accepted),
+        response(
+            "No, NotNow",
+            BootstrapResponse::Rejected(ProposalRejection::Retry),
+        ),
+        response(
+            "No, Bound",
+            BootstrapResponse::Rejected(ProposalRejection::AlreadyPromised),
+        ),
+        identity_line("identity of a new disk", new),
+        identity_line("identity that has agreed", agreed),
+        identity_line("identity that was removed", removed),
     ]
 }
 
-fn of_tickets() -> Vec<Line> {
+fn ticket_lines() -> Vec<Line> {
     let voter = |name: &str| Contact {
         name: name.into(),
         addr: format!("{name}.example:7400"),
@@ -189,24 +214,24 @@ fn of_tickets() -> Vec<Line> {
     ]
 }
 
-/// The last byte of the first frame of a stream.
-fn of_kinds() -> Line {
+/// Returns the stream kinds, which end a stream's first frame.
+fn kinds_line() -> Line {
     let kinds = [
         kind::HELLO,
         kind::REQUEST,
         kind::STREAM,
-        kind::QUESTION,
+        kind::BOOTSTRAP,
         kind::PING,
     ];
     ("kinds of frames".into(), hex(&kinds))
 }
 
 #[test]
-fn nodes_of_all_releases_can_link() {
-    let mut lines = of_admission();
-    lines.extend(of_first_start());
-    lines.extend(of_tickets());
-    lines.push(of_kinds());
+fn peer_formats_match_released_bytes() {
+    let mut lines = admission_lines();
+    lines.extend(bootstrap_lines());
+    lines.extend(ticket_lines());
+    lines.push(kinds_line());
     let text = include_str!("../released.txt");
     check("src/engine/peer/released.txt", text, &lines);
 }

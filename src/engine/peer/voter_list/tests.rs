@@ -9,7 +9,7 @@ fn abc() -> VoterList {
     VoterList::new(list(&[("a", "h:1"), ("b", "h:2"), ("c", "h:3")])).unwrap()
 }
 
-fn refused(voters: &[(&str, &str)]) -> String {
+fn error_for(voters: &[(&str, &str)]) -> String {
     VoterList::new(list(voters)).unwrap_err().to_string()
 }
 
@@ -20,7 +20,7 @@ fn numbered(count: usize) -> Vec<(String, String)> {
 }
 
 #[test]
-fn voters_are_listed_by_name_whatever_the_order_was() {
+fn voters_are_sorted_by_name() {
     let voter_list = VoterList::new(list(&[("c", "h:3"), ("a", "h:1"), ("b", "h:2")])).unwrap();
     assert_eq!(voter_list, abc());
     let names: Vec<_> = voter_list.names().into_iter().collect();
@@ -36,7 +36,7 @@ fn one_three_and_five_voters_are_accepted() {
 }
 
 #[test]
-fn every_other_size_is_refused_with_its_reason() {
+fn invalid_sizes_are_rejected_with_reason() {
     let text = |count| VoterList::new(numbered(count)).unwrap_err().to_string();
     assert!(text(0).contains("is empty"));
     assert!(text(2).contains("list of 2 voters tolerates no more failures than one of 1"));
@@ -46,17 +46,17 @@ fn every_other_size_is_refused_with_its_reason() {
 }
 
 #[test]
-fn every_bad_name_is_refused_with_its_reason() {
-    assert!(refused(&[("", "h:1")]).contains("empty name"));
+fn invalid_names_are_rejected_with_reason() {
+    assert!(error_for(&[("", "h:1")]).contains("empty name"));
     let long = "n".repeat(NAME_BYTES_MAX + 1);
-    assert!(refused(&[(&long, "h:1")]).contains("longer than 64 bytes"));
+    assert!(error_for(&[(&long, "h:1")]).contains("longer than 64 bytes"));
     assert!(VoterList::new(list(&[(&long[1..], "h:1")])).is_ok());
     let twice = [("a", "h:1"), ("b", "h:2"), ("a", "h:3")];
-    assert!(refused(&twice).contains("two voters are called \"a\""));
+    assert!(error_for(&twice).contains("two voters are called \"a\""));
 }
 
 #[test]
-fn a_network_name_has_one_to_sixty_four_bytes() {
+fn network_name_must_be_1_to_64_bytes() {
     assert!(check_network_name("orders").is_ok());
     assert!(check_network_name(&"n".repeat(64)).is_ok());
     for bad in [String::new(), "n".repeat(65)] {
@@ -66,13 +66,13 @@ fn a_network_name_has_one_to_sixty_four_bytes() {
 }
 
 #[test]
-fn two_voters_at_one_address_are_refused_however_it_is_spelled() {
-    for (one, two) in [
+fn duplicate_address_is_rejected_in_any_spelling() {
+    for (first, second) in [
         ("host:7", "host:7"),
         ("host:7", "HOST:07"),
         ("[::1]:7", "[0:0:0:0:0:0:0:1]:7"),
     ] {
-        let text = refused(&[("a", one), ("b", "other:1"), ("c", two)]);
+        let text = error_for(&[("a", first), ("b", "other:1"), ("c", second)]);
         assert!(
             text.contains("\"a\" and \"c\" have the same address"),
             "{text}"
@@ -81,7 +81,7 @@ fn two_voters_at_one_address_are_refused_however_it_is_spelled() {
 }
 
 #[test]
-fn every_bad_address_is_refused_with_its_reason() {
+fn invalid_addresses_are_rejected_with_reason() {
     let long = format!("{}:1", "h".repeat(HOST_BYTES_MAX + 1));
     for (addr, reason) in [
         ("", "has no port"),
@@ -104,7 +104,7 @@ fn every_bad_address_is_refused_with_its_reason() {
         ("1234:80", "not an IPv4 address"),
         (&long, "longer than 253 bytes"),
     ] {
-        let text = refused(&[("a", addr)]);
+        let text = error_for(&[("a", addr)]);
         assert!(
             text.contains(reason) && text.contains("write host:port"),
             "{addr}: {text}"

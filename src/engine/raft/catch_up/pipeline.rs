@@ -1,8 +1,9 @@
-//! The leader's side of a state transfer, which keeps several pages in flight.
+//! The leader's side of a snapshot transfer: a sliding window of pages in flight.
 //!
-//! With one page per round trip, a long link would be idle most of the time. Each page is a request
-//! with its own QUIC stream, because one stream's window is too small to fill such a link. Pages can
-//! therefore overtake each other, and each response says which page the follower wants next.
+//! With one page per round trip, a high-latency link would be idle most of the time. Each page is a
+//! request with its own QUIC stream, because one stream's window is too small to fill such a link.
+//! Pages can therefore arrive out of order, and each response names the page that the follower
+//! needs next.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
@@ -11,14 +12,14 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::engine::raft::blocking::Blocking;
+use crate::engine::raft::blocking::BlockingPool;
 use crate::engine::raft::messages::RaftRequest;
 use crate::engine::raft::spooled::SpooledFrames;
-use crate::engine::storage::{SpoolError, StateReader, StorageFailed, VoterState, WantedPage};
+use crate::engine::storage::{PageRequest, SpoolError, StateReader, StorageError, VoterState};
 use crate::sync::lock;
 
-/// A page ends with the row that reaches this size. Most pages thus fit into a QUIC stream's window,
-/// and need no second round trip.
+/// A page ends with the row that reaches this size. Most pages thus fit into a QUIC stream's
+/// window, and need no second round trip.
 pub(super) const PAGE_BYTES: usize = 256 * 1024;
 
 /// The most bytes in flight, plus one page. It stays below the connection's send window, so that
@@ -27,11 +28,11 @@ pub(super) const WINDOW_BYTES_MAX: usize = 3 * 1024 * 1024;
 
 /// A page that takes longer shows that the link or the follower is saturated. Pages in flight share
 /// the link, so more of them would only make each one miss the follower's read timeout.
-const SLOW_PAGE: Duration = Duration::from_secs(2);
+const SLOW_PAGE_LATENCY: Duration = Duration::from_secs(2);
 
-/// For how long it tries to go on when the follower is away. openraft would begin with a newer
-/// state, and the follower would lose the pages that it has.
-pub(super) const AWAY_MAX: Duration = Duration::from_secs(60);
+/// How long to keep retrying an unresponsive follower. Giving up is costly: openraft would restart
+/// with a newer snapshot, and the follower would discard the pages that it has.
+pub(super) const RESUME_TIMEOUT: Duration = Duration::from_secs(60);
 
 const RETRY_BACKOFF: Duration = Duration::from_millis(200);
 
@@ -54,7 +55,7 @@ struct PageWindow {
 
 impl PageWindow {
     fn on_stored(&mut self, page_bytes: usize, latency: Duration) {
-        self.bytes = if latency < SLOW_PAGE {
+        self.bytes = if latency < SLOW_PAGE_LATENCY {
             (self.bytes + page_bytes).min(self.bytes_max)
         } else {
             self.bytes / 2
@@ -66,18 +67,18 @@ struct SentPage {
     index: usize,
     bytes: usize,
     sent_at: Instant,
-    response: AbortOnDropHandle<Option<WantedPage>>,
+    response: AbortOnDropHandle<Option<PageRequest>>,
 }
 
-/// Sends pages until the follower has all of them. `request` returns what the follower wants next,
-/// or `None` if it did not respond.
+/// Sends pages until the follower has all of them. `request` returns the page that the follower
+/// needs next, or `None` if it did not respond.
 pub(super) async fn send_pages<F>(
     mut pages: SpooledPages,
     request: impl Fn(RaftRequest) -> F,
     on_progress: impl Fn(),
 ) -> Result<(), TransferError>
 where
-    F: Future<Output = Option<WantedPage>> + Send + 'static,
+    F: Future<Output = Option<PageRequest>> + Send + 'static,
 {
     let mut window = PageWindow {
         bytes: 0,
@@ -101,71 +102,74 @@ where
             return Ok(());
         };
         let response = sent.response.await.ok().flatten();
-        match response.map(|wanted| pages.index_of(&wanted)).transpose()? {
-            Some(wanted) if wanted > sent.index => {
+        match response
+            .map(|page_request| pages.index_of(&page_request))
+            .transpose()?
+        {
+            Some(requested_index) if requested_index > sent.index => {
                 window.on_stored(sent.bytes, sent.sent_at.elapsed());
-                next = next.max(wanted);
+                next = next.max(requested_index);
             }
             // Followers before 0.1.2 discard a page that has overtaken another, so the rest of this
             // transfer goes one page at a time.
-            Some(wanted) => {
+            Some(requested_index) => {
                 in_flight.clear();
                 (window.bytes, window.bytes_max) = (0, 0);
-                next = wanted;
+                next = requested_index;
             }
             None => {
                 in_flight.clear();
                 window.bytes = 0;
-                next = pages.index_of(&resume(&request, sent.sent_at + AWAY_MAX).await?)?;
+                next = pages.index_of(&resume(&request, sent.sent_at + RESUME_TIMEOUT).await?)?;
             }
         }
         on_progress();
     }
 }
 
-/// Waits for a follower that did not respond, and returns what it wants now.
-async fn resume<F: Future<Output = Option<WantedPage>>>(
+/// Waits for an unresponsive follower to return, and returns the page that it needs next.
+async fn resume<F: Future<Output = Option<PageRequest>>>(
     request: impl Fn(RaftRequest) -> F,
     deadline: Instant,
-) -> Result<WantedPage, TransferError> {
+) -> Result<PageRequest, TransferError> {
     while Instant::now() < deadline {
         sleep(RETRY_BACKOFF).await;
-        if let Some(wanted) = request(RaftRequest::Wanted).await {
-            return Ok(wanted);
+        if let Some(page_request) = request(RaftRequest::NextPage).await {
+            return Ok(page_request);
         }
     }
     Err(TransferError::Unresponsive)
 }
 
-/// The pages of one moment. They wait on this disk, so redb can soon use the space of rows again that
-/// change while a slow follower takes the pages.
+/// The pages of one snapshot, spooled to the leader's disk. Spooling ends the read transaction
+/// early, so that redb can reuse the space of rows that change while a slow follower downloads.
 pub(super) struct SpooledPages {
     frames: SpooledFrames,
     /// The request that each page responds to, then that of a follower that has all of them.
-    requests: Arc<Mutex<Vec<WantedPage>>>,
-    /// The follower cannot want a page after this one, because none from here on was sent.
+    requests: Arc<Mutex<Vec<PageRequest>>>,
+    /// No page from this index on has been sent, so the follower cannot request a later one.
     first_unsent: usize,
 }
 
 impl SpooledPages {
-    pub(super) fn begin(
+    pub(super) fn start(
         state: &VoterState,
-        blocking: &Blocking,
+        blocking: &BlockingPool,
         rows: Arc<StateReader>,
-        mut wanted: WantedPage,
+        mut page_request: PageRequest,
     ) -> Result<Self, SpoolError> {
-        let requests = Arc::new(Mutex::new(vec![wanted.clone()]));
-        let noted = requests.clone();
+        let requests = Arc::new(Mutex::new(vec![page_request.clone()]));
+        let recorded = requests.clone();
         let next = move || {
-            let page = rows.next_page(&wanted, PAGE_BYTES)?;
+            let page = rows.next_page(&page_request, PAGE_BYTES)?;
             if let Some(page) = &page {
-                wanted = page.following();
-                lock(&noted).push(wanted.clone());
+                page_request = page.next_request();
+                lock(&recorded).push(page_request.clone());
             }
-            Ok::<_, StorageFailed>(page.map(|page| page.encode()))
+            Ok::<_, StorageError>(page.map(|page| page.encode()))
         };
         Ok(Self {
-            frames: SpooledFrames::begin(state, blocking, next)?,
+            frames: SpooledFrames::start(state, blocking, next)?,
             requests,
             first_unsent: 0,
         })
@@ -177,11 +181,12 @@ impl SpooledPages {
         self.frames.frame(index).await
     }
 
-    /// Returns which page the follower wants. After its crash, that may be one that it has confirmed.
-    pub(super) fn index_of(&self, wanted: &WantedPage) -> Result<usize, TransferError> {
+    /// Returns the index of the page that the follower requests. After a crash, that may be a page
+    /// that it has already acknowledged.
+    pub(super) fn index_of(&self, page_request: &PageRequest) -> Result<usize, TransferError> {
         let requests = lock(&self.requests);
         let mut requests = requests.iter().take(self.first_unsent + 1);
-        let index = requests.rposition(|request| wanted.takes_page_for(request));
+        let index = requests.rposition(|request| page_request.accepts_page_for(request));
         index.ok_or(TransferError::RolledBack)
     }
 }

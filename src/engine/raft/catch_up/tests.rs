@@ -2,15 +2,15 @@ use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
 use super::super::tests::voters::{applied, set, voter, voters};
-use super::pipeline::{AWAY_MAX, PAGE_BYTES, WINDOW_BYTES_MAX};
+use super::pipeline::{PAGE_BYTES, RESUME_TIMEOUT, WINDOW_BYTES_MAX};
 use super::*;
 use crate::engine::storage::{Disk, MemoryDisk, StateConfig};
-use crate::node::tests::machines::Machines;
+use crate::node::tests::machines::SimCluster;
 use crate::sync::lock;
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// Each of them fills a page.
+/// Writes `count` values, each of which fills a page.
 async fn write_values(leader: &Raft, count: u8) {
     for slot in 0..count {
         let value = vec![slot; PAGE_BYTES];
@@ -18,28 +18,29 @@ async fn write_values(leader: &Raft, count: u8) {
     }
 }
 
-/// Sends the leader's state as openraft would. The task says whether the follower took it over.
-async fn send_state(machines: &Machines, leader: char, to: char) -> JoinHandle<bool> {
-    let (leader, to) = (voter(machines, leader), voter(machines, to).me);
-    let snapshot = leader.raft.get_snapshot().await.unwrap().unwrap();
-    let vote = raft_vote(leader.log.vote().unwrap());
+/// Sends the leader's snapshot as openraft would. The task returns whether the follower installed
+/// it.
+async fn send_state(machines: &SimCluster, leader: char, to: char) -> JoinHandle<bool> {
+    let (leader, to) = (voter(machines, leader), voter(machines, to).local_id);
+    let snapshot = leader.core.get_snapshot().await.unwrap().unwrap();
+    let vote = to_raft_vote(leader.log.vote().unwrap());
     let (links, state) = (leader.links.clone(), leader.state.clone());
     tokio::spawn(async move {
-        let blocking = Blocking::inline();
-        let sent = send(&links, to, &state, &blocking, vote, snapshot).await;
+        let blocking = BlockingPool::inline();
+        let sent = send_snapshot(&links, to, &state, &blocking, vote, snapshot).await;
         sent.is_ok()
     })
 }
 
 #[tokio::test(start_paused = true)]
-async fn follower_that_lacks_purged_entries_gets_the_state_and_then_entries_again() {
+async fn follower_missing_purged_entries_gets_snapshot_then_resumes_replication() {
     let (mut machines, [leader, behind, other]) = voters().await;
     machines.kill(behind);
     let raft = voter(&machines, leader);
     write_values(raft, 2).await;
-    raft.raft.trigger().snapshot().await.unwrap();
+    raft.core.trigger().snapshot().await.unwrap();
     sleep(SECOND).await;
-    raft.raft.trigger().purge_log(applied(raft)).await.unwrap();
+    raft.core.trigger().purge_log(applied(raft)).await.unwrap();
     sleep(SECOND).await;
     assert!(raft.log.purged().is_some());
     machines.start(behind, "abc").await;
@@ -50,29 +51,38 @@ async fn follower_that_lacks_purged_entries_gets_the_state_and_then_entries_agai
 }
 
 #[tokio::test(start_paused = true)]
-async fn pages_come_in_order_and_again_if_they_were_lost() {
+async fn pages_are_served_in_order_and_resent_after_loss() {
     let (machines, [name]) = voters().await;
     let leader = voter(&machines, name);
     write_values(leader, 3).await;
     let rows = Arc::new(leader.read_stored().await.unwrap());
-    let (mut wanted, mut expected) = (vec![WantedPage::default()], Vec::new());
-    while let Some(page) = rows.next_page(&wanted[expected.len()], PAGE_BYTES).unwrap() {
-        wanted.push(page.following());
+    let (mut page_requests, mut expected) = (vec![PageRequest::default()], Vec::new());
+    while let Some(page) = rows
+        .next_page(&page_requests[expected.len()], PAGE_BYTES)
+        .unwrap()
+    {
+        page_requests.push(page.next_request());
         expected.push(page.encode());
     }
-    let pages = SpooledPages::begin(&leader.state, &leader.blocking, rows, wanted[0].clone());
+    let pages = SpooledPages::start(
+        &leader.state,
+        &leader.blocking,
+        rows,
+        page_requests[0].clone(),
+    );
     let mut pages = pages.unwrap();
-    // The second page is lost. Later the follower crashes and loses all.
-    for n in [0, 1, 1, 2].into_iter().chain(0..wanted.len()) {
-        assert_eq!(pages.index_of(&wanted[n]).unwrap(), n);
+    // The second page is lost. Later the follower crashes and loses every page.
+    for n in [0, 1, 1, 2].into_iter().chain(0..page_requests.len()) {
+        assert_eq!(pages.index_of(&page_requests[n]).unwrap(), n);
         let page = pages.page(n).await.unwrap();
         assert!(page.as_ref() == expected.get(n), "page {n}");
     }
 }
 
-/// It has committed as much by the log, so openraft does not wait for its disk.
+/// The follower has already committed that far through its log, so openraft does not wait for its
+/// fsync.
 #[tokio::test(start_paused = true)]
-async fn follower_confirms_a_state_only_when_all_of_it_is_on_its_disk() {
+async fn follower_acknowledges_snapshot_only_once_it_is_durable() {
     for disk_fails in [false, true] {
         let (machines, [leader, follower, _]) = voters().await;
         sleep(2 * SECOND).await;
@@ -90,21 +100,21 @@ async fn follower_confirms_a_state_only_when_all_of_it_is_on_its_disk() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn transfer_waits_for_a_follower_that_restarts_but_not_for_ever() {
-    for comes_back in [true, false] {
+async fn transfer_waits_for_restarting_follower_until_timeout() {
+    for restarts in [true, false] {
         let (mut machines, [leader, follower, _]) = voters().await;
         let delay = Duration::from_millis(10);
         machines.net.set_delay(delay, delay);
         let sent = send_state(&machines, leader, follower).await;
-        // It has said what it wants, and the first page is on its way.
+        // The follower has sent its page request, and the first page is in flight.
         sleep(5 * delay / 2).await;
         machines.kill(follower);
         sleep(5 * SECOND).await;
-        if comes_back {
+        if restarts {
             machines.start(follower, "abc").await;
         }
-        let sent = timeout(2 * AWAY_MAX, sent).await;
-        assert_eq!(sent.unwrap().unwrap(), comes_back);
+        let sent = timeout(2 * RESUME_TIMEOUT, sent).await;
+        assert_eq!(sent.unwrap().unwrap(), restarts);
     }
 }
 
@@ -116,16 +126,27 @@ async fn transfer_over_a_long_link_takes_fewer_round_trips_than_pages() {
     let (leader, follower) = (voter(&machines, leader), voter(&machines, follower));
     let rows = Arc::new(leader.read_stored().await.unwrap());
     let at = rows.applied().at.unwrap();
-    let all = SpooledPages::begin(&leader.state, &leader.blocking, rows, WantedPage::default());
+    let pages = SpooledPages::start(
+        &leader.state,
+        &leader.blocking,
+        rows,
+        PageRequest::default(),
+    );
     // The jitter makes pages overtake each other.
     let delay = Duration::from_millis(20);
     machines.net.set_delay(delay / 2, delay);
-    let request = |request| ask_wanted(leader.links.clone(), follower.me, request);
+    let request = |request| exchange_page_request(leader.links.clone(), follower.local_id, request);
     let start = Instant::now();
-    send_pages(all.unwrap(), request, || {}).await.unwrap();
+    send_pages(pages.unwrap(), request, || {}).await.unwrap();
     let round_trips = start.elapsed().div_duration_f32(2 * delay);
     assert!(round_trips < f32::from(PAGES) / 4.0, "{round_trips}");
-    assert!(follower.state.wanted().unwrap().has_all_of(at));
+    assert!(
+        follower
+            .state
+            .next_page_request()
+            .unwrap()
+            .is_complete_for(at)
+    );
 }
 
 /// What a follower received during a transfer.
@@ -160,12 +181,17 @@ async fn transfer_to_old_follower(count: u8, latency: fn(usize) -> Duration) -> 
         async move {
             sleep(latency).await;
             lock(&received).in_flight -= 1;
-            follower.put_page(&StatePage::decode(&page).unwrap()).ok()
+            follower.stage_page(&StatePage::decode(&page).unwrap()).ok()
         }
     };
-    let pages = SpooledPages::begin(&leader.state, &leader.blocking, rows, WantedPage::default());
+    let pages = SpooledPages::start(
+        &leader.state,
+        &leader.blocking,
+        rows,
+        PageRequest::default(),
+    );
     send_pages(pages.unwrap(), request, || {}).await.unwrap();
-    assert!(follower.wanted().unwrap().has_all_of(at));
+    assert!(follower.next_page_request().unwrap().is_complete_for(at));
     std::mem::take(&mut *lock(&received))
 }
 

@@ -23,7 +23,7 @@ fn rank(index: u64, id: u64) -> Rank {
     (Some(LogPosition { term: 1, index }), NodeId::from_u64(id))
 }
 
-fn following() -> ElectionTimer {
+fn follower_timer() -> ElectionTimer {
     let timer = ElectionTimer::new(Timing::default(), 1);
     timer.on_append(vote(1, true));
     timer
@@ -40,7 +40,7 @@ fn remaining(timer: &ElectionTimer) -> Duration {
 /// Followers of 0.1.0 refuse candidates for 300 ms, so an earlier campaign would be wasted.
 #[tokio::test(start_paused = true)]
 async fn follower_campaigns_after_three_or_four_missed_heartbeats() {
-    let timer = following();
+    let timer = follower_timer();
     assert!((ms(375)..ms(500)).contains(&remaining(&timer)));
     sleep(LEASE - ms(1)).await;
     assert!(timer.has_leader());
@@ -50,7 +50,7 @@ async fn follower_campaigns_after_three_or_four_missed_heartbeats() {
 
 #[tokio::test(start_paused = true)]
 async fn deposed_leader_renews_no_lease() {
-    let timer = following();
+    let timer = follower_timer();
     timer.on_vote(vote(2, false));
     timer.on_append(vote(1, true));
     assert!(!timer.has_leader());
@@ -59,7 +59,7 @@ async fn deposed_leader_renews_no_lease() {
 #[tokio::test(start_paused = true)]
 async fn lease_grows_with_pauses_up_to_a_limit_and_shrinks_again() {
     for (pause, extended) in [(300, 250), (800, 1_200), (1_900, 2_000), (2_100, 250)] {
-        let timer = following();
+        let timer = follower_timer();
         sleep(ms(pause)).await;
         timer.on_append(vote(1, true));
         assert_eq!(lease(&timer), ms(extended), "after {pause} ms");
@@ -69,8 +69,8 @@ async fn lease_grows_with_pauses_up_to_a_limit_and_shrinks_again() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn time_between_two_leaders_is_no_pause() {
-    let timer = following();
+async fn gap_between_two_leaders_does_not_extend_lease() {
+    let timer = follower_timer();
     sleep(ms(800)).await;
     timer.on_append(vote(2, true));
     assert_eq!(lease(&timer), LEASE);
@@ -78,24 +78,24 @@ async fn time_between_two_leaders_is_no_pause() {
 
 #[tokio::test(start_paused = true)]
 async fn wait_for_an_election_doubles_per_term_until_there_is_a_leader() {
-    let timer = following();
-    let waits = |term, least| {
+    let timer = follower_timer();
+    let assert_backoff = |term, min_ms| {
         // Before and after the fsync.
         for _ in 0..2 {
             timer.on_vote(vote(term, false));
-            assert!((ms(least)..ms(2 * least)).contains(&remaining(&timer)));
+            assert!((ms(min_ms)..ms(2 * min_ms)).contains(&remaining(&timer)));
         }
     };
-    for (term, least) in [(2, 1_000), (3, 2_000), (4, 4_000), (5, 4_000)] {
-        waits(term, least);
+    for (term, min_ms) in [(2, 1_000), (3, 2_000), (4, 4_000), (5, 4_000)] {
+        assert_backoff(term, min_ms);
     }
     timer.on_append(vote(5, true));
-    waits(6, 1_000);
+    assert_backoff(6, 1_000);
 }
 
 #[tokio::test(start_paused = true)]
 async fn late_fsync_of_a_vote_keeps_the_winners_lease() {
-    let timer = following();
+    let timer = follower_timer();
     timer.on_append(vote(2, true));
     timer.on_vote(vote(2, false));
     assert!(timer.has_leader());
@@ -104,7 +104,7 @@ async fn late_fsync_of_a_vote_keeps_the_winners_lease() {
 
 #[tokio::test(start_paused = true)]
 async fn campaign_yields_only_to_a_higher_rank_and_only_once_per_term() {
-    let (timer, own) = (following(), rank(5, 2));
+    let (timer, own) = (follower_timer(), rank(5, 2));
     timer.begin_round();
     timer.on_pre_vote_granted(own, rank(5, 1));
     assert!(timer.is_campaigning());

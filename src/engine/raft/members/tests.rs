@@ -5,46 +5,46 @@ use tokio::time::Instant;
 use super::super::tests::voters::{set, voter, voters};
 use super::*;
 use crate::engine::transport::PeerKey;
-use crate::node::tests::machines::{Machines, addr_of, raft};
+use crate::node::tests::machines::{SimCluster, addr_of, raft};
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// Two changes that begin with the same voters could make two majorities.
+/// Two changes from the same configuration could produce disjoint quorums.
 #[tokio::test(start_paused = true)]
-async fn change_is_given_up_if_the_members_have_changed_since_it_began() {
-    let mut machines = Machines::voters(1, "abc").await;
-    let members = async |machines: &Machines| {
+async fn change_from_outdated_membership_is_aborted() {
+    let mut machines = SimCluster::voters(1, "abc").await;
+    let members = async |machines: &SimCluster| {
         let leader = machines.leader().await;
         let raft = raft(&machines.nodes[&leader]).unwrap();
         raft.status().borrow().members.clone()
     };
     let names = |members: &Members| {
-        let voters = members.next_voters().map(|voter| voter.name.clone());
+        let voters = members.target_voters().map(|voter| voter.name.clone());
         voters.collect::<BTreeSet<_>>()
     };
     let old = members(&machines).await;
     machines.start('d', "abd").await;
-    machines.change("abd").await.unwrap();
+    machines.set_voters("abd").await.unwrap();
     let new = members(&machines).await;
     assert_ne!(names(&old), names(&new));
 
     let leader = machines.leader().await;
     let raft = raft(&machines.nodes[&leader]).unwrap();
-    let voters: Vec<Member> = old.next_voters().cloned().collect();
+    let voters: Vec<Member> = old.target_voters().cloned().collect();
     let deadline = Instant::now() + Duration::from_secs(10);
-    let late = change(raft, &old, &voters, |_| false, deadline).await;
-    assert_eq!(late, Err(WriteError::NotLeader.into()));
-    let now = members(&machines).await;
-    assert_eq!(names(&now), names(&new));
+    let result = change_voters(raft, &old, &voters, |_| false, deadline).await;
+    assert_eq!(result, Err(WriteError::NotLeader.into()));
+    let current = members(&machines).await;
+    assert_eq!(names(&current), names(&new));
 }
 
-fn listed(names: impl IntoIterator<Item = char>) -> Vec<(String, String)> {
+fn voter_list(names: impl IntoIterator<Item = char>) -> Vec<(String, String)> {
     let entry = |name: char| (name.to_string(), addr_of(name).to_string());
     names.into_iter().map(entry).collect()
 }
 
-/// A disk that never answers.
-fn absent(name: char) -> Member {
+/// Returns a member that never responds.
+fn unreachable_member(name: char) -> Member {
     Member {
         id: NodeId::from_u64(name.into()),
         name: name.into(),
@@ -53,91 +53,103 @@ fn absent(name: char) -> Member {
     }
 }
 
-/// The names of the learners that are left if `b` and `x` were learners before this change.
+/// Adds the learners `b` and `x`, runs `change`, and returns the names of the remaining learners.
 async fn learners_after(change: impl AsyncFn(&Raft, Instant) -> Result<(), ChangeError>) -> String {
     let (machines, [name, _, _]) = voters().await;
     let (leader, deadline) = (voter(&machines, name), Instant::now() + 10 * SECOND);
-    let learners = ['b', 'x'].map(|name| (u64::from(name), absent(name)));
+    let learners = ['b', 'x'].map(|name| (u64::from(name), unreachable_member(name)));
     let add = ChangeMembers::AddNodes(learners.into());
     change_membership(leader, add, deadline).await.unwrap();
     sleep(SECOND).await;
     change(leader, deadline).await.unwrap();
     sleep(SECOND).await;
-    let now = leader.status().borrow().members.clone();
-    let learners = now.nodes.values().filter(|member| !now.is_voter(member.id));
+    let current = leader.status().borrow().members.clone();
+    let learners = current
+        .nodes
+        .values()
+        .filter(|member| !current.is_voter(member.id));
     learners.map(|learner| &*learner.name).collect()
 }
 
 #[tokio::test(start_paused = true)]
 async fn new_list_removes_learners_unless_they_are_to_replace_a_voter_that_stays() {
-    let list = listed("abc".chars());
-    let left = learners_after(async |leader, deadline| leader.set_voters(&list, deadline).await);
-    assert_eq!(left.await, "b");
+    let list = voter_list("abc".chars());
+    let remaining =
+        learners_after(async |leader, deadline| leader.set_voters(&list, deadline).await);
+    assert_eq!(remaining.await, "b");
 }
 
 #[tokio::test(start_paused = true)]
 async fn replacement_removes_only_the_learners_of_that_name() {
-    let left = learners_after(async |leader, deadline| leader.replace_voter("b", deadline).await);
-    assert_eq!(left.await, "x");
+    let remaining =
+        learners_after(async |leader, deadline| leader.replace_voter("b", deadline).await);
+    assert_eq!(remaining.await, "x");
 }
 
 #[tokio::test(start_paused = true)]
-async fn silent_voter_may_stay_if_the_others_are_a_majority_before_and_after() {
-    let (mut machines, [leader, second, third, silent, _goes]) = voters().await;
-    let list = String::from_iter([leader, second, third, silent, 'f']);
+async fn unresponsive_voter_may_stay_if_others_form_both_quorums() {
+    let (mut machines, [leader, second, third, unresponsive, _removed]) = voters().await;
+    let list = String::from_iter([leader, second, third, unresponsive, 'f']);
     machines.start('f', &list).await;
-    machines.kill(silent);
-    assert_eq!(machines.change(&list).await, Ok(()));
+    machines.kill(unresponsive);
+    assert_eq!(machines.set_voters(&list).await, Ok(()));
 }
 
 #[tokio::test(start_paused = true)]
 async fn learner_that_does_not_catch_up_is_reported_just_before_the_deadline() {
     let (machines, [name, _, _]) = voters().await;
     let (leader, deadline) = (voter(&machines, name), Instant::now() + SECOND);
-    let now = leader.status().borrow().members.clone();
-    let list: Vec<_> = now.next_voters().cloned().chain([absent('x')]).collect();
-    let changed = change(leader, &now, &list, |_| false, deadline).await;
+    let current = leader.status().borrow().members.clone();
+    let list: Vec<_> = current
+        .target_voters()
+        .cloned()
+        .chain([unreachable_member('x')])
+        .collect();
+    let changed = change_voters(leader, &current, &list, |_| false, deadline).await;
     assert_eq!(changed, Err(MembersRefused::NotCaughtUp.into()));
     assert!((deadline - SECOND / 10..deadline).contains(&Instant::now()));
 }
 
-/// For seconds its own log does not say that it is a member.
+/// For several seconds, the new voter's own log does not list it as a member.
 #[tokio::test(start_paused = true)]
-async fn new_voter_that_is_slow_to_catch_up_is_not_told_that_it_is_removed() {
+async fn slow_new_voter_gets_no_removal_notice() {
     let (mut machines, [name, stays, _]) = voters().await;
     let large = set(0, vec![7; 1_000_000]);
     voter(&machines, name).write(large).await.unwrap();
     machines.net.set_bytes_per_ms(500);
     let new = machines.start('d', "abcde").await;
     let list = String::from_iter([name, stays, 'd']);
-    assert_eq!(machines.change(&list).await, Ok(()));
+    assert_eq!(machines.set_voters(&list).await, Ok(()));
     assert!(!new.status().removed);
 }
 
-/// Another leader may drop the entry, and the guest would belong to a network that does not know it.
+/// Otherwise another leader could truncate the entry, and the voter would belong to a cluster that
+/// does not know it.
 #[tokio::test(start_paused = true)]
-async fn guest_is_invited_only_when_its_membership_is_committed() {
+async fn unjoined_voter_is_invited_only_after_its_membership_commits() {
     let (mut machines, [name, followers @ ..]) = voters::<3>().await;
-    let guest = machines.start('d', "abcde").await;
+    let unjoined = machines.start('d', "abcde").await;
     sleep(2 * SECOND).await;
     let disks = followers.map(|name| &machines.disks[&name]);
     disks.iter().for_each(|disk| disk.hold_syncs());
     let (leader, deadline) = (voter(&machines, name), Instant::now() + SECOND);
-    let changed = leader.set_voters(&listed("abcd".chars()), deadline).await;
-    assert_eq!(changed, Err(WriteError::Unclear.into()));
-    assert!(raft(&guest).is_none());
+    let changed = leader
+        .set_voters(&voter_list("abcd".chars()), deadline)
+        .await;
+    assert_eq!(changed, Err(WriteError::Indeterminate.into()));
+    assert!(raft(&unjoined).is_none());
     disks.iter().for_each(|disk| disk.release_syncs());
     sleep(3 * SECOND).await;
-    assert!(raft(&guest).is_some());
+    assert!(raft(&unjoined).is_some());
 }
 
-/// Without a majority it cannot know whether another leader has changed the members.
+/// Without a quorum, the leader cannot know whether another leader has changed the membership.
 #[tokio::test(start_paused = true)]
-async fn leader_tells_a_voter_that_it_is_removed_only_while_a_majority_answers() {
+async fn removal_notice_requires_a_quorum() {
     let (mut machines, [leader, second, third, removed, _]) = voters().await;
     machines.kill(removed);
     let stay = String::from_iter([leader, second, third]);
-    machines.change(&stay).await.unwrap();
+    machines.set_voters(&stay).await.unwrap();
     machines.kill(second);
     machines.kill(third);
     let removed = machines.start(removed, "abcde").await;
@@ -149,9 +161,11 @@ async fn leader_tells_a_voter_that_it_is_removed_only_while_a_majority_answers()
 }
 
 #[test]
-fn refusal_says_of_each_new_voter_why_it_does_not_answer() {
+fn refusal_lists_reason_for_each_unavailable_voter() {
     let voters = [("d", "no route"), ("e", "wrong secret")];
-    let voters = voters.map(|(name, why)| (name.into(), why.into())).to_vec();
+    let voters = voters
+        .map(|(name, reason)| (name.into(), reason.into()))
+        .to_vec();
     let text = MembersRefused::NoAnswer { voters }.to_string();
     assert!(text.starts_with("d: no route; e: wrong secret; "), "{text}");
 }

@@ -1,5 +1,5 @@
-//! Crashes between any two steps of a follower. openraft must find a log and a state that fit, with
-//! all that was acknowledged.
+//! Crash recovery: a follower crashes between any two steps, and openraft must then find a
+//! consistent log and state that contain everything it acknowledged.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -15,33 +15,33 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use tokio::time::timeout;
 
-use super::super::types::{SnapshotData, encode_entry, position, raft_vote};
+use super::super::types::{SnapshotData, encode_entry, position, to_raft_vote};
 use super::*;
 use crate::engine::state_machine::{Rows, generate};
 use crate::engine::storage::{LogEntry, Vote};
 use crate::id::NodeId;
 
-/// The other voters: what they have committed, and the state that it makes.
+/// Models the other voters: their committed log and the resulting state.
 struct Cluster {
-    chance: StdRng,
+    rng: StdRng,
     term: u64,
-    /// By index.
+    /// Committed entries, by index.
     history: Vec<RaftEntry>,
     disk: Disk,
 }
 
-/// What the follower has told others. It must still be so after a crash.
+/// What the follower has acknowledged, all of which must survive a crash.
 #[derive(Clone, Default)]
-struct Told {
+struct Acknowledged {
     vote: Option<Vote>,
-    /// The last entry of the history that it acknowledged.
+    /// The index of the last acknowledged entry.
     last: Arc<Mutex<Option<u64>>>,
 }
 
 impl Cluster {
     async fn new(seed: u64) -> Self {
         let mut this = Self {
-            chance: StdRng::seed_from_u64(seed),
+            rng: StdRng::seed_from_u64(seed),
             term: 1,
             history: Vec::new(),
             disk: Disk::open(&SimDisk::new(seed)).unwrap(),
@@ -51,11 +51,11 @@ impl Cluster {
     }
 
     fn entry(&mut self, index: u64) -> RaftEntry {
-        let payload = match (index, self.chance.random_range(0..5)) {
+        let payload = match (index, self.rng.random_range(0..5)) {
             (0, _) => EntryPayload::Membership(Membership::default()),
             (_, 0) => EntryPayload::Blank,
             _ => {
-                let command = generate::sound_command(&mut self.chance, index);
+                let command = generate::valid_command(&mut self.rng, index);
                 EntryPayload::Normal(Payload(command.encode()))
             }
         };
@@ -83,7 +83,7 @@ struct Follower<'a> {
     disk: &'a Disk,
     log: LogStore,
     state: StateStore,
-    told: &'a mut Told,
+    acks: &'a mut Acknowledged,
 }
 
 impl Follower<'_> {
@@ -99,18 +99,19 @@ impl Follower<'_> {
             committed: true,
         };
         if self.disk.log.vote() != Some(vote) {
-            self.log.save_vote(&raft_vote(vote)).await?;
-            self.told.vote = Some(vote);
+            self.log.save_vote(&to_raft_vote(vote)).await?;
+            self.acks.vote = Some(vote);
         }
         Ok(())
     }
 
-    /// Takes entries from a leader that has this history, up to `to`. Waits for no sync.
+    /// Appends entries of `history` up to `to`, as if from the leader, without waiting for the
+    /// fsync.
     async fn append(&mut self, history: &[RaftEntry], to: u64) -> io::Result<()> {
         let next = |log: &Log| log.last().map_or(0, |last| last.index + 1);
         let first = self.disk.log.purged().map_or(0, |purged| purged.index + 1);
-        let known = self.log.try_get_log_entries(first..=to).await?;
-        let conflict = known
+        let existing = self.log.try_get_log_entries(first..=to).await?;
+        let conflict = existing
             .iter()
             .find(|entry| entry.log_id != history[entry.log_id.index() as usize].log_id);
         if let Some(conflict) = conflict {
@@ -121,8 +122,8 @@ impl Follower<'_> {
         let new = history
             .get(next(&self.disk.log) as usize..=to as usize)
             .unwrap_or_default();
-        let last = self.told.last.clone();
-        let synced = move |result: Result<(), StorageFailed>| {
+        let last = self.acks.last.clone();
+        let synced = move |result: Result<(), StorageError>| {
             let mut last = last.lock().unwrap();
             *last = (*last).max(result.ok().map(|()| to));
         };
@@ -144,7 +145,7 @@ impl Follower<'_> {
         self.state.apply(Box::pin(entries)).await
     }
 
-    /// Takes over the state of the others.
+    /// Installs the cluster's snapshot.
     async fn install(&mut self, cluster: &Cluster) -> io::Result<()> {
         let last = cluster.history[cluster.last() as usize].log_id;
         if self.applied() >= Some(last.index()) {
@@ -168,20 +169,20 @@ impl Follower<'_> {
         self.log.purge(last).await
     }
 
-    /// Does what openraft may do, until the disk fails.
-    async fn live(&mut self, cluster: &mut Cluster) -> io::Result<()> {
-        // The entries that are certainly those of the leader.
+    /// Performs random steps that openraft could take, until the disk fails.
+    async fn run_random_steps(&mut self, cluster: &mut Cluster) -> io::Result<()> {
+        // The last index that is known to match the leader's log.
         let mut matched = self.applied();
         loop {
             self.vote(cluster.term).await?;
             let last = cluster.last();
-            match cluster.chance.random_range(0..10) {
+            match cluster.rng.random_range(0..10) {
                 0 | 1 => {
-                    let count = cluster.chance.random_range(0..20);
+                    let count = cluster.rng.random_range(0..20);
                     cluster.commit(count).await;
                 }
                 2 => {
-                    // The next entries of this leader are lost with it.
+                    // The leader fails before it commits its next entries.
                     self.append(&cluster.history, last).await?;
                     let lost =
                         (last + 1..last + 9).map(|index| encode_entry(&cluster.entry(index)));
@@ -193,24 +194,24 @@ impl Follower<'_> {
                 3 | 4 => {
                     let from = matched.map_or(0, |matched| matched + 1);
                     if from <= last {
-                        let to = cluster.chance.random_range(from..=last);
+                        let to = cluster.rng.random_range(from..=last);
                         self.append(&cluster.history, to).await?;
                         matched = Some(to);
                     }
                 }
                 5 | 6 => {
                     if let Some(matched) = matched {
-                        let to = cluster.chance.random_range(0..=matched);
+                        let to = cluster.rng.random_range(0..=matched);
                         self.apply(&cluster.history, to).await?;
                     }
                 }
                 7 if self.applied().is_some() => {
                     let mut builder = self.state.get_snapshot_builder().await;
                     let snapshot = builder.build_snapshot().await?;
-                    let upto = snapshot.meta.last_log_id.unwrap().index();
-                    let upto = cluster.chance.random_range(0..=upto);
+                    let purge_index = snapshot.meta.last_log_id.unwrap().index();
+                    let purge_index = cluster.rng.random_range(0..=purge_index);
                     self.log
-                        .purge(cluster.history[upto as usize].log_id)
+                        .purge(cluster.history[purge_index as usize].log_id)
                         .await?;
                 }
                 8 => {
@@ -218,7 +219,7 @@ impl Follower<'_> {
                     matched = matched.max(self.applied());
                 }
                 _ => {
-                    let ms = cluster.chance.random_range(0..30);
+                    let ms = cluster.rng.random_range(0..30);
                     tokio::time::sleep(Duration::from_millis(ms)).await;
                 }
             }
@@ -228,27 +229,29 @@ impl Follower<'_> {
 
 fn rows(state: &VoterState) -> BTreeMap<Vec<u8>, Vec<u8>> {
     let mut rows = BTreeMap::new();
-    let all = |key: &[u8], value: &[u8]| {
+    let visit = |key: &[u8], value: &[u8]| {
         rows.insert(key.to_vec(), value.to_vec());
         true
     };
     let reader = state.read().unwrap();
-    reader.scan(&(vec![]..vec![255; 99]), &mut { all }).unwrap();
+    reader
+        .scan(&(vec![]..vec![255; 99]), &mut { visit })
+        .unwrap();
     rows
 }
 
-/// Starts as [`Raft::start`](super::super::Raft::start) does, and compares with what was told.
-async fn restart(disk: &SimDisk, cluster: &Cluster, told: &Told) -> Disk {
+/// Recovers as `Raft::start` does, and checks the result against what was acknowledged.
+async fn restart(disk: &SimDisk, cluster: &Cluster, acks: &Acknowledged) -> Disk {
     let disk = Disk::open(disk).unwrap();
     let (mut log, mut state) = disk.stores();
-    log.drop_overtaken(disk.state.applied().unwrap().at)
+    log.reconcile_with_state(disk.state.applied().unwrap().at)
         .unwrap();
     let mut helper = StorageHelper::new(&mut log, &mut state).with_id(1);
-    let found = helper.get_initial_state().await.unwrap();
+    let initial_state = helper.get_initial_state().await.unwrap();
     let term = |vote: Option<Vote>| vote.map(|vote| vote.term);
-    assert!(term(disk.log.vote()) >= term(told.vote));
+    assert!(term(disk.log.vote()) >= term(acks.vote));
 
-    let acknowledged = *told.last.lock().unwrap();
+    let acknowledged = *acks.last.lock().unwrap();
     let last = disk.log.last().map(|last| last.index);
     assert!(last >= acknowledged, "{last:?} {acknowledged:?}");
     let entries = log.try_get_log_entries(..).await.unwrap();
@@ -260,13 +263,13 @@ async fn restart(disk: &SimDisk, cluster: &Cluster, told: &Told) -> Disk {
     if let Some(applied) = disk.state.applied().unwrap().at {
         let expected = cluster.history[applied.index as usize].log_id;
         assert_eq!(applied, position(&expected));
-        assert_eq!(found.local_committed(), Some(&expected));
+        assert_eq!(initial_state.local_committed(), Some(&expected));
     }
     disk
 }
 
-/// The leader of term 5 has written entries that nobody else has. The next leader has committed
-/// entries of term 4.
+/// The leader of term 5 wrote entries that it never replicated. The next leader committed entries
+/// of term 4.
 #[tokio::test]
 async fn log_that_contradicts_the_state_is_dropped() {
     let disk = Disk::open(&SimDisk::new(1)).unwrap();
@@ -277,50 +280,54 @@ async fn log_that_contradicts_the_state_is_dropped() {
         payload: Vec::new().into(),
     });
     disk.log.append(entries.collect(), |_| ());
-    log.drop_overtaken(Some(at(5, 7))).unwrap();
+    log.reconcile_with_state(Some(at(5, 7))).unwrap();
     assert_eq!((disk.log.last(), disk.log.purged()), (Some(at(5, 9)), None));
-    log.drop_overtaken(Some(at(4, 7))).unwrap();
+    log.reconcile_with_state(Some(at(4, 7))).unwrap();
     assert_eq!(
         (disk.log.last(), disk.log.purged()),
         (Some(at(4, 7)), Some(at(4, 7)))
     );
 }
 
-async fn survive(seed: u64) {
+async fn run_seed(seed: u64) {
     let mut cluster = Cluster::new(seed).await;
     let mut disk = SimDisk::new(seed + 1_000_000);
-    let mut told = Told::default();
+    let mut acks = Acknowledged::default();
     for _ in 0..5 {
         disk.set_sync_ms(0, 20);
-        let running = restart(&disk, &cluster, &told).await;
-        let is_armed: bool = cluster.chance.random();
+        let running = restart(&disk, &cluster, &acks).await;
+        let is_armed: bool = cluster.rng.random();
         if is_armed {
-            disk.fail_after_changes(cluster.chance.random_range(0..100));
+            disk.fail_after_changes(cluster.rng.random_range(0..100));
         }
         let (log, state) = running.stores();
         let mut follower = Follower {
             disk: &running,
             log,
             state,
-            told: &mut told,
+            acks: &mut acks,
         };
-        let ms = cluster.chance.random_range(0..500);
-        let lived = timeout(Duration::from_millis(ms), follower.live(&mut cluster)).await;
-        // Without a fault it lives until the time is up.
-        assert!(is_armed || lived.is_err(), "seed {seed}: {lived:?}");
-        disk = if cluster.chance.random() {
+        let ms = cluster.rng.random_range(0..500);
+        let result = timeout(
+            Duration::from_millis(ms),
+            follower.run_random_steps(&mut cluster),
+        )
+        .await;
+        // Without an injected fault, the follower runs until the timeout.
+        assert!(is_armed || result.is_err(), "seed {seed}: {result:?}");
+        disk = if cluster.rng.random() {
             disk.kill()
         } else {
             disk.cut_power()
         };
     }
-    let running = restart(&disk, &cluster, &told).await;
+    let running = restart(&disk, &cluster, &acks).await;
     let (log, state) = running.stores();
     let mut follower = Follower {
         disk: &running,
         log,
         state,
-        told: &mut told,
+        acks: &mut acks,
     };
     let last = cluster.last();
     follower.append(&cluster.history, last).await.unwrap();
@@ -329,7 +336,7 @@ async fn survive(seed: u64) {
 }
 
 #[test]
-fn a_crash_between_any_two_steps_leaves_a_log_and_a_state_that_fit() {
+fn crash_between_any_two_steps_leaves_log_and_state_consistent() {
     for seed in (0..60).chain([1_036]) {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
@@ -337,6 +344,6 @@ fn a_crash_between_any_two_steps_leaves_a_log_and_a_state_that_fit() {
             .build()
             .unwrap();
         println!("seed {seed}");
-        runtime.block_on(survive(seed));
+        runtime.block_on(run_seed(seed));
     }
 }

@@ -1,4 +1,4 @@
-//! What a leader knows and sends, and when another voter takes its place.
+//! Tests leader behavior: ReadIndex, CheckQuorum, replication and leadership transfer.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -8,10 +8,10 @@ use openraft::EntryPayload;
 use openraft::raft::AppendEntriesRequest;
 use tokio::time::{sleep, timeout};
 
-use super::super::append_stream::{Answered, AppendStream, Idle};
+use super::super::append_stream::{AppendResult, AppendStream, IdleStream};
 use super::super::config::APPENDS_IN_FLIGHT_MAX;
-use super::super::replication_gate::Sending;
-use super::super::types::raft_vote;
+use super::super::replication_gate::ReplicationGate;
+use super::super::types::to_raft_vote;
 use super::super::{Raft, StreamKind, Timing};
 use super::voters::{applied, set, voter, voters};
 use super::*;
@@ -33,102 +33,106 @@ async fn read_index_covers_the_last_write_and_a_follower_waits_for_it() {
     let index = leader.read_index().await.unwrap();
     assert!(index >= applied(leader));
     assert_eq!(follower.read_index().await, None);
-    let wait = |within| timeout(within, follower.wait_until_applied(index));
+    let wait = |limit| timeout(limit, follower.wait_until_applied(index));
     assert!(wait(SECOND).await.is_err());
     machines.net.heal_all();
     assert_eq!(wait(10 * SECOND).await, Ok(Some(())));
 }
 
 #[tokio::test(start_paused = true)]
-async fn leader_knows_when_a_majority_last_answered() {
+async fn leader_tracks_last_quorum_acknowledgment() {
     let (machines, [name, _, _]) = voters().await;
-    let ago = || voter(&machines, name).answered_at().unwrap().elapsed();
+    let ack_age = || voter(&machines, name).last_quorum_ack().unwrap().elapsed();
     sleep(SECOND).await;
-    assert!(ago() < Timing::default().lease());
+    assert!(ack_age() < Timing::default().lease());
     machines.net.isolate(addr_of(name));
     sleep(SECOND).await;
-    assert!(ago() >= SECOND);
+    assert!(ack_age() >= SECOND);
 }
 
 #[tokio::test(start_paused = true)]
-async fn another_voter_leads_when_the_leader_has_given_way() {
+async fn leadership_transfer_elects_another_voter() {
     let (machines, [name, _, _]) = voters().await;
     let delay = Duration::from_millis(5);
     machines.net.set_delay(delay, delay);
     let old = voter(&machines, name);
-    assert!(old.give_way().await);
+    assert!(old.transfer_leadership().await);
     assert!(old.status().borrow().leader.is_some());
-    assert!(!old.leads());
+    assert!(!old.is_leader());
 }
 
-/// Nothing could be written until one of them has the whole log.
+/// Writes would be blocked until the successor has the whole log.
 #[tokio::test(start_paused = true)]
-async fn leader_does_not_give_way_to_voters_that_lack_much() {
+async fn leadership_is_not_transferred_to_lagging_voters() {
     let (machines, [name, followers @ ..]) = voters::<3>().await;
     let (leader, small) = (voter(&machines, name), set(0, vec![7]));
-    // They stay linked, and get nothing for a minute.
+    // The followers stay connected but receive nothing for a minute.
     machines.net.set_delay(60 * SECOND, 60 * SECOND);
     for _ in 0..10_000 {
         leader.append_in_term(term(leader), small.clone()).await;
     }
     sleep(SECOND / 10).await;
     for follower in followers {
-        let id = voter(&machines, follower).me;
+        let id = voter(&machines, follower).local_id;
         assert!(leader.links.is_linked(id));
-        assert!(leader.lags()[&id] >= Some(10_000));
+        assert!(leader.lagging_members()[&id] >= Some(10_000));
     }
-    assert!(!leader.give_way().await);
+    assert!(!leader.transfer_leadership().await);
 }
 
 #[tokio::test(start_paused = true)]
-async fn voter_that_was_cut_off_comes_back_without_an_election() {
-    let (machines, [leader, away, _]) = voters().await;
+async fn partitioned_voter_rejoins_without_election() {
+    let (machines, [leader, partitioned, _]) = voters().await;
     let before = term(voter(&machines, leader));
-    machines.net.isolate(addr_of(away));
+    machines.net.isolate(addr_of(partitioned));
     sleep(3 * SECOND).await;
     machines.net.heal_all();
     sleep(3 * SECOND).await;
-    assert_eq!(term(voter(&machines, away)), before);
+    assert_eq!(term(voter(&machines, partitioned)), before);
 }
 
 #[tokio::test(start_paused = true)]
-async fn leader_makes_room_only_if_the_answers_to_it_are_lost_for_long() {
-    let (machines, [leader, one, other]) = voters().await;
-    let before = term(voter(&machines, one));
-    let lose_answers = async |time| {
-        for follower in [one, other] {
+async fn leader_steps_aside_only_after_responses_are_lost_for_long() {
+    let (machines, [leader, first, second]) = voters().await;
+    let before = term(voter(&machines, first));
+    let drop_responses = async |time| {
+        for follower in [first, second] {
             machines
                 .net
                 .drop_replies(addr_of(follower), addr_of(leader));
         }
         sleep(time).await;
-        let now = term(voter(&machines, one));
+        let current_term = term(voter(&machines, first));
         machines.net.heal_all();
         sleep(5 * SECOND).await;
-        now
+        current_term
     };
-    lose_answers(Timing::default().lease()).await;
-    assert_eq!(term(voter(&machines, one)), before);
-    assert!(lose_answers(5 * SECOND).await > before);
+    drop_responses(Timing::default().lease()).await;
+    assert_eq!(term(voter(&machines, first)), before);
+    assert!(drop_responses(5 * SECOND).await > before);
 }
 
-/// Has messages without end for a follower, each with the entry after `prev`. Returns the first
-/// answer, and how many messages were taken by then. The follower refuses them: their term is over.
-async fn first_answer(sending: Sending, prev: u64) -> (Answered, usize) {
+/// Offers a follower many requests, each with the entry after `prev`. Returns the first response
+/// and how many requests had been consumed by then. The follower rejects them because their term is
+/// stale.
+async fn first_response(gate: ReplicationGate, prev: u64) -> (AppendResult, usize) {
     let (machines, [leader, follower, _]) = voters().await;
     let delay = Duration::from_millis(10);
     machines.net.set_delay(delay, delay);
-    let (leader, to) = (voter(&machines, leader), voter(&machines, follower).me);
+    let (leader, to) = (
+        voter(&machines, leader),
+        voter(&machines, follower).local_id,
+    );
     let mut frames = leader.links.open(to).await.unwrap();
     frames.send(StreamKind::Appends.encode()).await.unwrap();
-    let taken = AtomicUsize::new(0);
+    let consumed = AtomicUsize::new(0);
     let requests = stream::repeat_with(|| {
-        taken.fetch_add(1, Ordering::Relaxed);
+        consumed.fetch_add(1, Ordering::Relaxed);
         let (log_id, payload) = (at(0, prev + 1), EntryPayload::Blank);
         AppendEntriesRequest::<Types> {
-            vote: raft_vote(Vote {
+            vote: to_raft_vote(Vote {
                 term: 0,
-                node: leader.me,
+                node: leader.local_id,
                 committed: true,
             }),
             prev_log_id: Some(at(0, prev)),
@@ -136,22 +140,22 @@ async fn first_answer(sending: Sending, prev: u64) -> (Answered, usize) {
             leader_commit: None,
         }
     });
-    let appends = AppendStream::new(frames, requests.take(100), Idle::default(), sending);
-    let (answer, _) = appends.next().await.unwrap();
-    (answer, taken.load(Ordering::Relaxed))
+    let appends = AppendStream::new(frames, requests.take(100), IdleStream::default(), gate);
+    let (response, _) = appends.next().await.unwrap();
+    (response, consumed.load(Ordering::Relaxed))
 }
 
 #[tokio::test(start_paused = true)]
-async fn only_a_few_messages_wait_for_their_answers() {
-    let (_, taken) = first_answer(Sending::default(), 0).await;
-    assert_eq!(taken, APPENDS_IN_FLIGHT_MAX);
+async fn appends_in_flight_are_bounded() {
+    let (_, consumed) = first_response(ReplicationGate::default(), 0).await;
+    assert_eq!(consumed, APPENDS_IN_FLIGHT_MAX);
 }
 
-/// openraft would keep them in the log for as long as they are sent.
+/// openraft would retain them in the log for as long as they are being replicated.
 #[tokio::test(start_paused = true)]
 async fn entries_that_are_to_be_purged_are_not_sent() {
-    let sending = Sending::default();
-    sending.set_from(5);
-    assert!(first_answer(sending.clone(), 4).await.0.is_err());
-    assert!(first_answer(sending, 5).await.0.is_ok());
+    let gate = ReplicationGate::default();
+    gate.set_min_index(5);
+    assert!(first_response(gate.clone(), 4).await.0.is_err());
+    assert!(first_response(gate, 5).await.0.is_ok());
 }

@@ -1,4 +1,4 @@
-//! The log and the state as openraft uses them, on disks that fail. And voters that run.
+//! Tests of the storage adapters on faulty disks, and of running voters.
 
 mod apply;
 mod crash;
@@ -15,20 +15,20 @@ use std::sync::{Arc, Weak};
 use super::log_store::LogStore;
 use super::state_store::StateStore;
 use super::types::{LogId, RaftEntry, Types, log_id};
-use super::{AppliedChange, Blocking, Observer, Payload};
+use super::{AppliedChange, ApplyListener, BlockingPool, Payload};
 use crate::engine::storage::{
     Log, LogConfig, LogPosition, LogWriter, OpenError, SimDisk, StateConfig, StateReader,
-    StorageFailed, VoterState,
+    StorageError, VoterState,
 };
 
-struct Nobody;
+struct NoopListener;
 
-impl Observer for Nobody {
-    fn applied(&self, _: &[AppliedChange]) {}
-    fn replaced(&self) {}
+impl ApplyListener for NoopListener {
+    fn on_applied(&self, _: &[AppliedChange]) {}
+    fn on_snapshot_installed(&self) {}
 }
 
-/// What a voter has on its disk, opened by a new process.
+/// A voter's log and state, as a newly started process opens them.
 struct Disk {
     log: Log,
     state: VoterState,
@@ -39,7 +39,7 @@ impl Disk {
         // Small segments, so that a purge removes some of them.
         let config = LogConfig {
             segment_bytes_max: 5_000,
-            recent_bytes_max: 300,
+            cache_bytes_max: 300,
             ..LogConfig::default()
         };
         let log = Log::open(Arc::new(disk.clone()), config, LogWriter::Task)?;
@@ -51,8 +51,8 @@ impl Disk {
     fn stores(&self) -> (LogStore, StateStore) {
         let (state, _) = StateStore::new(
             self.state.clone(),
-            Weak::<Nobody>::new(),
-            Blocking::inline(),
+            Weak::<NoopListener>::new(),
+            BlockingPool::inline(),
         );
         let log = self.log.clone();
         let election = Arc::new(super::ElectionTimer::new(super::Timing::default(), 0));
@@ -64,10 +64,10 @@ fn at(term: u64, index: u64) -> LogId {
     log_id(LogPosition { term, index })
 }
 
-/// Brings the rows of one state to another voter, as the network does.
-fn send_rows(from: &StateReader, to: &VoterState) -> Result<(), StorageFailed> {
-    while let Some(page) = from.next_page(&to.wanted()?, 2_000)? {
-        to.put_page(&page)?;
+/// Copies one voter's rows to another page by page, as a snapshot transfer does.
+fn send_rows(from: &StateReader, to: &VoterState) -> Result<(), StorageError> {
+    while let Some(page) = from.next_page(&to.next_page_request()?, 2_000)? {
+        to.stage_page(&page)?;
     }
     Ok(())
 }

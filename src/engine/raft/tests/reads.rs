@@ -1,4 +1,4 @@
-//! What openraft hears of entries that are purged.
+//! Tests how reads of purged entries are reported to openraft.
 
 use futures::StreamExt;
 use openraft::EntryPayload;
@@ -18,7 +18,7 @@ async fn indexes(log: &mut LogStore, from: u64, to: u64) -> Result<Vec<u64>, Str
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_purged_entry_is_never_skipped() {
+async fn purged_entry_is_never_skipped() {
     let disk = Disk::open(&SimDisk::new(1)).unwrap();
     let (mut log, _) = disk.stores();
     let entries = (0..10).map(|index| {
@@ -29,13 +29,13 @@ async fn a_purged_entry_is_never_skipped() {
     disk.log.append(entries.collect(), |_| ());
     log.purge(at(1, 4)).await.unwrap();
 
-    // The state would miss it.
+    // The state machine would miss entry 4.
     let error = indexes(&mut log, 4, 8).await.unwrap_err();
     assert!(error.contains("entry 4 was purged"), "{error}");
     assert_eq!(indexes(&mut log, 5, 8).await, Ok(vec![5, 6, 7]));
-    // A follower would have a hole in its log. An error would stop this voter.
+    // Replication would leave a gap in the follower's log, and an error would stop this voter.
     assert!(log.limited_get_log_entries(4, 8).await.unwrap().is_empty());
     assert_eq!(log.limited_get_log_entries(5, 8).await.unwrap().len(), 3);
-    // A start looks for memberships in what is left.
+    // At startup, openraft scans the remaining entries for memberships.
     assert_eq!(log.try_get_log_entries(0..8).await.unwrap().len(), 3);
 }

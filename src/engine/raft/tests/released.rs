@@ -1,5 +1,4 @@
-//! What voters of all releases say to each other about Raft, and what they log. See
-//! `codec/released.rs`.
+//! Pins the released encoding of Raft messages and log entries. See `codec/released.rs`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -9,7 +8,7 @@ use super::super::types::{Members, decode_entry, encode_entry};
 use crate::codec;
 use crate::codec::released::{Line, check, hex, line};
 use crate::engine::peer::Member;
-use crate::engine::storage::{LogEntry, LogPosition, StatePage, Vote, WantedPage};
+use crate::engine::storage::{LogEntry, LogPosition, PageRequest, StatePage, Vote};
 use crate::engine::transport::PeerKey;
 use crate::id::NodeId;
 
@@ -49,28 +48,33 @@ fn members() -> Members {
     }
 }
 
-/// Two rows of a whole state, one of them gone, and where the next page begins. Only the state can make
-/// a page, so this one is read.
+/// Returns a page of a full snapshot with two rows, one of them a tombstone, and a continuation
+/// cursor. It is decoded from bytes because only the state can construct a page.
 pub(crate) fn page() -> StatePage {
-    let place = |key: u8| (0_u64, vec![key]);
+    let cursor = |key: u8| (0_u64, vec![key]);
     let stored = [&70_000_u64.to_be_bytes()[..], b"value"].concat();
     let rows = vec![(vec![1_u8], stored), (vec![2], Vec::new())];
-    let of = (300_u64, AT, true);
-    let bytes = codec::encode(1, &(of, true, place(1), Some(place(3)), rows));
+    let source = (300_u64, AT, true);
+    let bytes = codec::encode(1, &(source, true, cursor(1), Some(cursor(3)), rows));
     StatePage::decode(&bytes).unwrap()
 }
 
-fn of_requests() -> Vec<Line> {
-    let ask = |name: &str, request| {
+fn request_lines() -> Vec<Line> {
+    let request_line = |name: &str, request| {
         let name = format!("request {name}");
         line(&name, &request, RaftRequest::encode, RaftRequest::decode)
     };
-    let answer = |name: &str, answer| {
+    let response_line = |name: &str, response_line| {
         let name = format!("response {name}");
-        line(&name, &answer, RaftResponse::encode, RaftResponse::decode)
+        line(
+            &name,
+            &response_line,
+            RaftResponse::encode,
+            RaftResponse::decode,
+        )
     };
     let (last, from, to) = (Some(AT), vote(true), NodeId::from_u64(4));
-    let ask_for_vote = |transfer, pre_vote| RaftRequest::Vote {
+    let vote_request = |transfer, pre_vote| RaftRequest::Vote {
         vote: vote(false),
         last,
         transfer,
@@ -87,30 +91,36 @@ fn of_requests() -> Vec<Line> {
         last: None,
     };
     vec![
-        ask("Vote", ask_for_vote(false, false)),
-        ask("Vote before an election", ask_for_vote(false, true)),
-        ask("Vote after a transfer", ask_for_vote(true, false)),
-        ask("Transfer", RaftRequest::Transfer { from, to, last }),
-        ask("Wanted", RaftRequest::Wanted),
-        ask("Page", RaftRequest::Page(vec![1, 2, 3])),
-        ask("Install", install),
-        answer("Vote", granted),
-        answer("Transferred", RaftResponse::Transferred(true)),
-        answer("Wanted, all", RaftResponse::Wanted(WantedPage::default())),
-        answer("Wanted, more", RaftResponse::Wanted(page().following())),
-        answer("Installed", RaftResponse::Installed { vote: vote(true) }),
-        answer("Unavailable", RaftResponse::Unavailable),
+        request_line("Vote", vote_request(false, false)),
+        request_line("Vote before an election", vote_request(false, true)),
+        request_line("Vote after a transfer", vote_request(true, false)),
+        request_line("Transfer", RaftRequest::Transfer { from, to, last }),
+        request_line("Wanted", RaftRequest::NextPage),
+        request_line("Page", RaftRequest::Page(vec![1, 2, 3])),
+        request_line("Install", install),
+        response_line("Vote", granted),
+        response_line("Transferred", RaftResponse::Transferred(true)),
+        response_line(
+            "Wanted, all",
+            RaftResponse::NextPage(PageRequest::default()),
+        ),
+        response_line(
+            "Wanted, more",
+            RaftResponse::NextPage(page().next_request()),
+        ),
+        response_line("Installed", RaftResponse::Installed { vote: vote(true) }),
+        response_line("Unavailable", RaftResponse::Unavailable),
     ]
 }
 
-fn of_streams() -> Vec<Line> {
+fn stream_lines() -> Vec<Line> {
     let kind = |name: &str, kind| {
         let name = format!("stream {name}");
         line(&name, &kind, StreamKind::encode, StreamKind::decode)
     };
-    let appended = |name: &str, answer| {
+    let appended = |name: &str, response| {
         let name = format!("appended {name}");
-        line(&name, &answer, Appended::encode, Appended::decode)
+        line(&name, &response, Appended::encode, Appended::decode)
     };
     let append = Append {
         vote: vote(true),
@@ -131,8 +141,9 @@ fn of_streams() -> Vec<Line> {
     ]
 }
 
-/// The payloads of entries that are no commands. An entry does not say where it is itself.
-fn of_entries() -> Vec<Line> {
+/// Returns the payloads of entries other than commands. A payload does not contain its own
+/// position.
+fn entry_lines() -> Vec<Line> {
     let entry = |name: &str, payload: Vec<u8>| {
         let payload = Arc::from(payload);
         let entry = decode_entry(LogEntry { at: AT, payload }).unwrap();
@@ -152,9 +163,9 @@ fn of_entries() -> Vec<Line> {
 
 #[test]
 fn voters_of_all_releases_replicate_to_each_other() {
-    let mut lines = of_requests();
-    lines.extend(of_streams());
-    lines.extend(of_entries());
+    let mut lines = request_lines();
+    lines.extend(stream_lines());
+    lines.extend(entry_lines());
     check(
         "src/engine/raft/released.txt",
         include_str!("../released.txt"),

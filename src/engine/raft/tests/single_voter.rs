@@ -1,4 +1,4 @@
-//! One voter without a server: its snapshots, its disk and its end.
+//! Tests a single voter without a server: snapshots, disk accounting and shutdown.
 
 use std::future::pending;
 use std::time::Duration;
@@ -7,48 +7,49 @@ use futures::future::try_join_all;
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 
-use super::super::config::{LOG_BYTES_KEPT, SNAPSHOT_AFTER_IDLE};
+use super::super::config::{IDLE_SNAPSHOT_DELAY, LOG_BYTES_KEPT};
 use super::super::core_call::CoreCall;
-use super::super::{Parts, Raft, Timing};
+use super::super::{Raft, RaftParts, Timing};
 use super::voters::{applied, durable, set, voter, voters};
 use super::*;
-use crate::node::tests::machines::Machines;
+use crate::node::tests::machines::SimCluster;
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// A voter that leads, its disk, and the machine whose links it borrows.
-async fn alone(config: StateConfig) -> (Arc<Raft>, SimDisk, Machines) {
+/// Starts a single-voter leader. Also returns its disk and the machine whose connections it
+/// borrows.
+async fn single_voter(config: StateConfig) -> (Arc<Raft>, SimDisk, SimCluster) {
     let (machines, [name]) = voters().await;
     let links = voter(&machines, name).links.clone();
     let sim = SimDisk::new(1);
     let disk: Arc<dyn crate::engine::storage::Disk> = Arc::new(sim.clone());
-    let parts = Parts {
-        me: links.me(),
+    let parts = RaftParts {
+        local_id: links.local_id(),
         timing: Timing::default(),
         log: Log::open(disk.clone(), LogConfig::default(), LogWriter::Task).unwrap(),
         state: VoterState::open(&disk, config, None).unwrap(),
         links: links.clone(),
-        observer: Weak::<Nobody>::new(),
-        blocking: Blocking::inline(),
+        listener: Weak::<NoopListener>::new(),
+        blocking: BlockingPool::inline(),
     };
     let raft = Raft::start(parts).await.unwrap();
-    let members = vec![links.own_member().unwrap()];
+    let members = vec![links.local_member().unwrap()];
     raft.initialize(members).await.unwrap();
     sleep(2 * SECOND).await;
     (raft, sim, machines)
 }
 
 #[tokio::test(start_paused = true)]
-async fn snapshots_come_at_first_and_once_when_writes_rest() {
-    let (raft, disk, _machines) = alone(StateConfig::default()).await;
+async fn snapshot_is_taken_at_startup_and_once_when_idle() {
+    let (raft, disk, _machines) = single_voter(StateConfig::default()).await;
     let first = durable(&raft);
     assert!(first.is_some());
-    for _ in 0..2 * SNAPSHOT_AFTER_IDLE.as_secs() {
+    for _ in 0..2 * IDLE_SNAPSHOT_DELAY.as_secs() {
         raft.write(set(0, vec![7])).await.unwrap();
         sleep(SECOND).await;
     }
     assert_eq!(durable(&raft), first);
-    sleep(SNAPSHOT_AFTER_IDLE + SECOND).await;
+    sleep(IDLE_SNAPSHOT_DELAY + SECOND).await;
     assert_eq!(durable(&raft), Some(applied(&raft)));
     let changes = disk.changes();
     sleep(5 * SECOND).await;
@@ -56,8 +57,8 @@ async fn snapshots_come_at_first_and_once_when_writes_rest() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn large_log_is_cut_to_its_bound_with_one_snapshot() {
-    let (raft, _, _machines) = alone(StateConfig::default()).await;
+async fn large_log_is_compacted_to_its_limit_with_one_snapshot() {
+    let (raft, _, _machines) = single_voter(StateConfig::default()).await;
     let large = set(0, vec![7; 1_000_000]);
     for _ in 0..LOG_BYTES_KEPT / 1_000_000 + 3 {
         raft.write(large.clone()).await.unwrap();
@@ -74,33 +75,33 @@ async fn large_log_is_cut_to_its_bound_with_one_snapshot() {
     assert_eq!(durable(&raft), snapshot);
 }
 
-/// A follower that was away for a moment gets them, not rows.
+/// A briefly absent follower can then catch up from the log instead of a snapshot.
 #[tokio::test(start_paused = true)]
-async fn some_thousand_entries_stay_in_the_log_after_a_snapshot() {
-    let (raft, _, _machines) = alone(StateConfig::default()).await;
+async fn recent_entries_are_retained_after_snapshot() {
+    let (raft, _, _machines) = single_voter(StateConfig::default()).await;
     let small = set(0, vec![7]);
     let writes = (0..2_000).map(|_| raft.write(small.clone()));
     try_join_all(writes).await.unwrap();
-    sleep(SNAPSHOT_AFTER_IDLE + 3 * SECOND).await;
+    sleep(IDLE_SNAPSHOT_DELAY + 3 * SECOND).await;
     assert_eq!(durable(&raft), Some(applied(&raft)));
     assert_eq!(raft.log.purged(), None);
 }
 
 #[tokio::test(start_paused = true)]
-async fn file_of_the_state_that_has_grown_is_looked_at_for_free_space() {
+async fn grown_state_file_is_checked_for_free_space() {
     let config = StateConfig {
-        compact_from: 1,
+        compaction_bytes_min: 1,
         ..StateConfig::default()
     };
-    let (raft, _, _machines) = alone(config).await;
+    let (raft, _, _machines) = single_voter(config).await;
     sleep(SECOND).await;
     assert!(!raft.state.has_grown());
 }
 
-/// By these two figures a leader notices that its disk hangs.
+/// A leader detects a stalled disk from these two counters.
 #[tokio::test(start_paused = true)]
 async fn write_counts_as_queued_until_it_is_synced() {
-    let (raft, disk, _machines) = alone(StateConfig::default()).await;
+    let (raft, disk, _machines) = single_voter(StateConfig::default()).await;
     let (term, synced) = (raft.status().borrow().term, raft.synced());
     disk.hold_syncs();
     raft.append_in_term(term, set(0, vec![7; 1_000])).await;
@@ -114,8 +115,8 @@ async fn write_counts_as_queued_until_it_is_synced() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn core_ends_with_the_last_handle() {
-    let (raft, _, _machines) = alone(StateConfig::default()).await;
+async fn core_stops_when_last_handle_is_dropped() {
+    let (raft, _, _machines) = single_voter(StateConfig::default()).await;
     let mut status = raft.status();
     drop(raft);
     let stopped = status.wait_for(|status| status.stopped.is_some());
@@ -123,20 +124,20 @@ async fn core_ends_with_the_last_handle() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn call_that_waits_ends_with_the_core() {
-    let (raft, _, _machines) = alone(StateConfig::default()).await;
+async fn pending_call_returns_when_core_stops() {
+    let (raft, _, _machines) = single_voter(StateConfig::default()).await;
     let call = timeout(10 * SECOND, raft.call(|_| pending::<()>()));
     assert_eq!(tokio::join!(call, raft.stop()), (Ok(None), ()));
 }
 
 #[tokio::test(start_paused = true)]
-async fn dropped_call_is_finished_only_if_the_core_has_ended() {
-    let (raft, _, _machines) = alone(StateConfig::default()).await;
+async fn dropped_call_is_completed_only_if_core_has_stopped() {
+    let (raft, _, _machines) = single_voter(StateConfig::default()).await;
     let is_finished = async || {
-        let (finish, finished) = oneshot::channel();
-        let call = async move { finish.send(()) };
-        drop(CoreCall::new(raft.raft.clone(), raft.runtime.clone(), call));
-        finished.await.is_ok()
+        let (tx, rx) = oneshot::channel();
+        let call = async move { tx.send(()) };
+        drop(CoreCall::new(raft.core.clone(), raft.runtime.clone(), call));
+        rx.await.is_ok()
     };
     assert!(!is_finished().await);
     raft.stop().await;

@@ -1,4 +1,4 @@
-//! What is made of the disk of a voter before it runs.
+//! Tests the recovery of a voter's disk before Raft starts.
 
 use std::collections::BTreeSet;
 
@@ -7,7 +7,7 @@ use openraft::storage::RaftStateMachine;
 use openraft::{EntryPayload, Membership};
 
 use super::super::types::{encode_entry, position};
-use super::super::{apply_whole_log, stored_members};
+use super::super::{replay_entire_log, stored_members};
 use super::*;
 use crate::engine::peer::Member;
 use crate::engine::transport::PeerKey;
@@ -25,7 +25,7 @@ async fn apply(disk: &Disk, entry: RaftEntry) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn members_are_found_in_the_log_alone_and_in_the_state_alone() {
+async fn membership_is_recovered_from_either_log_or_state() {
     let id = NodeId::from_u64(7);
     let member = Member {
         id,
@@ -54,14 +54,14 @@ async fn log_that_begins_right_after_the_state_is_kept() {
     disk.log.append(entries.collect(), |_| ());
     let applied = position(&at(1, 4));
     disk.log.purge(applied);
-    disk.stores().0.drop_overtaken(Some(applied)).unwrap();
+    disk.stores().0.reconcile_with_state(Some(applied)).unwrap();
     assert_eq!(disk.log.last(), Some(position(&at(1, 9))));
 }
 
 #[tokio::test(start_paused = true)]
-async fn stopped_voter_applies_no_entry_a_second_time() {
+async fn offline_replay_skips_applied_entries() {
     let disk = Disk::open(&SimDisk::new(1)).unwrap();
-    // It would be an error to apply this one.
+    // Applying this entry would fail.
     let unknown = RaftEntry {
         payload: EntryPayload::Normal(Payload(Arc::from([200]))),
         ..blank(1)
@@ -70,6 +70,6 @@ async fn stopped_voter_applies_no_entry_a_second_time() {
     let entries = entries.iter().map(encode_entry);
     disk.log.append(entries.collect(), |_| ());
     apply(&disk, blank(1)).await;
-    apply_whole_log(&disk.log, &disk.state).unwrap();
+    replay_entire_log(&disk.log, &disk.state).unwrap();
     assert_eq!(disk.state.applied().unwrap().at, disk.log.last());
 }

@@ -1,4 +1,4 @@
-//! openraft's own tests of a storage.
+//! Runs openraft's storage conformance suite.
 
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -15,10 +15,11 @@ use crate::engine::peer::Member;
 use crate::engine::transport::PeerKey;
 use crate::id::NodeId;
 
-/// The suite begins some logs after index 0, as if what was before had been purged.
-struct AnyBegin(LogStore);
+/// Accepts a log that starts after index 0, as some tests in the suite require, by treating the
+/// prefix as purged.
+struct OffsetLogStore(LogStore);
 
-impl RaftLogStorage<Types> for AnyBegin {
+impl RaftLogStorage<Types> for OffsetLogStore {
     type LogReader = LogStore;
 
     async fn append<I>(&mut self, entries: I, callback: IOFlushed<Types>) -> io::Result<()>
@@ -57,7 +58,7 @@ impl RaftLogStorage<Types> for AnyBegin {
     }
 }
 
-/// Snapshots come from another voter, without a network between.
+/// Installs snapshots from another voter directly, without a network.
 struct Receiver(StateStore, VoterState);
 
 impl RaftStateMachine<Types> for Receiver {
@@ -92,7 +93,7 @@ impl RaftStateMachine<Types> for Receiver {
     }
 }
 
-/// The suite's members have nothing but an id.
+/// The suite's members have only an ID.
 impl Default for Member {
     fn default() -> Self {
         Self {
@@ -106,19 +107,19 @@ impl Default for Member {
 
 struct Builder(AtomicU64);
 
-impl StoreBuilder<Types, AnyBegin, Receiver, Disk> for Builder {
-    async fn build(&self) -> Result<(Disk, AnyBegin, Receiver), StorageError<Types>> {
+impl StoreBuilder<Types, OffsetLogStore, Receiver, Disk> for Builder {
+    async fn build(&self) -> Result<(Disk, OffsetLogStore, Receiver), StorageError<Types>> {
         let disk = SimDisk::new(self.0.fetch_add(1, Ordering::Relaxed));
         disk.set_sync_ms(0, 20);
         let disk = Disk::open(&disk).unwrap();
         let (log, state) = disk.stores();
         let state = Receiver(state, disk.state.clone());
-        Ok((disk, AnyBegin(log), state))
+        Ok((disk, OffsetLogStore(log), state))
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn openraft_accepts_the_log_and_the_state() {
-    let tested = Suite::test_all(Builder(AtomicU64::new(0))).await;
-    tested.unwrap();
+    let result = Suite::test_all(Builder(AtomicU64::new(0))).await;
+    result.unwrap();
 }

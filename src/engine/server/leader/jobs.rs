@@ -1,12 +1,14 @@
-//! Jobs: the leader stamps each step with its clock, and judges which workers are silent.
+//! The leader's handling of jobs. It stamps each command with the cluster time, enforces retry
+//! backoff, expires unresponsive workers, and rejects commands that are certain to lose without
+//! logging them.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::liveness::{Holding, SILENT};
-use super::{Failed, Leader};
+use super::liveness::{AttemptRef, LIVENESS_TIMEOUT};
+use super::{Leader, LeaderError};
 use crate::engine::protocol::{
-    JobMore, JobSeen, JobWorkers, JobsAnswer, JobsQuery, NotificationPage, Response,
+    JobDetails, JobWorkers, JobsQuery, JobsResponse, NotificationPage, ObservedJob, Response,
 };
 use crate::engine::state_machine::job::{
     self, ExecutionPhase, ExecutionResult, ExecutionRow, JobId, JobRefusal, JobReply, JobRow,
@@ -16,8 +18,8 @@ use crate::engine::state_machine::task::{self, ClaimId};
 use crate::engine::state_machine::{self, Command, Op, Reply, level};
 use crate::id::{GroupId, Version};
 
-/// The pause before a worker claims again while too many executions of the job run.
-const NO_ROOM_PAUSE: Duration = Duration::from_millis(1_000);
+/// The backoff for a claim while too many executions of the job are running.
+const CONCURRENCY_BACKOFF: Duration = Duration::from_millis(1_000);
 
 pub(crate) struct JobLeader<'a>(pub(crate) &'a Leader);
 
@@ -26,11 +28,11 @@ impl JobLeader<'_> {
         &self,
         group: GroupId,
         command: job::JobCommand,
-    ) -> Result<Response, Failed> {
-        if let Some(reply) = self.not_finalized(group, &command).await? {
+    ) -> Result<Response, LeaderError> {
+        if let Some(reply) = self.reject_unsupported(group, &command).await? {
             return Ok(self.0.committed(reply));
         }
-        if let Some(response) = self.lost_notification(group, &command)? {
+        if let Some(response) = self.reject_notification_claim(group, &command)? {
             return Ok(response);
         }
         let rules = &self.0.job_rules;
@@ -39,83 +41,85 @@ impl JobLeader<'_> {
             .programs()
             .any(|program| !rules.allows(program))
         {
-            // Another leader may have created it already.
-            self.0.confirm().await?;
+            // A previous leader with other rules may already have committed this command.
+            self.0.confirm_leadership().await?;
             let rows = self.0.rows()?;
             let spec = command.step.spec();
-            let is_done = match command.step {
+            let is_applied = match command.step {
                 JobStep::Create(_) | JobStep::CreateWith(..) => {
                     job::created_by(&rows, group, command.id)?.is_some()
                 }
                 _ => job::get(&rows, group, command.job)?
                     .is_some_and(|job| spec.is_some_and(|spec| *job.spec == *spec)),
             };
-            if !is_done {
+            if !is_applied {
                 let at = state_machine::version(&rows, group)?;
-                let refused = refused(at, JobRefusal::CommandsNotAllowed, None);
-                return Ok(self.0.committed(refused));
+                let reply = refusal_reply(at, JobRefusal::CommandsNotAllowed, None);
+                return Ok(self.0.committed(reply));
             }
         }
-        if let Some(reply) = self.taken(group, &command)? {
+        if let Some(reply) = self.reject_taken_tick(group, &command)? {
             return Ok(self.0.committed(reply));
         }
-        if let Some(reply) = self.outdated(group, &command).await? {
+        if let Some(reply) = self.reject_outdated(group, &command).await? {
             return Ok(self.0.committed(reply));
         }
         if let JobStep::Claim { slot, .. } = command.step {
             for is_confirmed in [false, true] {
-                self.judge(group, command.job, command.id).await?;
+                self.expire_overdue(group, command.job, command.id).await?;
                 match self.backoff(group, &command, slot)? {
                     None => break,
                     Some(wait) if is_confirmed => {
                         let wait_ms = wait.as_millis().try_into().unwrap_or(u64::MAX);
-                        return Ok(Response::Jobs(JobsAnswer::NotYet { wait_ms }));
+                        return Ok(Response::Jobs(JobsResponse::RetryAfter { wait_ms }));
                     }
-                    // A new leader may not have applied yet what an old one has answered, this very
-                    // claim for instance.
-                    Some(_) => drop(self.0.confirm().await?),
+                    // A new leader may not have applied everything that its predecessor
+                    // acknowledged, such as this very claim. Confirm leadership and check again.
+                    Some(_) => drop(self.0.confirm_leadership().await?),
                 }
             }
         }
         self.write(group, command).await
     }
 
-    /// The answer to a step that has no older form, while a voter may go back to an older release.
-    /// Also that to a worker that is not to tell of a failure: so most of these are not logged.
-    async fn not_finalized(
+    /// Rejects a step that the cluster's feature level does not support yet. Also rejects a worker
+    /// that may not report a failure, which keeps most such attempts out of the log.
+    async fn reject_unsupported(
         &self,
         group: GroupId,
         command: &job::JobCommand,
-    ) -> Result<Option<Reply>, Failed> {
+    ) -> Result<Option<Reply>, LeaderError> {
         let (op, slot) = match &command.step {
             JobStep::CreateWith(..)
             | JobStep::ChangeWith(..)
             | JobStep::SetOnFailure(_)
             | JobStep::Notify(_) => (Op::JobStep(command.clone()), None),
-            JobStep::TellFailure { slot } => (Op::JobStep(command.clone()), Some(*slot)),
+            JobStep::ClaimFailureReport { slot } => (Op::JobStep(command.clone()), Some(*slot)),
             _ => return Ok(None),
         };
-        self.0.confirm().await?;
+        self.0.confirm_leadership().await?;
         let rows = self.0.rows()?;
         let at = state_machine::version(&rows, group)?;
-        if level::get(&rows)? < level::of(&Command { group, op }) {
-            return Ok(Some(refused(at, JobRefusal::NotFinalized, None)));
+        if level::get(&rows)? < level::required_for(&Command { group, op }) {
+            return Ok(Some(refusal_reply(at, JobRefusal::NotFinalized, None)));
         }
         let Some(slot) = slot else { return Ok(None) };
         let mut command = command.clone();
         command.at_ms = self.0.now_ms()?;
-        let known = job::get(&rows, group, command.job)?;
-        let told = job::may_tell(&rows, group, known.as_deref(), &command, slot)?;
-        Ok(told.err().map(|refusal| refused(at, refusal, None)))
+        let existing = job::get(&rows, group, command.job)?;
+        let permission = job::check_report(&rows, group, existing.as_deref(), &command, slot)?;
+        Ok(permission
+            .err()
+            .map(|refusal| refusal_reply(at, refusal, None)))
     }
 
     /// Responds to a claim of a notification that would be refused, so that it is not logged: all
     /// workers race for each notification.
-    fn lost_notification(
+    fn reject_notification_claim(
         &self,
         group: GroupId,
         command: &job::JobCommand,
-    ) -> Result<Option<Response>, Failed> {
+    ) -> Result<Option<Response>, LeaderError> {
         let JobStep::Notify(notify) = &command.step else {
             return Ok(None);
         };
@@ -128,10 +132,10 @@ impl JobLeader<'_> {
         let wait = job::claim_wait_ms(&rows, group, &stamped, notify, attempt)?;
         Ok(match wait {
             Ok(0) => None,
-            Ok(wait_ms) => Some(Response::Jobs(JobsAnswer::NotYet { wait_ms })),
+            Ok(wait_ms) => Some(Response::Jobs(JobsResponse::RetryAfter { wait_ms })),
             Err(refusal) => {
                 let at = state_machine::version(&rows, group)?;
-                Some(self.0.committed(refused(at, refusal, None)))
+                Some(self.0.committed(refusal_reply(at, refusal, None)))
             }
         })
     }
@@ -140,7 +144,7 @@ impl JobLeader<'_> {
         &self,
         group: GroupId,
         mut command: job::JobCommand,
-    ) -> Result<Response, Failed> {
+    ) -> Result<Response, LeaderError> {
         command.at_ms = self.0.now_ms()?;
         let slot = match &command.step {
             JobStep::Claim { slot, .. }
@@ -154,21 +158,25 @@ impl JobLeader<'_> {
         let id = command.id;
         let op = Op::JobStep(command);
         let reply = self.0.write(Command { group, op }).await?;
-        if let (Some(slot), Some(answer)) = (slot, &reply.job)
-            && let Some(job) = &answer.job
+        if let (Some(slot), Some(job_reply)) = (slot, &reply.job)
+            && let Some(job) = &job_reply.job
             && let Some(execution) = job.execution(slot)
-            // A claim that is repeated changes nothing, and its worker is alive.
+            // A repeated claim changes nothing, but proves that its worker is alive.
             && (job.changed == reply.version || (execution.end.is_none() && execution.claim == id))
         {
-            self.renew(group, job, execution);
+            self.record_heartbeat(group, job, execution);
         }
         Ok(self.0.committed(reply))
     }
 
-    /// The answer to the first claim of a tick that another worker has taken. The tick stays taken,
-    /// whichever voter leads, and most claims that lose the race for a tick come after it: so they
-    /// are not logged.
-    fn taken(&self, group: GroupId, command: &job::JobCommand) -> Result<Option<Reply>, Failed> {
+    /// Rejects the first claim of a tick that another worker has already taken, without logging it.
+    /// This needs no leadership check, because a taken tick stays taken, and it covers most claims
+    /// that lose the race.
+    fn reject_taken_tick(
+        &self,
+        group: GroupId,
+        command: &job::JobCommand,
+    ) -> Result<Option<Reply>, LeaderError> {
         let JobStep::Claim {
             slot: slot @ Slot::Tick(tick),
             attempt: 1,
@@ -177,52 +185,54 @@ impl JobLeader<'_> {
             return Ok(None);
         };
         let rows = self.0.rows()?;
-        let job = job::get(&rows, group, command.job)?.filter(|job| tick <= job.last);
+        let job = job::get(&rows, group, command.job)?.filter(|job| tick <= job.last_tick);
         let Some(job) = job else { return Ok(None) };
-        // The worker that has it is told so by the log.
-        let known = job.execution(slot);
-        if known.is_some_and(|known| known.claim == command.id) {
+        // The winner's repeated claim goes through the log, which confirms it.
+        let existing = job.execution(slot);
+        if existing.is_some_and(|existing| existing.claim == command.id) {
             return Ok(None);
         }
         let at = state_machine::version(&rows, group)?;
-        Ok(Some(refused(at, JobRefusal::Ended, Some(job))))
+        Ok(Some(refusal_reply(at, JobRefusal::Ended, Some(job))))
     }
 
-    /// The answer to an operator who has not seen the last tick of a job, and sets anew after which
-    /// tick the job goes on: that tick would run again. The operator looks again.
-    async fn outdated(
+    /// Rejects a change that resets a job's schedule position if the operator has not seen the
+    /// job's latest version, because the last tick could run again. The operator rereads the job
+    /// and retries.
+    async fn reject_outdated(
         &self,
         group: GroupId,
         command: &job::JobCommand,
-    ) -> Result<Option<Reply>, Failed> {
+    ) -> Result<Option<Reply>, LeaderError> {
         if !matches!(
             command.step,
             JobStep::ResumeFrom { .. } | JobStep::Change(_) | JobStep::ChangeWith(..)
         ) {
             return Ok(None);
         }
-        self.0.confirm().await?;
+        self.0.confirm_leadership().await?;
         let rows = self.0.rows()?;
-        let is_outdated =
-            |job: &Arc<JobRow>| job.changed > command.seen && !job.operations.contains(&command.id);
+        let is_outdated = |job: &Arc<JobRow>| {
+            job.changed > command.read_version && !job.operations.contains(&command.id)
+        };
         let job = job::get(&rows, group, command.job)?.filter(is_outdated);
         let at = state_machine::version(&rows, group)?;
-        Ok(job.map(|job| refused(at, JobRefusal::Changed, Some(job))))
+        Ok(job.map(|job| refusal_reply(at, JobRefusal::Changed, Some(job))))
     }
 
-    /// For how long a claim has to wait yet: after an attempt that failed, or while so many
-    /// executions run that the job would forget one of them.
+    /// Returns how long a claim must still wait: after a failed attempt, or while so many
+    /// executions are running that the job would lose track of one.
     fn backoff(
         &self,
         group: GroupId,
         claim: &job::JobCommand,
         slot: Slot,
-    ) -> Result<Option<Duration>, Failed> {
+    ) -> Result<Option<Duration>, LeaderError> {
         let Some(job) = job::get(&self.0.rows()?, group, claim.job)? else {
             return Ok(None);
         };
         if job.execution(slot).is_none() && !job.has_room_for(&claim.by) {
-            return Ok(Some(NO_ROOM_PAUSE));
+            return Ok(Some(CONCURRENCY_BACKOFF));
         }
         let failed = job.execution(slot);
         let failed = failed.filter(|failed| job.phase(failed) == ExecutionPhase::Waiting);
@@ -230,48 +240,56 @@ impl JobLeader<'_> {
         else {
             return Ok(None);
         };
-        let asked_ms = match end.how {
+        let requested_ms = match end.result {
             ExecutionResult::Expired => return Ok(None),
             ExecutionResult::Failed {
-                retry: Retry::After { pause_ms },
+                retry: Retry::After { delay_ms: pause_ms },
                 ..
             } => pause_ms,
             _ => 0,
         };
-        let usual_ms = job.spec.policy.backoff_ms(failed.attempt);
-        let pause = Duration::from_millis(usual_ms.max(asked_ms));
-        let holding = holding(group, &job, failed);
-        let (silent, _) = self.0.heard.silent_for(self.0.term(), holding);
-        let ended_ms = failed.at_ms.saturating_add(end.took_ms);
-        self.0.rest_of_pause(pause, silent, ended_ms)
+        let policy_ms = job.spec.policy.backoff_ms(failed.attempt);
+        let backoff = Duration::from_millis(policy_ms.max(requested_ms));
+        let attempt = attempt_ref(group, &job, failed);
+        let (elapsed, _) = self.0.liveness.raw_heartbeat_age(self.0.term(), attempt);
+        let ended_ms = failed.at_ms.saturating_add(end.duration_ms);
+        self.0.remaining_backoff(backoff, elapsed, ended_ms)
     }
 
-    fn silence(&self, group: GroupId, job: &JobRow, execution: &ExecutionRow) -> Duration {
-        let holding = holding(group, job, execution);
-        self.0.heard.silence(self.0.term(), holding).0
+    fn heartbeat_age(&self, group: GroupId, job: &JobRow, execution: &ExecutionRow) -> Duration {
+        let attempt = attempt_ref(group, job, execution);
+        self.0.liveness.heartbeat_age(self.0.term(), attempt).0
     }
 
-    fn renew(&self, group: GroupId, job: &JobRow, execution: &ExecutionRow) {
-        let holding = holding(group, job, execution);
-        self.0.heard.renew(self.0.term(), holding, None);
+    fn record_heartbeat(&self, group: GroupId, job: &JobRow, execution: &ExecutionRow) {
+        let attempt = attempt_ref(group, job, execution);
+        self.0
+            .liveness
+            .record_heartbeat(self.0.term(), attempt, None);
     }
 
-    /// Ends the attempts whose workers are silent, but not that of the claim `asker`. Another
-    /// attempt may follow, if the job allows it.
-    async fn judge(&self, group: GroupId, id: JobId, asker: ClaimId) -> Result<(), Failed> {
+    /// Ends the attempts of unresponsive workers, except the one that `requester` holds. An
+    /// at-least-once attempt expires and may be retried; an at-most-once attempt is abandoned.
+    async fn expire_overdue(
+        &self,
+        group: GroupId,
+        id: JobId,
+        requester: ClaimId,
+    ) -> Result<(), LeaderError> {
         let Some(job) = job::get(&self.0.rows()?, group, id)? else {
             return Ok(());
         };
-        let is_judged = |open: &&ExecutionRow| open.end.is_none() && open.claim != asker;
-        let running = job.open().filter(is_judged);
-        let silent = running.filter(|running| self.silence(group, &job, running) >= SILENT);
-        for ExecutionRow { slot, claim, .. } in silent {
+        let is_candidate = |open: &&ExecutionRow| open.end.is_none() && open.claim != requester;
+        let running = job.active_executions().filter(is_candidate);
+        let overdue =
+            running.filter(|running| self.heartbeat_age(group, &job, running) >= LIVENESS_TIMEOUT);
+        for ExecutionRow { slot, claim, .. } in overdue {
             let slot = *slot;
             let command = job::JobCommand {
                 job: id,
                 id: *claim,
                 by: String::new(),
-                seen: Version::ZERO,
+                read_version: Version::ZERO,
                 at_ms: 0,
                 step: if job.is_at_least_once() {
                     JobStep::Expire { slot }
@@ -284,45 +302,48 @@ impl JobLeader<'_> {
         Ok(())
     }
 
-    pub(crate) async fn answer(
+    pub(crate) async fn handle_query(
         &self,
         group: GroupId,
         query: JobsQuery,
-    ) -> Result<JobsAnswer, Failed> {
-        self.0.confirm().await?;
+    ) -> Result<JobsResponse, LeaderError> {
+        self.0.confirm_leadership().await?;
         Ok(match query {
-            JobsQuery::Look { job } => self.look(group, job).await?,
-            JobsQuery::LookUp { name } => {
-                let job = job::named(&self.0.rows()?, group, &name)?;
+            JobsQuery::Get { job } => self.get(group, job).await?,
+            JobsQuery::GetByName { name } => {
+                let job = job::get_by_name(&self.0.rows()?, group, &name)?;
                 let job = job.map_or(JobId::default(), |job| job.id);
-                self.look(group, job).await?
+                self.get(group, job).await?
             }
             JobsQuery::Page { from } => {
                 let rows = self.0.rows()?;
                 let (jobs, next) = job::page(&rows, group, from)?;
-                JobsAnswer::Page {
+                JobsResponse::Page {
                     version: state_machine::version(&rows, group)?,
-                    jobs: jobs.into_iter().map(|job| self.seen(group, job)).collect(),
+                    jobs: jobs
+                        .into_iter()
+                        .map(|job| self.with_liveness(group, job))
+                        .collect(),
                     workers: self.workers(group)?,
                     next,
                 }
             }
             JobsQuery::Renew { job, slot, claim } => {
-                let known = job::get(&self.0.rows()?, group, job)?;
-                let running = known.as_ref().and_then(|row| {
+                let existing = job::get(&self.0.rows()?, group, job)?;
+                let running = existing.as_ref().and_then(|row| {
                     let execution = row.execution(slot)?;
                     let is_running = execution.end.is_none() && execution.claim == claim;
                     is_running.then_some((row, execution))
                 });
                 if let Some((row, execution)) = running {
-                    self.renew(group, row, execution);
+                    self.record_heartbeat(group, row, execution);
                 }
-                JobsAnswer::Renewed(running.is_some())
+                JobsResponse::Renewed(running.is_some())
             }
-            JobsQuery::LookUpMade { by } => {
+            JobsQuery::GetByCreation { by } => {
                 let job = job::created_by(&self.0.rows()?, group, by)?;
                 let job = job.map_or(JobId::default(), |job| job.id);
-                self.look(group, job).await?
+                self.get(group, job).await?
             }
             JobsQuery::History => {
                 let rows = self.0.rows()?;
@@ -336,21 +357,21 @@ impl JobLeader<'_> {
                         entry.task = name.into();
                     }
                 }
-                JobsAnswer::History(history)
+                JobsResponse::History(history)
             }
-            JobsQuery::Attend { worker, programs } => {
+            JobsQuery::WorkerHeartbeat { worker, programs } => {
                 let term = self.0.term();
-                self.0.heard.attend(term, group, worker, programs);
-                JobsAnswer::Time(self.0.now_ms()?)
+                self.0.liveness.record_worker(term, group, worker, programs);
+                JobsResponse::Time(self.0.now_ms()?)
             }
-            JobsQuery::Executions { job, before } => {
-                JobsAnswer::Executions(job::past(&self.0.rows()?, group, job, before)?)
-            }
-            JobsQuery::More { job } => {
+            JobsQuery::Executions { job, before } => JobsResponse::Executions(
+                job::archived_executions(&self.0.rows()?, group, job, before)?,
+            ),
+            JobsQuery::Details { job } => {
                 let rows = self.0.rows()?;
-                JobsAnswer::More(Box::new(JobMore {
+                JobsResponse::Details(Box::new(JobDetails {
                     on_failure: job::on_failure(&rows, group, job)?,
-                    of_all: job::on_failure(&rows, group, job::ALL_JOBS)?,
+                    default_on_failure: job::on_failure(&rows, group, job::ALL_JOBS)?,
                     outputs: job::outputs(&rows, group, job)?,
                 }))
             }
@@ -358,59 +379,67 @@ impl JobLeader<'_> {
         })
     }
 
-    fn notifications(&self, group: GroupId, from: JobId, to: JobId) -> Result<JobsAnswer, Failed> {
+    fn notifications(
+        &self,
+        group: GroupId,
+        from: JobId,
+        to: JobId,
+    ) -> Result<JobsResponse, LeaderError> {
         let rows = self.0.rows()?;
         if level::get(&rows)? < job::QUEUE_LEVEL {
-            return Ok(JobsAnswer::Notifications(None));
+            return Ok(JobsResponse::Notifications(None));
         }
         let (queued, next) = job::notifications(&rows, group, from, to)?;
         let now_ms = self.0.now_ms()?;
-        Ok(JobsAnswer::Notifications(Some(NotificationPage {
+        Ok(JobsResponse::Notifications(Some(NotificationPage {
             queued,
             next,
             now_ms,
         })))
     }
 
-    async fn look(&self, group: GroupId, id: JobId) -> Result<JobsAnswer, Failed> {
-        self.judge(group, id, ClaimId::default()).await?;
+    async fn get(&self, group: GroupId, id: JobId) -> Result<JobsResponse, LeaderError> {
+        self.expire_overdue(group, id, ClaimId::default()).await?;
         let rows = self.0.rows()?;
         let job = job::get(&rows, group, id)?;
-        Ok(JobsAnswer::Seen {
+        Ok(JobsResponse::Job {
             version: state_machine::version(&rows, group)?,
-            seen: job.map(|job| Box::new(self.seen(group, job))),
+            observed: job.map(|job| Box::new(self.with_liveness(group, job))),
             workers: self.workers(group)?,
         })
     }
 
-    fn workers(&self, group: GroupId) -> Result<JobWorkers, Failed> {
+    fn workers(&self, group: GroupId) -> Result<JobWorkers, LeaderError> {
         let now_ms = self.0.now_ms()?;
-        Ok(self.0.heard.workers(self.0.term(), group, now_ms))
+        Ok(self.0.liveness.workers(self.0.term(), group, now_ms))
     }
 
-    fn seen(&self, group: GroupId, job: Arc<JobRow>) -> JobSeen {
+    fn with_liveness(&self, group: GroupId, job: Arc<JobRow>) -> ObservedJob {
         let running = job.executions.iter().filter(|open| open.end.is_none());
-        let silent_ms = running.map(|running| {
-            let silent = self.silence(group, &job, running).as_millis();
-            (running.slot, silent.try_into().unwrap_or(u64::MAX))
+        let ages_ms = running.map(|running| {
+            let age_ms = self.heartbeat_age(group, &job, running).as_millis();
+            (running.slot, age_ms.try_into().unwrap_or(u64::MAX))
         });
-        JobSeen {
-            silent_ms: silent_ms.collect(),
+        ObservedJob {
+            heartbeat_ages_ms: ages_ms.collect(),
             job,
         }
     }
 }
 
-fn refused(at: Version, refusal: JobRefusal, job: Option<Arc<JobRow>>) -> Reply {
+fn refusal_reply(at: Version, refusal: JobRefusal, job: Option<Arc<JobRow>>) -> Reply {
     let refused = Some(refusal);
     Reply {
-        job: Some(Box::new(JobReply { refused, job })),
-        ..Reply::at(at)
+        job: Some(Box::new(JobReply {
+            refusal: refused,
+            job,
+        })),
+        ..Reply::empty(at)
     }
 }
 
-fn holding(group: GroupId, job: &JobRow, execution: &ExecutionRow) -> Holding {
-    Holding {
+fn attempt_ref(group: GroupId, job: &JobRow, execution: &ExecutionRow) -> AttemptRef {
+    AttemptRef {
         group,
         name: format!("{}/{}", job.id, execution.slot),
         changed: execution.changed(),

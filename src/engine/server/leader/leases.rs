@@ -1,20 +1,24 @@
-//! Leases: the leader hears from the sessions that hold them, and ends those that are silent.
+//! The leader's handling of leases: it grants them, records session heartbeats, and ends sessions
+//! whose TTL has expired.
+//!
+//! Invariant: the leader starts a TTL no earlier than the holder does, so the holder stops relying
+//! on a lease before it can be granted again.
 
 use std::sync::Weak;
 use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
 
-use super::{Failed, Leader};
-use crate::engine::protocol::{LeasesAnswer, LeasesQuery, Response};
+use super::{Leader, LeaderError};
+use crate::engine::protocol::{LeasesQuery, LeasesResponse, Response};
 use crate::engine::raft::Payload;
 use crate::engine::server::{QUORUM_TIMEOUT, RunningVoter, Server};
-use crate::engine::state_machine::lease::{self, Acquire, LeaseStanding, LeaseStep, SessionId};
+use crate::engine::state_machine::lease::{self, Acquire, LeaseState, LeaseStep, SessionId};
 use crate::engine::state_machine::{self, Command, Op};
 use crate::id::{GroupId, Version};
 
-/// How often the leader looks for silent sessions.
-const LOOK_EVERY: Duration = Duration::from_millis(500);
+/// How often the leader checks for expired sessions.
+const EXPIRY_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 pub(crate) struct LeaseLeader<'a>(pub(crate) &'a Leader);
 
@@ -23,112 +27,117 @@ impl LeaseLeader<'_> {
         &self,
         group: GroupId,
         command: lease::LeaseCommand,
-    ) -> Result<Response, Failed> {
+    ) -> Result<Response, LeaderError> {
         let session = command.session;
-        if let LeaseStep::Acquire(ask) = &command.step {
-            let ask = ask.clone();
-            let answer = self.acquire(group, session, ask, command).await;
-            return answer.map(Response::Leases);
+        if let LeaseStep::Acquire(request) = &command.step {
+            let request = request.clone();
+            let response = self.acquire(group, session, request, command).await;
+            return response.map(Response::Leases);
         }
         let op = Op::Lease(command);
         let reply = self.0.write(Command { group, op }).await?;
         Ok(self.0.committed(reply))
     }
 
-    /// Nothing is written for a lease that is not free: those who wait for it ask often.
+    /// Tries to acquire a lease. Nothing is logged unless the lease is free, because waiters poll
+    /// frequently.
     async fn acquire(
         &self,
         group: GroupId,
         session: SessionId,
-        ask: Acquire,
+        request: Acquire,
         command: lease::LeaseCommand,
-    ) -> Result<LeasesAnswer, Failed> {
-        // Renew before the write, because the holder counts its ttl from before it asked.
-        let is_heard = || self.0.heard.renew_session(self.0.term(), group, session);
-        if !is_heard() {
-            // The session may have told a newer leader all the time.
-            self.0.confirm().await?;
-            if !is_heard() {
-                return Ok(LeasesAnswer::Renewed(false));
+    ) -> Result<LeasesResponse, LeaderError> {
+        // Renew before the write, because the holder counts its TTL from before it sent the
+        // request.
+        let renew = || self.0.liveness.renew_session(self.0.term(), group, session);
+        if !renew() {
+            // The session may have been renewing with a newer leader, so only a confirmed leader
+            // may declare it expired.
+            self.0.confirm_leadership().await?;
+            if !renew() {
+                return Ok(LeasesResponse::Renewed(false));
             }
         }
-        let mut answer = self.look(group, session, &ask)?;
-        if has_standing(&answer, LeaseStanding::Changed) {
-            // The asker looks again, with the version of the answer.
-            return Ok(answer);
+        let mut response = self.evaluate(group, session, &request)?;
+        if has_state(&response, LeaseState::Changed) {
+            // The client retries with the version in this response.
+            return Ok(response);
         }
-        if !has_standing(&answer, LeaseStanding::Free) {
-            // This voter may not lead any more, or may not have applied yet what an earlier leader
-            // has answered.
-            self.0.confirm().await?;
-            answer = self.look(group, session, &ask)?;
+        if !has_state(&response, LeaseState::Free) {
+            // This voter may have been deposed, or may not have applied everything that its
+            // predecessor acknowledged.
+            self.0.confirm_leadership().await?;
+            response = self.evaluate(group, session, &request)?;
         }
-        if has_standing(&answer, LeaseStanding::Free) {
+        if has_state(&response, LeaseState::Free) {
             let op = Op::Lease(command);
             self.0.write(Command { group, op }).await?;
-            answer = self.look(group, session, &ask)?;
+            response = self.evaluate(group, session, &request)?;
         }
-        Ok(answer)
+        Ok(response)
     }
 
-    fn look(
+    fn evaluate(
         &self,
         group: GroupId,
         session: SessionId,
-        ask: &Acquire,
-    ) -> Result<LeasesAnswer, Failed> {
+        request: &Acquire,
+    ) -> Result<LeasesResponse, LeaderError> {
         let rows = self.0.rows()?;
-        let lease = lease::get(&rows, group, &ask.name)?;
-        Ok(LeasesAnswer::Asked {
+        let lease = lease::get(&rows, group, &request.name)?;
+        Ok(LeasesResponse::Acquire {
             version: state_machine::version(&rows, group)?,
-            standing: lease.standing(&session, ask),
+            state: lease.state_for(&session, request),
         })
     }
 
-    pub(crate) async fn answer(
+    pub(crate) async fn handle_query(
         &self,
         group: GroupId,
         query: LeasesQuery,
-    ) -> Result<LeasesAnswer, Failed> {
+    ) -> Result<LeasesResponse, LeaderError> {
         let LeasesQuery::Renew(session) = query;
-        // Any later leader is elected after this, and then gives the session its full time.
-        self.0.confirm().await?;
-        // In this order: a session that ends now is called silent first, and its row goes later.
-        let is_heard = self.0.heard.renew_session(self.0.term(), group, session);
+        // Any later leader is elected after this confirmation, and then grants the session a full
+        // TTL.
+        self.0.confirm_leadership().await?;
+        // The order matters: an ending session is marked expired first, and its row is deleted
+        // later.
+        let is_alive = self.0.liveness.renew_session(self.0.term(), group, session);
         let has_leases = lease::has_session(&self.0.rows()?, group, session)?;
-        Ok(LeasesAnswer::Renewed(is_heard && has_leases))
+        Ok(LeasesResponse::Renewed(is_alive && has_leases))
     }
 
-    /// Ends the sessions that are silent. Those that are still there at the next look are ended
+    /// Proposes to end every expired session. One that still exists at the next check is proposed
     /// again.
-    async fn end_silent(&self) -> Result<(), Failed> {
+    async fn end_expired_sessions(&self) -> Result<(), LeaderError> {
         let term = self.0.term();
-        let all = lease::sessions(&self.0.rows()?)?;
-        let silent = self.0.heard.silent_sessions(term, all);
-        if silent.is_empty() {
+        let sessions = lease::sessions(&self.0.rows()?)?;
+        let expired = self.0.liveness.expired_sessions(term, sessions);
+        if expired.is_empty() {
             return Ok(());
         }
-        // Without a majority nothing is appended, or the log would grow at each look.
-        self.0.confirm().await?;
-        for (group, session) in silent {
+        // Append nothing without a quorum, or the log would grow with every check.
+        self.0.confirm_leadership().await?;
+        for (group, session) in expired {
             let step = LeaseStep::End;
             let op = Op::Lease(lease::LeaseCommand { session, step });
             tracing::info!(?group, node = %session.node, "a silent session loses its leases");
             let command = Payload(Command { group, op }.encode());
-            // Only in this term: sessions may have told another leader since.
+            // Append only in this term: the session may since have renewed with another leader.
             self.0.raft.append_in_term(term, command).await;
         }
         Ok(())
     }
 }
 
-fn has_standing(answer: &LeasesAnswer, so: LeaseStanding) -> bool {
-    matches!(answer, LeasesAnswer::Asked { standing, .. } if *standing == so)
+fn has_state(response: &LeasesResponse, expected: LeaseState) -> bool {
+    matches!(response, LeasesResponse::Acquire { state, .. } if *state == expected)
 }
 
-/// Notes when this voter leads and when a majority answers it, and ends silent sessions, for as long
-/// as the voter runs.
-pub(crate) async fn keep(server: Weak<Server>) {
+/// Feeds elections and quorum acknowledgments to the liveness tracker and ends expired sessions,
+/// until the voter is dropped.
+pub(crate) async fn run_liveness_monitor(server: Weak<Server>) {
     let status = server
         .upgrade()
         .and_then(|server| Some(server.raft()?.status()));
@@ -141,23 +150,23 @@ pub(crate) async fn keep(server: Weak<Server>) {
             return;
         };
         if let Some(RunningVoter { leader, raft, .. }) = server.voter.get() {
-            leader.heard.begin(term);
-            // A state that cannot be read stops this voter.
-            if raft.leads()
+            leader.liveness.observe_term(term);
+            // An unreadable state stops this voter, so the error can be ignored here.
+            if raft.is_leader()
                 && let Ok(applied) = server.state.applied()
             {
                 let applied = Version::new(applied.at.map_or(0, |at| at.index));
-                leader.heard.lead(term, applied);
-                if let Some(at) = raft.answered_at() {
-                    leader.heard.note_majority(at);
+                leader.liveness.on_elected(term, applied);
+                if let Some(at) = raft.last_quorum_ack() {
+                    leader.liveness.record_quorum_ack(at);
                 }
-                // It is looked at again soon.
-                let _ = timeout(QUORUM_TIMEOUT, LeaseLeader(leader).end_silent()).await;
+                // A failure is retried at the next check.
+                let _ = timeout(QUORUM_TIMEOUT, LeaseLeader(leader).end_expired_sessions()).await;
             }
         }
         drop(server);
         tokio::select! {
-            () = sleep(LOOK_EVERY) => {}
+            () = sleep(EXPIRY_CHECK_INTERVAL) => {}
             changed = status.changed() => if changed.is_err() { return },
         }
     }

@@ -1,11 +1,11 @@
-//! Who the leader has heard of, and when: executors of tasks and jobs, workers for jobs, and
-//! sessions that hold leases. It is in the leader's memory, by its monotonic clock, and in no log.
+//! The leader's failure detector: tracks heartbeats of task and job executors, job workers and
+//! lease sessions. The state is in memory, uses the monotonic clock and is never logged.
 //!
-//! It counts for one term. In another term they may have told another leader. So a new leader gives
-//! everybody the full time before it calls anybody silent.
+//! Invariant: heartbeats count for one term only. Clients may have reported to another leader in
+//! between, so a new leader grants everyone a full timeout.
 //!
-//! Silence has several meanings. A lease is free, for good. An attempt at least once may be followed
-//! by another. An attempt at most once is abandoned, and its late outcome counts.
+//! A timeout has three meanings. A lease is released permanently. An at-least-once attempt may be
+//! retried. An at-most-once attempt is abandoned, but its late outcome still counts.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard};
@@ -18,298 +18,347 @@ use crate::engine::state_machine::lease::{SessionId, TTL_MS_MAX};
 use crate::id::{GroupId, Version};
 use crate::sync::lock;
 
-/// How often executors and workers tell the leader that they are there, in milliseconds.
-pub const RENEW_MS: u64 = 3_000;
+/// The interval between heartbeats of executors and workers, in milliseconds.
+pub const HEARTBEAT_INTERVAL_MS: u64 = 3_000;
 
-/// An executor or a worker that was not heard of for so long is taken for dead, in milliseconds.
-pub const SILENT_MS: u64 = 15_000;
+/// The time without a heartbeat after which an executor or worker is presumed dead, in
+/// milliseconds.
+pub const LIVENESS_TIMEOUT_MS: u64 = 15_000;
 
-pub(super) const SILENT: Duration = Duration::from_millis(SILENT_MS);
+pub(super) const LIVENESS_TIMEOUT: Duration = Duration::from_millis(LIVENESS_TIMEOUT_MS);
 
-/// All have reported to a leader this long after it began to lead, or after they can reach it again.
-const ALL_TOLD: Duration = Duration::from_millis(RENEW_MS + 2_000);
+/// The time after an election or an outage within which every live worker has sent a heartbeat.
+const WORKER_DISCOVERY_TIMEOUT: Duration = Duration::from_millis(HEARTBEAT_INTERVAL_MS + 2_000);
 
-/// A shorter time without a majority counts for nothing: those who have something to tell try again
-/// every few seconds.
-const GAP_MIN: Duration = Duration::from_secs(5);
+/// The shortest loss of quorum that counts as an outage. Shorter ones are harmless, because clients
+/// retry their heartbeats every few seconds.
+const OUTAGE_MIN: Duration = Duration::from_secs(5);
 
-/// The most executors that are known. When there are so many, those that were not heard of for
-/// [`STALE`] are dropped. A new one that still finds no room counts as heard of at each look: nobody
-/// is called silent too early, but a dead executor may be noticed late.
+/// The maximum number of tracked executors. At the limit, entries older than `EXECUTOR_TTL` are
+/// evicted. An executor that still does not fit is always considered alive, so a dead one may be
+/// detected late but a live one never expires early.
 const EXECUTORS_MAX: usize = 65_536;
 
-const STALE: Duration = Duration::from_secs(60);
+const EXECUTOR_TTL: Duration = Duration::from_secs(60);
 
-/// The most workers that are known. Others are not counted.
+/// The maximum number of tracked workers. Further workers are not counted.
 const WORKERS_MAX: usize = 4_096;
 
-/// The most sessions that are known. Others count as heard of at each look, as executors do.
+/// The maximum number of tracked sessions. Further sessions are always considered alive.
 const SESSIONS_MAX: usize = 65_536;
 
-/// What an executor runs: a task, or an execution of a job, in the state in which it was seen.
-pub(crate) struct Holding {
+/// Identifies the attempt that an executor runs, of either a task or a job execution.
+pub(crate) struct AttemptRef {
     pub(crate) group: GroupId,
     pub(crate) name: String,
-    /// When it last changed. The silence begins anew with each change.
+    /// The version of the attempt's last change. Each change restarts the timeout.
     pub(crate) changed: Version,
-    /// It runs, or waits for its next attempt.
+    /// Whether it is running or waiting for a retry.
     pub(super) is_open: bool,
 }
 
 #[derive(Default)]
-pub(crate) struct Heard(Mutex<HeardInTerm>);
+pub(crate) struct LivenessTracker(Mutex<TermLiveness>);
 
 #[derive(Default)]
-struct HeardInTerm {
+struct TermLiveness {
     term: u64,
-    since: Option<Instant>,
-    /// When this voter began to lead, and how far the log was applied then.
-    began: Option<(Instant, Version)>,
-    /// When a majority has answered this leader, in whatever term.
-    reached: Option<Reached>,
-    executors: BTreeMap<(GroupId, String), HeardExecutor>,
-    workers: BTreeMap<(GroupId, String), HeardWorker>,
-    sessions: BTreeMap<(GroupId, SessionId), HeardSession>,
+    term_started_at: Option<Instant>,
+    /// When this voter became the leader, and its applied index at that time.
+    elected: Option<(Instant, Version)>,
+    /// The latest period with a quorum. It carries over between terms.
+    quorum_period: Option<QuorumPeriod>,
+    executors: BTreeMap<(GroupId, String), ExecutorLiveness>,
+    workers: BTreeMap<(GroupId, String), WorkerLiveness>,
+    sessions: BTreeMap<(GroupId, SessionId), SessionLiveness>,
 }
 
-/// A time without a gap.
+/// A period in which a quorum acknowledged this leader without an outage.
 #[derive(Clone, Copy)]
-struct Reached {
-    began: Instant,
-    last: Instant,
+struct QuorumPeriod {
+    started_at: Instant,
+    last_ack: Instant,
 }
 
-struct HeardExecutor {
+struct ExecutorLiveness {
     changed: Version,
-    heard: Instant,
-    /// What runs there, if that was told.
+    last_heartbeat: Instant,
+    /// The executor's process, if it has reported one.
     process: Option<Process>,
 }
 
-struct HeardWorker {
-    heard: Instant,
+struct WorkerLiveness {
+    last_heartbeat: Instant,
     programs: Vec<String>,
 }
 
 #[derive(Clone, Copy)]
-enum HeardSession {
-    Heard(Instant),
-    /// At this moment, the leader noticed that the session was silent for its time to live. It stays
-    /// silent: its leases may have been given away by then.
-    Silent(Instant),
+enum SessionLiveness {
+    /// The time of the session's last heartbeat.
+    Alive(Instant),
+    /// When the leader found the session's TTL exceeded. Expiry is final, because its leases may
+    /// already have been granted to others.
+    Expired(Instant),
 }
 
-impl Heard {
-    /// What was heard in this term. `None`: the term is over.
-    fn in_term(&self, term: u64) -> Option<MutexGuard<'_, HeardInTerm>> {
-        let mut heard = lock(&self.0);
-        if heard.term < term {
-            *heard = HeardInTerm {
+impl LivenessTracker {
+    /// Locks the state of `term`, resetting it if the term is new. Returns `None` if a later term
+    /// has begun.
+    fn in_term(&self, term: u64) -> Option<MutexGuard<'_, TermLiveness>> {
+        let mut state = lock(&self.0);
+        if state.term < term {
+            *state = TermLiveness {
                 term,
-                since: Some(Instant::now()),
-                reached: heard.reached,
-                ..HeardInTerm::default()
+                term_started_at: Some(Instant::now()),
+                quorum_period: state.quorum_period,
+                ..TermLiveness::default()
             };
         }
-        (heard.term == term).then_some(heard)
+        (state.term == term).then_some(state)
     }
 
-    pub(super) fn begin(&self, term: u64) {
+    pub(super) fn observe_term(&self, term: u64) {
         drop(self.in_term(term));
     }
 
-    /// This voter leads in this term, and has applied so much of the log.
-    pub(super) fn lead(&self, term: u64, applied: Version) {
-        if let Some(mut heard) = self.in_term(term)
-            && heard.began.is_none()
+    /// Records that this voter is the leader in `term` and has applied the log up to `applied`.
+    pub(super) fn on_elected(&self, term: u64, applied: Version) {
+        if let Some(mut state) = self.in_term(term)
+            && state.elected.is_none()
         {
             let now = Instant::now();
-            heard.began = Some((now, applied));
-            // The voters that elected this leader have just answered it.
-            heard.note_majority(now);
+            state.elected = Some((now, applied));
+            // Winning the election counts as an acknowledgment by a quorum.
+            state.record_quorum_ack(now);
         }
     }
 
-    /// A majority has answered this leader at this moment.
-    pub(super) fn note_majority(&self, at: Instant) {
-        lock(&self.0).note_majority(at);
+    /// Records that a quorum acknowledged this leader at `at`.
+    pub(super) fn record_quorum_ack(&self, at: Instant) {
+        lock(&self.0).record_quorum_ack(at);
     }
 
-    /// For how long the leader of this term has heard nothing of an executor, and what runs there.
-    pub(super) fn silent_for(&self, term: u64, holding: Holding) -> (Duration, Option<Process>) {
+    /// Returns the time since the executor's last heartbeat in `term`, including outages, and its
+    /// reported process.
+    pub(super) fn raw_heartbeat_age(
+        &self,
+        term: u64,
+        attempt: AttemptRef,
+    ) -> (Duration, Option<Process>) {
         let now = Instant::now();
-        let mut heard = self.in_term(term);
-        let executor = heard
+        let mut state = self.in_term(term);
+        let executor = state
             .as_mut()
-            .and_then(|heard| heard.executor(holding, now));
+            .and_then(|state| state.executor(attempt, now));
         executor.map_or((Duration::ZERO, None), |executor| {
-            let silent = now.saturating_duration_since(executor.heard);
-            (silent, executor.process.clone())
+            let age = now.saturating_duration_since(executor.last_heartbeat);
+            (age, executor.process.clone())
         })
     }
 
-    /// The same, but only the time in which it could have told something.
-    pub(super) fn silence(&self, term: u64, holding: Holding) -> (Duration, Option<Process>) {
-        let (silent, process) = self.silent_for(term, holding);
-        (silent.min(lock(&self.0).since_gap()), process)
+    /// Returns the time since the executor's last heartbeat, capped at how long this leader has had
+    /// a quorum, and its reported process. Heartbeats cannot arrive during an outage, so an outage
+    /// must not expire an attempt.
+    pub(super) fn heartbeat_age(
+        &self,
+        term: u64,
+        attempt: AttemptRef,
+    ) -> (Duration, Option<Process>) {
+        let (age, process) = self.raw_heartbeat_age(term, attempt);
+        (age.min(lock(&self.0).time_with_quorum()), process)
     }
 
-    /// An executor is alive, and may have told what runs there.
-    pub(crate) fn renew(&self, term: u64, holding: Holding, process: Option<Process>) {
+    /// Records an executor's heartbeat, and its process if it reported one.
+    pub(crate) fn record_heartbeat(
+        &self,
+        term: u64,
+        attempt: AttemptRef,
+        process: Option<Process>,
+    ) {
         let now = Instant::now();
-        if let Some(mut heard) = self.in_term(term)
-            && let Some(executor) = heard.executor(holding, now)
+        if let Some(mut state) = self.in_term(term)
+            && let Some(executor) = state.executor(attempt, now)
         {
-            executor.heard = now;
+            executor.last_heartbeat = now;
             executor.process = process.or(executor.process.take());
         }
     }
 
-    /// A worker is there, and runs these programs.
-    pub(crate) fn attend(&self, term: u64, group: GroupId, worker: String, programs: Vec<String>) {
-        let Some(mut known) = self.in_term(term) else {
+    /// Records a worker's heartbeat and the programs that it can run.
+    pub(crate) fn record_worker(
+        &self,
+        term: u64,
+        group: GroupId,
+        worker: String,
+        programs: Vec<String>,
+    ) {
+        let Some(mut state) = self.in_term(term) else {
             return;
         };
-        let workers = &mut known.workers;
+        let workers = &mut state.workers;
         if workers.len() >= WORKERS_MAX {
-            workers.retain(|_, last| last.heard.elapsed() < SILENT);
+            workers.retain(|_, entry| entry.last_heartbeat.elapsed() < LIVENESS_TIMEOUT);
         }
-        let (key, heard) = ((group, worker), Instant::now());
+        let (key, last_heartbeat) = ((group, worker), Instant::now());
         if workers.len() < WORKERS_MAX || workers.contains_key(&key) {
-            workers.insert(key, HeardWorker { heard, programs });
+            workers.insert(
+                key,
+                WorkerLiveness {
+                    last_heartbeat,
+                    programs,
+                },
+            );
         }
     }
 
-    /// The workers for the jobs of a namespace.
+    /// Summarizes the live workers of a job namespace.
     pub(crate) fn workers(&self, term: u64, group: GroupId, now_ms: u64) -> JobWorkers {
-        let mut all = JobWorkers {
-            are_known: false,
+        let mut summary = JobWorkers {
+            is_complete: false,
             count: 0,
             programs: Vec::new(),
             now_ms,
         };
-        let Some(known) = self.in_term(term) else {
-            return all;
+        let Some(state) = self.in_term(term) else {
+            return summary;
         };
-        let of_group = known.workers.range((group, String::new())..);
-        let of_group = of_group.take_while(|((other, _), _)| *other == group);
-        for (_, worker) in of_group.filter(|(_, worker)| worker.heard.elapsed() < SILENT) {
-            all.count += 1;
-            all.programs.extend(worker.programs.iter().cloned());
+        let in_group = state.workers.range((group, String::new())..);
+        let in_group = in_group.take_while(|((other, _), _)| *other == group);
+        for (_, worker) in
+            in_group.filter(|(_, worker)| worker.last_heartbeat.elapsed() < LIVENESS_TIMEOUT)
+        {
+            summary.count += 1;
+            summary.programs.extend(worker.programs.iter().cloned());
         }
-        all.programs.sort_unstable();
-        all.programs.dedup();
-        all.programs.truncate(JobWorkers::PROGRAMS_MAX);
-        let is_long = |since: Instant| since.elapsed() >= ALL_TOLD;
-        all.are_known = known.since.is_some_and(is_long) && known.since_gap() >= ALL_TOLD;
-        all
+        summary.programs.sort_unstable();
+        summary.programs.dedup();
+        summary.programs.truncate(JobWorkers::PROGRAMS_MAX);
+        let is_past_discovery = |since: Instant| since.elapsed() >= WORKER_DISCOVERY_TIMEOUT;
+        summary.is_complete = state.term_started_at.is_some_and(is_past_discovery)
+            && state.time_with_quorum() >= WORKER_DISCOVERY_TIMEOUT;
+        summary
     }
 
-    /// The leader of this term hears from a session. Returns whether the session goes on.
+    /// Records a session's heartbeat. Returns `false` if the session has expired.
     pub(super) fn renew_session(&self, term: u64, group: GroupId, session: SessionId) -> bool {
-        let Some(mut known) = self.in_term(term) else {
-            // The present term gives the session its full time.
+        let Some(mut state) = self.in_term(term) else {
+            // A later term has begun, which grants the session a full TTL.
             return true;
         };
-        let has_room = known.sessions.len() < SESSIONS_MAX;
-        let now = HeardSession::Heard(Instant::now());
-        match known.sessions.get_mut(&(group, session)) {
-            Some(HeardSession::Silent(_)) => return false,
-            Some(heard) => *heard = now,
-            None if has_room => drop(known.sessions.insert((group, session), now)),
+        let has_capacity = state.sessions.len() < SESSIONS_MAX;
+        let alive = SessionLiveness::Alive(Instant::now());
+        match state.sessions.get_mut(&(group, session)) {
+            Some(SessionLiveness::Expired(_)) => return false,
+            Some(liveness) => *liveness = alive,
+            None if has_capacity => drop(state.sessions.insert((group, session), alive)),
             None => {}
         }
         true
     }
 
-    /// Which of all sessions the leader of this term has not heard of for their time to live, in
-    /// milliseconds.
-    pub(super) fn silent_sessions(
+    /// Returns the sessions that have sent no heartbeat within their TTL. `sessions` lists every
+    /// stored session with its TTL in milliseconds.
+    pub(super) fn expired_sessions(
         &self,
         term: u64,
-        all: Vec<(GroupId, SessionId, u64)>,
+        sessions: Vec<(GroupId, SessionId, u64)>,
     ) -> Vec<(GroupId, SessionId)> {
-        let Some(mut known) = self.in_term(term) else {
+        let Some(mut state) = self.in_term(term) else {
             return Vec::new();
         };
-        let (now, mut silent) = (Instant::now(), Vec::new());
-        let mut last = std::mem::take(&mut known.sessions);
-        for (group, session, ttl_ms) in all {
+        let (now, mut expired) = (Instant::now(), Vec::new());
+        let mut previous = std::mem::take(&mut state.sessions);
+        for (group, session, ttl_ms) in sessions {
             let key = (group, session);
-            let heard = match last.remove(&key) {
-                Some(HeardSession::Heard(at)) if now - at >= Duration::from_millis(ttl_ms) => {
-                    HeardSession::Silent(now)
+            let liveness = match previous.remove(&key) {
+                Some(SessionLiveness::Alive(at)) if now - at >= Duration::from_millis(ttl_ms) => {
+                    SessionLiveness::Expired(now)
                 }
-                Some(before) => before,
-                None => HeardSession::Heard(now),
+                Some(unchanged) => unchanged,
+                None => SessionLiveness::Alive(now),
             };
-            if matches!(heard, HeardSession::Silent(_)) {
-                silent.push(key);
+            if matches!(liveness, SessionLiveness::Expired(_)) {
+                expired.push(key);
             }
-            if known.sessions.len() < SESSIONS_MAX {
-                known.sessions.insert(key, heard);
+            if state.sessions.len() < SESSIONS_MAX {
+                state.sessions.insert(key, liveness);
             }
         }
-        // Their leases are gone, and their programs may not know it for as long as a lease can
-        // last.
-        let may_return = |heard: &HeardSession| match heard {
-            HeardSession::Silent(since) => now - *since < Duration::from_millis(TTL_MS_MAX),
-            HeardSession::Heard(_) => false,
+        // Remember expired sessions after their rows are gone, for the longest possible TTL: their
+        // owners may not have noticed yet and must not be able to renew.
+        let may_return = |liveness: &SessionLiveness| match liveness {
+            SessionLiveness::Expired(since) => now - *since < Duration::from_millis(TTL_MS_MAX),
+            SessionLiveness::Alive(_) => false,
         };
-        let ended = last.into_iter().filter(|(_, heard)| may_return(heard));
-        let room = SESSIONS_MAX - known.sessions.len();
-        known.sessions.extend(ended.take(room));
-        silent
+        let tombstones = previous
+            .into_iter()
+            .filter(|(_, liveness)| may_return(liveness));
+        let capacity = SESSIONS_MAX - state.sessions.len();
+        state.sessions.extend(tombstones.take(capacity));
+        expired
     }
 }
 
-impl HeardInTerm {
-    fn note_majority(&mut self, at: Instant) {
-        let reached = self.reached.filter(|reached| at - reached.last < GAP_MIN);
-        let Reached { began, last } = reached.unwrap_or(Reached {
-            began: at,
-            last: at,
+impl TermLiveness {
+    fn record_quorum_ack(&mut self, at: Instant) {
+        let period = self
+            .quorum_period
+            .filter(|period| at - period.last_ack < OUTAGE_MIN);
+        let QuorumPeriod {
+            started_at,
+            last_ack,
+        } = period.unwrap_or(QuorumPeriod {
+            started_at: at,
+            last_ack: at,
         });
-        let last = last.max(at);
-        self.reached = Some(Reached { began, last });
+        let last_ack = last_ack.max(at);
+        self.quorum_period = Some(QuorumPeriod {
+            started_at,
+            last_ack,
+        });
     }
 
-    /// How long ago this leader was without a majority, or stood still. Nobody could tell it anything
-    /// then, so it must not call anybody silent for that time.
-    fn since_gap(&self) -> Duration {
+    /// Returns how long this leader has had a quorum without an outage or a stall. No heartbeat
+    /// could arrive before that, so earlier time must not count against anyone.
+    fn time_with_quorum(&self) -> Duration {
         let now = Instant::now();
-        let reached = self.reached.filter(|reached| now - reached.last < GAP_MIN);
-        reached.map_or(Duration::ZERO, |reached| now - reached.began)
+        let period = self
+            .quorum_period
+            .filter(|period| now - period.last_ack < OUTAGE_MIN);
+        period.map_or(Duration::ZERO, |period| now - period.started_at)
     }
 
-    /// An executor. If the leader hears of it for the first time, it counts as heard of when the
-    /// leader began, or now if what it runs has changed since. `None`: it runs nothing, or there is
-    /// no room for it.
-    fn executor(&mut self, holding: Holding, now: Instant) -> Option<&mut HeardExecutor> {
-        let Holding { group, changed, .. } = holding;
-        let key = (group, holding.name);
-        if !holding.is_open {
+    /// Returns the entry for an attempt's executor, creating it if necessary. A new entry's timeout
+    /// starts at the election, or now if the attempt has changed since. Returns `None` if the
+    /// attempt has ended or the table is full.
+    fn executor(&mut self, attempt: AttemptRef, now: Instant) -> Option<&mut ExecutorLiveness> {
+        let AttemptRef { group, changed, .. } = attempt;
+        let key = (group, attempt.name);
+        if !attempt.is_open {
             self.executors.remove(&key);
             return None;
         }
         if self.executors.len() >= EXECUTORS_MAX && !self.executors.contains_key(&key) {
-            let is_fresh = |last: Instant| now.saturating_duration_since(last) < STALE;
+            let is_fresh = |last: Instant| now.saturating_duration_since(last) < EXECUTOR_TTL;
             self.executors
-                .retain(|_, executor| is_fresh(executor.heard));
+                .retain(|_, executor| is_fresh(executor.last_heartbeat));
             if self.executors.len() >= EXECUTORS_MAX {
                 return None;
             }
         }
-        let new = |heard| HeardExecutor {
+        let new_entry = |last_heartbeat| ExecutorLiveness {
             changed,
-            heard,
+            last_heartbeat,
             process: None,
         };
-        let began = self.began.filter(|(_, applied)| changed <= *applied);
-        let first = began.map_or(now, |(at, _)| at);
-        let executor = self.executors.entry(key).or_insert_with(|| new(first));
+        let elected = self.elected.filter(|(_, applied)| changed <= *applied);
+        let initial_heartbeat = elected.map_or(now, |(at, _)| at);
+        let executor = self
+            .executors
+            .entry(key)
+            .or_insert_with(|| new_entry(initial_heartbeat));
         if executor.changed != changed {
-            *executor = new(now);
+            *executor = new_entry(now);
         }
         Some(executor)
     }

@@ -1,4 +1,5 @@
-//! The members, as the leader sees them, and how operators change the voters.
+//! The leader's handling of membership requests: listing members, changing voters and raising the
+//! feature level.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -7,61 +8,65 @@ use std::time::Duration;
 use futures::future::join_all;
 use tokio::time::{Instant, sleep};
 
-use super::{Failed, Leader};
-use crate::engine::peer::bootstrap::guest_remedy;
-use crate::engine::peer::responds;
-use crate::engine::protocol::{Ask, Levels, MemberRole, MemberStatus, MembersAsk, Response};
+use super::{Leader, LeaderError};
+use crate::engine::peer::bootstrap::unjoined_advice;
+use crate::engine::peer::is_responsive;
+use crate::engine::protocol::{
+    Levels, MemberRole, MemberStatus, MembersRequest, RequestBody, Response,
+};
 use crate::engine::raft::{ChangeError, MembersRefused, WriteError};
 use crate::engine::server::{QUORUM_TIMEOUT, Server};
 use crate::engine::state_machine::level::{self, LEVEL, Raise};
 use crate::engine::state_machine::{Command, Op};
 use crate::id::{GroupId, NodeId};
 
-/// How long the leader works on a change before it answers how far it is. Nodes wait only a little
-/// longer for each other.
-const WORK_ON: Duration = Duration::from_millis(1_500);
+/// How long the leader works on a change before it reports its progress. It is shorter than the
+/// client's timeout for one attempt.
+const CHANGE_STEP_TIMEOUT: Duration = Duration::from_millis(1_500);
 
-/// How long a new network waits for the links of all its voters before it stays at its level.
-const BEGINS_WITHIN: Duration = Duration::from_secs(60);
+/// How long a new cluster waits for all its voters to connect before it keeps its initial feature
+/// level.
+const INITIAL_LEVEL_TIMEOUT: Duration = Duration::from_secs(60);
 
-const ASK_AGAIN: Duration = Duration::from_millis(100);
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
-pub(crate) async fn answer(
+pub(crate) async fn handle_request(
     leader: &Leader,
-    ask: MembersAsk,
+    request: MembersRequest,
     deadline: Instant,
-) -> Result<Response, Failed> {
-    let deadline = deadline.min(Instant::now() + WORK_ON);
-    let changed = match ask {
-        MembersAsk::List => Ok(()),
-        MembersAsk::Set(voters) => leader.raft.set_voters(&voters, deadline).await,
-        MembersAsk::Replace(name) => leader.raft.replace_voter(&name, deadline).await,
-        MembersAsk::Levels => return levels(leader).await.map(Response::Levels),
-        MembersAsk::RaiseLevel => return raise_level(leader).await.map(Response::Levels),
+) -> Result<Response, LeaderError> {
+    let deadline = deadline.min(Instant::now() + CHANGE_STEP_TIMEOUT);
+    let result = match request {
+        MembersRequest::List => Ok(()),
+        MembersRequest::Set(voters) => leader.raft.set_voters(&voters, deadline).await,
+        MembersRequest::Replace(name) => leader.raft.replace_voter(&name, deadline).await,
+        MembersRequest::Levels => return levels(leader).await.map(Response::Levels),
+        MembersRequest::RaiseLevel => return raise_level(leader).await.map(Response::Levels),
     };
-    let changed = match changed {
-        // On slow links and disks, the two commits of a change outlast one request. That is progress
-        // as long as a quorum responds, and the client's next request continues from there.
-        Err(ChangeError::Write(WriteError::Unclear)) if Instant::now() >= deadline => {
+    let result = match result {
+        // On slow links and disks, the two commits of a change outlast one request. That is
+        // progress as long as a quorum responds, and the client's next request continues from
+        // there.
+        Err(ChangeError::Write(WriteError::Indeterminate)) if Instant::now() >= deadline => {
             Err(MembersRefused::NotCaughtUp.into())
         }
         Err(ChangeError::Write(error)) => return Err(error.into()),
-        changed => changed,
+        result => result,
     };
-    // Only the leader knows whether a change can be made.
-    leader.confirm().await?;
-    Ok(match changed {
+    // Confirm leadership, because only the current leader's verdict on a change is valid.
+    leader.confirm_leadership().await?;
+    Ok(match result {
         Err(ChangeError::Refused(refused)) => Response::MembersRefused(refused),
-        _ => Response::Members(list(leader).await),
+        _ => Response::Members(list_members(leader).await),
     })
 }
 
-/// The members are those of a committed membership, and the level is that of now.
-async fn levels(leader: &Leader) -> Result<Levels, Failed> {
-    leader.confirm().await?;
+/// Returns the feature levels of the cluster and its members, as of a linearizable read.
+async fn levels(leader: &Leader) -> Result<Levels, LeaderError> {
+    leader.confirm_leadership().await?;
     let members = leader.raft.status().borrow().members.clone();
     let members = members.nodes.values().map(|member| {
-        let level = if member.id == leader.me {
+        let level = if member.id == leader.local_id {
             Some(LEVEL)
         } else {
             leader.links.peer(member.id).map(|peer| peer.level)
@@ -74,78 +79,86 @@ async fn levels(leader: &Leader) -> Result<Levels, Failed> {
     })
 }
 
-/// Does nothing while a member is not linked: it could be one that does not understand the level.
-async fn raise_level(leader: &Leader) -> Result<Levels, Failed> {
-    let now = levels(leader).await?;
-    let Some(common) = now.common().filter(|common| *common > now.network) else {
-        return Ok(now);
+/// Raises the feature level to the highest that all members support. Does nothing while a member is
+/// disconnected, because it may not support that level.
+async fn raise_level(leader: &Leader) -> Result<Levels, LeaderError> {
+    let current = levels(leader).await?;
+    let Some(common) = current.common().filter(|common| *common > current.network) else {
+        return Ok(current);
     };
     let (group, op) = (GroupId::NETWORK, Op::Level(Raise(common)));
     leader.write(Command { group, op }).await?;
     levels(leader).await
 }
 
-/// Raises a new network to what all its voters understand. Otherwise its operator would have to
-/// finalize an upgrade on the first day.
-pub(crate) async fn begin_level(server: Arc<Server>) {
-    let until = Instant::now() + BEGINS_WITHIN;
-    while Instant::now() < until {
-        let ask = Ask::Members(MembersAsk::RaiseLevel);
+/// Raises a newly bootstrapped cluster to the feature level that all its voters support, so that
+/// its operator has no upgrade to finalize.
+pub(crate) async fn raise_initial_level(server: Arc<Server>) {
+    let give_up_at = Instant::now() + INITIAL_LEVEL_TIMEOUT;
+    while Instant::now() < give_up_at {
+        let request = RequestBody::Members(MembersRequest::RaiseLevel);
         let deadline = Instant::now() + QUORUM_TIMEOUT;
-        match server.ask(ask, deadline).await {
+        match server.handle(request, deadline).await {
             Response::Levels(levels) if levels.common().is_some() => return,
-            // The leader is of an older release.
+            // The leader runs an older release.
             Response::Refused { .. } => return,
-            // Not all are linked yet.
-            _ => sleep(ASK_AGAIN).await,
+            // Not all voters are connected yet.
+            _ => sleep(RETRY_INTERVAL).await,
         }
     }
 }
 
-/// The members that are linked, but do not answer: a killed process stays linked for a while.
-async fn silent(leader: &Leader) -> BTreeSet<NodeId> {
+/// Returns the members that are connected but do not respond to a ping. A killed process stays
+/// connected for a while.
+async fn unresponsive_members(leader: &Leader) -> BTreeSet<NodeId> {
     let members = leader.raft.status().borrow().members.clone();
     let linked = members.nodes.keys().copied();
     let linked = linked.filter(|id| leader.links.is_linked(*id));
-    let answers = linked.map(async |id| (id, responds(&leader.links, id).await));
-    let answers = join_all(answers).await.into_iter();
-    let silent = answers.filter(|(_, has_answered)| !has_answered);
-    silent.map(|(id, _)| id).collect()
+    let pings = linked.map(async |id| (id, is_responsive(&leader.links, id).await));
+    let pings = join_all(pings).await.into_iter();
+    let unresponsive = pings.filter(|(_, has_responded)| !has_responded);
+    unresponsive.map(|(id, _)| id).collect()
 }
 
-/// By name, and those that have a vote first.
-async fn list(leader: &Leader) -> Vec<MemberStatus> {
-    let silent = silent(leader).await;
+/// Lists the members and unjoined voters: voters first, then by name.
+async fn list_members(leader: &Leader) -> Vec<MemberStatus> {
+    let unresponsive = unresponsive_members(leader).await;
     let status = leader.raft.status().borrow().clone();
     let (links, members) = (&leader.links, &status.members);
     let peers = links.peers();
-    let mut guests: Vec<_> = peers
+    let mut unjoined: Vec<_> = peers
         .iter()
         .filter(|peer| peer.network.is_none() && !members.nodes.contains_key(&peer.id))
         .filter_map(|peer| peer.voter.clone())
         .collect();
-    let lags = leader.raft.lags();
-    let mut all = Vec::new();
+    let lags = leader.raft.lagging_members();
+    let mut statuses = Vec::new();
     for member in members.nodes.values() {
-        let is_silent = silent.contains(&member.id);
-        let is_up = member.id == leader.me || (links.is_linked(member.id) && !is_silent);
-        let guest = guests.iter().position(|guest| guest.name == member.name);
-        let trouble = match guest.filter(|_| !is_up).map(|at| guests.swap_remove(at)) {
+        let is_unresponsive = unresponsive.contains(&member.id);
+        let is_up =
+            member.id == leader.local_id || (links.is_linked(member.id) && !is_unresponsive);
+        let replacement = unjoined
+            .iter()
+            .position(|replacement| replacement.name == member.name);
+        let error = match replacement
+            .filter(|_| !is_up)
+            .map(|at| unjoined.swap_remove(at))
+        {
             _ if is_up => lags.get(&member.id).map(|lag| match lag {
                 Some(lag) => format!("it catches up: {lag} entries of the log are missing; wait"),
                 None => "it catches up; wait".into(),
             }),
             Some(_) => Some(format!(
                 "its data directory is empty; {}",
-                guest_remedy(&member.name)
+                unjoined_advice(&member.name)
             )),
-            None => match links.trouble_with(&member.name) {
-                Some(trouble) => Some(trouble.to_string()),
-                None if is_silent => Some("it does not answer".into()),
+            None => match links.link_error(&member.name) {
+                Some(error) => Some(error.to_string()),
+                None if is_unresponsive => Some("it does not answer".into()),
                 None => Some("not linked".into()),
             },
         };
-        all.push(MemberStatus {
+        statuses.push(MemberStatus {
             name: member.name.clone(),
             node_id: member.id,
             addr: member.addr.clone(),
@@ -156,20 +169,20 @@ async fn list(leader: &Leader) -> Vec<MemberStatus> {
             } else {
                 MemberRole::Voter
             },
-            error: trouble,
+            error,
         });
     }
-    all.extend(guests.into_iter().map(|guest| MemberStatus {
+    statuses.extend(unjoined.into_iter().map(|voter| MemberStatus {
         error: Some("no member yet: name it in `once members set`".into()),
-        name: guest.name,
-        node_id: guest.id,
-        addr: guest.addr,
+        name: voter.name,
+        node_id: voter.id,
+        addr: voter.addr,
         role: MemberRole::Guest,
     }));
     let is_waiting = |role| matches!(role, MemberRole::Learner | MemberRole::Guest);
-    all.sort_by(|one, other| {
+    statuses.sort_by(|a, b| {
         let key = |member: &MemberStatus| (is_waiting(member.role), member.name.clone());
-        key(one).cmp(&key(other))
+        key(a).cmp(&key(b))
     });
-    all
+    statuses
 }

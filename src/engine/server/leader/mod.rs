@@ -1,4 +1,5 @@
-//! What a leader needs to answer others: its log, its state, its clock, and whom it has heard of.
+//! The context shared by the leader's request handlers: Raft, the state, the cluster clock and the
+//! liveness tracker.
 
 pub(crate) mod cluster_clock;
 pub(crate) mod jobs;
@@ -14,119 +15,124 @@ use crate::engine::peer::Links;
 use crate::engine::protocol::Response;
 use crate::engine::raft::{Payload, Raft, WriteError};
 use crate::engine::state_machine::{Command, Reply, level};
-use crate::engine::storage::{StateReader, StorageFailed, VoterState};
+use crate::engine::storage::{StateReader, StorageError, VoterState};
 use crate::id::{NodeId, Version};
 use crate::limits::JobRules;
-use cluster_clock::{AgreedTime, WRONG_MS};
-use liveness::Heard;
+use cluster_clock::{ClusterClock, SKEW_MS_MAX};
+use liveness::LivenessTracker;
 
-/// A voter that leads, as far as it knows.
+/// A voter acting as the leader. It may have been deposed without knowing; `confirm_leadership`
+/// checks.
 pub(crate) struct Leader {
-    pub(super) me: NodeId,
+    pub(super) local_id: NodeId,
     pub(super) raft: Arc<Raft>,
     pub(super) links: Arc<Links>,
     pub(super) state: VoterState,
-    pub(super) heard: Heard,
-    pub(super) time: AgreedTime,
+    pub(super) liveness: LivenessTracker,
+    pub(super) clock: ClusterClock,
     pub(super) job_rules: JobRules,
 }
 
-/// Why a leader has no answer.
+/// The reason why the leader could not complete a request.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Failed {
-    /// Another voter leads.
+pub enum LeaderError {
+    /// This voter is not the leader, or cannot act as one yet.
     NotLeader,
-    /// The command may be committed now or later.
-    Unclear,
-    Storage(StorageFailed),
+    /// The command may have committed, or may commit later.
+    Indeterminate,
+    Storage(StorageError),
 }
 
-impl From<StorageFailed> for Failed {
-    fn from(error: StorageFailed) -> Self {
+impl From<StorageError> for LeaderError {
+    fn from(error: StorageError) -> Self {
         Self::Storage(error)
     }
 }
 
-impl From<WriteError> for Failed {
+impl From<WriteError> for LeaderError {
     fn from(error: WriteError) -> Self {
         match error {
             WriteError::NotLeader => Self::NotLeader,
-            WriteError::Unclear => Self::Unclear,
+            WriteError::Indeterminate => Self::Indeterminate,
         }
     }
 }
 
 impl Leader {
-    /// Logs a command in the form that all voters know. Before an operator has finalized an upgrade,
-    /// that may be an older one.
-    pub(super) async fn write(&self, mut command: Command) -> Result<Reply, Failed> {
-        if level::of(&command) > level::FIRST {
-            // Another leader may have raised the level, and this one has not applied that yet.
-            self.confirm().await?;
-            command = level::known_form(command, level::get(&self.rows()?)?);
+    /// Commits a command in a form that all voters understand, which may be an older one until an
+    /// operator finalizes the upgrade.
+    pub(super) async fn write(&self, mut command: Command) -> Result<Reply, LeaderError> {
+        if level::required_for(&command) > level::INITIAL {
+            // Catch up first, because a previous leader may have raised the feature level.
+            self.confirm_leadership().await?;
+            command = level::downgrade(command, level::get(&self.rows()?)?);
         }
         Ok(self.raft.write(Payload(command.encode())).await?)
     }
 
     /// Returns whether the cluster's feature level has a form of this command.
-    pub(super) async fn can_log(&self, command: &Command) -> Result<bool, Failed> {
-        let is_known = || {
+    pub(super) async fn can_log(&self, command: &Command) -> Result<bool, LeaderError> {
+        let is_supported = || {
             let level = level::get(&self.rows()?)?;
-            Ok(level::of(&level::known_form(command.clone(), level)) <= level)
+            Ok(level::required_for(&level::downgrade(command.clone(), level)) <= level)
         };
-        if level::of(command) == level::FIRST || is_known()? {
+        if level::required_for(command) == level::INITIAL || is_supported()? {
             return Ok(true);
         }
-        // Another leader may have raised the level, and this one has not applied that yet.
-        self.confirm().await?;
-        is_known()
+        // Catch up and check again, because a previous leader may have raised the feature level.
+        self.confirm_leadership().await?;
+        is_supported()
     }
 
     pub(super) fn committed(&self, reply: Reply) -> Response {
-        let leader = self.me;
+        let leader = self.local_id;
         Response::Committed { reply, leader }
     }
 
-    /// Confirms that this voter leads. All that was committed before the call is applied here then.
-    pub(super) async fn confirm(&self) -> Result<Version, Failed> {
-        let index = self.raft.read_index().await.ok_or(Failed::NotLeader)?;
-        // `None`: this voter stops.
+    /// Confirms leadership with a ReadIndex, and waits until everything committed before the call
+    /// is applied. Returns the read index.
+    pub(super) async fn confirm_leadership(&self) -> Result<Version, LeaderError> {
+        let index = self.raft.read_index().await.ok_or(LeaderError::NotLeader)?;
+        // `None` means that this voter is stopping.
         self.raft
             .wait_until_applied(index)
             .await
-            .ok_or(Failed::NotLeader)?;
+            .ok_or(LeaderError::NotLeader)?;
         Ok(Version::new(index))
     }
 
-    /// The time of the majority, in milliseconds since 1970.
-    pub(super) fn now_ms(&self) -> Result<u64, Failed> {
-        // The asker tries again, and the clocks are compared as soon as the voters are linked.
-        self.time.now_ms().ok_or(Failed::NotLeader)
+    /// Returns the cluster time in milliseconds since the Unix epoch.
+    pub(super) fn now_ms(&self) -> Result<u64, LeaderError> {
+        // `NotLeader` makes the client retry. The clocks are compared as soon as the voters are
+        // connected.
+        self.clock.now_ms().ok_or(LeaderError::NotLeader)
     }
 
-    /// The latest that it can be, while one of two clocks is wrong.
-    pub(super) fn latest_ms(&self) -> Result<u64, Failed> {
-        self.time.latest_ms().ok_or(Failed::NotLeader)
+    /// Returns the upper bound of the cluster time, which exceeds `now_ms` while two clocks
+    /// disagree.
+    pub(super) fn latest_ms(&self) -> Result<u64, LeaderError> {
+        self.clock.latest_ms().ok_or(LeaderError::NotLeader)
     }
 
-    /// How much is left of the pause after an attempt that ended at `ended_ms`. `None`: nothing.
+    /// Returns what remains of the backoff after an attempt that ended at `ended_ms`, or `None` if
+    /// it has passed.
     ///
-    /// A new leader counts `silent` only since it leads. Without the clock, a long pause would
-    /// begin again with each leader. The clocks of two leaders can differ, so the clock counts
-    /// late.
-    pub(super) fn rest_of_pause(
+    /// `elapsed` is monotonic but restarts with each leader, which alone would restart a long
+    /// backoff after every election. The cluster clock covers that case, discounted by the maximum
+    /// skew between two leaders.
+    pub(super) fn remaining_backoff(
         &self,
-        pause: Duration,
-        silent: Duration,
+        backoff: Duration,
+        elapsed: Duration,
         ended_ms: u64,
-    ) -> Result<Option<Duration>, Failed> {
-        let ended_ms = ended_ms.saturating_add(2 * WRONG_MS);
-        let by_clock = Duration::from_millis(self.now_ms()?.saturating_sub(ended_ms));
-        let rest = pause.saturating_sub(silent.max(by_clock));
-        Ok((!rest.is_zero()).then_some(rest))
+    ) -> Result<Option<Duration>, LeaderError> {
+        let ended_ms = ended_ms.saturating_add(2 * SKEW_MS_MAX);
+        let wall_elapsed = Duration::from_millis(self.now_ms()?.saturating_sub(ended_ms));
+        let remaining = backoff.saturating_sub(elapsed.max(wall_elapsed));
+        Ok((!remaining.is_zero()).then_some(remaining))
     }
 
-    pub(super) fn rows(&self) -> Result<StateReader, Failed> {
+    pub(super) fn rows(&self) -> Result<StateReader, LeaderError> {
         Ok(self.state.read()?)
     }
 

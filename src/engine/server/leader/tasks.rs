@@ -1,51 +1,64 @@
-//! Tasks: who may claim one, and when. The same rules decide in a cluster and on one machine.
+//! Task admission: decides when a task may be claimed, retried or expired. The same rules apply in
+//! a cluster and on a single machine, through `TaskBackend`.
 
 use std::time::Duration;
 
-use super::liveness::{Holding, SILENT};
-use super::{Failed, Leader};
-use crate::engine::protocol::{Process, Response, Seen, TasksAnswer, TasksQuery};
+use super::liveness::{AttemptRef, LIVENESS_TIMEOUT};
+use super::{Leader, LeaderError};
+use crate::engine::protocol::{ObservedTask, Process, Response, TasksQuery, TasksResponse};
 use crate::engine::state_machine::task::{
     self, AttemptResult, ClaimId, Policy, TaskName, TaskPhase, TaskRow, TaskStep,
 };
 use crate::engine::state_machine::{self, Command, Op, Reply, Rows};
-use crate::engine::storage::StorageFailed;
+use crate::engine::storage::StorageError;
 use crate::id::{GroupId, NodeId, Version};
 
-/// Where tasks are kept, and how it is known who runs them. The leader of a cluster has Raft, and
-/// hears from the executors. One machine has a transaction and file locks.
+/// Storage and liveness for tasks. A cluster's leader uses Raft and heartbeats; a single machine
+/// uses a transaction and file locks.
 pub trait TaskBackend {
-    /// Who decides here.
-    fn me(&self) -> NodeId;
+    /// Returns the ID of the node that decides.
+    fn local_id(&self) -> NodeId;
 
-    fn rows(&self) -> Result<impl Rows<Error = StorageFailed>, Failed>;
+    fn rows(&self) -> Result<impl Rows<Error = StorageError>, LeaderError>;
 
-    /// Resolves when the rows have all that was committed before the call.
-    fn confirm(&self) -> impl Future<Output = Result<Version, Failed>> + Send;
+    /// Waits until `rows` reflects everything committed before the call.
+    fn read_barrier(&self) -> impl Future<Output = Result<Version, LeaderError>> + Send;
 
-    fn write(&self, command: Command) -> impl Future<Output = Result<Reply, Failed>> + Send;
+    fn write(&self, command: Command) -> impl Future<Output = Result<Reply, LeaderError>> + Send;
 
-    /// In milliseconds since 1970.
-    fn now_ms(&self) -> Result<u64, Failed>;
+    /// Returns the time in milliseconds since the Unix epoch.
+    fn now_ms(&self) -> Result<u64, LeaderError>;
 
-    /// The latest that it can be, while one of two clocks is wrong.
-    fn latest_ms(&self) -> Result<u64, Failed> {
+    /// Returns the upper bound of the time, which exceeds `now_ms` while two clocks disagree.
+    fn latest_ms(&self) -> Result<u64, LeaderError> {
         self.now_ms()
     }
 
-    /// For how long nothing says that the executor of a task is alive, and what runs there.
-    fn silence(&self, group: GroupId, name: &str, task: &TaskRow) -> (Duration, Option<Process>);
+    /// Returns the time since the task's executor was last known to be alive, and its reported
+    /// process.
+    fn heartbeat_age(
+        &self,
+        group: GroupId,
+        name: &str,
+        task: &TaskRow,
+    ) -> (Duration, Option<Process>);
 
-    /// For how long a task that waits must not be claimed yet.
+    /// Returns the remaining backoff of a task that is waiting for a retry.
     fn backoff(
         &self,
         group: GroupId,
         name: &str,
         task: &TaskRow,
-    ) -> Result<Option<Duration>, Failed>;
+    ) -> Result<Option<Duration>, LeaderError>;
 
-    /// The executor of a task is alive, and may have said what runs there.
-    fn renew(&self, group: GroupId, name: &str, task: &TaskRow, process: Option<Process>);
+    /// Records a heartbeat of the task's executor, and its process if it reported one.
+    fn record_heartbeat(
+        &self,
+        group: GroupId,
+        name: &str,
+        task: &TaskRow,
+        process: Option<Process>,
+    );
 }
 
 pub struct TaskLeader<'a, B>(pub &'a B);
@@ -55,39 +68,44 @@ impl<B: TaskBackend> TaskLeader<'_, B> {
         &self,
         group: GroupId,
         command: task::TaskCommand,
-    ) -> Result<Response, Failed> {
+    ) -> Result<Response, LeaderError> {
         if matches!(command.step, TaskStep::Claim(_)) {
             for is_confirmed in [false, true] {
-                self.judge(group, &command.task).await?;
+                self.expire_overdue(group, &command.task).await?;
                 let wait = self.backoff(group, &command.task)?;
-                let is_behind = state_machine::version(&self.0.rows()?, group)? < command.seen;
+                let is_behind =
+                    state_machine::version(&self.0.rows()?, group)? < command.read_version;
                 match wait {
                     Some(wait) if is_confirmed => {
                         let wait_ms = wait.as_millis().try_into().unwrap_or(u64::MAX);
-                        return Ok(Response::Tasks(TasksAnswer::NotYet { wait_ms }));
+                        return Ok(Response::Tasks(TasksResponse::RetryAfter { wait_ms }));
                     }
                     None if is_confirmed || !is_behind => break,
-                    // A new leader may not have applied yet what an old one has answered, this very
-                    // claim for instance.
-                    _ => drop(self.0.confirm().await?),
+                    // A new leader may not have applied everything that its predecessor
+                    // acknowledged, such as this very claim. Catch up and check again.
+                    _ => drop(self.0.read_barrier().await?),
                 }
             }
         }
         let reply = self.write(group, command).await?;
-        let leader = self.0.me();
+        let leader = self.0.local_id();
         Ok(Response::Committed { reply, leader })
     }
 
-    async fn write(&self, group: GroupId, mut command: task::TaskCommand) -> Result<Reply, Failed> {
-        let ends = match &command.step {
+    async fn write(
+        &self,
+        group: GroupId,
+        mut command: task::TaskCommand,
+    ) -> Result<Reply, LeaderError> {
+        let ending_task = match &command.step {
             TaskStep::Finish(_)
             | TaskStep::Release(_)
             | TaskStep::Expire
             | TaskStep::Resolve(_) => task::get(&self.0.rows()?, group, &command.task)?,
             _ => None,
         };
-        command.at_ms = if ends.is_some_and(|task| !task.has_ended()) {
-            // The time to live may begin: the task must not be forgotten too early.
+        command.at_ms = if ending_task.is_some_and(|task| !task.has_ended()) {
+            // This step may start the TTL, so use the upper bound: the task must not expire early.
             self.0.latest_ms()?
         } else {
             self.0.now_ms()?
@@ -95,16 +113,19 @@ impl<B: TaskBackend> TaskLeader<'_, B> {
         let (name, id) = (command.task.clone(), command.id);
         let op = Op::Task(command);
         let reply = self.0.write(Command { group, op }).await?;
-        // A claim that is repeated changes nothing, and its executor is alive.
-        if let Some(task) = reply.task.as_ref().and_then(|answer| answer.task.as_ref())
-            && (task.changed == reply.version || task.running() == Some(id))
+        // A repeated claim changes nothing, but proves that its executor is alive.
+        if let Some(task) = reply
+            .task
+            .as_ref()
+            .and_then(|task_reply| task_reply.task.as_ref())
+            && (task.changed == reply.version || task.running_claim() == Some(id))
         {
-            self.0.renew(group, &name, task, None);
+            self.0.record_heartbeat(group, &name, task, None);
         }
         Ok(reply)
     }
 
-    fn backoff(&self, group: GroupId, name: &TaskName) -> Result<Option<Duration>, Failed> {
+    fn backoff(&self, group: GroupId, name: &TaskName) -> Result<Option<Duration>, LeaderError> {
         let task = task::get(&self.0.rows()?, group, name)?;
         match task.filter(|task| task.phase() == TaskPhase::Waiting) {
             Some(task) => self.0.backoff(group, name, &task),
@@ -112,62 +133,68 @@ impl<B: TaskBackend> TaskLeader<'_, B> {
         }
     }
 
-    /// Removes a task that is past its time to live, and expires an attempt whose executor is
-    /// silent where another may follow.
-    async fn judge(&self, group: GroupId, name: &TaskName) -> Result<(), Failed> {
+    /// Removes a task whose TTL has passed, or expires an at-least-once attempt whose executor is
+    /// unresponsive.
+    async fn expire_overdue(&self, group: GroupId, name: &TaskName) -> Result<(), LeaderError> {
         let Some(task) = task::get(&self.0.rows()?, group, name)? else {
             return Ok(());
         };
-        let (id, step) = match (task.running(), task.spec.policy) {
+        let (id, step) = match (task.running_claim(), task.spec.policy) {
             (Some(claim), Policy::AtLeastOnce { .. })
-                if self.0.silence(group, name, &task).0 >= SILENT =>
+                if self.0.heartbeat_age(group, name, &task).0 >= LIVENESS_TIMEOUT =>
             {
                 (claim, TaskStep::Expire)
             }
-            _ if task.is_over(self.0.now_ms()?) => (ClaimId([0; 16]), TaskStep::Judge),
+            _ if task.is_expired(self.0.now_ms()?) => (ClaimId([0; 16]), TaskStep::RemoveIfExpired),
             _ => return Ok(()),
         };
         let command = task::TaskCommand {
             task: name.clone(),
             id,
             by: String::new(),
-            seen: Version::ZERO,
+            read_version: Version::ZERO,
             at_ms: 0,
             step,
         };
         self.write(group, command).await.map(drop)
     }
 
-    pub async fn answer(&self, group: GroupId, query: TasksQuery) -> Result<TasksAnswer, Failed> {
-        self.0.confirm().await?;
+    pub async fn handle_query(
+        &self,
+        group: GroupId,
+        query: TasksQuery,
+    ) -> Result<TasksResponse, LeaderError> {
+        self.0.read_barrier().await?;
         Ok(match query {
-            TasksQuery::Look { task: name } => {
-                self.judge(group, &name).await?;
+            TasksQuery::Get { task: name } => {
+                self.expire_overdue(group, &name).await?;
                 let (rows, now_ms) = (self.0.rows()?, self.0.now_ms()?);
-                let task = task::get(&rows, group, &name)?.filter(|task| !task.is_over(now_ms));
-                let seen = task.map(|task| Box::new(self.seen(group, &name, task)));
+                let task = task::get(&rows, group, &name)?.filter(|task| !task.is_expired(now_ms));
+                let observed = task.map(|task| Box::new(self.with_liveness(group, &name, task)));
                 let version = state_machine::version(&rows, group)?;
-                TasksAnswer::Seen { version, seen }
+                TasksResponse::Task { version, observed }
             }
             TasksQuery::Page { from } => {
                 let (rows, now_ms) = (self.0.rows()?, self.0.now_ms()?);
                 let (page, next) = task::page(&rows, group, &from)?;
-                // A task whose ttl is over keeps its row until somebody asks for it by name.
-                let there = page.into_iter().filter(|(_, task)| !task.is_over(now_ms));
-                let seen = there.map(|(name, task)| {
-                    let seen = self.seen(group, &name, task);
-                    (name, seen)
+                // An expired task keeps its row until it is requested by name.
+                let unexpired = page
+                    .into_iter()
+                    .filter(|(_, task)| !task.is_expired(now_ms));
+                let observed = unexpired.map(|(name, task)| {
+                    let observed = self.with_liveness(group, &name, task);
+                    (name, observed)
                 });
-                TasksAnswer::Page {
-                    tasks: seen.collect(),
+                TasksResponse::Page {
+                    tasks: observed.collect(),
                     next,
                     version: state_machine::version(&rows, group)?,
                 }
             }
             TasksQuery::History => {
                 let history = task::history(&self.0.rows()?, group)?;
-                let leader = self.0.me();
-                TasksAnswer::History { history, leader }
+                let leader = self.0.local_id();
+                TasksResponse::History { history, leader }
             }
             TasksQuery::Renew { task: name, claim } => self.renew(group, &name, claim, None)?,
             TasksQuery::Report {
@@ -184,86 +211,99 @@ impl<B: TaskBackend> TaskLeader<'_, B> {
         name: &TaskName,
         claim: ClaimId,
         process: Option<Process>,
-    ) -> Result<TasksAnswer, Failed> {
+    ) -> Result<TasksResponse, LeaderError> {
         let task = task::get(&self.0.rows()?, group, name)?;
-        let task = task.filter(|task| task.running() == Some(claim));
+        let task = task.filter(|task| task.running_claim() == Some(claim));
         if let Some(task) = &task {
-            self.0.renew(group, name, task, process);
+            self.0.record_heartbeat(group, name, task, process);
         }
-        Ok(TasksAnswer::Renewed(task.is_some()))
+        Ok(TasksResponse::Renewed(task.is_some()))
     }
 
-    fn seen(&self, group: GroupId, name: &TaskName, task: TaskRow) -> Seen {
-        let (silent, process) = match task.running() {
-            Some(_) => self.0.silence(group, name, &task),
+    fn with_liveness(&self, group: GroupId, name: &TaskName, task: TaskRow) -> ObservedTask {
+        let (age, process) = match task.running_claim() {
+            Some(_) => self.0.heartbeat_age(group, name, &task),
             None => (Duration::ZERO, None),
         };
-        Seen {
+        ObservedTask {
             task,
             process,
-            silent_ms: silent.as_millis().try_into().unwrap_or(u64::MAX),
+            heartbeat_age_ms: age.as_millis().try_into().unwrap_or(u64::MAX),
         }
     }
 }
 
 impl TaskBackend for Leader {
-    fn me(&self) -> NodeId {
-        self.me
+    fn local_id(&self) -> NodeId {
+        self.local_id
     }
 
-    fn rows(&self) -> Result<impl Rows<Error = StorageFailed>, Failed> {
+    fn rows(&self) -> Result<impl Rows<Error = StorageError>, LeaderError> {
         Leader::rows(self)
     }
 
-    async fn confirm(&self) -> Result<Version, Failed> {
-        Leader::confirm(self).await
+    async fn read_barrier(&self) -> Result<Version, LeaderError> {
+        Leader::confirm_leadership(self).await
     }
 
-    async fn write(&self, command: Command) -> Result<Reply, Failed> {
+    async fn write(&self, command: Command) -> Result<Reply, LeaderError> {
         Leader::write(self, command).await
     }
 
-    fn now_ms(&self) -> Result<u64, Failed> {
+    fn now_ms(&self) -> Result<u64, LeaderError> {
         Leader::now_ms(self)
     }
 
-    fn latest_ms(&self) -> Result<u64, Failed> {
+    fn latest_ms(&self) -> Result<u64, LeaderError> {
         Leader::latest_ms(self)
     }
 
-    fn silence(&self, group: GroupId, name: &str, task: &TaskRow) -> (Duration, Option<Process>) {
-        let holding = holding(group, name, task);
-        self.heard.silence(self.term(), holding)
+    fn heartbeat_age(
+        &self,
+        group: GroupId,
+        name: &str,
+        task: &TaskRow,
+    ) -> (Duration, Option<Process>) {
+        let attempt = attempt_ref(group, name, task);
+        self.liveness.heartbeat_age(self.term(), attempt)
     }
 
-    /// An attempt that has expired was silent for longer than a pause.
+    /// Only an attempt that reported its end has a backoff. An expired one has already waited for
+    /// the liveness timeout.
     fn backoff(
         &self,
         group: GroupId,
         name: &str,
         task: &TaskRow,
-    ) -> Result<Option<Duration>, Failed> {
+    ) -> Result<Option<Duration>, LeaderError> {
         let last = task.attempt.as_ref();
         let Some((last, end)) = last.and_then(|last| Some((last, last.end.as_ref()?))) else {
             return Ok(None);
         };
-        if !matches!(end.how, AttemptResult::Ended(_)) {
+        if !matches!(end.result, AttemptResult::Ended(_)) {
             return Ok(None);
         }
-        let pause = Duration::from_millis(task.spec.policy.backoff_ms(last.number));
-        let holding = holding(group, name, task);
-        let (silent, _) = self.heard.silent_for(self.term(), holding);
-        self.rest_of_pause(pause, silent, end.at_ms)
+        let backoff = Duration::from_millis(task.spec.policy.backoff_ms(last.number));
+        let attempt = attempt_ref(group, name, task);
+        let (elapsed, _) = self.liveness.raw_heartbeat_age(self.term(), attempt);
+        self.remaining_backoff(backoff, elapsed, end.at_ms)
     }
 
-    fn renew(&self, group: GroupId, name: &str, task: &TaskRow, process: Option<Process>) {
-        let holding = holding(group, name, task);
-        self.heard.renew(self.term(), holding, process);
+    fn record_heartbeat(
+        &self,
+        group: GroupId,
+        name: &str,
+        task: &TaskRow,
+        process: Option<Process>,
+    ) {
+        let attempt = attempt_ref(group, name, task);
+        self.liveness
+            .record_heartbeat(self.term(), attempt, process);
     }
 }
 
-fn holding(group: GroupId, name: &str, task: &TaskRow) -> Holding {
-    Holding {
+fn attempt_ref(group: GroupId, name: &str, task: &TaskRow) -> AttemptRef {
+    AttemptRef {
         group,
         name: name.into(),
         changed: task.changed,

@@ -1,4 +1,4 @@
-//! Unit tests of `server`, one subject in each file.
+//! Unit tests of the server, one subject per file.
 
 mod released;
 mod voter;

@@ -1,18 +1,19 @@
-//! What nodes of all releases ask voters, and what voters answer. See `codec/released.rs`.
+//! Pins the released encoding of the client protocol. See `codec/released.rs`.
 
 use super::super::backup::{BackupHead, BackupPiece};
 use super::super::health::{HealthReport, HealthRequest};
 use super::super::request_stream::NumberedFrames;
-use super::super::{RENEW_MS, SILENT_MS, request_queue, tickets};
+use super::super::{HEARTBEAT_INTERVAL_MS, LIVENESS_TIMEOUT_MS, request_queue, tickets};
 use crate::codec::released::{Line, check, hex, line};
 use crate::codec::{self, AtMost};
 use crate::engine::peer::Member;
 use crate::engine::protocol::members::Levels;
 use crate::engine::protocol::messages::FRAME;
 use crate::engine::protocol::{
-    AsOf, Ask, Follow, HOPS_MAX, JobMore, JobSeen, JobWorkers, JobsAnswer, JobsQuery, LeasesAnswer,
-    LeasesQuery, MemberRole, MemberStatus, MembersAsk, News, NotificationPage, PLACES_A_FRAME,
-    PlaceNews, PlaceState, Process, Request, Response, Seen, StateQuery, TasksAnswer, TasksQuery,
+    AsOf, FRAME_KEYS_MAX, HOPS_MAX, JobDetails, JobWorkers, JobsQuery, JobsResponse, KeyState,
+    KeyUpdate, LeasesQuery, LeasesResponse, MemberRole, MemberStatus, MembersRequest,
+    NotificationPage, ObservedJob, ObservedTask, Process, Request, RequestBody, Response,
+    StateQuery, TasksQuery, TasksResponse, WatchRequest, WatchUpdate,
 };
 use crate::engine::raft::MembersRefused;
 use crate::engine::raft::tests::released::page;
@@ -21,7 +22,7 @@ use crate::engine::state_machine::tests::released::{
     NOW_MS, claim, executions, history, job, lease, record, session, task, tick,
 };
 use crate::engine::state_machine::{
-    CellName, Command, NamedCell, Op, Place, Range, Reply, SLOT_BYTES_MAX, lease as leases,
+    CellName, Command, NamedCell, Op, Range, Reply, SLOT_BYTES_MAX, WatchKey, lease as leases,
     task as tasks,
 };
 use crate::engine::storage::{ENTRY_BYTES_MAX, LogPosition};
@@ -47,18 +48,23 @@ fn range() -> Range {
     }
 }
 
-fn request(ask: Ask) -> Request {
+fn request(body: RequestBody) -> Request {
     Request {
-        ask,
+        body,
         hops_left: 2,
-        within_ms: 5_000,
+        timeout_ms: 5_000,
         ticket: None,
     }
 }
 
-fn ask(name: &str, ask: Ask) -> Line {
+fn request_line(name: &str, request_line: RequestBody) -> Line {
     let name = format!("ask {name}");
-    line(&name, &request(ask), Request::encode, Request::decode)
+    line(
+        &name,
+        &request(request_line),
+        Request::encode,
+        Request::decode,
+    )
 }
 
 fn touch() -> Command {
@@ -69,43 +75,44 @@ fn touch() -> Command {
     Command { group: map(), op }
 }
 
-fn of_asks() -> Vec<Line> {
-    let members = |name: &str, query| ask(&format!("Members {name}"), Ask::Members(query));
+fn request_lines() -> Vec<Line> {
+    let members =
+        |name: &str, query| request_line(&format!("Members {name}"), RequestBody::Members(query));
     let three = ["a", "b", "c"].map(|name| (name.into(), format!("{name}.example:7400")));
-    let renew = Ask::Leases {
+    let renew = RequestBody::Leases {
         group: GroupId::of_leases("default"),
         query: LeasesQuery::Renew(session()),
     };
     let forwarded = Request {
         ticket: Some("web".into()),
-        ..request(Ask::Clock)
+        ..request(RequestBody::Clock)
     };
     vec![
-        ask("Commit", Ask::Commit(touch().encode())),
-        ask("ReadIndex", Ask::ReadIndex),
-        ask("Clock", Ask::Clock),
+        request_line("Commit", RequestBody::Commit(touch().encode())),
+        request_line("ReadIndex", RequestBody::ReadIndex),
+        request_line("Clock", RequestBody::Clock),
         line(
             "ask, forwarded",
             &forwarded,
             Request::encode,
             Request::decode,
         ),
-        members("List", MembersAsk::List),
-        members("Set", MembersAsk::Set(AtMost::new(three.into()))),
-        members("Replace", MembersAsk::Replace("b".into())),
-        members("Levels", MembersAsk::Levels),
-        members("RaiseLevel", MembersAsk::RaiseLevel),
-        ask("Leases Renew", renew),
+        members("List", MembersRequest::List),
+        members("Set", MembersRequest::Set(AtMost::new(three.into()))),
+        members("Replace", MembersRequest::Replace("b".into())),
+        members("Levels", MembersRequest::Levels),
+        members("RaiseLevel", MembersRequest::RaiseLevel),
+        request_line("Leases Renew", renew),
     ]
 }
 
-fn of_queries() -> Vec<Line> {
+fn read_query_lines() -> Vec<Line> {
     let (group, after) = (map(), version(300));
     let read = |name: &str, query| {
         let as_of = AsOf::AtLeast(version(70_000));
-        ask(&format!("Read {name}"), Ask::Read { as_of, query })
+        request_line(&format!("Read {name}"), RequestBody::Read { as_of, query })
     };
-    let now = Ask::Read {
+    let linearizable = RequestBody::Read {
         as_of: AsOf::Now,
         query: StateQuery::Count(group),
     };
@@ -119,8 +126,8 @@ fn of_queries() -> Vec<Line> {
     let leases = GroupId::of_leases("default");
     let (from, task) = ("b".to_owned(), "a".to_owned());
     vec![
-        ask("Read now", now),
-        read("Place", StateQuery::Place(Place::new(group, vec![1]))),
+        request_line("Read now", linearizable),
+        read("Place", StateQuery::Key(WatchKey::new(group, vec![1]))),
         read(
             "Page",
             StateQuery::Page {
@@ -162,10 +169,13 @@ fn of_queries() -> Vec<Line> {
     ]
 }
 
-fn of_questions_about_tasks() -> Vec<Line> {
-    let ask = |name: &str, query| {
+fn task_query_lines() -> Vec<Line> {
+    let query_line = |name: &str, query| {
         let group = GroupId::of_tasks("default");
-        ask(&format!("Tasks {name}"), Ask::Tasks { group, query })
+        request_line(
+            &format!("Tasks {name}"),
+            RequestBody::Tasks { group, query },
+        )
     };
     let (task, claim) = ("a".to_owned(), claim(1));
     let report = TasksQuery::Report {
@@ -177,65 +187,65 @@ fn of_questions_about_tasks() -> Vec<Line> {
         },
     };
     vec![
-        ask("Look", TasksQuery::Look { task: task.clone() }),
-        ask("Page", TasksQuery::Page { from: task.clone() }),
-        ask("History", TasksQuery::History),
-        ask("Renew", TasksQuery::Renew { task, claim }),
-        ask("Report", report),
+        query_line("Look", TasksQuery::Get { task: task.clone() }),
+        query_line("Page", TasksQuery::Page { from: task.clone() }),
+        query_line("History", TasksQuery::History),
+        query_line("Renew", TasksQuery::Renew { task, claim }),
+        query_line("Report", report),
     ]
 }
 
-fn of_questions_about_jobs() -> Vec<Line> {
-    let ask = |name: &str, query| {
+fn job_query_lines() -> Vec<Line> {
+    let query_line = |name: &str, query| {
         let group = GroupId::of_jobs("default");
-        ask(&format!("Jobs {name}"), Ask::Jobs { group, query })
+        request_line(&format!("Jobs {name}"), RequestBody::Jobs { group, query })
     };
-    let (job, before) = (JobId::of(version(299)), version(300));
+    let (job, before) = (JobId::from_version(version(299)), version(300));
     let renew = JobsQuery::Renew {
         job,
         slot: Slot::Tick(tick(1)),
         claim: claim(1),
     };
-    let attend = JobsQuery::Attend {
+    let heartbeat = JobsQuery::WorkerHeartbeat {
         worker: "voter-a".into(),
         programs: vec!["true".into(), "*".into()],
     };
     let name = "report".to_owned();
     vec![
-        ask("Look", JobsQuery::Look { job }),
-        ask("Page", JobsQuery::Page { from: job }),
-        ask("Renew", renew),
-        ask("History", JobsQuery::History),
-        ask("Attend", attend),
-        ask("LookUp", JobsQuery::LookUp { name }),
-        ask("Executions", JobsQuery::Executions { job, before }),
-        ask("LookUpMade", JobsQuery::LookUpMade { by: claim(1) }),
-        ask("More", JobsQuery::More { job }),
-        ask(
+        query_line("Look", JobsQuery::Get { job }),
+        query_line("Page", JobsQuery::Page { from: job }),
+        query_line("Renew", renew),
+        query_line("History", JobsQuery::History),
+        query_line("Attend", heartbeat),
+        query_line("LookUp", JobsQuery::GetByName { name }),
+        query_line("Executions", JobsQuery::Executions { job, before }),
+        query_line("LookUpMade", JobsQuery::GetByCreation { by: claim(1) }),
+        query_line("More", JobsQuery::Details { job }),
+        query_line(
             "Notifications",
             JobsQuery::Notifications { from: job, to: job },
         ),
     ]
 }
 
-fn answer(name: &str, answer: Response) -> Line {
+fn response_line(name: &str, response_line: Response) -> Line {
     let name = format!("answer {name}");
-    line(&name, &answer, Response::encode, Response::decode)
+    line(&name, &response_line, Response::encode, Response::decode)
 }
 
-fn standing() -> PlaceState {
-    PlaceState {
+fn key_state() -> KeyState {
+    KeyState {
         version: version(70_001),
         record: Some(record("value")),
     }
 }
 
-fn of_answers() -> Vec<Line> {
+fn response_lines() -> Vec<Line> {
     let leader = NodeId::from_u64(300);
     let committed = |name: &str, change: fn(&mut Reply)| {
-        let mut reply = Reply::at(version(70_001));
+        let mut reply = Reply::empty(version(70_001));
         change(&mut reply);
-        answer(
+        response_line(
             &format!("Committed {name}"),
             Response::Committed { reply, leader },
         )
@@ -257,7 +267,7 @@ fn of_answers() -> Vec<Line> {
         cells: vec![cell],
         next: Some(b"next".into()),
     };
-    let elsewhere = Response::Elsewhere {
+    let redirect = Response::Redirect {
         leader: Some(leader),
     };
     let refused = Response::Refused {
@@ -268,40 +278,53 @@ fn of_answers() -> Vec<Line> {
         committed("record", |reply| reply.record = Some(record("value"))),
         committed("task", |reply| {
             let (refused, task) = (Some(tasks::TaskRefusal::Running), Some(task()));
-            reply.task = Some(tasks::TaskReply { refused, task }.into());
+            reply.task = Some(
+                tasks::TaskReply {
+                    refusal: refused,
+                    task,
+                }
+                .into(),
+            );
         }),
         committed("job", |reply| {
             let (refused, job) = (None, Some(job()));
-            reply.job = Some(job::JobReply { refused, job }.into());
+            reply.job = Some(
+                job::JobReply {
+                    refusal: refused,
+                    job,
+                }
+                .into(),
+            );
         }),
-        answer("ReadIndex", Response::ReadIndex(upto)),
-        answer("Place, decided", Response::Place(standing())),
-        answer("Place, open", Response::Place(PlaceState::default())),
-        answer("Page", page),
-        answer("Changes", Response::Changes { slots, upto }),
-        answer("Count", Response::Count(300)),
-        answer("OtherTypes", Response::OtherTypes(vec!["String".into()])),
-        answer("Clock", Response::Clock(NOW_MS)),
-        answer("Cells", cells),
-        answer("Elsewhere", elsewhere),
-        answer("Unclear", Response::Unclear),
-        answer("Refused", refused),
+        response_line("ReadIndex", Response::ReadIndex(upto)),
+        response_line("Place, decided", Response::Key(key_state())),
+        response_line("Place, open", Response::Key(KeyState::default())),
+        response_line("Page", page),
+        response_line("Changes", Response::Changes { slots, upto }),
+        response_line("Count", Response::Count(300)),
+        response_line("OtherTypes", Response::OtherTypes(vec!["String".into()])),
+        response_line("Clock", Response::Clock(NOW_MS)),
+        response_line("Cells", cells),
+        response_line("Elsewhere", redirect),
+        response_line("Unclear", Response::Indeterminate),
+        response_line("Refused", refused),
     ]
 }
 
-fn of_answers_about_tasks() -> Vec<Line> {
-    let answer = |name: &str, of| answer(&format!("Tasks {name}"), Response::Tasks(of));
+fn task_response_lines() -> Vec<Line> {
+    let task_line =
+        |name: &str, message| response_line(&format!("Tasks {name}"), Response::Tasks(message));
     let (version, leader) = (version(300), NodeId::from_u64(300));
-    let seen = Seen {
+    let observed = ObservedTask {
         task: task(),
-        silent_ms: 3_000,
+        heartbeat_age_ms: 3_000,
         process: Some(Process {
             pid: 4_711,
             command: "migrate.sh".into(),
         }),
     };
-    let page = TasksAnswer::Page {
-        tasks: vec![("a".into(), Seen::now(task()))],
+    let page = TasksResponse::Page {
+        tasks: vec![("a".into(), ObservedTask::from_row(task()))],
         next: Some("b".into()),
         version,
     };
@@ -310,40 +333,41 @@ fn of_answers_about_tasks() -> Vec<Line> {
         upto: version,
         removed: Version::ZERO,
     };
-    let (seen, history) = (Some(Box::new(seen)), history());
+    let (observed, history) = (Some(Box::new(observed)), history());
     vec![
-        answer("Seen", TasksAnswer::Seen { version, seen }),
-        answer("Page", page),
-        answer("History", TasksAnswer::History { history, leader }),
-        answer("Renewed", TasksAnswer::Renewed(true)),
-        answer("NotYet", TasksAnswer::NotYet { wait_ms: 1_000 }),
-        answer("Changes", TasksAnswer::Changes(changes)),
+        task_line("Seen", TasksResponse::Task { version, observed }),
+        task_line("Page", page),
+        task_line("History", TasksResponse::History { history, leader }),
+        task_line("Renewed", TasksResponse::Renewed(true)),
+        task_line("NotYet", TasksResponse::RetryAfter { wait_ms: 1_000 }),
+        task_line("Changes", TasksResponse::Changes(changes)),
     ]
 }
 
-fn of_answers_about_jobs() -> Vec<Line> {
-    let answer = |name: &str, of| answer(&format!("Jobs {name}"), Response::Jobs(of));
+fn job_response_lines() -> Vec<Line> {
+    let job_line =
+        |name: &str, message| response_line(&format!("Jobs {name}"), Response::Jobs(message));
     let version = version(300);
     let workers = JobWorkers {
-        are_known: true,
+        is_complete: true,
         count: 3,
         programs: vec!["*".into()],
         now_ms: NOW_MS,
     };
-    let job_seen = JobSeen {
+    let observed_job = ObservedJob {
         job: job(),
-        silent_ms: vec![(Slot::Tick(tick(0)), 3_000)],
+        heartbeat_ages_ms: vec![(Slot::Tick(tick(0)), 3_000)],
     };
-    let seen = JobsAnswer::Seen {
+    let observed = JobsResponse::Job {
         version,
-        seen: Some(job_seen.clone().into()),
+        observed: Some(observed_job.clone().into()),
         workers: workers.clone(),
     };
-    let page = JobsAnswer::Page {
+    let page = JobsResponse::Page {
         version,
-        jobs: vec![job_seen],
+        jobs: vec![observed_job],
         workers,
-        next: Some(JobId::of(version)),
+        next: Some(JobId::from_version(version)),
     };
     let changes = job::ChangedJobs {
         jobs: vec![job()],
@@ -353,24 +377,24 @@ fn of_answers_about_jobs() -> Vec<Line> {
         version,
         text: "0 files".into(),
     };
-    let more = JobMore {
+    let details = JobDetails {
         on_failure: Some(job().spec.action.clone()),
-        of_all: None,
+        default_on_failure: None,
         outputs: vec![output],
     };
     vec![
-        answer("Seen", seen),
-        answer("Page", page),
-        answer("Renewed", JobsAnswer::Renewed(false)),
-        answer("NotYet", JobsAnswer::NotYet { wait_ms: 1_000 }),
-        answer("Changes", JobsAnswer::Changes(changes)),
-        answer("History", JobsAnswer::History(history())),
-        answer("Executions", JobsAnswer::Executions(executions())),
-        answer("Time", JobsAnswer::Time(NOW_MS)),
-        answer("More", JobsAnswer::More(more.into())),
-        answer(
+        job_line("Seen", observed),
+        job_line("Page", page),
+        job_line("Renewed", JobsResponse::Renewed(false)),
+        job_line("NotYet", JobsResponse::RetryAfter { wait_ms: 1_000 }),
+        job_line("Changes", JobsResponse::Changes(changes)),
+        job_line("History", JobsResponse::History(history())),
+        job_line("Executions", JobsResponse::Executions(executions())),
+        job_line("Time", JobsResponse::Time(NOW_MS)),
+        job_line("More", JobsResponse::Details(details.into())),
+        job_line(
             "Notifications",
-            JobsAnswer::Notifications(Some(NotificationPage {
+            JobsResponse::Notifications(Some(NotificationPage {
                 queued: Vec::new(),
                 next: Some(job().id),
                 now_ms: NOW_MS,
@@ -379,29 +403,30 @@ fn of_answers_about_jobs() -> Vec<Line> {
     ]
 }
 
-fn of_answers_about_leases() -> Vec<Line> {
-    let answer = |name: &str, of| answer(&format!("Leases {name}"), Response::Leases(of));
+fn lease_response_lines() -> Vec<Line> {
+    let lease_line =
+        |name: &str, message| response_line(&format!("Leases {name}"), Response::Leases(message));
     let version = version(300);
-    let asked = |name: &str, standing| {
-        let asked = LeasesAnswer::Asked { version, standing };
-        answer(&format!("Asked, {name}"), asked)
+    let acquire_line = |name: &str, state| {
+        let response = LeasesResponse::Acquire { version, state };
+        lease_line(&format!("Asked, {name}"), response)
     };
-    let page = LeasesAnswer::Page {
+    let page = LeasesResponse::Page {
         version,
         leases: vec![("a".into(), lease())],
         next: Some("b".into()),
     };
     vec![
-        asked("Acquired", leases::LeaseStanding::Acquired(version)),
-        asked("Held", leases::LeaseStanding::Held),
-        asked("Changed", leases::LeaseStanding::Changed),
-        asked("Free", leases::LeaseStanding::Free),
-        answer("Renewed", LeasesAnswer::Renewed(true)),
-        answer("Page", page),
+        acquire_line("Acquired", leases::LeaseState::Acquired(version)),
+        acquire_line("Held", leases::LeaseState::Held),
+        acquire_line("Changed", leases::LeaseState::Changed),
+        acquire_line("Free", leases::LeaseState::Free),
+        lease_line("Renewed", LeasesResponse::Renewed(true)),
+        lease_line("Page", page),
     ]
 }
 
-fn of_answers_about_members() -> Vec<Line> {
+fn member_response_lines() -> Vec<Line> {
     let status = |(role, error): (_, Option<&str>)| MemberStatus {
         name: "a".into(),
         node_id: NodeId::from_u64(300),
@@ -409,28 +434,33 @@ fn of_answers_about_members() -> Vec<Line> {
         role,
         error: error.map(str::to_owned),
     };
-    let all = [
+    let roles = [
         (MemberRole::Leader, None),
         (MemberRole::Voter, Some("why")),
         (MemberRole::Learner, None),
         (MemberRole::Guest, None),
     ];
-    let refused = |name: &str, why| {
+    let refused = |name: &str, refusal| {
         let name = format!("MembersRefused {name}");
-        answer(&name, Response::MembersRefused(why))
+        response_line(&name, Response::MembersRefused(refusal))
     };
     let (name, voters) = (|| "b".to_owned(), vec!["a".to_owned()]);
-    let silent = vec![("b".to_owned(), "why".to_owned())];
+    let unavailable = vec![("b".to_owned(), "why".to_owned())];
     let levels = Levels {
         network: 1,
         members: vec![("a".into(), Some(2)), ("b".into(), None)],
     };
     vec![
-        answer("Members", Response::Members(all.map(status).into())),
-        answer("Levels", Response::Levels(levels)),
+        response_line("Members", Response::Members(roles.map(status).into())),
+        response_line("Levels", Response::Levels(levels)),
         refused("Busy", MembersRefused::Busy),
         refused("SingleVoter", MembersRefused::SingleVoter { name: name() }),
-        refused("NoAnswer", MembersRefused::NoAnswer { voters: silent }),
+        refused(
+            "NoAnswer",
+            MembersRefused::NoAnswer {
+                voters: unavailable,
+            },
+        ),
         refused("NoMajority", MembersRefused::NoMajority),
         refused("NotCaughtUp", MembersRefused::NotCaughtUp),
         refused(
@@ -445,26 +475,26 @@ fn of_answers_about_members() -> Vec<Line> {
     ]
 }
 
-fn of_streams() -> Vec<Line> {
-    let place = || Place::new(map(), vec![1]);
-    let places = || AtMost::new(vec![place(), Place::of_group(name().group())]);
+fn stream_lines() -> Vec<Line> {
+    let key = || WatchKey::new(map(), vec![1]);
+    let keys = || AtMost::new(vec![key(), WatchKey::for_group(name().group())]);
     let voter = Member {
         id: NodeId::from_u64(300),
         name: "a".into(),
         addr: "a.example:7400".into(),
         key: PeerKey([1; 32]),
     };
-    let of_place = PlaceNews {
-        place: place(),
-        standing: standing(),
+    let key_update = KeyUpdate {
+        key: key(),
+        state: key_state(),
         is_current: true,
     };
-    let news = News {
+    let update = WatchUpdate {
         leader: Some(voter.id),
         is_connected: true,
         refused: 3,
         voters: AtMost::new(vec![voter]),
-        places: AtMost::new(vec![of_place]),
+        keys: AtMost::new(vec![key_update]),
     };
     let at = LogPosition {
         term: 3,
@@ -474,14 +504,16 @@ fn of_streams() -> Vec<Line> {
         network_name: "orders".into(),
         network: Some(NetworkId([7; 16])),
         at,
-        made_at_ms: NOW_MS,
+        created_at_ms: NOW_MS,
     };
-    let follow = |name: &str, of| line(name, &of, Follow::encode, Follow::decode);
-    let backup = |name: &str, of| line(name, &of, BackupPiece::encode, BackupPiece::decode);
+    let watch_line =
+        |name: &str, message| line(name, &message, WatchRequest::encode, WatchRequest::decode);
+    let backup =
+        |name: &str, message| line(name, &message, BackupPiece::encode, BackupPiece::decode);
     vec![
-        follow("follow Add", Follow::Add(places())),
-        follow("follow Remove", Follow::Remove(places())),
-        line("news", &news, News::encode, News::decode),
+        watch_line("follow Add", WatchRequest::Add(keys())),
+        watch_line("follow Remove", WatchRequest::Remove(keys())),
+        line("news", &update, WatchUpdate::encode, WatchUpdate::decode),
         backup("backup Head", BackupPiece::Head(head)),
         backup("backup Page", BackupPiece::Page(page())),
         backup("backup End", BackupPiece::End { pages: 300 }),
@@ -494,10 +526,10 @@ fn of_streams() -> Vec<Line> {
     ]
 }
 
-/// Several requests in one message, and where the tickets are.
-fn of_others() -> Vec<Line> {
+/// Returns the encodings of request batches and of the ticket map's keys.
+fn batch_and_ticket_lines() -> Vec<Line> {
     let frames = AtMost::<Vec<u8>, 64>::new(vec![
-        request(Ask::Commit(touch().encode())).encode(),
+        request(RequestBody::Commit(touch().encode())).encode(),
         vec![1, 2, 3],
     ]);
     let queued = line(
@@ -526,34 +558,35 @@ fn of_others() -> Vec<Line> {
         ),
         (
             "slot of a ticket that was used".into(),
-            hex(&tickets::used("web")),
+            hex(&tickets::used_slot("web")),
         ),
         (
             "slot of a revoked ticket".into(),
-            hex(&tickets::revoked("web")),
+            hex(&tickets::revoked_slot("web")),
         ),
     ]
 }
 
-/// An old node refuses what is longer than it knows, and calls silent who reports less often.
-fn of_numbers() -> Vec<Line> {
+/// Pins constants that are part of the protocol: an older node rejects anything larger than its
+/// limits, and expires clients that send heartbeats less often.
+fn constant_lines() -> Vec<Line> {
     let numbers = [
         ("first byte of a request", FRAME.into()),
         ("hops of a request", HOPS_MAX.into()),
-        ("places in a frame", PLACES_A_FRAME as u64),
+        ("places in a frame", FRAME_KEYS_MAX as u64),
         ("bytes of a frame", codec::FRAME_BYTES_MAX as u64),
         ("bytes of an entry", ENTRY_BYTES_MAX as u64),
         ("bytes of a value", codec::VALUE_BYTES_CAP as u64),
         ("bytes of a slot", SLOT_BYTES_MAX as u64),
         ("bytes of a job", SPEC_BYTES_MAX as u64),
-        ("milliseconds between reports", RENEW_MS),
-        ("milliseconds of silence", SILENT_MS),
+        ("milliseconds between reports", HEARTBEAT_INTERVAL_MS),
+        ("milliseconds of silence", LIVENESS_TIMEOUT_MS),
     ];
     let line = |(name, number): (&str, u64)| (format!("number, {name}"), number.to_string());
     numbers.map(line).into()
 }
 
-fn of_health() -> Vec<Line> {
+fn health_lines() -> Vec<Line> {
     let request = HealthRequest {
         committed: 300,
         probe: true,
@@ -583,21 +616,21 @@ fn of_health() -> Vec<Line> {
 }
 
 #[test]
-fn questions_and_answers_of_all_releases_are_understood() {
+fn client_protocol_matches_released_bytes() {
     let lines = [
-        of_asks(),
-        of_queries(),
-        of_questions_about_tasks(),
-        of_questions_about_jobs(),
-        of_answers(),
-        of_answers_about_tasks(),
-        of_answers_about_jobs(),
-        of_answers_about_leases(),
-        of_answers_about_members(),
-        of_streams(),
-        of_others(),
-        of_health(),
-        of_numbers(),
+        request_lines(),
+        read_query_lines(),
+        task_query_lines(),
+        job_query_lines(),
+        response_lines(),
+        task_response_lines(),
+        job_response_lines(),
+        lease_response_lines(),
+        member_response_lines(),
+        stream_lines(),
+        batch_and_ticket_lines(),
+        health_lines(),
+        constant_lines(),
     ];
     let text = include_str!("../released.txt");
     check("src/engine/server/released.txt", text, &lines.concat());

@@ -1,12 +1,12 @@
-//! Watches: who follows which place, and what they have not been told yet. A place is a cell, a
-//! slot of a map, a lease, or a whole map or namespace.
+//! The watch registry: maps each key to its subscribers and tracks their pending changes. A key is
+//! a cell, a map slot, a lease, or a whole map or namespace.
 //!
 //! ```text
-//! applied entries -> Watches -> Feed (one for each node that follows) -> News
+//! applied entries -> Watches -> Feed (one per subscriber) -> WatchUpdate
 //! ```
 //!
-//! Nothing queues without bound: a feed knows which places have changed, and the follower gets
-//! their standing as it is when the follower can take it.
+//! Changes are coalesced, so memory is bounded by the number of subscriptions: a feed records only
+//! which keys changed, and their state is read when the subscriber is ready.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
@@ -15,106 +15,106 @@ use std::sync::{Arc, Mutex};
 use tokio::sync::Notify;
 
 use crate::engine::raft::AppliedChange;
-use crate::engine::state_machine::Place;
-use crate::metrics::Counts;
+use crate::engine::state_machine::WatchKey;
+use crate::metrics::NodeMetrics;
 use crate::sync::lock;
 
 pub(crate) struct Watches {
-    followed: Mutex<BTreeMap<Place, Vec<Arc<Feed>>>>,
-    /// How many places all observers follow: see [`weight`]. It changes under the lock of
-    /// `followed`.
-    observed: AtomicUsize,
-    observed_max: usize,
-    counts: Arc<Counts>,
+    subscribers: Mutex<BTreeMap<WatchKey, Vec<Arc<Feed>>>>,
+    /// The total `weight` of all observers' keys. Modified only under the `subscribers` lock.
+    observer_weight: AtomicUsize,
+    observer_weight_max: usize,
+    metrics: Arc<NodeMetrics>,
 }
 
-/// What one follower has not been told yet.
+/// The watched keys and pending changes of one subscriber.
 #[derive(Default)]
 pub(crate) struct Feed {
-    /// How many places an observer may follow. Others have no limit.
-    places_max: Option<usize>,
+    /// The limit on an observer's total key weight. Voters have no limit.
+    keys_max: Option<usize>,
     state: Mutex<FeedState>,
     changed: Notify,
 }
 
 #[derive(Default)]
 struct FeedState {
-    /// Followed places of which the follower knows all that was committed before it asked, or
-    /// before this voter was last out of touch.
-    current: BTreeSet<Place>,
-    /// The other followed places.
-    doubtful: BTreeSet<Place>,
-    /// How many all of them count as: see [`weight`].
+    /// Keys that have passed a read barrier since they were added or last invalidated.
+    current: BTreeSet<WatchKey>,
+    /// Keys that still need a read barrier.
+    unconfirmed: BTreeSet<WatchKey>,
+    /// The total `weight` of all keys.
     weight: usize,
-    /// Those that have changed since the follower was told.
-    changed: BTreeSet<Place>,
-    doubts: u64,
+    /// Keys that changed since they were last sent.
+    changed: BTreeSet<WatchKey>,
+    /// Incremented by each invalidation.
+    epoch: u64,
 }
 
-/// A name of up to this length, in bytes, counts as one place. A longer name counts as several.
-const USUAL_NAME_BYTES: usize = 128;
+/// A slot of up to this length counts as one key. A longer one counts proportionally more.
+const WEIGHT_UNIT_BYTES: usize = 128;
 
-/// How many places a place counts as. Long names would fill the memory of this voter.
-fn weight(place: &Place) -> usize {
-    place.slot.len().div_ceil(USUAL_NAME_BYTES).max(1)
+/// Returns how much a key counts toward the subscription limits. Long keys count more, so that the
+/// limits also bound memory.
+fn weight(key: &WatchKey) -> usize {
+    key.slot.len().div_ceil(WEIGHT_UNIT_BYTES).max(1)
 }
 
 impl Watches {
-    pub(crate) fn new(observed_max: usize, counts: Arc<Counts>) -> Self {
+    pub(crate) fn new(observer_weight_max: usize, metrics: Arc<NodeMetrics>) -> Self {
         Self {
-            followed: Mutex::default(),
-            observed: AtomicUsize::new(0),
-            observed_max,
-            counts,
+            subscribers: Mutex::default(),
+            observer_weight: AtomicUsize::new(0),
+            observer_weight_max,
+            metrics,
         }
     }
 
-    /// Adds places as long as there is room, where a long name counts as several places. Returns
-    /// how many found no room.
-    pub(crate) fn add(&self, feed: &Arc<Feed>, places: Vec<Place>) -> usize {
-        let (mut followed, mut refused) = (lock(&self.followed), 0);
-        for place in places {
+    /// Subscribes `feed` to as many of `keys` as the limits allow, and returns how many were
+    /// rejected. Adding a key again makes it unconfirmed.
+    pub(crate) fn add(&self, feed: &Arc<Feed>, keys: Vec<WatchKey>) -> usize {
+        let (mut subscribers, mut refused) = (lock(&self.subscribers), 0);
+        for key in keys {
             let mut state = lock(&feed.state);
-            let is_new = !state.current.remove(&place) && !state.doubtful.contains(&place);
-            let weight = weight(&place);
-            if is_new && let Some(places_max) = feed.places_max {
-                let observed = self.observed.load(Relaxed) + weight;
-                if state.weight + weight > places_max || observed > self.observed_max {
+            let is_new = !state.current.remove(&key) && !state.unconfirmed.contains(&key);
+            let weight = weight(&key);
+            if is_new && let Some(keys_max) = feed.keys_max {
+                let observer_weight = self.observer_weight.load(Relaxed) + weight;
+                if state.weight + weight > keys_max || observer_weight > self.observer_weight_max {
                     refused += 1;
                     continue;
                 }
-                self.observed.store(observed, Relaxed);
+                self.observer_weight.store(observer_weight, Relaxed);
             }
-            state.doubtful.insert(place.clone());
+            state.unconfirmed.insert(key.clone());
             if is_new {
                 state.weight += weight;
                 drop(state);
-                followed.entry(place).or_default().push(feed.clone());
-                self.counts.subscriptions.add(1);
+                subscribers.entry(key).or_default().push(feed.clone());
+                self.metrics.subscriptions.add(1);
             }
         }
         feed.changed.notify_one();
         refused
     }
 
-    pub(crate) fn remove(&self, feed: &Arc<Feed>, places: Vec<Place>) {
-        let mut followed = lock(&self.followed);
-        for place in places {
+    pub(crate) fn remove(&self, feed: &Arc<Feed>, keys: Vec<WatchKey>) {
+        let mut subscribers = lock(&self.subscribers);
+        for key in keys {
             let mut state = lock(&feed.state);
-            if !state.current.remove(&place) && !state.doubtful.remove(&place) {
+            if !state.current.remove(&key) && !state.unconfirmed.remove(&key) {
                 continue;
             }
-            state.changed.remove(&place);
-            state.weight -= weight(&place);
+            state.changed.remove(&key);
+            state.weight -= weight(&key);
             drop(state);
-            if feed.places_max.is_some() {
-                self.observed.fetch_sub(weight(&place), Relaxed);
+            if feed.keys_max.is_some() {
+                self.observer_weight.fetch_sub(weight(&key), Relaxed);
             }
-            self.counts.subscriptions.sub(1);
-            if let Some(feeds) = followed.get_mut(&place) {
-                feeds.retain(|known| !Arc::ptr_eq(known, feed));
+            self.metrics.subscriptions.sub(1);
+            if let Some(feeds) = subscribers.get_mut(&key) {
+                feeds.retain(|other| !Arc::ptr_eq(other, feed));
                 if feeds.is_empty() {
-                    followed.remove(&place);
+                    subscribers.remove(&key);
                 }
             }
         }
@@ -122,20 +122,20 @@ impl Watches {
 
     pub(super) fn remove_all(&self, feed: &Arc<Feed>) {
         let state = lock(&feed.state);
-        let places = state.current.union(&state.doubtful).cloned().collect();
+        let keys = state.current.union(&state.unconfirmed).cloned().collect();
         drop(state);
-        self.remove(feed, places);
+        self.remove(feed, keys);
     }
 
-    /// Notes what was applied for all that follow it.
-    pub(crate) fn applied(&self, changes: &[AppliedChange]) {
-        let followed = lock(&self.followed);
-        if followed.is_empty() {
+    /// Marks the keys that `changes` affect in every feed that watches them.
+    pub(crate) fn on_applied(&self, changes: &[AppliedChange]) {
+        let subscribers = lock(&self.subscribers);
+        if subscribers.is_empty() {
             return;
         }
-        let tell = |place: Place| {
-            for feed in followed.get(&place).into_iter().flatten() {
-                feed.mark_changed(place.clone());
+        let notify = |key: WatchKey| {
+            for feed in subscribers.get(&key).into_iter().flatten() {
+                feed.mark_changed(key.clone());
             }
         };
         for AppliedChange {
@@ -144,80 +144,84 @@ impl Watches {
             leases,
         } in changes
         {
-            tell(Place::of_group(*group));
+            notify(WatchKey::for_group(*group));
             if let Some(slot) = decided.as_ref().filter(|slot| !slot.is_empty()) {
-                tell(Place::new(*group, slot.clone()));
+                notify(WatchKey::new(*group, slot.clone()));
             }
             for name in leases {
-                tell(Place::of_lease(*group, name));
+                notify(WatchKey::for_lease(*group, name));
             }
         }
     }
 
-    /// A newer state has replaced the old one. Any place may have changed, so this voter looks at
-    /// all followed places again.
-    pub(crate) fn replaced(&self) {
-        let mut feeds: Vec<_> = lock(&self.followed).values().flatten().cloned().collect();
+    /// Invalidates all feeds after a snapshot has replaced the state, because any key may have
+    /// changed.
+    pub(crate) fn invalidate_all(&self) {
+        let mut feeds: Vec<_> = lock(&self.subscribers)
+            .values()
+            .flatten()
+            .cloned()
+            .collect();
         feeds.sort_unstable_by_key(Arc::as_ptr);
         feeds.dedup_by_key(|feed| Arc::as_ptr(feed));
         for feed in feeds {
-            feed.doubt();
+            feed.invalidate();
         }
     }
 }
 
 impl Feed {
-    pub(crate) fn new(places_max: Option<usize>) -> Arc<Self> {
+    pub(crate) fn new(keys_max: Option<usize>) -> Arc<Self> {
         Arc::new(Self {
-            places_max,
+            keys_max,
             ..Self::default()
         })
     }
 
-    pub(super) fn mark_changed(&self, place: Place) {
-        lock(&self.state).changed.insert(place);
+    pub(super) fn mark_changed(&self, key: WatchKey) {
+        lock(&self.state).changed.insert(key);
         self.changed.notify_one();
     }
 
-    /// Nothing that is followed counts as current any more.
-    pub(super) fn doubt(&self) {
+    /// Marks every key as unconfirmed and starts a new epoch.
+    pub(super) fn invalidate(&self) {
         let mut state = lock(&self.state);
-        let mut all = std::mem::take(&mut state.current);
-        state.doubtful.append(&mut all);
-        state.doubts += 1;
+        let mut current = std::mem::take(&mut state.current);
+        state.unconfirmed.append(&mut current);
+        state.epoch += 1;
         drop(state);
         self.changed.notify_one();
     }
 
-    /// Up to `max` places that are not current, and how often there was doubt so far.
-    pub(super) fn doubtful(&self, max: usize) -> (Vec<Place>, u64) {
+    /// Returns up to `max` unconfirmed keys and the current epoch.
+    pub(super) fn unconfirmed(&self, max: usize) -> (Vec<WatchKey>, u64) {
         let state = lock(&self.state);
-        let places = state.doubtful.iter().take(max).cloned();
-        (places.collect(), state.doubts)
+        let keys = state.unconfirmed.iter().take(max).cloned();
+        (keys.collect(), state.epoch)
     }
 
-    /// These are current, unless there was doubt since.
-    pub(crate) fn confirm(&self, places: &[Place], doubts: u64) {
+    /// Marks `keys` as current, unless the feed has been invalidated since `epoch`.
+    pub(crate) fn confirm(&self, keys: &[WatchKey], epoch: u64) {
         let mut state = lock(&self.state);
-        if state.doubts != doubts {
+        if state.epoch != epoch {
             return;
         }
-        for place in places {
-            if let Some(place) = state.doubtful.take(place) {
-                state.current.insert(place);
+        for key in keys {
+            if let Some(key) = state.unconfirmed.take(key) {
+                state.current.insert(key);
             }
         }
     }
 
-    /// Takes up to `max` places that have changed.
-    pub(crate) fn take(&self, max: usize) -> Vec<Place> {
+    /// Removes and returns up to `max` changed keys.
+    pub(crate) fn take_changed(&self, max: usize) -> Vec<WatchKey> {
         let changed = &mut lock(&self.state).changed;
         std::iter::from_fn(|| changed.pop_first())
             .take(max)
             .collect()
     }
 
-    /// Resolves when there may be something new: a change, a place, a doubt.
+    /// Waits until a key may have changed, been added or been invalidated.
     pub(crate) async fn changed(&self) {
         self.changed.notified().await;
     }
@@ -229,58 +233,61 @@ mod tests {
     use crate::id::GroupId;
 
     #[test]
-    fn all_observers_together_have_a_limit() {
+    fn observers_share_a_global_limit() {
         let watches = Watches::new(3, Arc::default());
-        let places = |count: u8| -> Vec<_> {
+        let keys = |count: u8| -> Vec<_> {
             let slots = (0..count).map(|slot| vec![slot]);
             slots
-                .map(|slot| Place::new(GroupId::from_bytes([0; 32]), slot))
+                .map(|slot| WatchKey::new(GroupId::from_bytes([0; 32]), slot))
                 .collect()
         };
         let [first, second] = [Feed::new(Some(2)), Feed::new(Some(2))];
-        assert_eq!(watches.add(&first, places(3)), 1);
-        assert_eq!(watches.add(&second, places(2)), 1);
-        // The program of this voter is no observer.
-        assert_eq!(watches.add(&Feed::new(None), places(9)), 0);
+        assert_eq!(watches.add(&first, keys(3)), 1);
+        assert_eq!(watches.add(&second, keys(2)), 1);
+        // The voter's own process is not an observer.
+        assert_eq!(watches.add(&Feed::new(None), keys(9)), 0);
         watches.remove_all(&first);
-        assert_eq!(watches.add(&second, places(2)), 0);
+        assert_eq!(watches.add(&second, keys(2)), 0);
     }
 
-    fn slot(bytes: usize) -> Place {
-        Place::new(GroupId::from_bytes([0; 32]), vec![7; bytes])
+    fn slot(bytes: usize) -> WatchKey {
+        WatchKey::new(GroupId::from_bytes([0; 32]), vec![7; bytes])
     }
 
     #[test]
-    fn long_name_counts_as_several_places() {
+    fn long_key_counts_as_several() {
         let (watches, feed) = (Watches::new(9, Arc::default()), Feed::new(Some(2)));
-        assert_eq!(watches.add(&feed, vec![slot(USUAL_NAME_BYTES + 1)]), 0);
+        assert_eq!(watches.add(&feed, vec![slot(WEIGHT_UNIT_BYTES + 1)]), 0);
         assert_eq!(watches.add(&feed, vec![slot(1)]), 1);
     }
 
     #[test]
-    fn change_reaches_the_follower_that_stays_and_not_the_one_that_left() {
+    fn change_reaches_only_remaining_subscriber() {
         let watches = Watches::new(9, Arc::default());
-        let [stays, left] = [Feed::new(None), Feed::new(None)];
-        for feed in [&stays, &left] {
+        let [active, removed] = [Feed::new(None), Feed::new(None)];
+        for feed in [&active, &removed] {
             watches.add(feed, vec![slot(1)]);
         }
-        watches.remove_all(&left);
+        watches.remove_all(&removed);
         let (group, decided) = (slot(1).group, Some(slot(1).slot));
-        watches.applied(&[AppliedChange {
+        watches.on_applied(&[AppliedChange {
             group,
             decided,
             leases: Vec::new(),
         }]);
-        assert_eq!((stays.take(9), left.take(9)), (vec![slot(1)], vec![]));
+        assert_eq!(
+            (active.take_changed(9), removed.take_changed(9)),
+            (vec![slot(1)], vec![])
+        );
     }
 
     #[test]
-    fn confirmation_that_began_before_a_doubt_counts_for_nothing() {
+    fn confirmation_from_earlier_epoch_is_ignored() {
         let (watches, feed) = (Watches::new(9, Arc::default()), Feed::new(None));
         watches.add(&feed, vec![slot(1)]);
-        let (places, doubts) = feed.doubtful(9);
-        feed.doubt();
-        feed.confirm(&places, doubts);
-        assert_eq!(feed.doubtful(9).0, places);
+        let (keys, epoch) = feed.unconfirmed(9);
+        feed.invalidate();
+        feed.confirm(&keys, epoch);
+        assert_eq!(feed.unconfirmed(9).0, keys);
     }
 }

@@ -1,4 +1,8 @@
-//! One node that follows places at this voter: its own program, or another node over a stream.
+//! The voter's side of a watch: produces updates for one subscriber, which is either the local
+//! client or a peer's stream.
+//!
+//! Invariant: a key is reported as current only after a read barrier that began after the key was
+//! added.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,168 +13,178 @@ use tokio::time::{sleep, timeout};
 
 use super::registry::Feed;
 use crate::codec::AtMost;
-use crate::engine::protocol::{News, PLACES_A_FRAME, PlaceNews};
+use crate::engine::protocol::{FRAME_KEYS_MAX, KeyUpdate, WatchUpdate};
 use crate::engine::server::leader_contact::LeaderContact;
-use crate::engine::server::{ATTEMPT, QUORUM_TIMEOUT, Server, reads};
-use crate::engine::state_machine::Place;
-use crate::engine::storage::{StateReader, StorageFailed};
+use crate::engine::server::{ATTEMPT_TIMEOUT, QUORUM_TIMEOUT, Server, reads};
+use crate::engine::state_machine::WatchKey;
+use crate::engine::storage::{StateReader, StorageError};
 
-/// How long to wait before the next try to confirm that this voter is up to date.
-const CONFIRM_AGAIN: Duration = Duration::from_millis(50);
+/// The backoff after a failed read barrier.
+const CONFIRM_BACKOFF: Duration = Duration::from_millis(50);
 
-/// A voter that has applied too little so often in a row is behind for longer. A follower learns
-/// more from another voter.
-const LAGS_MAX: u32 = 3;
+/// After this many consecutive read barriers that time out while applying, the session ends so that
+/// the subscriber moves to another voter.
+const APPLY_TIMEOUTS_MAX: u32 = 3;
 
-/// A frame takes no further place once it has so many bytes of values.
+/// An update is closed once its values reach this size.
 pub(crate) const PAGE_BYTES: usize = 1024 * 1024;
 
-pub(crate) struct FollowerSession {
+pub(crate) struct WatchSession {
     server: Arc<Server>,
     feed: Arc<Feed>,
-    /// Places that found no room since the last news.
+    /// The number of keys rejected by the subscription limits since the last update.
     refused: usize,
-    /// What the follower was told last of this voter's state.
-    told: Option<LeaderContact>,
-    confirming: Option<Confirming>,
-    /// How often in a row this voter had not applied enough.
-    lags: u32,
+    /// The leader contact that was last sent to the subscriber.
+    last_contact: Option<LeaderContact>,
+    barrier: Option<PendingBarrier>,
+    /// The number of consecutive read barriers that timed out while applying.
+    apply_timeouts: u32,
 }
 
-/// A question to the leader. It outlives a dropped [`FollowerSession::next`]: else news would never arrive
-/// while handles come and go faster than the leader answers.
-struct Confirming {
-    places: Vec<Place>,
-    doubts: u64,
-    /// `None` if no leader has said how much there is to apply.
+/// A read barrier in progress. It survives the cancellation of `WatchSession::next`; otherwise no
+/// update would ever arrive while handles are opened and dropped faster than the leader responds.
+struct PendingBarrier {
+    keys: Vec<WatchKey>,
+    epoch: u64,
+    /// Resolves to `None` if no leader confirmed a read index.
     is_up_to_date: BoxFuture<'static, Option<bool>>,
 }
 
-impl FollowerSession {
-    /// An observer may follow up to `places_max` places.
-    pub(crate) fn new(server: Arc<Server>, places_max: Option<usize>) -> Self {
+impl WatchSession {
+    /// Creates a session. `keys_max` limits an observer's subscriptions.
+    pub(crate) fn new(server: Arc<Server>, keys_max: Option<usize>) -> Self {
         Self {
             server,
-            feed: Feed::new(places_max),
+            feed: Feed::new(keys_max),
             refused: 0,
-            told: None,
-            confirming: None,
-            lags: 0,
+            last_contact: None,
+            barrier: None,
+            apply_timeouts: 0,
         }
     }
 
-    pub(crate) fn add(&mut self, places: Vec<Place>) {
-        let refused = self.server.watches.add(&self.feed, places);
-        self.server.counts.refused_subscriptions.add(refused as u64);
+    pub(crate) fn add(&mut self, keys: Vec<WatchKey>) {
+        let refused = self.server.watches.add(&self.feed, keys);
+        self.server
+            .metrics
+            .refused_subscriptions
+            .add(refused as u64);
         self.refused += refused;
     }
 
-    pub(crate) fn remove(&self, places: Vec<Place>) {
-        self.server.watches.remove(&self.feed, places);
+    pub(crate) fn remove(&self, keys: Vec<WatchKey>) {
+        self.server.watches.remove(&self.feed, keys);
     }
 
-    /// The next news, as soon as there is any. `None` if this voter is behind: ask another one.
+    /// Waits for the next update. Returns `None` if this voter lags too far, in which case the
+    /// subscriber should use another one.
     ///
     /// # Cancel safety
     ///
-    /// Cancel safe: what was taken is returned without another pause.
-    pub(crate) async fn next(&mut self) -> Option<News> {
-        let mut touch = self.server.touch();
+    /// This method is cancel safe: there is no await point between taking changes and returning
+    /// them.
+    pub(crate) async fn next(&mut self) -> Option<WatchUpdate> {
+        let mut contact_rx = self.server.leader_contact();
         loop {
-            let now = *touch.borrow_and_update();
-            if self.told.is_some_and(|told| told.is_connected) && !now.is_connected {
-                self.feed.doubt();
+            let contact = *contact_rx.borrow_and_update();
+            if self
+                .last_contact
+                .is_some_and(|previous| previous.is_connected)
+                && !contact.is_connected
+            {
+                self.feed.invalidate();
             }
-            // Tell the follower first that there is no leader, so that it may look elsewhere.
-            // Without a connection, this voter would not say so again.
-            let may_confirm = now.leader.is_some() && now.is_connected;
+            // Report a changed contact before starting a barrier, so that the subscriber can move
+            // to another voter. A barrier without a quorum would only delay that report.
+            let may_confirm = contact.leader.is_some() && contact.is_connected;
             if !may_confirm {
-                self.confirming = None;
+                self.barrier = None;
             }
-            let mut page = NewsPage::default();
-            let is_confirmed = if self.told == Some(now) && may_confirm {
+            let mut page = UpdateBatch::default();
+            let is_confirmed = if self.last_contact == Some(contact) && may_confirm {
                 self.confirm(&mut page).await.is_some()
             } else {
                 true
             };
-            if self.lags >= LAGS_MAX {
+            if self.apply_timeouts >= APPLY_TIMEOUTS_MAX {
                 return None;
             }
             // A voter that cannot read its state is about to stop.
             let _ = self.add_changes(&mut page);
-            if !page.places.is_empty() || self.refused > 0 || self.told != Some(now) {
-                let told = self.told.replace(now);
-                let voters = if told.is_some_and(|told| told.members_at == now.members_at) {
-                    Vec::new()
-                } else {
-                    self.server.voters()
-                };
-                return Some(News {
-                    leader: now.leader,
-                    is_connected: now.is_connected,
+            if !page.keys.is_empty() || self.refused > 0 || self.last_contact != Some(contact) {
+                let previous = self.last_contact.replace(contact);
+                let voters =
+                    if previous.is_some_and(|previous| previous.members_at == contact.members_at) {
+                        Vec::new()
+                    } else {
+                        self.server.voters()
+                    };
+                return Some(WatchUpdate {
+                    leader: contact.leader,
+                    is_connected: contact.is_connected,
                     refused: std::mem::take(&mut self.refused) as u64,
                     voters: AtMost::new(voters),
-                    places: AtMost::new(page.places),
+                    keys: AtMost::new(page.keys),
                 });
             }
             tokio::select! {
                 () = self.feed.changed() => {}
-                // The server's own task keeps it up to date for as long as the server lives.
-                _ = touch.changed() => {}
-                () = sleep(CONFIRM_AGAIN), if !is_confirmed => {}
+                // This cannot fail, because the server owns the sender.
+                _ = contact_rx.changed() => {}
+                () = sleep(CONFIRM_BACKOFF), if !is_confirmed => {}
             }
         }
     }
 
-    /// Adds places that are not current, once a leader has confirmed up to where to apply the log.
-    /// `None` if no leader did.
-    async fn confirm(&mut self, page: &mut NewsPage) -> Option<()> {
-        let confirming = match &mut self.confirming {
-            Some(confirming) => confirming,
-            none => {
-                let (places, doubts) = self.feed.doubtful(PLACES_A_FRAME);
-                if places.is_empty() {
+    /// Passes a read barrier, then adds unconfirmed keys to `page` as current. Returns `None` if
+    /// the barrier failed.
+    async fn confirm(&mut self, page: &mut UpdateBatch) -> Option<()> {
+        let barrier = match &mut self.barrier {
+            Some(barrier) => barrier,
+            empty => {
+                let (keys, epoch) = self.feed.unconfirmed(FRAME_KEYS_MAX);
+                if keys.is_empty() {
                     return Some(());
                 }
                 let server = self.server.clone();
-                let to_read = places.clone();
+                let to_prefetch = keys.clone();
                 let is_up_to_date = async move {
                     let index = timeout(QUORUM_TIMEOUT, server.read_index()).await.ok()??;
-                    let applied = timeout(ATTEMPT, server.applied(index)).await;
-                    server.disk_reads.prefetch_places(to_read).await;
+                    let applied = timeout(ATTEMPT_TIMEOUT, server.wait_until_applied(index)).await;
+                    server.disk_reads.prefetch_keys(to_prefetch).await;
                     Some(matches!(applied, Ok(Some(()))))
                 };
-                none.insert(Confirming {
-                    places,
-                    doubts,
+                empty.insert(PendingBarrier {
+                    keys,
+                    epoch,
                     is_up_to_date: is_up_to_date.boxed(),
                 })
             }
         };
-        let is_up_to_date = (&mut confirming.is_up_to_date).await;
-        let Confirming {
-            places: doubtful,
-            doubts,
+        let is_up_to_date = (&mut barrier.is_up_to_date).await;
+        let PendingBarrier {
+            keys: unconfirmed,
+            epoch,
             ..
-        } = self.confirming.take()?;
+        } = self.barrier.take()?;
         if !is_up_to_date? {
-            self.lags += 1;
+            self.apply_timeouts += 1;
             return None;
         }
-        self.lags = 0;
+        self.apply_timeouts = 0;
         let rows = self.server.state.read().ok()?;
-        let mut places = doubtful.iter();
+        let mut keys = unconfirmed.iter();
         while !page.is_full()
-            && let Some(place) = places.next()
+            && let Some(key) = keys.next()
         {
-            page.add(&rows, place.clone(), true).ok()?;
+            page.add(&rows, key.clone(), true).ok()?;
         }
-        self.feed.confirm(&doubtful[..page.places.len()], doubts);
+        self.feed.confirm(&unconfirmed[..page.keys.len()], epoch);
         Some(())
     }
 
-    fn add_changes(&self, page: &mut NewsPage) -> Result<(), StorageFailed> {
-        let changed = self.feed.take(PLACES_A_FRAME - page.places.len());
+    fn add_changes(&self, page: &mut UpdateBatch) -> Result<(), StorageError> {
+        let changed = self.feed.take_changed(FRAME_KEYS_MAX - page.keys.len());
         if changed.is_empty() {
             return Ok(());
         }
@@ -178,46 +192,46 @@ impl FollowerSession {
         let rows = self.server.state.read()?;
         let mut changed = changed.into_iter();
         while !page.is_full()
-            && let Some(place) = changed.next()
+            && let Some(key) = changed.next()
         {
-            page.add(&rows, place, false)?;
+            page.add(&rows, key, false)?;
         }
-        changed.for_each(|place| self.feed.mark_changed(place));
+        changed.for_each(|key| self.feed.mark_changed(key));
         Ok(())
     }
 }
 
-/// The news of one frame.
+/// The key updates of one frame.
 #[derive(Default)]
-struct NewsPage {
-    places: Vec<PlaceNews>,
+struct UpdateBatch {
+    keys: Vec<KeyUpdate>,
     bytes: usize,
 }
 
-impl NewsPage {
+impl UpdateBatch {
     fn is_full(&self) -> bool {
-        self.places.len() == PLACES_A_FRAME || self.bytes >= PAGE_BYTES
+        self.keys.len() == FRAME_KEYS_MAX || self.bytes >= PAGE_BYTES
     }
 
     fn add(
         &mut self,
         rows: &StateReader,
-        place: Place,
+        key: WatchKey,
         is_current: bool,
-    ) -> Result<(), StorageFailed> {
-        let standing = reads::standing(rows, &place)?;
-        let record = standing.record.as_ref();
+    ) -> Result<(), StorageError> {
+        let state = reads::key_state(rows, &key)?;
+        let record = state.record.as_ref();
         self.bytes += record.map_or(0, |record| record.proposal.value.len());
-        self.places.push(PlaceNews {
-            place,
-            standing,
+        self.keys.push(KeyUpdate {
+            key,
+            state,
             is_current,
         });
         Ok(())
     }
 }
 
-impl Drop for FollowerSession {
+impl Drop for WatchSession {
     fn drop(&mut self) {
         self.server.watches.remove_all(&self.feed);
     }

@@ -1,5 +1,5 @@
-//! Other nodes that follow places at this voter. Each has one watch stream, so that one limit holds
-//! for all that it follows.
+//! Allows each peer one stream of a given kind, so that a per-stream limit is also a per-peer
+//! limit. A new stream cancels the peer's previous one.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard};
@@ -9,24 +9,24 @@ use tokio_util::sync::CancellationToken;
 use crate::id::NodeId;
 use crate::sync::lock;
 
-/// The stream of each node. A token is cancelled when another stream takes the place of its own.
+/// The current stream of each peer, as a token that is canceled when a newer stream replaces it.
 #[derive(Default)]
-pub(crate) struct Followers(Mutex<BTreeMap<NodeId, CancellationToken>>);
+pub(crate) struct PeerStreams(Mutex<BTreeMap<NodeId, CancellationToken>>);
 
-/// Removes a node when its stream ends.
-struct FollowerGuard<'a> {
-    followers: &'a Followers,
+/// Unregisters a peer when its stream ends.
+struct StreamGuard<'a> {
+    registry: &'a PeerStreams,
     node: NodeId,
     replaced: CancellationToken,
 }
 
-impl Followers {
-    /// No code that can panic runs under this lock.
+impl PeerStreams {
+    /// Locks the map. No code that can panic runs under this lock.
     fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeId, CancellationToken>> {
         lock(&self.0)
     }
 
-    /// Serves a stream of this node until it ends, or until the node comes with a newer one.
+    /// Serves a peer's stream until it ends or the peer opens a newer one.
     pub(crate) async fn serve(&self, node: NodeId, stream: impl Future<Output = ()>) {
         let replaced = CancellationToken::new();
         {
@@ -35,18 +35,18 @@ impl Followers {
                 old.cancel();
             }
         }
-        let place = FollowerGuard {
-            followers: self,
+        let guard = StreamGuard {
+            registry: self,
             node,
             replaced,
         };
-        place.replaced.run_until_cancelled(stream).await;
+        guard.replaced.run_until_cancelled(stream).await;
     }
 }
 
-impl Drop for FollowerGuard<'_> {
+impl Drop for StreamGuard<'_> {
     fn drop(&mut self) {
-        let mut streams = self.followers.lock();
+        let mut streams = self.registry.lock();
         if !self.replaced.is_cancelled() {
             streams.remove(&self.node);
         }
@@ -62,25 +62,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn newer_stream_of_a_node_ends_the_older_one() {
-        let followers = Followers::default();
+    fn newer_stream_of_a_peer_cancels_the_older_one() {
+        let streams = PeerStreams::default();
         let [a, b] = [1, 2].map(NodeId::from_u64);
-        let mut first = Box::pin(followers.serve(a, pending()));
-        let mut other = Box::pin(followers.serve(b, pending()));
+        let mut first = Box::pin(streams.serve(a, pending()));
+        let mut other = Box::pin(streams.serve(b, pending()));
         assert_eq!(
             (first.as_mut().now_or_never(), other.as_mut().now_or_never()),
             (None, None)
         );
-        let mut second = Box::pin(followers.serve(a, pending()));
+        let mut second = Box::pin(streams.serve(a, pending()));
         assert_eq!(second.as_mut().now_or_never(), None);
         assert_eq!(first.now_or_never(), Some(()));
         assert_eq!(
             (second.as_mut().now_or_never(), other.now_or_never()),
             (None, None)
         );
-        assert_eq!(followers.lock().keys().collect::<Vec<_>>(), [&a]);
+        assert_eq!(streams.lock().keys().collect::<Vec<_>>(), [&a]);
         drop(second);
-        assert_eq!(followers.serve(a, ready(())).now_or_never(), Some(()));
-        assert!(followers.lock().is_empty());
+        assert_eq!(streams.serve(a, ready(())).now_or_never(), Some(()));
+        assert!(streams.lock().is_empty());
     }
 }

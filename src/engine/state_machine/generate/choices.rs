@@ -1,8 +1,8 @@
-//! Choices of a model test, from its seed.
+//! A seeded linear congruential generator for model tests.
 
-pub(crate) struct Chance(u64);
+pub(crate) struct Lcg(u64);
 
-impl Chance {
+impl Lcg {
     pub(crate) fn new(seed: u64) -> Self {
         Self(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15))
     }
@@ -15,11 +15,12 @@ impl Chance {
         (self.0 >> 33) % end
     }
 
+    /// Returns `true` with a probability of `tenths` in ten.
     pub(crate) fn tenths(&mut self, tenths: u64) -> bool {
         self.below(10) < tenths
     }
 
-    pub(crate) fn of<T: Copy>(&mut self, all: &[T]) -> T {
-        all[self.below(all.len() as u64) as usize]
+    pub(crate) fn choose<T: Copy>(&mut self, items: &[T]) -> T {
+        items[self.below(items.len() as u64) as usize]
     }
 }

@@ -1,4 +1,4 @@
-//! Jobs at random.
+//! Random job commands, rows and replies.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,14 +9,14 @@ use rand::rngs::StdRng;
 use super::task::{claim, name};
 use super::{list, maybe, number, version};
 use crate::engine::state_machine::job::{
-    self as machine, Action, Call, FirstSpec, JobCommand, JobId, JobOptions, JobRefusal, JobReply,
-    JobRow, JobSpec, JobStep, Overlap, Retry, SkippedTicks, Slot, Tick, Why,
+    self as machine, Action, BaseSpec, Call, JobCommand, JobId, JobOptions, JobRefusal, JobReply,
+    JobRow, JobSpec, JobStep, Overlap, Retry, SkipReason, SkippedTicks, Slot, Tick,
 };
 use crate::engine::state_machine::task::{Failure, Outcome, Policy};
 use crate::id::{GroupId, Version};
 
 fn tick(rng: &mut StdRng) -> Tick {
-    Tick::of_utc(1_700_000_000_000 + 1_000 * rng.random_range(0..9)).expect("it is one")
+    Tick::from_unix_ms(1_700_000_000_000 + 1_000 * rng.random_range(0..9)).expect("it is one")
 }
 
 pub(crate) fn slot(rng: &mut StdRng) -> Slot {
@@ -27,19 +27,19 @@ pub(crate) fn slot(rng: &mut StdRng) -> Slot {
 }
 
 pub(crate) fn id(rng: &mut StdRng) -> JobId {
-    JobId::of(Version::new(rng.random_range(0..4)))
+    JobId::from_version(Version::new(rng.random_range(0..4)))
 }
 
 fn spec(rng: &mut StdRng) -> JobSpec {
-    let more = JobOptions {
+    let options = JobOptions {
         name: ["", "a", "b"][rng.random_range(0..3)].into(),
         overlap: [Overlap::Allow, Overlap::Forbid, Overlap::Skip][rng.random_range(0..3)],
         start_within_ms: maybe(rng, |rng| rng.random_range(1_000..100_000)),
     };
-    let base = FirstSpec {
+    let base = BaseSpec {
         schedule: "0 0 12 * * *".into(),
         zone: "UTC".into(),
-        after: Tick::of_utc(1_699_999_999_000).expect("it is one"),
+        after: Tick::from_unix_ms(1_699_999_999_000).expect("it is one"),
         policy: if rng.random() {
             Policy::AtMostOnce
         } else {
@@ -59,7 +59,10 @@ fn spec(rng: &mut StdRng) -> JobSpec {
             })
         },
     };
-    JobSpec { base, more }
+    JobSpec {
+        base,
+        extension: options,
+    }
 }
 
 pub(crate) fn command(rng: &mut StdRng) -> JobCommand {
@@ -67,7 +70,7 @@ pub(crate) fn command(rng: &mut StdRng) -> JobCommand {
         job: id(rng),
         id: claim(rng),
         by: name(rng),
-        seen: version(rng),
+        read_version: version(rng),
         at_ms: number(rng),
         step: match rng.random_range(0..15) {
             0..2 => JobStep::Create(spec(rng).into()),
@@ -95,41 +98,41 @@ pub(crate) fn command(rng: &mut StdRng) -> JobCommand {
                 retry: if rng.random() {
                     Retry::Never
                 } else {
-                    Retry::After { pause_ms: 1_000 }
+                    Retry::After { delay_ms: 1_000 }
                 },
             },
             12 => JobStep::Abandon { slot: slot(rng) },
-            13 => JobStep::KeepFailures,
+            13 => JobStep::FinalizeFailures,
             _ => {
-                let (one, other) = (tick(rng), tick(rng));
+                let (a, b) = (tick(rng), tick(rng));
                 JobStep::Skip(SkippedTicks {
-                    first: one.min(other),
-                    last: one.max(other),
+                    first: a.min(b),
+                    last: a.max(b),
                     ticks: rng.random_range(1..9),
-                    why: [Why::Late, Why::Overlap][rng.random_range(0..2)],
+                    reason: [SkipReason::Late, SkipReason::Overlap][rng.random_range(0..2)],
                 })
             }
         },
     }
 }
 
-/// What may be in a log at `at`.
-pub(crate) fn sound_command(rng: &mut StdRng, at: u64) -> JobCommand {
+/// Generates a command that is valid at log index `index`.
+pub(crate) fn valid_command(rng: &mut StdRng, index: u64) -> JobCommand {
     JobCommand {
         by: "host".into(),
-        seen: Version::new(at - 1),
+        read_version: Version::new(index - 1),
         at_ms: 1_700_000_000_000,
         ..command(rng)
     }
 }
 
-/// One that a log has made.
+/// Generates a reachable job by applying random commands.
 pub(crate) fn job(rng: &mut StdRng) -> Arc<JobRow> {
     let (mut rows, group) = (BTreeMap::new(), GroupId::of_jobs("any"));
-    for at in 1.. {
-        let command = sound_command(rng, at);
-        let answer = machine::apply(&mut rows, group, Version::new(at), &command);
-        let job = answer.expect("rows in memory can be read").job;
+    for index in 1.. {
+        let command = valid_command(rng, index);
+        let reply = machine::apply(&mut rows, group, Version::new(index), &command);
+        let job = reply.expect("rows in memory can be read").job;
         if let Some(job) = job.filter(|_| rng.random_range(0..9) == 0) {
             return job;
         }
@@ -137,9 +140,9 @@ pub(crate) fn job(rng: &mut StdRng) -> Arc<JobRow> {
     unreachable!("the loop has no end")
 }
 
-pub(crate) fn answer(rng: &mut StdRng) -> JobReply {
+pub(crate) fn reply(rng: &mut StdRng) -> JobReply {
     JobReply {
-        refused: maybe(rng, |rng| {
+        refusal: maybe(rng, |rng| {
             [
                 JobRefusal::Missing,
                 JobRefusal::Full,
@@ -148,7 +151,7 @@ pub(crate) fn answer(rng: &mut StdRng) -> JobReply {
                 JobRefusal::Running,
                 JobRefusal::Ended,
                 JobRefusal::Superseded,
-                JobRefusal::Early,
+                JobRefusal::ClockSkew,
             ][rng.random_range(0..8)]
         }),
         job: maybe(rng, job),

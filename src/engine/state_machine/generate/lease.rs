@@ -1,4 +1,4 @@
-//! Leases at random.
+//! Random lease commands.
 
 use rand::RngExt;
 use rand::rngs::StdRng;
@@ -8,7 +8,7 @@ use super::{number, version};
 use crate::engine::state_machine::lease::{Acquire, LeaseCommand, LeaseStep, SessionId};
 use crate::id::{NodeId, Version};
 
-/// One of a few: some are of one node that was started again.
+/// Picks from a few sessions, some of which are different boots of one node.
 pub(crate) fn session(rng: &mut StdRng) -> SessionId {
     SessionId {
         node: NodeId::from_u64(rng.random_range(1..4)),
@@ -31,25 +31,25 @@ pub(crate) fn command(rng: &mut StdRng) -> LeaseCommand {
                 claim: claim(rng),
                 holder: name(rng),
                 ttl_ms: number(rng),
-                seen: version(rng),
+                read_version: version(rng),
             }),
         },
     }
 }
 
-/// What may be in a log at `at`.
-pub(crate) fn sound_command(rng: &mut StdRng, at: u64) -> LeaseCommand {
+/// Generates a command that is valid at log index `index`.
+pub(crate) fn valid_command(rng: &mut StdRng, index: u64) -> LeaseCommand {
     let mut command = command(rng);
     let lease = format!("lease {}", rng.random_range(0..3));
     match &mut command.step {
-        LeaseStep::Acquire(ask) => {
-            let (holder, ttl_ms, seen) = ("host".into(), 15_000, Version::new(at - 1));
-            *ask = Acquire {
+        LeaseStep::Acquire(request) => {
+            let (holder, ttl_ms, seen) = ("host".into(), 15_000, Version::new(index - 1));
+            *request = Acquire {
                 name: lease,
-                claim: ask.claim,
+                claim: request.claim,
                 holder,
                 ttl_ms,
-                seen,
+                read_version: seen,
             };
         }
         LeaseStep::Release { name, .. } => *name = lease,

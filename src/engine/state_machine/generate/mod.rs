@@ -1,5 +1,4 @@
-//! Commands and replies at random. Numbers at the edges of their encodings come more often than
-//! others.
+//! Generators of random commands and replies. Numbers are biased toward varint boundaries.
 
 mod choices;
 pub(crate) mod job;
@@ -13,7 +12,7 @@ use super::level::{LEVEL, Raise};
 use super::{CellName, Command, Op, Proposal, Record, Reply, SlotKey};
 use crate::id::{GroupId, NodeId, ProposalId, StoreId, Version};
 
-pub(crate) use choices::Chance;
+pub(crate) use choices::Lcg;
 
 pub(crate) fn number(rng: &mut StdRng) -> u64 {
     const EDGES: [u64; 10] = [
@@ -41,13 +40,13 @@ pub(crate) fn bytes(rng: &mut StdRng, bytes_max: usize) -> Vec<u8> {
     bytes
 }
 
-/// One in four is nothing.
-pub(crate) fn maybe<T>(rng: &mut StdRng, of: impl FnOnce(&mut StdRng) -> T) -> Option<T> {
-    (rng.random_range(0..4) > 0).then(|| of(rng))
+/// Returns `None` one time in four.
+pub(crate) fn maybe<T>(rng: &mut StdRng, generate: impl FnOnce(&mut StdRng) -> T) -> Option<T> {
+    (rng.random_range(0..4) > 0).then(|| generate(rng))
 }
 
-pub(crate) fn list<T>(rng: &mut StdRng, of: impl Fn(&mut StdRng) -> T) -> Vec<T> {
-    (0..rng.random_range(0..4)).map(|_| of(rng)).collect()
+pub(crate) fn list<T>(rng: &mut StdRng, generate: impl Fn(&mut StdRng) -> T) -> Vec<T> {
+    (0..rng.random_range(0..4)).map(|_| generate(rng)).collect()
 }
 
 pub(crate) fn version(rng: &mut StdRng) -> Version {
@@ -71,20 +70,20 @@ pub(crate) fn record(rng: &mut StdRng) -> Record {
     }
 }
 
-/// One of a few, so that commands meet.
+/// Picks from a few names, so that commands conflict.
 pub(crate) fn cell_name(rng: &mut StdRng) -> CellName {
     let store = format!("cell-{}", rng.random_range(0..4));
     let type_name = ["u64", "String"][rng.random_range(0..2)];
     CellName::new(&store, type_name).expect("both are short")
 }
 
-/// One of a few.
+/// Returns the map that all generated commands use.
 pub(crate) fn map() -> GroupId {
     GroupId::of_map(StoreId::from("map"), "u64")
 }
 
-/// A command that an honest node may propose, in one of a few groups.
-pub(crate) fn sound_command(rng: &mut StdRng, at: u64) -> Command {
+/// Generates a command that passes validation, in one of a few groups.
+pub(crate) fn valid_command(rng: &mut StdRng, index: u64) -> Command {
     let name = cell_name(rng);
     let (group, slot, name) = if rng.random() {
         (name.group(), SlotKey::new(), maybe(rng, |_| name.into()))
@@ -95,15 +94,15 @@ pub(crate) fn sound_command(rng: &mut StdRng, at: u64) -> Command {
         7 => (GroupId::NETWORK, Op::Level(Raise(LEVEL))),
         0 => (
             GroupId::of_tasks("default"),
-            Op::Task(task::sound_command(rng, at)),
+            Op::Task(task::valid_command(rng, index)),
         ),
         1 => (
             GroupId::of_jobs("default"),
-            Op::JobStep(job::sound_command(rng, at)),
+            Op::JobStep(job::valid_command(rng, index)),
         ),
         2 => (
             GroupId::of_leases("default"),
-            Op::Lease(lease::sound_command(rng, at)),
+            Op::Lease(lease::valid_command(rng, index)),
         ),
         3 => {
             let id = proposal(rng).id;
@@ -122,7 +121,7 @@ pub(crate) fn sound_command(rng: &mut StdRng, at: u64) -> Command {
     Command { group, op }
 }
 
-/// Any command that can be decoded, in one of the same groups.
+/// Generates any decodable command, valid or not.
 pub(crate) fn any_command(rng: &mut StdRng) -> Command {
     let slot = bytes(rng, 3);
     let op = match rng.random_range(0..6) {
@@ -155,7 +154,7 @@ pub(crate) fn reply(rng: &mut StdRng) -> Reply {
     Reply {
         version: version(rng),
         record: maybe(rng, |rng| record(rng).into()),
-        task: maybe(rng, |rng| task::answer(rng).into()),
-        job: maybe(rng, |rng| job::answer(rng).into()),
+        task: maybe(rng, |rng| task::reply(rng).into()),
+        job: maybe(rng, |rng| job::reply(rng).into()),
     }
 }

@@ -1,17 +1,17 @@
-//! Tasks at random.
+//! Random task commands, rows and replies.
 
 use rand::RngExt;
 use rand::rngs::StdRng;
 
 use super::{maybe, number, version};
 use crate::engine::state_machine::task::{
-    AttemptEnd, AttemptResult, AttemptRow, ClaimId, Failure, FirstTask, Notes, Outcome, Policy,
-    TaskCommand, TaskMetadata, TaskName, TaskOrigin, TaskRefusal, TaskReply, TaskRow, TaskSpec,
-    TaskStep,
+    AttemptEnd, AttemptResult, AttemptRow, BaseTask, ClaimId, Failure, MetadataRow, Outcome,
+    Policy, TaskCommand, TaskMetadata, TaskName, TaskOrigin, TaskRefusal, TaskReply, TaskRow,
+    TaskSpec, TaskStep,
 };
 use crate::id::Version;
 
-/// Mostly names that a task may have.
+/// Generates a task name that is usually valid.
 pub(crate) fn name(rng: &mut StdRng) -> TaskName {
     match rng.random_range(0..6) {
         0 => "x".repeat(rng.random_range(0..300)),
@@ -69,7 +69,7 @@ pub(crate) fn command(rng: &mut StdRng) -> TaskCommand {
         task: name(rng),
         id: claim(rng),
         by: name(rng),
-        seen: version(rng),
+        read_version: version(rng),
         at_ms: number(rng),
         step: match rng.random_range(0..13) {
             0 => TaskStep::Create(spec(rng)),
@@ -83,37 +83,40 @@ pub(crate) fn command(rng: &mut StdRng) -> TaskCommand {
             9 => TaskStep::SetMetadata(metadata(rng)),
             10 => TaskStep::Release(outcome(rng)),
             11 => TaskStep::Update(spec(rng).ttl_ms, metadata(rng)),
-            _ => TaskStep::Judge,
+            _ => TaskStep::RemoveIfExpired,
         },
     }
 }
 
-/// What may be in a log at `at`.
-pub(crate) fn sound_command(rng: &mut StdRng, at: u64) -> TaskCommand {
+/// Generates a command that is valid at log index `index`.
+pub(crate) fn valid_command(rng: &mut StdRng, index: u64) -> TaskCommand {
     TaskCommand {
         task: format!("task {}", rng.random_range(0..3)),
         by: "host".into(),
-        seen: Version::new(at - 1),
+        read_version: Version::new(index - 1),
         ..command(rng)
     }
 }
 
 pub(crate) fn task(rng: &mut StdRng) -> TaskRow {
-    let more = Notes {
+    let metadata_row = MetadataRow {
         metadata: metadata(rng),
         id: claim(rng),
         changed: version(rng),
     };
-    let base = first_task(rng);
-    TaskRow { base, more }
+    let base = base_task(rng);
+    TaskRow {
+        base,
+        extension: metadata_row,
+    }
 }
 
-fn first_task(rng: &mut StdRng) -> FirstTask {
-    FirstTask {
+fn base_task(rng: &mut StdRng) -> BaseTask {
+    BaseTask {
         generation: Version::new(version(rng).as_u64().max(1)),
         changed: version(rng),
         spec: spec(rng),
-        made: TaskOrigin {
+        origin: TaskOrigin {
             id: claim(rng),
             by: name(rng),
             at_ms: number(rng),
@@ -126,7 +129,7 @@ fn first_task(rng: &mut StdRng) -> FirstTask {
             version: version(rng),
             end: maybe(rng, |rng| AttemptEnd {
                 at_ms: number(rng),
-                how: match rng.random_range(0..3) {
+                result: match rng.random_range(0..3) {
                     0 => AttemptResult::Ended(outcome(rng)),
                     1 => AttemptResult::Expired,
                     _ => AttemptResult::Resolved {
@@ -140,9 +143,9 @@ fn first_task(rng: &mut StdRng) -> FirstTask {
     }
 }
 
-pub(crate) fn answer(rng: &mut StdRng) -> TaskReply {
+pub(crate) fn reply(rng: &mut StdRng) -> TaskReply {
     TaskReply {
-        refused: maybe(rng, |rng| {
+        refusal: maybe(rng, |rng| {
             [
                 TaskRefusal::Missing,
                 TaskRefusal::Exists,

@@ -5,14 +5,14 @@ use super::record::JobRow;
 use super::{JobCommand, JobStep};
 use crate::engine::state_machine::groups::has_level;
 use crate::engine::state_machine::rows::{self, RowsMut, TASK_HISTORY};
-use crate::engine::state_machine::task::{HistoryRow, history, note_history};
+use crate::engine::state_machine::task::{HistoryRow, append_history, history};
 use crate::id::{GroupId, Version};
 
-/// From this feature level on, entries have the job's name, which thus outlives the job. Before,
-/// they have its ID, and the leader looks up the name.
+/// From this feature level on, entries store the job's name, which thus outlives the job. Below it
+/// they store the ID, and the leader looks up the name.
 const NAMES_LEVEL: u32 = 3;
 
-/// Records the command if an operator sent it. Without a job, it is about the whole namespace.
+/// Records the command if an operator sent it. Without a job, the entry covers the whole namespace.
 pub(super) fn record<R: RowsMut>(
     rows: &mut R,
     group: GroupId,
@@ -30,13 +30,17 @@ pub(super) fn record<R: RowsMut>(
         Some(_) => &id,
     };
     if command.step == JobStep::Delete && task != id {
-        // These entries are from before the upgrade was finalized.
+        // Entries from before the upgrade was finalized have only the ID, which cannot be resolved
+        // once the job is deleted.
         let mut earlier = history(rows, group)?;
         earlier.retain(|entry| entry.task == id);
         for mut entry in earlier {
             entry.task = task.into();
-            let at = entry.version.as_u64().to_be_bytes();
-            rows.put(rows::key(TASK_HISTORY, group, &at), rows::pack(&entry));
+            let version_key = entry.version.as_u64().to_be_bytes();
+            rows.put(
+                rows::key(TASK_HISTORY, group, &version_key),
+                rows::pack(&entry),
+            );
         }
     }
     let entry = HistoryRow {
@@ -47,7 +51,7 @@ pub(super) fn record<R: RowsMut>(
         generation: Version::ZERO,
         kind,
         id: command.id,
-        made: command.id,
+        origin_id: command.id,
     };
-    note_history(rows, group, &entry)
+    append_history(rows, group, &entry)
 }

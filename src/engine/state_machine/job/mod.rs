@@ -1,10 +1,10 @@
-//! Jobs: actions with a schedule. A worker claims each tick before it runs the action.
+//! Jobs: scheduled actions. A worker claims each tick before running the action.
 //!
-//! Each step is taken once: a creation, a claim, an outcome. A worker that repeats a step with the
-//! same id gets the same answer.
+//! Creations, claims and outcomes are idempotent: repeating a command with the same ID has no
+//! second effect and gets the same reply.
 //!
-//! Nothing here knows schedules or time zones. A tick is a civil time that a worker has found to be
-//! due; the rules only say which worker gets it.
+//! The state machine does not interpret schedules or time zones. A tick is a civil time that a
+//! worker found to be due, and these rules only decide which worker gets it.
 
 mod archive;
 mod audit;
@@ -22,22 +22,22 @@ use std::fmt;
 use std::sync::Arc;
 
 use super::rows::RowsMut;
-use super::task::{ClaimId, Failure, HistoryAction, Outcome, check_who};
+use super::task::{ClaimId, Failure, HistoryAction, Outcome, check_actor};
 use crate::codec::{Decode, Encode, Unused};
 use crate::id::{GroupId, Version};
 
-pub(crate) use archive::{OutputRow, outputs, past};
+pub(crate) use archive::{OutputRow, archived_executions, outputs};
 pub(crate) use notifications::{
     NotifyCommand, NotifyStep, QUEUE_LEVEL, QueuedNotification, claim_wait_ms, notifications,
 };
-pub(crate) use on_failure::{ALL_JOBS, may_tell, on_failure};
+pub(crate) use on_failure::{ALL_JOBS, check_report, on_failure};
 pub(crate) use record::{
     ERROR_BYTES_MAX, ExecutionEnd, ExecutionPhase, ExecutionResult, ExecutionRow, JobOrigin,
-    JobRow, OPERATIONS_MAX, RequestedRun, Retry, Why, check_error,
+    JobRow, OPERATIONS_MAX, RequestedRun, Retry, SkipReason, check_error,
 };
 pub use record::{JobId, Slot};
 pub(crate) use spec::{Action, JobSpec, SPEC_BYTES_MAX};
-pub(crate) use table::{ChangedJobs, changes, created_by, get, named, page};
+pub(crate) use table::{ChangedJobs, changes, created_by, get, get_by_name, page};
 pub use tick::Tick;
 
 #[cfg(any(test, feature = "jobs"))]
@@ -45,40 +45,40 @@ pub(crate) use notifications::{DeliveryResult, FailureKind};
 #[cfg(feature = "jobs")]
 pub(crate) use notifications::{DestinationId, NotificationRow, failure_of};
 #[cfg(feature = "jobs")]
-pub(crate) use on_failure::TOLD_PAUSE_MS;
+pub(crate) use on_failure::REPORT_INTERVAL_MS;
 #[cfg(feature = "jobs")]
 pub(crate) use spec::{
     ARGUMENTS_MAX, NO_TIMEOUT_MS, TIMEOUT_MS_MAX, TIMEOUT_MS_MIN, URL_FROM_FILE, check_name,
 };
 #[cfg(any(test, feature = "jobs"))]
-pub(crate) use spec::{Call, FirstSpec, JobOptions, Overlap};
+pub(crate) use spec::{BaseSpec, Call, JobOptions, Overlap};
 #[cfg(feature = "jobs")]
 pub use tick::TickError;
 
 use steps::JobTransition;
 
-/// How far the civil time of a tick may be ahead of the leader's clock in UTC: 14 hours for time
-/// zones, the rest for clocks that differ. Without this limit, a worker whose clock is years ahead
-/// would take all ticks until then.
+/// How far a tick's civil time may be ahead of the leader's UTC clock: 14 hours for time zones,
+/// plus 15 minutes for clock skew. Without this limit, a worker whose clock is years ahead would
+/// consume every tick until then.
 const AHEAD_MS_MAX: u64 = (14 * 60 + 15) * 60 * 1_000;
 
-/// How far the civil time of a new job may be behind the leader's clock in UTC: 12 hours for time
-/// zones, the rest for clocks that differ. A job with an older time would have missed all ticks
-/// since then.
+/// How far a new job's civil time may be behind the leader's UTC clock: 12 hours for time zones,
+/// plus 15 minutes for clock skew. A job with an older time would count every tick since then as
+/// missed.
 const BEHIND_MS_MAX: u64 = (12 * 60 + 15) * 60 * 1_000;
 
-/// What is asked of one job.
+/// A command on one job.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct JobCommand {
-    /// Of no meaning to a creation.
+    /// Ignored when creating a job.
     pub(crate) job: JobId,
-    /// The id of this command. An outcome or an expiry has the id of its claim.
+    /// The idempotency key. An outcome or expiry carries the ID of its claim.
     pub(crate) id: ClaimId,
-    /// Who asks; of a claim, the worker.
+    /// The sender: an operator, or the worker that claims.
     pub(crate) by: String,
-    /// The version at which the operator has seen the job. If another operator has changed it
-    /// since, the command is refused. Steps of workers need none.
-    pub(crate) seen: Version,
+    /// The version that the operator last read, for optimistic concurrency control. The command is
+    /// refused if another operator has changed the job since. Worker steps ignore it.
+    pub(crate) read_version: Version,
     /// The leader's wall clock.
     pub(crate) at_ms: u64,
     pub(crate) step: JobStep,
@@ -87,62 +87,63 @@ pub struct JobCommand {
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub(crate) enum JobStep {
     Create(Arc<JobSpec>),
-    /// No tick starts until the job is resumed. Runs that an operator asks for still start.
+    /// Starts no ticks until the job is resumed. Manual runs still start.
     Pause,
     Unused2(Unused),
     Delete,
-    /// Run it once, whatever its schedule says.
+    /// Requests one manual run, regardless of the schedule.
     RunNow,
-    /// Start this attempt.
+    /// Starts this attempt.
     Claim {
         slot: Slot,
         attempt: u32,
     },
-    /// The attempt has ended.
+    /// Records the attempt's outcome.
     Finish {
         slot: Slot,
         outcome: Outcome,
     },
-    /// The leader has not heard from the worker for too long, so another one may start. Only a
-    /// leader proposes this step.
+    /// Ends an at-least-once attempt whose worker missed its heartbeats, so that it may be retried.
+    /// Only the leader proposes this.
     Expire {
         slot: Slot,
     },
     Unused8(Unused),
-    /// Make it another job, with the same id and history.
+    /// Replaces the spec, keeping the job's ID and history.
     Change(Arc<JobSpec>),
-    /// Go on with the ticks that are later than this, also with those that a clock that was ahead
-    /// has taken already.
+    /// Resumes with the ticks later than `after`, including any that were already consumed by a
+    /// worker whose clock was ahead.
     ResumeFrom {
         after: Tick,
     },
-    /// The attempt has failed, and the worker says when it may be tried again.
+    /// Records a failure, with the worker's decision on when to retry.
     Fail {
         slot: Slot,
         failure: Failure,
         retry: Retry,
     },
-    /// The worker was not heard of for too long, and nobody else may run it. Only a leader proposes
-    /// it.
+    /// Ends an at-most-once attempt whose worker missed its heartbeats. It is never retried. Only
+    /// the leader proposes this.
     Abandon {
         slot: Slot,
     },
-    /// These ticks are not run.
+    /// Records ticks that will not run.
     Skip(SkippedTicks),
-    /// What has failed for good stays so. Without this step before it, a [`Change`](Self::Change)
-    /// to more retries would run old failures again.
-    KeepFailures,
-    /// A job that does this when it fails.
+    /// Makes past failures final. Without this step, a `Change` that allows more retries would run
+    /// them again.
+    FinalizeFailures,
+    /// Creates a job with an on-failure action.
     CreateWith(Arc<JobSpec>, Arc<Action>),
-    /// As [`Change`](Self::Change), and also what the job does when it fails.
+    /// Replaces the spec and the on-failure action.
     ChangeWith(Arc<JobSpec>, Option<Arc<Action>>),
-    /// What is done when a job fails that has nothing of its own. Of no job.
+    /// Sets the namespace's default on-failure action, for jobs without their own.
     SetOnFailure(Option<Arc<Action>>),
-    /// The sender tells somebody that this execution has failed, unless somebody was told already.
-    TellFailure {
+    /// Claims the right to send this execution's failure notification without the queue, unless it
+    /// was already claimed.
+    ClaimFailureReport {
         slot: Slot,
     },
-    /// The attempt has succeeded, and this is the end of its output.
+    /// Records a success with the tail of its output.
     Succeed {
         slot: Slot,
         code: i32,
@@ -152,17 +153,17 @@ pub(crate) enum JobStep {
     Notify(NotifyCommand),
 }
 
-/// So many ticks, from the first to the last of them.
+/// A run of `ticks` skipped ticks, from `first` to `last` inclusive.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct SkippedTicks {
     pub(crate) first: Tick,
     pub(crate) last: Tick,
     pub(crate) ticks: u32,
-    pub(crate) why: Why,
+    pub(crate) reason: SkipReason,
 }
 
 impl JobStep {
-    /// What the history calls it, if an operator does it.
+    /// Returns the audit action, or `None` if this is not an operator's step.
     pub(crate) fn history_action(&self) -> Option<HistoryAction> {
         match self {
             Self::Create(_) | Self::CreateWith(..) => Some(HistoryAction::Created),
@@ -179,15 +180,15 @@ impl JobStep {
             | Self::Expire { .. }
             | Self::Abandon { .. }
             | Self::Skip(_)
-            | Self::KeepFailures
-            | Self::TellFailure { .. }
+            | Self::FinalizeFailures
+            | Self::ClaimFailureReport { .. }
             | Self::Notify(_)
             | Self::Succeed { .. } => None,
             Self::Unused2(never) | Self::Unused8(never) => match *never {},
         }
     }
 
-    /// What the job becomes by it.
+    /// Returns the spec that this step installs.
     pub(crate) fn spec(&self) -> Option<&JobSpec> {
         match self {
             Self::Create(spec)
@@ -198,7 +199,7 @@ impl JobStep {
         }
     }
 
-    /// What is done from now on when the job fails.
+    /// Returns the on-failure action that this step installs.
     pub(crate) fn on_failure(&self) -> Option<&Action> {
         match self {
             Self::CreateWith(_, action) => Some(action),
@@ -207,23 +208,23 @@ impl JobStep {
         }
     }
 
-    /// The programs that voters must allow.
+    /// Returns the programs that this step needs the voters to allow.
     pub(crate) fn programs(&self) -> impl Iterator<Item = &str> {
-        let of_job = self.spec().and_then(JobSpec::program);
-        of_job
+        let job_program = self.spec().and_then(JobSpec::program);
+        job_program
             .into_iter()
             .chain(self.on_failure().and_then(Action::program))
     }
 
-    pub(crate) fn is_of_operator(&self) -> bool {
+    pub(crate) fn is_operator_action(&self) -> bool {
         self.history_action().is_some()
     }
 }
 
 impl JobCommand {
-    /// Why no honest node proposes it.
+    /// Validates the command before it is proposed.
     pub(crate) fn check(&self) -> Result<(), &'static str> {
-        check_who(&self.by)?;
+        check_actor(&self.by)?;
         if let Some(action) = self.step.on_failure() {
             on_failure::check(action)?;
         }
@@ -238,7 +239,7 @@ impl JobCommand {
             JobStep::Finish { outcome, .. } => check_error(outcome),
             JobStep::Fail { failure, .. } => check_error(&Outcome::Failed(failure.clone())),
             JobStep::Skip(SkippedTicks { first, last, .. })
-                if !first.is_sound() || !last.is_sound() || first > last =>
+                if !first.is_valid() || !last.is_valid() || first > last =>
             {
                 Err("there are no such ticks")
             }
@@ -246,7 +247,7 @@ impl JobCommand {
             | JobStep::Claim {
                 slot: Slot::Tick(tick),
                 ..
-            } if !tick.is_sound() => Err("there is no such tick"),
+            } if !tick.is_valid() => Err("there is no such tick"),
             _ => Ok(()),
         }
     }
@@ -259,7 +260,7 @@ impl fmt::Display for JobCommand {
             JobStep::Pause => f.write_str("pause")?,
             JobStep::Change(_) | JobStep::ChangeWith(..) => f.write_str("change")?,
             JobStep::SetOnFailure(_) => f.write_str("set what is done after failures of")?,
-            JobStep::TellFailure { slot } => write!(f, "tell of the failure {slot} of")?,
+            JobStep::ClaimFailureReport { slot } => write!(f, "tell of the failure {slot} of")?,
             JobStep::Notify(_) => f.write_str("notify of a failure of")?,
             JobStep::Succeed { slot, .. } => write!(f, "finish {slot}, succeeded, of")?,
             JobStep::ResumeFrom { .. } => f.write_str("resume")?,
@@ -277,11 +278,11 @@ impl fmt::Display for JobCommand {
             JobStep::Skip(SkippedTicks { last, ticks, .. }) => {
                 write!(f, "skip {ticks} ticks up to {last} of")?;
             }
-            JobStep::KeepFailures => f.write_str("keep the failures of")?,
+            JobStep::FinalizeFailures => f.write_str("keep the failures of")?,
             JobStep::Unused2(never) | JobStep::Unused8(never) => match *never {},
         }
         match self.step {
-            // It has no number yet.
+            // The job has no ID yet.
             JobStep::Create(_) | JobStep::CreateWith(..) => f.write_str(" job")?,
             JobStep::SetOnFailure(_) if self.job == ALL_JOBS => f.write_str(" all jobs")?,
             _ => write!(f, " job {}", self.job)?,
@@ -293,75 +294,77 @@ impl fmt::Display for JobCommand {
     }
 }
 
-/// Why nothing was done.
+/// Why a command was refused. A refused command has no effect.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub(crate) enum JobRefusal {
-    /// There is no such job, or none of its executions that are remembered is this one.
+    /// The job does not exist, or no longer has this execution.
     Missing,
-    /// There is no room for another job, and no ended job can make room.
+    /// The namespace is full, and evicting ended jobs would not free enough space.
     Full,
-    /// Somebody has acted on it since it was seen.
+    /// The job has changed since the sender read it.
     Changed,
-    /// Nothing is started.
+    /// The job is paused.
     Paused,
-    /// Somebody else runs it, or it was asked for already.
+    /// Another attempt is running, or a manual run is already pending.
     Running,
-    /// The tick was taken, or is over.
+    /// The tick was already claimed or has passed.
     Ended,
-    /// The claim is not that of the last attempt.
+    /// The claim does not belong to the latest attempt.
     Superseded,
-    /// The time is too far from the leader's: that of a tick in the future.
-    Early,
-    /// The job has a command, and the leader allows none.
+    /// The command's time is too far from the leader's clock, such as a tick in the future.
+    ClockSkew,
+    /// The job runs a command, which the leader does not allow.
     CommandsNotAllowed,
     /// Another job has this name.
     NameTaken,
-    /// An older release could not read it, and a voter may still go back to one.
+    /// The command needs a higher feature level, and voters may still be rolled back to a release
+    /// that cannot read it.
     NotFinalized,
 }
 
-/// Why the command was refused, if it was, and the job after the command.
+/// The refusal, if any, and the job after the command.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct JobReply {
-    pub(crate) refused: Option<JobRefusal>,
+    pub(crate) refusal: Option<JobRefusal>,
     pub(crate) job: Option<Arc<JobRow>>,
 }
 
-/// Applies the command at log index `version` to the jobs of a group. The history remembers what
-/// operators have changed.
+/// Applies the command at log index `version` to a group's jobs, recording operator actions in the
+/// audit history.
 ///
-/// Total: any command in any state has an answer, and one that is applied again changes nothing.
+/// Total and idempotent: every command has a reply in every state, and applying it again changes
+/// nothing.
 pub(crate) fn apply<R: RowsMut>(
     rows: &mut R,
     group: GroupId,
     version: Version,
     command: &JobCommand,
 ) -> Result<JobReply, R::Error> {
-    let known = match command.step {
+    let existing = match command.step {
         JobStep::Create(_) | JobStep::CreateWith(..) => table::created_by(rows, group, command.id)?,
         _ => table::get(rows, group, command.job)?,
     };
-    let done = match (&known, &command.step) {
+    let result = match (&existing, &command.step) {
         (_, JobStep::SetOnFailure(action)) => {
-            let set = on_failure::set_for_all(rows, group, version, command, action.as_deref())?;
-            if set == Ok(true) {
+            let result = on_failure::set_default(rows, group, version, command, action.as_deref())?;
+            if result == Ok(true) {
                 audit::record(rows, group, version, command, None)?;
             }
-            let (refused, job) = (set.err(), None);
-            return Ok(JobReply { refused, job });
+            let (refusal, job) = (result.err(), None);
+            return Ok(JobReply { refusal, job });
         }
-        (job, JobStep::TellFailure { slot }) => {
-            let refused =
+        (job, JobStep::ClaimFailureReport { slot }) => {
+            let refusal =
                 notifications::claim_directly(rows, group, job.as_deref(), command, *slot)?;
             return Ok(JobReply {
-                refused,
-                job: known,
+                refusal,
+                job: existing,
             });
         }
         (_, JobStep::Notify(notify)) => {
             return Ok(JobReply {
-                refused: notifications::apply(rows, group, command, notify)?,
-                job: known,
+                refusal: notifications::apply(rows, group, command, notify)?,
+                job: existing,
             });
         }
         (Some(_), JobStep::Create(_) | JobStep::CreateWith(..)) | (None, JobStep::Delete) => {
@@ -371,44 +374,48 @@ pub(crate) fn apply<R: RowsMut>(
             create(rows, group, version, command, spec)?.map(Some)
         }
         (None, _) => Err(JobRefusal::Missing),
-        (Some(job), JobStep::Delete) if job.operated > command.seen => Err(JobRefusal::Changed),
+        (Some(job), JobStep::Delete) if job.operator_version > command.read_version => {
+            Err(JobRefusal::Changed)
+        }
         (Some(job), JobStep::Delete) => {
             table::remove(rows, group, job, version)?;
             audit::record(rows, group, version, command, Some(job))?;
             return Ok(JobReply {
-                refused: None,
+                refusal: None,
                 job: None,
             });
         }
         (Some(job), JobStep::Change(spec) | JobStep::ChangeWith(spec, _)) => {
-            match table::may_become(rows, group, job, spec)? {
+            match table::check_change(rows, group, job, spec)? {
+                // A duplicate of a change that was already applied succeeds, even if its name is
+                // taken by now.
                 Some(refusal) if !job.operations.contains(&command.id) => Err(refusal),
                 _ => JobTransition::new(version, command, job).apply(),
             }
         }
         (Some(job), _) => JobTransition::new(version, command, job).apply(),
     };
-    let (refused, job) = match done {
+    let (refusal, job) = match result {
         Ok(Some(mut next)) => {
             next.changed = version;
-            if let Some(before) = &known {
+            if let Some(before) = &existing {
                 notifications::enqueue(rows, group, command.at_ms, before, &next)?;
             }
-            let past = next.trim();
-            table::put(rows, group, known.as_deref(), &next)?;
-            archive::keep(rows, group, next.id, &past)?;
-            keep_more(rows, group, version, command, &next)?;
+            let evicted = next.trim();
+            table::put(rows, group, existing.as_deref(), &next)?;
+            archive::append_executions(rows, group, next.id, &evicted)?;
+            put_side_rows(rows, group, version, command, &next)?;
             audit::record(rows, group, version, command, Some(&next))?;
             (None, Some(next.into()))
         }
-        Ok(None) => (None, known),
-        Err(refusal) => (Some(refusal), known),
+        Ok(None) => (None, existing),
+        Err(refusal) => (Some(refusal), existing),
     };
-    Ok(JobReply { refused, job })
+    Ok(JobReply { refusal, job })
 }
 
-/// Keeps what came with a step, and has no room in the row of the job.
-fn keep_more<R: RowsMut>(
+/// Stores the parts of a step that live outside the job's row: the on-failure action or the output.
+fn put_side_rows<R: RowsMut>(
     rows: &mut R,
     group: GroupId,
     version: Version,
@@ -425,7 +432,7 @@ fn keep_more<R: RowsMut>(
                     version: execution.version,
                     text: output.clone(),
                 };
-                archive::keep_output(rows, group, job.id, output)?;
+                archive::append_output(rows, group, job.id, output)?;
             }
         }
         _ => {}
@@ -440,47 +447,51 @@ fn create<R: RowsMut>(
     command: &JobCommand,
     spec: &Arc<JobSpec>,
 ) -> Result<Result<JobRow, JobRefusal>, R::Error> {
-    if table::totals(rows, group)?.removed > command.seen {
+    // Removed jobs leave no tombstones, so after any removal this could be a late duplicate that
+    // would resurrect one.
+    if table::totals(rows, group)?.removed > command.read_version {
         return Ok(Err(JobRefusal::Changed));
     }
     if let Some(name) = spec.name()
-        && table::named(rows, group, name)?.is_some()
+        && table::get_by_name(rows, group, name)?.is_some()
     {
         return Ok(Err(JobRefusal::NameTaken));
     }
-    if !is_made_now(command, spec) {
-        return Ok(Err(JobRefusal::Early));
+    if !has_plausible_start(command, spec) {
+        return Ok(Err(JobRefusal::ClockSkew));
     }
     if !table::make_room(rows, group, JobRow::bytes_max(spec), command.at_ms, version)? {
         return Ok(Err(JobRefusal::Full));
     }
     Ok(Ok(JobRow {
-        id: JobId::of(version),
+        id: JobId::from_version(version),
         spec: spec.clone(),
-        made: JobOrigin {
+        origin: JobOrigin {
             id: command.id,
             by: command.by.clone(),
             at_ms: command.at_ms,
         },
         changed: version,
         operations: vec![command.id],
-        operated: version,
+        operator_version: version,
         is_paused: false,
-        is_over: false,
-        last: spec.after,
-        asked: None,
+        is_exhausted: false,
+        last_tick: spec.after,
+        manual_run: None,
         executions: Vec::new(),
     }))
 }
 
-fn is_early(command: &JobCommand, tick: Tick) -> bool {
-    let ahead = command.at_ms.saturating_add(AHEAD_MS_MAX);
-    Tick::of_utc(ahead).is_none_or(|latest| tick > latest)
+/// Returns whether `tick` is still in the future in every time zone, by the leader's clock.
+fn is_too_far_ahead(command: &JobCommand, tick: Tick) -> bool {
+    let latest_ms = command.at_ms.saturating_add(AHEAD_MS_MAX);
+    Tick::from_unix_ms(latest_ms).is_none_or(|latest| tick > latest)
 }
 
-/// By the leader's clock the job was made just now, somewhere on Earth.
-fn is_made_now(command: &JobCommand, spec: &JobSpec) -> bool {
-    let behind = command.at_ms.saturating_sub(BEHIND_MS_MAX);
-    let is_late = Tick::of_utc(behind).is_some_and(|earliest| spec.after < earliest);
-    !is_late && !is_early(command, spec.after)
+/// Returns whether `spec.after` is the current civil time in some time zone, by the leader's clock.
+fn has_plausible_start(command: &JobCommand, spec: &JobSpec) -> bool {
+    let earliest_ms = command.at_ms.saturating_sub(BEHIND_MS_MAX);
+    let is_too_far_behind =
+        Tick::from_unix_ms(earliest_ms).is_some_and(|earliest| spec.after < earliest);
+    !is_too_far_behind && !is_too_far_ahead(command, spec.after)
 }

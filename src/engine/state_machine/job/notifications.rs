@@ -7,7 +7,7 @@
 //! A job has at most one notification of each [`FailureKind`], which bounds the queue. Backoff and
 //! pacing are the workers' policy, and arrive with their commands.
 
-use super::on_failure::{self, ALL_JOBS, TOLD_PAUSE_MS, on_failure};
+use super::on_failure::{self, ALL_JOBS, REPORT_INTERVAL_MS, on_failure};
 use super::record::{ExecutionPhase, ExecutionResult, ExecutionRow, JobId, JobRow, Slot};
 use super::{Action, ERROR_BYTES_MAX, JobCommand, JobRefusal};
 use crate::codec::{self, Decode, Encode};
@@ -21,7 +21,8 @@ use crate::id::{GroupId, Version};
 /// The feature level from which notifications are queued.
 pub(crate) const QUEUE_LEVEL: u32 = 3;
 
-/// A claim expires after this time, because its worker may have died. An attempt takes 30 s at most.
+/// A claim expires after this time, because its worker may have died. An attempt takes 30 s at
+/// most.
 const CLAIM_TIMEOUT_MS: u64 = 45_000;
 
 /// The most destinations that a namespace paces at a time.
@@ -38,21 +39,22 @@ pub(crate) enum FailureKind {
 /// A period on the leader's clock.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct Delay {
-    from_ms: u64,
-    for_ms: u64,
+    start_ms: u64,
+    duration_ms: u64,
 }
 
 impl Delay {
-    /// A clock that is set far back ends the period, instead of extending it.
+    /// Returns the time left. A clock that is set far back ends the period instead of extending it.
     pub(crate) fn remaining_ms(self, now_ms: u64) -> u64 {
-        self.for_ms.saturating_sub(now_ms.abs_diff(self.from_ms))
+        self.duration_ms
+            .saturating_sub(now_ms.abs_diff(self.start_ms))
     }
 }
 
 /// A notification that has not been delivered.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct NotificationRow {
-    /// Identifies the notification.
+    /// The version at which the notification was queued, which identifies it.
     pub(crate) queued: Version,
     pub(crate) queued_ms: u64,
     pub(crate) job: JobId,
@@ -106,7 +108,7 @@ pub(crate) enum NotifyStep {
         result: DeliveryResult,
         pause_ms: u64,
     },
-    /// Removes the notification, unless it has had more attempts than these.
+    /// Removes the notification if it has had exactly this many attempts.
     Discard { attempts: u32 },
 }
 
@@ -137,7 +139,7 @@ pub(crate) fn failure_of(job: &JobRow, execution: &ExecutionRow) -> Option<(Fail
         return None;
     }
     let missed = |ticks| (FailureKind::Missed, format!("ticks missed: {ticks}"));
-    Some(match &execution.end.as_ref()?.how {
+    Some(match &execution.end.as_ref()?.result {
         ExecutionResult::Ended(Outcome::Succeeded { .. }) => return None,
         ExecutionResult::Ended(Outcome::Failed(failure))
         | ExecutionResult::Failed { failure, .. } => (FailureKind::Failed, failure.to_string()),
@@ -184,7 +186,7 @@ pub(super) fn enqueue<R: RowsMut>(
             attempts: 0,
             claim: None,
             retry: Some(delay(now_ms, 0)),
-            // Operators keep seeing it until a notification is delivered.
+            // Keep the last error visible to operators until a notification is delivered.
             error: earlier.and_then(|row| row.error),
         };
         put(rows, group, &row);
@@ -201,9 +203,9 @@ pub(crate) fn notifications<R: Rows>(
 ) -> Result<rows::Page<QueuedNotification, JobId>, R::Error> {
     let mut keys = rows::keys_upto(JOB_NOTIFICATION, group, to.as_u64());
     keys.start = key(JOB_NOTIFICATION, group, from, FailureKind::Failed);
-    let (found, next_key) = rows::page(rows, &keys)?;
+    let (entries, next_key) = rows::page(rows, &keys)?;
     let mut page = Vec::new();
-    for (_, value) in found {
+    for (_, value) in entries {
         let row: NotificationRow = rows::unpack(&value)?;
         let destination = destination(rows, group, row.job)?;
         page.push(QueuedNotification { row, destination });
@@ -255,10 +257,10 @@ pub(super) fn apply<R: RowsMut>(
     let mut busy = busy_destinations(rows, group, now_ms)?;
     match (&notify.step, find(rows, group, command, notify)?) {
         (NotifyStep::Settle { result, pause_ms }, row) => {
-            // Also if the job was deleted meanwhile.
-            if let Some(own) = busy.iter_mut().find(|other| other.claim == Some(id)) {
-                own.claim = None;
-                own.delay = delay(now_ms, *pause_ms);
+            // Release the destination even if the job was deleted meanwhile.
+            if let Some(claimed) = busy.iter_mut().find(|other| other.claim == Some(id)) {
+                claimed.claim = None;
+                claimed.delay = delay(now_ms, *pause_ms);
                 rows.put(destinations_key(group), rows::pack(&busy));
             }
             if let Some(row) = row {
@@ -315,8 +317,9 @@ fn settle<R: RowsMut>(
     put(rows, group, &row);
 }
 
-/// Applies `TellFailure`, with which a worker asks to send a notification without the queue. Workers
-/// of older releases know no other way, so they take over a notification that has had no attempt.
+/// Applies `ClaimFailureReport`, with which a worker sends a notification without the queue.
+/// Workers of older releases have no other way, so they take over a queued notification that has
+/// had no attempt.
 pub(super) fn claim_directly<R: RowsMut>(
     rows: &mut R,
     group: GroupId,
@@ -325,7 +328,7 @@ pub(super) fn claim_directly<R: RowsMut>(
     slot: Slot,
 ) -> Result<Option<JobRefusal>, R::Error> {
     let failure = job.and_then(|job| failure_of(job, job.execution(slot)?));
-    if let Ok(Some(_)) = on_failure::may_tell(rows, group, job, command, slot)?
+    if let Ok(Some(_)) = on_failure::check_report(rows, group, job, command, slot)?
         && let Some((kind, _)) = failure
     {
         match get(rows, group, command.job, kind)? {
@@ -337,15 +340,19 @@ pub(super) fn claim_directly<R: RowsMut>(
             _ => {}
         }
     }
-    on_failure::tell(rows, group, job, command, slot)
+    on_failure::claim_report(rows, group, job, command, slot)
 }
 
 /// Removes the rows of a job that is deleted.
-pub(super) fn forget<R: RowsMut>(rows: &mut R, group: GroupId, job: JobId) -> Result<(), R::Error> {
+pub(super) fn remove_all<R: RowsMut>(
+    rows: &mut R,
+    group: GroupId,
+    job: JobId,
+) -> Result<(), R::Error> {
     for table in [JOB_NOTIFICATION, JOB_QUIET] {
         let prefix = rows::key(table, group, &job.as_u64().to_be_bytes());
-        let (found, _) = rows::page(rows, &(prefix.clone()..rows::end_of(prefix)))?;
-        for (key, _) in found {
+        let (entries, _) = rows::page(rows, &(prefix.clone()..rows::prefix_end(prefix)))?;
+        for (key, _) in entries {
             rows.delete(key);
         }
     }
@@ -359,7 +366,7 @@ fn start_quiet_period<R: RowsMut>(
     now_ms: u64,
 ) {
     rows.delete(key(JOB_NOTIFICATION, group, row.job, row.kind));
-    let quiet = rows::pack(&delay(now_ms, TOLD_PAUSE_MS));
+    let quiet = rows::pack(&delay(now_ms, REPORT_INTERVAL_MS));
     rows.put(key(JOB_QUIET, group, row.job, row.kind), quiet);
 }
 
@@ -374,11 +381,12 @@ fn is_quiet<R: Rows>(
     Ok(quiet.is_some_and(|quiet| quiet.remaining_ms(now_ms) > 0))
 }
 
-/// Jobs with the same URL or command share a destination, and so its rate limit.
+/// Returns the destination of a job's notifications. Jobs with the same URL or command share a
+/// destination and its rate limit.
 fn destination<R: Rows>(rows: &R, group: GroupId, job: JobId) -> Result<DestinationId, R::Error> {
     let action = match on_failure(rows, group, job)? {
         None => on_failure(rows, group, ALL_JOBS)?,
-        own => own,
+        job_action => job_action,
     };
     Ok(action.map(|action| {
         let hash = blake3::hash(&match &action {
@@ -396,7 +404,7 @@ fn busy_destinations<R: Rows>(
 ) -> Result<Vec<BusyDestination>, R::Error> {
     let mut busy: Vec<BusyDestination> =
         rows::find(rows, &destinations_key(group))?.unwrap_or_default();
-    busy.retain(|one| one.delay.remaining_ms(now_ms) > 0);
+    busy.retain(|entry| entry.delay.remaining_ms(now_ms) > 0);
     Ok(busy)
 }
 
@@ -426,13 +434,16 @@ fn put<R: RowsMut>(rows: &mut R, group: GroupId, row: &NotificationRow) {
     );
 }
 
-fn delay(from_ms: u64, for_ms: u64) -> Delay {
-    Delay { from_ms, for_ms }
+fn delay(start_ms: u64, duration_ms: u64) -> Delay {
+    Delay {
+        start_ms,
+        duration_ms,
+    }
 }
 
 fn key(table: u8, group: GroupId, job: JobId, kind: FailureKind) -> Vec<u8> {
-    let rest = [&job.as_u64().to_be_bytes()[..], &[kind as u8]].concat();
-    rows::key(table, group, &rest)
+    let suffix = [&job.as_u64().to_be_bytes()[..], &[kind as u8]].concat();
+    rows::key(table, group, &suffix)
 }
 
 fn destinations_key(group: GroupId) -> Vec<u8> {

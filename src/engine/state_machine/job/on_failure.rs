@@ -1,43 +1,43 @@
-//! What is done when a job fails, and of which failure somebody was told. The row of a job has no
-//! room for it, so there are rows beside it.
+//! On-failure actions, and deduplication of failure reports that bypass the queue.
 //!
-//! Each encoding begins with a version, which is never 0. So both have room for more: see `Grown`.
+//! Both are stored in separate rows because the job's row cannot be extended. Each encoding starts
+//! with a version, which is never 0, so both can be extended with `Extended`.
 
 use super::record::{ExecutionPhase, JobId, JobRow};
 use super::{Action, JobCommand, JobRefusal, SPEC_BYTES_MAX, Slot};
 use crate::codec::{self, Decode, Encode};
-use crate::engine::state_machine::rows::{self, JOB_ON_FAILURE, JOB_TOLD, Rows, RowsMut};
+use crate::engine::state_machine::rows::{self, JOB_LAST_REPORT, JOB_ON_FAILURE, Rows, RowsMut};
 use crate::engine::state_machine::task::ClaimId;
 use crate::id::{GroupId, Version};
 
-/// Somebody is told of the same job once in this time, in milliseconds.
-pub(crate) const TOLD_PAUSE_MS: u64 = 60 * 60 * 1_000;
+/// The minimum time between two failure reports for one job.
+pub(crate) const REPORT_INTERVAL_MS: u64 = 60 * 60 * 1_000;
 
-/// In place of a job: all jobs of the namespace that have nothing of their own. No job has this
-/// number.
+/// A reserved job ID that stands for the namespace's default, used by jobs without their own
+/// action.
 pub(crate) const ALL_JOBS: JobId = JobId::NONE;
 
-/// What is done when a job fails.
+/// The action to run when a job fails.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
 struct OnFailureRow {
-    /// Where it was set.
-    set: Version,
-    /// By which command.
-    by: ClaimId,
+    /// The version at which the action was set.
+    version: Version,
+    /// The ID of the command that set it.
+    command_id: ClaimId,
     action: Option<Action>,
 }
 
-/// The last failure of a job of which somebody was told.
+/// A job's last reported failure.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
-struct ToldRow {
-    /// Where the execution has ended.
-    ended: Version,
-    /// The command that allowed it.
-    by: ClaimId,
+struct LastReportRow {
+    /// The version at which the execution ended.
+    end_version: Version,
+    /// The ID of the command that claimed the report.
+    command_id: ClaimId,
     at_ms: u64,
 }
 
-/// That of one job, or of [`ALL_JOBS`].
+/// Returns the on-failure action of a job, or the default for `ALL_JOBS`.
 pub(crate) fn on_failure<R: Rows>(
     rows: &R,
     group: GroupId,
@@ -47,22 +47,23 @@ pub(crate) fn on_failure<R: Rows>(
     Ok(row.and_then(|row| row.action))
 }
 
-/// `action` is that of a job that was just created or changed, or of [`ALL_JOBS`].
+/// Stores or clears the action of a job that was just created or changed, or of `ALL_JOBS`.
 pub(super) fn put<R: RowsMut>(
     rows: &mut R,
     group: GroupId,
     version: Version,
     job: JobId,
-    by: ClaimId,
+    command_id: ClaimId,
     action: Option<&Action>,
 ) {
     let key = key(JOB_ON_FAILURE, group, job);
     let row = OnFailureRow {
-        set: version,
-        by,
+        version,
+        command_id,
         action: action.cloned(),
     };
-    // A late command must find out that it is late. Of a job, its own row tells that.
+    // A cleared default keeps its row as a tombstone, so that stale commands are detected. For a
+    // job, the job's own row serves that purpose.
     if action.is_some() || job == ALL_JOBS {
         rows.put(key, rows::pack(&row));
     } else {
@@ -70,29 +71,29 @@ pub(super) fn put<R: RowsMut>(
     }
 }
 
-/// Sets that of all jobs. Returns whether this changes anything.
-pub(super) fn set_for_all<R: RowsMut>(
+/// Sets the namespace's default action. Returns `false` for a duplicate command.
+pub(super) fn set_default<R: RowsMut>(
     rows: &mut R,
     group: GroupId,
     version: Version,
     command: &JobCommand,
     action: Option<&Action>,
 ) -> Result<Result<bool, JobRefusal>, R::Error> {
-    let known: Option<OnFailureRow> = rows::find(rows, &key(JOB_ON_FAILURE, group, ALL_JOBS))?;
-    let known = known.unwrap_or_default();
-    if known.by == command.id {
+    let current: Option<OnFailureRow> = rows::find(rows, &key(JOB_ON_FAILURE, group, ALL_JOBS))?;
+    let current = current.unwrap_or_default();
+    if current.command_id == command.id {
         return Ok(Ok(false));
     }
-    if known.set > command.seen {
+    if current.version > command.read_version {
         return Ok(Err(JobRefusal::Changed));
     }
     put(rows, group, version, ALL_JOBS, command.id, action);
     Ok(Ok(true))
 }
 
-/// Whether the sender of this command may tell somebody of a failure. `None`: it may, and that is
-/// recorded already.
-pub(crate) fn may_tell<R: Rows>(
+/// Checks whether the sender may report this failure, and returns the version at which the
+/// execution ended. `Ok(None)` means that this command has already claimed the report.
+pub(crate) fn check_report<R: Rows>(
     rows: &R,
     group: GroupId,
     job: Option<&JobRow>,
@@ -112,39 +113,47 @@ pub(crate) fn may_tell<R: Rows>(
         job.phase(execution),
         ExecutionPhase::Failed | ExecutionPhase::Missed | ExecutionPhase::Abandoned
     );
-    let told: Option<ToldRow> = rows::find(rows, &key(JOB_TOLD, group, job.id))?;
-    if told.as_ref().is_some_and(|told| told.by == command.id) {
+    let last_report: Option<LastReportRow> =
+        rows::find(rows, &key(JOB_LAST_REPORT, group, job.id))?;
+    if last_report
+        .as_ref()
+        .is_some_and(|last_report| last_report.command_id == command.id)
+    {
         return Ok(Ok(None));
     }
-    let is_silent = told.is_some_and(|told| {
-        let since_ms = told.at_ms.abs_diff(command.at_ms);
-        told.ended >= end.version || since_ms < TOLD_PAUSE_MS
+    let is_suppressed = last_report.is_some_and(|last_report| {
+        let elapsed_ms = last_report.at_ms.abs_diff(command.at_ms);
+        last_report.end_version >= end.version || elapsed_ms < REPORT_INTERVAL_MS
     });
-    // A worker that starts finds old failures, too.
-    let ended_ms = execution.at_ms.saturating_add(end.took_ms);
-    let is_old = command.at_ms.saturating_sub(ended_ms) >= TOLD_PAUSE_MS;
-    if has_failed && !is_silent && !is_old {
+    // A worker that has just started also sees old failures, which must not be reported.
+    let ended_ms = execution.at_ms.saturating_add(end.duration_ms);
+    let is_old = command.at_ms.saturating_sub(ended_ms) >= REPORT_INTERVAL_MS;
+    if has_failed && !is_suppressed && !is_old {
         Ok(Ok(Some(end.version)))
     } else {
         Ok(Err(JobRefusal::Ended))
     }
 }
 
-pub(super) fn tell<R: RowsMut>(
+/// Claims the report of a failure for this command. Returns the refusal, if any.
+pub(super) fn claim_report<R: RowsMut>(
     rows: &mut R,
     group: GroupId,
     job: Option<&JobRow>,
     command: &JobCommand,
     slot: Slot,
 ) -> Result<Option<JobRefusal>, R::Error> {
-    Ok(match may_tell(rows, group, job, command, slot)? {
-        Ok(Some(ended)) => {
-            let told = ToldRow {
-                ended,
-                by: command.id,
+    Ok(match check_report(rows, group, job, command, slot)? {
+        Ok(Some(end_version)) => {
+            let last_report = LastReportRow {
+                end_version,
+                command_id: command.id,
                 at_ms: command.at_ms,
             };
-            rows.put(key(JOB_TOLD, group, command.job), rows::pack(&told));
+            rows.put(
+                key(JOB_LAST_REPORT, group, command.job),
+                rows::pack(&last_report),
+            );
             None
         }
         Ok(None) => None,
@@ -152,8 +161,12 @@ pub(super) fn tell<R: RowsMut>(
     })
 }
 
-pub(super) fn forget<R: RowsMut>(rows: &mut R, group: GroupId, job: JobId) -> Result<(), R::Error> {
-    for table in [JOB_ON_FAILURE, JOB_TOLD] {
+pub(super) fn remove_all<R: RowsMut>(
+    rows: &mut R,
+    group: GroupId,
+    job: JobId,
+) -> Result<(), R::Error> {
+    for table in [JOB_ON_FAILURE, JOB_LAST_REPORT] {
         let key = key(table, group, job);
         if rows.get(&key)?.is_some() {
             rows.delete(key);
@@ -162,7 +175,7 @@ pub(super) fn forget<R: RowsMut>(rows: &mut R, group: GroupId, job: JobId) -> Re
     Ok(())
 }
 
-/// Why no honest node proposes it.
+/// Validates an on-failure action before it is proposed.
 pub(super) fn check(action: &Action) -> Result<(), &'static str> {
     action.check()?;
     if codec::encode(0, action).len() > SPEC_BYTES_MAX {

@@ -1,4 +1,5 @@
-//! What is kept of one job.
+//! The stored form of a job and its recent executions. A row's size is bounded, so that a namespace
+//! can reserve space for each job in advance.
 
 use std::fmt;
 use std::str::FromStr;
@@ -9,32 +10,31 @@ use crate::codec::{self, Decode, Encode};
 use crate::engine::state_machine::task::{ClaimId, Failure, Outcome};
 use crate::id::Version;
 
-/// The most executions that are remembered of a job.
+/// The most executions kept in a job's row.
 pub(crate) const HISTORY_MAX: usize = 16;
 
-/// What they take at most, in bytes: a job whose failures have much to say keeps fewer.
+/// The most bytes that a row's executions may occupy. A job with long error messages keeps fewer.
 pub(crate) const HISTORY_BYTES_MAX: usize = 1_024;
 
-/// The longest reason of a failure that is kept of a job, in bytes. One execution always fits.
+/// The longest stored failure reason, in bytes. It ensures that one execution always fits.
 pub(crate) const ERROR_BYTES_MAX: usize = 256;
 
-/// How many operator commands a job remembers by their ids. If an answer was lost, the node sends
-/// the command again with the same id, and the job knows that it is done.
+/// How many operator command IDs a job keeps, to deduplicate retries after a lost response.
 pub(crate) const OPERATIONS_MAX: usize = 4;
 
-/// A job that has ended is kept for so long at least, in milliseconds. A client that created it and
-/// got no answer asks again and finds it. Its worker may also have started that late.
-pub(crate) const ENDED_KEPT_MS: u64 = 2 * 60 * 1_000;
+/// The minimum time for which an ended job is kept. A client that retries its creation must still
+/// find it, and its worker may have started that late.
+pub(crate) const ENDED_JOB_TTL_MS: u64 = 2 * 60 * 1_000;
 
-/// What a job takes at most beside its spec and its history.
-pub(crate) const FRAME_BYTES_MAX: usize = 360;
+/// The most bytes that a job's row needs besides its spec and executions.
+pub(crate) const OVERHEAD_BYTES_MAX: usize = 360;
 
-/// The number of a job: where in the log it was created. No other job ever has it.
+/// A job's ID: the log index at which it was created. IDs are never reused.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
 pub struct JobId(u64);
 
 impl JobId {
-    /// No job has it.
+    /// An ID that no job has.
     pub(crate) const NONE: Self = Self(0);
 
     /// The range of all IDs.
@@ -42,11 +42,11 @@ impl JobId {
     pub(crate) const ALL: std::ops::RangeInclusive<Self> = Self::NONE..=Self(u64::MAX);
 
     #[doc(hidden)]
-    pub fn of(version: Version) -> Self {
+    pub fn from_version(version: Version) -> Self {
         Self(version.as_u64())
     }
 
-    /// As a number.
+    /// Returns the ID as a number.
     pub fn as_u64(self) -> u64 {
         self.0
     }
@@ -72,12 +72,12 @@ impl FromStr for JobId {
     }
 }
 
-/// What an execution is for. Each is claimed once.
+/// Identifies an execution of a job: a scheduled tick or a manual run. Each slot is claimed once.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
 pub enum Slot {
     /// A tick of the schedule.
     Tick(Tick),
-    /// Somebody has asked for it, at this version.
+    /// A manual run, requested at this version.
     Now(Version),
 }
 
@@ -96,79 +96,79 @@ impl fmt::Debug for Slot {
     }
 }
 
-/// One execution, in its last attempt.
+/// An execution, as of its latest attempt.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct ExecutionRow {
     pub(crate) slot: Slot,
-    /// From 1; 0 if it was missed.
+    /// Starts at 1. It is 0 for a missed tick.
     pub(crate) attempt: u32,
     pub(crate) claim: ClaimId,
     pub(crate) worker: String,
     /// When this attempt was claimed, by the leader's wall clock.
     pub(crate) at_ms: u64,
-    /// Where in the log: a fencing token.
+    /// The log index of the claim, usable as a fencing token.
     pub(crate) version: Version,
     pub(crate) end: Option<ExecutionEnd>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct ExecutionEnd {
-    pub(crate) took_ms: u64,
+    pub(crate) duration_ms: u64,
     pub(crate) version: Version,
-    pub(crate) how: ExecutionResult,
+    pub(crate) result: ExecutionResult,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub(crate) enum ExecutionResult {
-    /// As the worker said.
+    /// The worker reported this outcome.
     Ended(Outcome),
-    /// The worker was not heard of for too long.
+    /// The worker missed its heartbeats, and the attempt may be retried.
     Expired,
-    /// It was not run. No release writes this.
+    /// The tick did not run. No release writes this variant.
     Missed,
-    /// As the worker said, and when it may be tried again.
+    /// The worker reported a failure and when to retry.
     Failed { failure: Failure, retry: Retry },
-    /// The worker was not heard of for too long, and nobody else may run it.
+    /// The worker missed its heartbeats, and the attempt must not be retried.
     Abandoned,
-    /// So many ticks were not run. The execution has the name of the last of them.
-    Skipped { ticks: u32, why: Why },
+    /// A run of ticks was skipped. The execution's slot is the last of them.
+    Skipped { ticks: u32, reason: SkipReason },
 }
 
-/// When an attempt that has failed may be followed by another one.
+/// When a failed attempt may be retried.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub(crate) enum Retry {
-    /// Another one would fail, too.
+    /// The failure is permanent.
     Never,
-    /// After this pause at the earliest.
-    After { pause_ms: u64 },
+    /// After at least this delay.
+    After { delay_ms: u64 },
 }
 
-/// Why ticks were not run.
+/// Why ticks were skipped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
-pub(crate) enum Why {
-    /// No worker was there in time.
+pub(crate) enum SkipReason {
+    /// No worker claimed them in time.
     Late,
     /// The job was still running.
     Overlap,
 }
 
-/// Where an execution stands.
+/// The state of an execution.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ExecutionPhase {
     Running,
-    /// An attempt has failed, and another is to follow.
+    /// An attempt has failed, and a retry is pending.
     Waiting,
     Succeeded,
     Failed,
     Missed,
-    /// Its worker has died, and nobody else may run it.
+    /// The worker is presumed dead, and the execution must not be retried.
     Abandoned,
 }
 
 impl ExecutionRow {
-    /// `retries` are those of the job's policy.
+    /// Returns the phase, given how many retries the job's policy allows.
     pub(crate) fn phase(&self, retries: u32) -> ExecutionPhase {
-        match self.end.as_ref().map(|end| &end.how) {
+        match self.end.as_ref().map(|end| &end.result) {
             None => ExecutionPhase::Running,
             Some(ExecutionResult::Missed | ExecutionResult::Skipped { .. }) => {
                 ExecutionPhase::Missed
@@ -186,47 +186,47 @@ impl ExecutionRow {
         }
     }
 
-    /// Where it changed last.
+    /// Returns the version of the execution's last change.
     pub(crate) fn changed(&self) -> Version {
         self.end.as_ref().map_or(self.version, |end| end.version)
     }
 }
 
-/// A request to run the job now.
+/// A request for a manual run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct RequestedRun {
     pub(crate) version: Version,
-    pub(crate) is_taken: bool,
+    pub(crate) is_claimed: bool,
 }
 
-/// Who made it, and when.
+/// Who created a job, and when.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct JobOrigin {
-    /// The id of the request. A repeated request has the same id and has no second effect.
+    /// The ID of the creating command, which makes creation idempotent.
     pub(crate) id: ClaimId,
     pub(crate) by: String,
     pub(crate) at_ms: u64,
 }
 
-/// A job: all that is stored of it, under one key.
+/// A job's main row.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct JobRow {
     pub(crate) id: JobId,
     pub(crate) spec: Arc<JobSpec>,
-    pub(crate) made: JobOrigin,
-    /// Where it changed last.
+    pub(crate) origin: JobOrigin,
+    /// The version of the last change.
     pub(crate) changed: Version,
-    /// What operators did last, oldest first, and where the last of it: the creation, if nothing
-    /// else.
+    /// The IDs of the latest operator commands, oldest first. The creation counts as one.
     pub(crate) operations: Vec<ClaimId>,
-    pub(crate) operated: Version,
+    /// The version of the latest operator command.
+    pub(crate) operator_version: Version,
     pub(crate) is_paused: bool,
-    /// Its schedule is gone.
-    pub(crate) is_over: bool,
-    /// The last tick that was taken, or passed over: only later ones can be claimed.
-    pub(crate) last: Tick,
-    pub(crate) asked: Option<RequestedRun>,
-    /// The last ones, oldest first.
+    /// Whether a one-time job has used up its tick.
+    pub(crate) is_exhausted: bool,
+    /// The high-water mark of claimed or skipped ticks. Only later ticks can be claimed.
+    pub(crate) last_tick: Tick,
+    pub(crate) manual_run: Option<RequestedRun>,
+    /// The most recent executions, oldest first.
     pub(crate) executions: Vec<ExecutionRow>,
 }
 
@@ -235,7 +235,7 @@ impl JobRow {
         self.spec.policy.retries()
     }
 
-    /// It may be run again after a failure.
+    /// Returns whether an attempt may be retried.
     pub(crate) fn is_at_least_once(&self) -> bool {
         self.spec.policy != crate::engine::state_machine::task::Policy::AtMostOnce
     }
@@ -251,108 +251,109 @@ impl JobRow {
         execution.phase(self.retries())
     }
 
-    /// Where somebody has asked for a run that no worker has begun.
-    pub(crate) fn requested(&self) -> Option<Version> {
-        let asked = self.asked.filter(|asked| !asked.is_taken)?;
-        Some(asked.version)
+    /// Returns the version of a manual run that no worker has claimed yet.
+    pub(crate) fn pending_manual_run(&self) -> Option<Version> {
+        let run = self.manual_run.filter(|run| !run.is_claimed)?;
+        Some(run.version)
     }
 
-    /// The last execution that was run, if it is remembered.
+    /// Returns the latest execution in this row that was not skipped.
     pub(crate) fn last_run(&self) -> Option<&ExecutionRow> {
-        let is_run = |execution: &&ExecutionRow| self.phase(execution) != ExecutionPhase::Missed;
-        self.executions.iter().rev().find(is_run)
+        let has_run = |execution: &&ExecutionRow| self.phase(execution) != ExecutionPhase::Missed;
+        self.executions.iter().rev().find(has_run)
     }
 
-    /// From when on it may make room for another job, in milliseconds since the Unix epoch: it was
-    /// to run once, and ended a while before. An attempt that may not be repeated has ended when
-    /// its timeout is over, even if its worker never said so.
-    pub(super) fn over_at_ms(&self) -> Option<u64> {
-        if !self.is_over || self.requested().is_some() {
+    /// Returns when the job becomes evictable, in milliseconds since the Unix epoch. Only one-time
+    /// jobs do, `ENDED_JOB_TTL_MS` after they end. An at-most-once attempt counts as ended after
+    /// its timeout, even if its worker never reported.
+    pub(super) fn evictable_at_ms(&self) -> Option<u64> {
+        if !self.is_exhausted || self.pending_manual_run().is_some() {
             return None;
         }
         self.executions
             .iter()
             .try_fold(0, |latest: u64, execution| {
-                let took_ms = match (&execution.end, self.phase(execution)) {
+                let duration_ms = match (&execution.end, self.phase(execution)) {
                     (_, ExecutionPhase::Waiting) => return None,
-                    (Some(end), _) => end.took_ms,
+                    (Some(end), _) => end.duration_ms,
                     (None, _) if self.is_at_least_once() => return None,
                     (None, _) => self.spec.timeout_ms,
                 };
-                let ended_ms = execution.at_ms.saturating_add(took_ms);
-                Some(latest.max(ended_ms.saturating_add(ENDED_KEPT_MS)))
+                let ended_ms = execution.at_ms.saturating_add(duration_ms);
+                Some(latest.max(ended_ms.saturating_add(ENDED_JOB_TTL_MS)))
             })
     }
 
-    /// Those that have not ended for good.
-    pub(crate) fn open(&self) -> impl Iterator<Item = &ExecutionRow> {
-        let is_open = |execution: &&ExecutionRow| {
+    /// Returns the executions that are running or awaiting a retry.
+    pub(crate) fn active_executions(&self) -> impl Iterator<Item = &ExecutionRow> {
+        let is_active = |execution: &&ExecutionRow| {
             matches!(
                 self.phase(execution),
                 ExecutionPhase::Running | ExecutionPhase::Waiting
             )
         };
-        self.executions.iter().filter(is_open)
+        self.executions.iter().filter(is_active)
     }
 
-    /// Whether a worker can begin one more execution, and all that are open then stay until they
-    /// have ended.
+    /// Returns whether `worker` can start another execution without the risk that an active one is
+    /// evicted from the row.
     pub(crate) fn has_room_for(&self, worker: &str) -> bool {
-        let mut all: Vec<_> = self.open().cloned().collect();
-        let Some(mut new) = all.last().cloned() else {
+        let mut executions: Vec<_> = self.active_executions().cloned().collect();
+        let Some(mut new) = executions.last().cloned() else {
             return true;
         };
         let longest = Failure::Error("x".repeat(ERROR_BYTES_MAX));
         new.worker = worker.into();
         new.end = Some(ExecutionEnd {
-            took_ms: u64::MAX,
+            duration_ms: u64::MAX,
             version: new.version,
-            how: ExecutionResult::Ended(Outcome::Failed(longest)),
+            result: ExecutionResult::Ended(Outcome::Failed(longest)),
         });
-        all.push(new);
-        // One more place is for ticks that are not run.
-        all.len() < HISTORY_MAX && is_within(&all)
+        executions.push(new);
+        // Reserve one entry for skipped ticks.
+        executions.len() < HISTORY_MAX && fits_in_row(&executions)
     }
 
-    /// Takes out the oldest beyond the limits, first of those that have ended. The last one stays;
-    /// of a job that runs alone no other is open.
+    /// Evicts and returns the executions that exceed the row's limits, oldest first and preferring
+    /// ended ones. The newest always stays, which for a job without overlap is the only one that
+    /// can be active.
     pub(crate) fn trim(&mut self) -> Vec<ExecutionRow> {
-        let mut past = Vec::new();
-        // These ticks come again, because the clock was ahead when they ran.
-        let is_again = |execution: &mut ExecutionRow| {
-            let is_later = matches!(execution.slot, Slot::Tick(tick) if tick > self.last);
+        let mut evicted = Vec::new();
+        // These ticks ran while a clock was ahead. Evict them so that they can be claimed again.
+        let is_rewound = |execution: &mut ExecutionRow| {
+            let is_later = matches!(execution.slot, Slot::Tick(tick) if tick > self.last_tick);
             is_later && execution.end.is_some()
         };
-        past.extend(self.executions.extract_if(.., is_again));
-        while self.executions.len() > 1 && !is_within(&self.executions) {
+        evicted.extend(self.executions.extract_if(.., is_rewound));
+        while self.executions.len() > 1 && !fits_in_row(&self.executions) {
             let ended = self
                 .executions
                 .iter()
                 .position(|execution| execution.end.is_some());
             let oldest = ended
-                .filter(|at| at + 1 < self.executions.len())
+                .filter(|index| index + 1 < self.executions.len())
                 .unwrap_or(0);
-            past.push(self.executions.remove(oldest));
+            evicted.push(self.executions.remove(oldest));
         }
-        past
+        evicted
     }
 
-    /// What it may take for as long as it is there, in bytes.
+    /// Returns the largest size that the row of a job with this spec can reach, in bytes.
     pub(crate) fn bytes_max(spec: &JobSpec) -> usize {
-        spec.bytes() + FRAME_BYTES_MAX + HISTORY_BYTES_MAX
+        spec.bytes() + OVERHEAD_BYTES_MAX + HISTORY_BYTES_MAX
     }
 
-    /// With what is open and the last execution that was run: what workers need to know.
+    /// Keeps only the executions that workers need: the active ones and the last that ran.
     pub(super) fn without_history(mut self) -> Self {
-        let last = self.last_run().map(|run| run.slot);
-        let open: Vec<_> = self.open().map(|open| open.slot).collect();
-        let is_kept = |slot| Some(slot) == last || open.contains(&slot);
+        let last_run = self.last_run().map(|run| run.slot);
+        let active: Vec<_> = self.active_executions().map(|active| active.slot).collect();
+        let is_kept = |slot| Some(slot) == last_run || active.contains(&slot);
         self.executions.retain(|execution| is_kept(execution.slot));
         self
     }
 }
 
-fn is_within(executions: &[ExecutionRow]) -> bool {
+fn fits_in_row(executions: &[ExecutionRow]) -> bool {
     executions.len() <= HISTORY_MAX && codec::encode(0, &executions).len() <= HISTORY_BYTES_MAX
 }
 

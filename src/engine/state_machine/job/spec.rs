@@ -1,42 +1,43 @@
-//! What a job is to do, and when.
+//! A job's specification (schedule, action and retry policy) and its validation.
 
 use super::Tick;
-use crate::codec::{self, Decode, Encode, Grown};
+use crate::codec::{self, Decode, Encode, Extended};
 use crate::engine::state_machine::task::Policy;
 
-/// The longest schedule and name of a zone, in bytes.
+/// The longest schedule or time zone name, in bytes.
 const SCHEDULE_BYTES_MAX: usize = 128;
 
 /// The longest name of a job, in bytes.
 const NAME_BYTES_MAX: usize = 63;
 
-/// The most bytes of a job's spec, its action included.
+/// The largest encoded spec, including its action.
 pub(crate) const SPEC_BYTES_MAX: usize = 8 * 1024;
 
-/// The most arguments of a command, and headers of a call.
+/// The most arguments of a command, or headers of a call.
 pub(crate) const ARGUMENTS_MAX: usize = 64;
 
 /// How long a call or a command may take, in milliseconds: 100 ms to 30 days.
 pub(crate) const TIMEOUT_MS_MIN: u64 = 100;
 pub(crate) const TIMEOUT_MS_MAX: u64 = 30 * 24 * 60 * 60 * 1_000;
 
-/// In place of a timeout: a command may take as long as it likes.
+/// The timeout value that means unlimited. Only commands may use it.
 pub(crate) const NO_TIMEOUT_MS: u64 = u64::MAX;
 
 /// Precedes the name of a file on the workers, in place of the URL of a failure webhook.
 pub(crate) const URL_FROM_FILE: &str = "file:";
 
-/// What a job is. Its encoding begins with the length of the schedule, which is never 0.
-pub(crate) type JobSpec = Grown<FirstSpec, JobOptions>;
+/// A job's specification. Its encoding starts with the length of the schedule, which is never 0, as
+/// `Extended` requires.
+pub(crate) type JobSpec = Extended<BaseSpec, JobOptions>;
 
-/// What the first builds knew of a job.
+/// The fields of the original spec format.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-pub(crate) struct FirstSpec {
-    /// As people write it. The worker reads it, the state machine does not.
+pub(crate) struct BaseSpec {
+    /// The schedule as the user wrote it. Only workers parse it.
     pub(crate) schedule: String,
-    /// Of the IANA database.
+    /// An IANA time zone name.
     pub(crate) zone: String,
-    /// The civil time there when it was made: its ticks are later.
+    /// The civil time in `zone` at which the spec was created. All ticks are later.
     pub(crate) after: Tick,
     pub(crate) policy: Policy,
     pub(crate) is_recurring: bool,
@@ -45,26 +46,25 @@ pub(crate) struct FirstSpec {
     pub(crate) action: Action,
 }
 
-/// What later builds have added.
+/// The fields added after the original spec format.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct JobOptions {
-    /// No other job of the namespace has this name. Empty: the job has none.
+    /// Unique within the namespace. Empty if the job has no name.
     pub(crate) name: String,
     pub(crate) overlap: Overlap,
     /// How late a tick may start, in milliseconds.
     pub(crate) start_within_ms: Option<u64>,
 }
 
-/// What happens to a tick that comes while the job runs.
+/// What happens to a tick that comes due while the job is running.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Encode, Decode)]
 pub(crate) enum Overlap {
-    /// It starts beside the other one. A job that runs at least once does not do this: its tick
-    /// waits.
+    /// The tick runs concurrently. For an at-least-once job it waits instead.
     #[default]
     Allow,
-    /// It waits for the end.
+    /// The tick waits until the running execution ends.
     Forbid,
-    /// It is not run.
+    /// The tick is skipped.
     Skip,
 }
 
@@ -85,7 +85,7 @@ pub(crate) struct Call {
 }
 
 impl Action {
-    /// That of its command, if it is one.
+    /// Returns the program if this action is a command.
     pub(crate) fn program(&self) -> Option<&str> {
         match self {
             Self::Command(argv) => argv.first().map(String::as_str),
@@ -112,22 +112,22 @@ impl Action {
 }
 
 impl JobSpec {
-    /// That of its command, if it has one.
+    /// Returns the program if the job's action is a command.
     pub(crate) fn program(&self) -> Option<&str> {
         self.action.program()
     }
 
     pub(crate) fn name(&self) -> Option<&str> {
-        Some(self.more.name.as_str()).filter(|name| !name.is_empty())
+        Some(self.extension.name.as_str()).filter(|name| !name.is_empty())
     }
 
-    /// It runs once at a time, whatever its schedule says.
-    pub(crate) fn runs_alone(&self) -> bool {
-        self.policy != Policy::AtMostOnce || self.more.overlap != Overlap::Allow
+    /// Returns whether at most one execution may be active at a time.
+    pub(crate) fn is_exclusive(&self) -> bool {
+        self.policy != Policy::AtMostOnce || self.extension.overlap != Overlap::Allow
     }
 
-    /// The ticks of both are the same.
-    pub(crate) fn has_schedule_of(&self, other: &Self) -> bool {
+    /// Returns whether both specs produce the same ticks.
+    pub(crate) fn has_same_schedule(&self, other: &Self) -> bool {
         let schedule = |spec: &Self| (spec.schedule.clone(), spec.zone.clone(), spec.is_recurring);
         schedule(self) == schedule(other)
     }
@@ -136,7 +136,7 @@ impl JobSpec {
         codec::encode(0, self).len()
     }
 
-    /// Why no honest node proposes it.
+    /// Validates the spec before it is proposed.
     pub(crate) fn check(&self) -> Result<(), &'static str> {
         if self.schedule.is_empty() || self.schedule.len() > SCHEDULE_BYTES_MAX {
             return Err("a schedule has 1 to 128 bytes");
@@ -147,12 +147,12 @@ impl JobSpec {
         if let Some(name) = self.name() {
             check_name(name)?;
         }
-        if !self.after.is_sound() {
+        if !self.after.is_valid() {
             return Err("a job is made at a civil time");
         }
         let timeout_ms = self.timeout_ms;
-        let is_timeout = (TIMEOUT_MS_MIN..=TIMEOUT_MS_MAX).contains(&timeout_ms);
-        if !is_timeout && (timeout_ms != NO_TIMEOUT_MS || self.program().is_none()) {
+        let is_in_range = (TIMEOUT_MS_MIN..=TIMEOUT_MS_MAX).contains(&timeout_ms);
+        if !is_in_range && (timeout_ms != NO_TIMEOUT_MS || self.program().is_none()) {
             return Err("a job's timeout is from 100 ms to 30 days, and only a command needs none");
         }
         self.action.check()?;
@@ -170,17 +170,22 @@ impl JobSpec {
     }
 }
 
-/// A name is part of paths and command lines, and is never taken for the number of a job.
+/// Validates a job name. It must be safe in paths and command lines, and distinguishable from a job
+/// ID.
 pub(crate) fn check_name(name: &str) -> Result<(), &'static str> {
-    let is_good = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
     let is_number = name.bytes().all(|byte| byte.is_ascii_digit());
-    let begins_well = name.starts_with(|first: char| first.is_ascii_alphanumeric());
-    if name.len() <= NAME_BYTES_MAX && begins_well && !is_number && name.bytes().all(is_good) {
+    let starts_alphanumeric = name.starts_with(|first: char| first.is_ascii_alphanumeric());
+    if name.len() <= NAME_BYTES_MAX
+        && starts_alphanumeric
+        && !is_number
+        && name.bytes().all(is_allowed)
+    {
         Ok(())
     } else {
         Err(
-            "a name has 1 to 63 letters, digits, dots, hyphens and underscores, begins with a letter or \
-             digit, and is no number",
+            "a name has 1 to 63 letters, digits, dots, hyphens and underscores, begins with a \
+             letter or digit, and is no number",
         )
     }
 }

@@ -1,16 +1,17 @@
-//! What each step makes of a job that is there.
+//! The state transitions of an existing job, as pure functions of its row and the command.
 
 use super::{
     ExecutionEnd, ExecutionPhase, ExecutionResult, ExecutionRow, JobCommand, JobRefusal, JobRow,
-    JobStep, OPERATIONS_MAX, RequestedRun, Retry, SkippedTicks, Slot, Tick, is_early, is_made_now,
+    JobStep, OPERATIONS_MAX, RequestedRun, Retry, SkippedTicks, Slot, Tick, has_plausible_start,
+    is_too_far_ahead,
 };
 use crate::engine::state_machine::task::{Failure, Outcome};
 use crate::id::Version;
 
-/// The changed job. `None`: the step changes nothing.
+/// The updated job, or `None` if the step is a no-op.
 type JobStepResult = Result<Option<JobRow>, JobRefusal>;
 
-/// A command at its place in the log, and the job as it finds it.
+/// A command, its log index, and the job that it applies to.
 pub(super) struct JobTransition<'a> {
     version: Version,
     command: &'a JobCommand,
@@ -32,7 +33,7 @@ impl<'a> JobTransition<'a> {
             | JobStep::Change(_)
             | JobStep::ChangeWith(..)
             | JobStep::ResumeFrom { .. }
-            | JobStep::RunNow => self.operate(),
+            | JobStep::RunNow => self.apply_operator_step(),
             JobStep::Claim { slot, attempt } => self.claim(*slot, *attempt),
             JobStep::Finish { slot, outcome } => {
                 self.finish(*slot, ExecutionResult::Ended(outcome.clone()))
@@ -45,11 +46,11 @@ impl<'a> JobTransition<'a> {
                 let (failure, retry) = (failure.clone(), *retry);
                 self.finish(*slot, ExecutionResult::Failed { failure, retry })
             }
-            // Another attempt may follow, or none ever does.
-            JobStep::Expire { slot } => self.give_up(*slot, true, ExecutionResult::Expired),
-            JobStep::Abandon { slot } => self.give_up(*slot, false, ExecutionResult::Abandoned),
+            // `Expire` applies to at-least-once jobs and `Abandon` to at-most-once jobs.
+            JobStep::Expire { slot } => self.time_out(*slot, true, ExecutionResult::Expired),
+            JobStep::Abandon { slot } => self.time_out(*slot, false, ExecutionResult::Abandoned),
             JobStep::Skip(skipped) => self.skip(*skipped),
-            JobStep::KeepFailures => Ok(self.keep_failures()),
+            JobStep::FinalizeFailures => Ok(self.finalize_failures()),
             JobStep::Succeed { slot, code, .. } => {
                 let outcome = Outcome::Succeeded { code: *code };
                 self.finish(*slot, ExecutionResult::Ended(outcome))
@@ -57,127 +58,131 @@ impl<'a> JobTransition<'a> {
             JobStep::Create(_)
             | JobStep::CreateWith(..)
             | JobStep::SetOnFailure(_)
-            | JobStep::TellFailure { .. }
+            | JobStep::ClaimFailureReport { .. }
             | JobStep::Notify(_)
             | JobStep::Delete => Ok(None),
             JobStep::Unused2(never) | JobStep::Unused8(never) => match *never {},
         }
     }
 
-    /// The job with failures that stay failures under any policy, if that is another job.
-    fn keep_failures(&self) -> Option<JobRow> {
-        let mut kept = self.job.clone();
-        for execution in &mut kept.executions {
+    /// Marks all failed executions as never to be retried. Returns `None` if that changes nothing.
+    fn finalize_failures(&self) -> Option<JobRow> {
+        let mut job = self.job.clone();
+        for execution in &mut job.executions {
             if self.job.phase(execution) == ExecutionPhase::Failed
                 && let Some(end) = &mut execution.end
             {
-                let failure = match &end.how {
+                let failure = match &end.result {
                     ExecutionResult::Ended(Outcome::Failed(failure))
                     | ExecutionResult::Failed { failure, .. } => failure.clone(),
                     _ => Failure::Error("the worker has stopped reporting".into()),
                 };
                 let retry = Retry::Never;
-                end.how = ExecutionResult::Failed { failure, retry };
+                end.result = ExecutionResult::Failed { failure, retry };
             }
         }
-        (kept != *self.job).then_some(kept)
+        (job != *self.job).then_some(job)
     }
 
-    /// The attempt has ended, as its worker says.
-    fn finish(&self, slot: Slot, how: ExecutionResult) -> JobStepResult {
-        let execution = self.claimed(slot)?;
-        match execution.end.as_ref().map(|end| &end.how) {
+    /// Records the result that the worker reports.
+    fn finish(&self, slot: Slot, result: ExecutionResult) -> JobStepResult {
+        let execution = self.claimed_execution(slot)?;
+        match execution.end.as_ref().map(|end| &end.result) {
             Some(ExecutionResult::Ended(_) | ExecutionResult::Failed { .. }) => Ok(None),
-            // It was silent, and alive.
-            None | Some(ExecutionResult::Abandoned) => Ok(Some(self.ended(execution, how))),
-            // The outcome is late. But no other attempt has started, and nobody was told of another
-            // end.
+            // An abandoned attempt's late outcome counts: its worker was alive after all.
+            None | Some(ExecutionResult::Abandoned) => {
+                Ok(Some(self.with_result(execution, result)))
+            }
+            // The attempt has expired, but its late outcome still counts because no retry has
+            // started and no final result was published.
             Some(_) if self.job.phase(execution) == ExecutionPhase::Waiting => {
-                Ok(Some(self.ended(execution, how)))
+                Ok(Some(self.with_result(execution, result)))
             }
             Some(_) => Err(JobRefusal::Ended),
         }
     }
 
-    /// The leader does not hear from the worker. `is_repeated`: this end is for jobs that run at
-    /// least once, and not for the others.
-    fn give_up(&self, slot: Slot, is_repeated: bool, how: ExecutionResult) -> JobStepResult {
-        let execution = self.claimed(slot)?;
+    /// Ends an attempt whose worker missed its heartbeats. Refused unless `at_least_once` matches
+    /// the job's policy.
+    fn time_out(&self, slot: Slot, at_least_once: bool, result: ExecutionResult) -> JobStepResult {
+        let execution = self.claimed_execution(slot)?;
         if execution.end.is_some() {
             Ok(None)
-        } else if self.job.is_at_least_once() == is_repeated {
-            Ok(Some(self.ended(execution, how)))
+        } else if self.job.is_at_least_once() == at_least_once {
+            Ok(Some(self.with_result(execution, result)))
         } else {
             Err(JobRefusal::Running)
         }
     }
 
-    /// These ticks are not run.
+    /// Records a run of skipped ticks as one execution.
     fn skip(&self, skipped: SkippedTicks) -> JobStepResult {
         let SkippedTicks {
             first,
             last,
             ticks,
-            why,
+            reason,
         } = skipped;
         let slot = Slot::Tick(last);
-        if self.claimed(slot).is_ok() {
+        if self.claimed_execution(slot).is_ok() {
             return Ok(None);
         }
-        // Or somebody has run some of them.
+        // Checking `first` refuses the range if any of its ticks has already been claimed.
         self.check_tick(first)?;
         self.check_tick(last)?;
-        let mut execution = self.started(slot, 0);
+        let mut execution = self.new_execution(slot, 0);
         execution.end = Some(ExecutionEnd {
-            took_ms: 0,
+            duration_ms: 0,
             version: self.version,
-            how: ExecutionResult::Skipped { ticks, why },
+            result: ExecutionResult::Skipped { ticks, reason },
         });
         Ok(Some(self.with_tick(last, execution)))
     }
 
-    /// What an operator does.
-    fn operate(&self) -> JobStepResult {
+    /// Applies an operator's step, with deduplication and a version check.
+    fn apply_operator_step(&self) -> JobStepResult {
         let command = self.command;
         if self.job.operations.contains(&command.id) {
             return Ok(None);
         }
-        if self.job.operated > command.seen {
+        if self.job.operator_version > command.read_version {
             return Err(JobRefusal::Changed);
         }
         let mut job = self.job.clone();
         match &command.step {
             JobStep::Pause => job.is_paused = true,
             JobStep::Change(spec) | JobStep::ChangeWith(spec, _) => {
-                // Else its ticks go on as if nothing had happened.
-                if !spec.has_schedule_of(&job.spec) {
-                    if !is_made_now(command, spec) {
-                        return Err(JobRefusal::Early);
+                // With an unchanged schedule, ticks continue where they were.
+                if !spec.has_same_schedule(&job.spec) {
+                    if !has_plausible_start(command, spec) {
+                        return Err(JobRefusal::ClockSkew);
                     }
-                    job.is_over = false;
-                    begin_after(&mut job, spec.after);
+                    job.is_exhausted = false;
+                    reset_last_tick(&mut job, spec.after);
                 }
                 job.spec = spec.clone();
             }
             JobStep::ResumeFrom { after } => {
-                if is_early(command, *after) {
-                    return Err(JobRefusal::Early);
+                if is_too_far_ahead(command, *after) {
+                    return Err(JobRefusal::ClockSkew);
                 }
-                // A tick that is due and not taken yet is not lost.
-                if job.is_paused || job.last > *after {
-                    begin_after(&mut job, *after);
+                // Leave a job that is neither paused nor ahead alone, or a due but unclaimed tick
+                // would be lost.
+                if job.is_paused || job.last_tick > *after {
+                    reset_last_tick(&mut job, *after);
                 }
                 job.is_paused = false;
             }
-            _ if job.requested().is_some() => return Err(JobRefusal::Running),
+            // The remaining step is `RunNow`.
+            _ if job.pending_manual_run().is_some() => return Err(JobRefusal::Running),
             _ => {
-                job.asked = Some(RequestedRun {
+                job.manual_run = Some(RequestedRun {
                     version: self.version,
-                    is_taken: false,
+                    is_claimed: false,
                 });
             }
         }
-        job.operated = self.version;
+        job.operator_version = self.version;
         job.operations.push(command.id);
         if job.operations.len() > OPERATIONS_MAX {
             job.operations.remove(0);
@@ -186,19 +191,21 @@ impl<'a> JobTransition<'a> {
     }
 
     fn claim(&self, slot: Slot, attempt: u32) -> JobStepResult {
-        let (job, next) = (self.job, self.started(slot, attempt));
-        if let Some(last) = job.execution(slot) {
-            return match job.phase(last) {
-                ExecutionPhase::Running if last.claim == self.command.id => Ok(None),
+        let (job, next) = (self.job, self.new_execution(slot, attempt));
+        if let Some(latest) = job.execution(slot) {
+            return match job.phase(latest) {
+                ExecutionPhase::Running if latest.claim == self.command.id => Ok(None),
                 ExecutionPhase::Running => Err(JobRefusal::Running),
-                // This claim has started an attempt already, and a claim starts only one.
-                ExecutionPhase::Waiting if last.claim == self.command.id => {
+                // This claim has already started an attempt, and a claim starts only one.
+                ExecutionPhase::Waiting if latest.claim == self.command.id => {
                     Err(JobRefusal::Superseded)
                 }
                 ExecutionPhase::Waiting if job.is_paused && matches!(slot, Slot::Tick(_)) => {
                     Err(JobRefusal::Paused)
                 }
-                ExecutionPhase::Waiting if attempt == last.attempt + 1 => Ok(Some(self.with(next))),
+                ExecutionPhase::Waiting if attempt == latest.attempt + 1 => {
+                    Ok(Some(self.with_execution(next)))
+                }
                 _ => Err(JobRefusal::Ended),
             };
         }
@@ -208,12 +215,12 @@ impl<'a> JobTransition<'a> {
                 self.check_tick(tick)?;
                 Ok(Some(self.with_tick(tick, next)))
             }
-            Slot::Now(asked) if job.requested() == Some(asked) => {
-                self.check_free()?;
-                let mut started = self.with(next);
-                started.asked = Some(RequestedRun {
-                    version: asked,
-                    is_taken: true,
+            Slot::Now(requested_at) if job.pending_manual_run() == Some(requested_at) => {
+                self.check_no_overlap()?;
+                let mut started = self.with_execution(next);
+                started.manual_run = Some(RequestedRun {
+                    version: requested_at,
+                    is_claimed: true,
                 });
                 Ok(Some(started))
             }
@@ -221,30 +228,30 @@ impl<'a> JobTransition<'a> {
         }
     }
 
-    /// Whether a tick is there to be taken.
+    /// Checks that `tick` can be claimed or skipped.
     fn check_tick(&self, tick: Tick) -> Result<(), JobRefusal> {
-        if self.job.is_over || tick <= self.job.last {
+        if self.job.is_exhausted || tick <= self.job.last_tick {
             return Err(JobRefusal::Ended);
         }
         if self.job.is_paused {
             return Err(JobRefusal::Paused);
         }
-        if is_early(self.command, tick) {
-            return Err(JobRefusal::Early);
+        if is_too_far_ahead(self.command, tick) {
+            return Err(JobRefusal::ClockSkew);
         }
-        self.check_free()
+        self.check_no_overlap()
     }
 
-    fn check_free(&self) -> Result<(), JobRefusal> {
-        if self.job.spec.runs_alone() && self.job.open().next().is_some() {
+    fn check_no_overlap(&self) -> Result<(), JobRefusal> {
+        if self.job.spec.is_exclusive() && self.job.active_executions().next().is_some() {
             Err(JobRefusal::Running)
         } else {
             Ok(())
         }
     }
 
-    /// The execution of a slot, if it is under the claim of this command.
-    fn claimed(&self, slot: Slot) -> Result<&'a ExecutionRow, JobRefusal> {
+    /// Returns the slot's execution if this command holds its claim.
+    fn claimed_execution(&self, slot: Slot) -> Result<&'a ExecutionRow, JobRefusal> {
         let execution = self.job.execution(slot).ok_or(JobRefusal::Missing)?;
         if execution.claim == self.command.id {
             Ok(execution)
@@ -253,7 +260,7 @@ impl<'a> JobTransition<'a> {
         }
     }
 
-    fn started(&self, slot: Slot, attempt: u32) -> ExecutionRow {
+    fn new_execution(&self, slot: Slot, attempt: u32) -> ExecutionRow {
         ExecutionRow {
             slot,
             attempt,
@@ -265,40 +272,42 @@ impl<'a> JobTransition<'a> {
         }
     }
 
-    fn ended(&self, execution: &ExecutionRow, how: ExecutionResult) -> JobRow {
+    fn with_result(&self, execution: &ExecutionRow, result: ExecutionResult) -> JobRow {
         let mut execution = execution.clone();
         execution.end = Some(ExecutionEnd {
-            took_ms: self.command.at_ms.saturating_sub(execution.at_ms),
+            duration_ms: self.command.at_ms.saturating_sub(execution.at_ms),
             version: self.version,
-            how,
+            result,
         });
-        self.with(execution)
+        self.with_execution(execution)
     }
 
-    /// Replaces the execution of the same slot. If there is none, adds this one at the end.
-    fn with(&self, execution: ExecutionRow) -> JobRow {
+    /// Returns the job with this execution, which replaces that of the same slot or is appended.
+    fn with_execution(&self, execution: ExecutionRow) -> JobRow {
         let mut job = self.job.clone();
         let mut latest_first = job.executions.iter_mut().rev();
-        match latest_first.find(|known| known.slot == execution.slot) {
-            Some(known) => *known = execution,
+        match latest_first.find(|existing| existing.slot == execution.slot) {
+            Some(existing) => *existing = execution,
             None => job.executions.push(execution),
         }
         job
     }
 
     fn with_tick(&self, tick: Tick, execution: ExecutionRow) -> JobRow {
-        let mut job = self.with(execution);
-        job.last = tick;
-        job.is_over |= !job.spec.is_recurring;
+        let mut job = self.with_execution(execution);
+        job.last_tick = tick;
+        job.is_exhausted |= !job.spec.is_recurring;
         job
     }
 }
 
-/// The next tick is later than this one, and than those that run.
-fn begin_after(job: &mut JobRow, after: Tick) {
-    let running = job.open().filter_map(|open| match open.slot {
-        Slot::Tick(tick) => Some(tick),
-        Slot::Now(_) => None,
-    });
-    job.last = running.fold(after, Tick::max);
+/// Moves the tick high-water mark to `after`, but never before an active execution's tick.
+fn reset_last_tick(job: &mut JobRow, after: Tick) {
+    let active_ticks = job
+        .active_executions()
+        .filter_map(|execution| match execution.slot {
+            Slot::Tick(tick) => Some(tick),
+            Slot::Now(_) => None,
+        });
+    job.last_tick = active_ticks.fold(after, Tick::max);
 }

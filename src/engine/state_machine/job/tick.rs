@@ -1,4 +1,5 @@
-//! A nominal civil date and time: what a schedule's ticks are named by. It is no instant.
+//! Ticks: the civil (wall-clock) times that identify a schedule's executions. A tick has no time
+//! zone and is therefore not an instant.
 
 use std::cmp::Ordering;
 use std::fmt;
@@ -6,36 +7,37 @@ use std::str::FromStr;
 
 use crate::codec::{Decode, Encode};
 
-/// Years beyond these are taken for mistakes.
+/// Years outside this range are rejected as mistakes.
 const YEAR_MIN: u16 = 1970;
 const YEAR_MAX: u16 = 4999;
 
 /// The length of `2024-01-01T12:00:00`.
 const TEXT_BYTES: usize = 19;
 
-/// How many bits stand for month, day, hour, minute and second.
+/// The bit widths of month, day, hour, minute and second.
 const BITS: [u32; 5] = [4, 5, 5, 6, 6];
 
-/// Minute and second together.
+/// The combined bit width of minute and second.
 const BITS_IN_HOUR: u32 = BITS[3] + BITS[4];
 
-/// Marks the second pass. No date reaches this bit, so the first pass is stored as it always was.
+/// Marks the second pass through a repeated hour. No date uses this bit, so the encoding of other
+/// ticks is unaffected.
 const SECOND_PASS: u64 = 1 << 63;
 const SECOND_PASS_SUFFIX: &str = "-2";
 
-/// A civil date and time to the second, without a zone: `2024-01-01T12:00:00`.
+/// A civil date and time with second precision and no time zone: `2024-01-01T12:00:00`.
 ///
-/// When clocks are set back, they show an hour twice. A tick of the second pass ends in `-2`:
-/// `2024-10-27T02:30:00-2`. It comes after the whole hour of the first pass, and before the next
-/// hour.
+/// When daylight saving time ends, an hour repeats. A tick in the second pass ends in `-2`:
+/// `2024-10-27T02:30:00-2`. It sorts after the whole first pass and before the next hour.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Hash, Encode, Decode)]
 pub struct Tick(u64);
 
 impl Tick {
-    /// `None` if there is no such date or time. A leap second is none.
+    /// Creates a tick. Returns `None` for an invalid date or time, a leap second, or a year outside
+    /// 1970 to 4999.
     pub fn new(year: u16, month: u8, day: u8, hour: u8, minute: u8, second: u8) -> Option<Self> {
         let is_time = hour < 24 && minute < 60 && second < 60;
-        let is_day = (1..=12).contains(&month) && (1..=days_of(year, month)).contains(&day);
+        let is_day = (1..=12).contains(&month) && (1..=days_in_month(year, month)).contains(&day);
         if !is_time || !is_day || !(YEAR_MIN..=YEAR_MAX).contains(&year) {
             return None;
         }
@@ -47,7 +49,7 @@ impl Tick {
         ))
     }
 
-    /// Year, month, day, hour, minute, second.
+    /// Returns the year, month, day, hour, minute and second.
     pub fn fields(self) -> (u16, u8, u8, u8, u8, u8) {
         let mut packed = self.0;
         let mut take = |bits: u32| {
@@ -59,7 +61,7 @@ impl Tick {
         (packed as u16, month, day, hour, minute, second)
     }
 
-    /// The same time when the clocks show it again.
+    /// Returns this civil time in the second pass through a repeated hour.
     pub(crate) fn second_pass(self) -> Self {
         Self(self.0 | SECOND_PASS)
     }
@@ -68,8 +70,8 @@ impl Tick {
         self.0 & SECOND_PASS != 0
     }
 
-    /// The civil time in UTC, this many milliseconds after the Unix epoch.
-    pub(crate) fn of_utc(ms: u64) -> Option<Self> {
+    /// Returns the UTC civil time at `ms` milliseconds since the Unix epoch.
+    pub(crate) fn from_unix_ms(ms: u64) -> Option<Self> {
         let seconds = ms / 1_000;
         let [hour, minute, second] =
             [seconds / 3_600 % 24, seconds / 60 % 60, seconds % 60].map(|field| field as u8);
@@ -77,26 +79,26 @@ impl Tick {
         let mut year = YEAR_MIN;
         while year <= YEAR_MAX {
             for month in 1..=12 {
-                let of_month = u64::from(days_of(year, month));
-                if days < of_month {
+                let month_days = u64::from(days_in_month(year, month));
+                if days < month_days {
                     return Self::new(year, month, days as u8 + 1, hour, minute, second);
                 }
-                days -= of_month;
+                days -= month_days;
             }
             year += 1;
         }
         None
     }
 
-    /// It is one that [`new`](Self::new) makes, or its second pass.
-    pub(crate) fn is_sound(self) -> bool {
+    /// Returns whether the bits form a valid tick, which decoding does not check.
+    pub(crate) fn is_valid(self) -> bool {
         let (year, month, day, hour, minute, second) = self.fields();
         let first_pass = Self(self.0 & !SECOND_PASS);
         Self::new(year, month, day, hour, minute, second) == Some(first_pass)
     }
 
-    /// The hour, its pass, and the time in it.
-    fn order(self) -> (u64, bool, u64) {
+    /// Returns the date and hour, the pass, and the offset within the hour.
+    fn sort_key(self) -> (u64, bool, u64) {
         let first_pass = self.0 & !SECOND_PASS;
         let in_hour = first_pass & ((1 << BITS_IN_HOUR) - 1);
         (first_pass >> BITS_IN_HOUR, self.is_second_pass(), in_hour)
@@ -105,7 +107,7 @@ impl Tick {
 
 impl Ord for Tick {
     fn cmp(&self, other: &Self) -> Ordering {
-        self.order().cmp(&other.order())
+        self.sort_key().cmp(&other.sort_key())
     }
 }
 
@@ -115,7 +117,7 @@ impl PartialOrd for Tick {
     }
 }
 
-fn days_of(year: u16, month: u8) -> u8 {
+fn days_in_month(year: u16, month: u8) -> u8 {
     let is_leap = year.is_multiple_of(4) && !year.is_multiple_of(100) || year.is_multiple_of(400);
     match month {
         2 if is_leap => 29,
@@ -146,17 +148,17 @@ impl fmt::Debug for Tick {
     }
 }
 
-/// A text is no tick.
+/// Why a string cannot be parsed as a [`Tick`].
 #[derive(Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum TickError {
-    /// It is written otherwise.
+    /// The string is not in the form `2024-01-01T12:00:00`.
     #[error("a tick is a civil date and time, written as 2024-01-01T12:00:00")]
     Malformed,
-    /// Its second is the 61st of a minute.
+    /// The time is a leap second.
     #[error("the second 60 is a leap second, which civil schedules do not have: use 0 to 59")]
     LeapSecond,
-    /// There is no such date, or time of day.
+    /// The date or time of day does not exist, or the year is out of range.
     #[error("there is no such date or time of day in the years 1970 to 4999")]
     NoSuchTime,
 }
@@ -172,8 +174,8 @@ impl FromStr for Tick {
         {
             return first_pass.parse().map(Self::second_pass);
         }
-        let marks = [4, 7, 10, 13, 16].map(|at| text.as_bytes().get(at).copied());
-        if text.len() != TEXT_BYTES || marks != [b'-', b'-', b'T', b':', b':'].map(Some) {
+        let separators = [4, 7, 10, 13, 16].map(|index| text.as_bytes().get(index).copied());
+        if text.len() != TEXT_BYTES || separators != [b'-', b'-', b'T', b':', b':'].map(Some) {
             return Err(TickError::Malformed);
         }
         let field = |from: usize, to: usize| {
@@ -185,7 +187,7 @@ impl FromStr for Tick {
             }
         };
         let year = field(0, 4)?;
-        // Two digits fit.
+        // Two digits always fit in a `u8`.
         let [month, day, hour, minute, second] = [
             field(5, 7)?,
             field(8, 10)?,
@@ -207,7 +209,7 @@ mod tests {
     use crate::codec;
 
     #[test]
-    fn a_tick_is_read_as_it_is_written_and_ordered_as_the_time_is() {
+    fn ticks_round_trip_and_sort_chronologically() {
         let texts = [
             "1970-01-01T00:00:00",
             "2024-01-31T23:59:59",
@@ -220,11 +222,11 @@ mod tests {
         let ticks = texts.map(|text| text.parse::<Tick>().unwrap());
         assert_eq!(ticks.map(|tick| tick.to_string()), texts);
         assert!(ticks.is_sorted() && ticks[0] > Tick::default());
-        assert!(ticks.iter().all(|tick| tick.is_sound()) && !Tick::default().is_sound());
+        assert!(ticks.iter().all(|tick| tick.is_valid()) && !Tick::default().is_valid());
     }
 
     #[test]
-    fn second_pass_comes_after_its_hour_and_before_the_next() {
+    fn second_pass_sorts_between_its_hour_and_next() {
         let texts = [
             "2024-10-27T01:59:59",
             "2024-10-27T02:00:00",
@@ -237,15 +239,15 @@ mod tests {
         let ticks = texts.map(|text| text.parse::<Tick>().unwrap());
         assert_eq!(ticks.map(|tick| tick.to_string()), texts);
         assert!(ticks.is_sorted_by(|a, b| a < b));
-        assert!(ticks.iter().all(|tick| tick.is_sound()));
-        assert!(!Tick::default().second_pass().is_sound());
+        assert!(ticks.iter().all(|tick| tick.is_valid()));
+        assert!(!Tick::default().second_pass().is_valid());
         assert_eq!(ticks[1].fields(), ticks[3].fields());
         assert_ne!(ticks[1], ticks[3]);
     }
 
-    /// Logs and rows of old builds hold them.
+    /// Logs and rows written by older releases contain this encoding.
     #[test]
-    fn ticks_are_encoded_as_they_always_were() {
+    fn tick_encoding_is_stable() {
         let tick = Tick::new(2024, 10, 27, 2, 30, 5).unwrap();
         let packed: u64 = ((((2024 << 4 | 10) << 5 | 27) << 5 | 2) << 6 | 30) << 6 | 5;
         assert_eq!(codec::encode(1, &tick), codec::encode(1, &packed));
@@ -257,21 +259,21 @@ mod tests {
     }
 
     #[test]
-    fn an_instant_has_a_civil_time_in_utc() {
+    fn unix_time_converts_to_utc_tick() {
         for (ms, text) in [
             (999, "1970-01-01T00:00:00"),
             (951_782_400_000, "2000-02-29T00:00:00"),
             (1_735_689_599_000, "2024-12-31T23:59:59"),
             (95_617_583_999_000, "4999-12-31T23:59:59"),
         ] {
-            assert_eq!(Tick::of_utc(ms).unwrap().to_string(), text);
+            assert_eq!(Tick::from_unix_ms(ms).unwrap().to_string(), text);
         }
-        assert_eq!(Tick::of_utc(95_617_584_000_000), None);
-        assert_eq!(Tick::of_utc(u64::MAX), None);
+        assert_eq!(Tick::from_unix_ms(95_617_584_000_000), None);
+        assert_eq!(Tick::from_unix_ms(u64::MAX), None);
     }
 
     #[test]
-    fn what_is_no_time_is_refused_and_a_leap_second_by_its_name() {
+    fn invalid_times_and_leap_seconds_are_rejected() {
         let leap = "2016-12-31T23:59:60".parse::<Tick>();
         assert_eq!(leap, Err(TickError::LeapSecond));
         assert!(leap.unwrap_err().to_string().contains("leap second"));

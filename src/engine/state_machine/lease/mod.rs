@@ -1,15 +1,16 @@
-//! Leases: names that are held for as long as the leader hears from their holder.
+//! Leases: named locks with fencing tokens, held while the leader receives their holder's
+//! heartbeats.
 //!
-//! A *session* is one program that holds leases, all of them or none. The log says which session
-//! holds which lease. It does not say who is silent: the leader knows, and ends a silent session
-//! by one command.
+//! A *session* groups the leases of one client, which expire together. The log records which
+//! session holds which lease, but not liveness: the leader tracks heartbeats and ends an
+//! unresponsive session with a single command.
 //!
 //! ```text
 //! session -- Acquire --> lease -- Release, or End of its session --> free
 //! ```
 //!
-//! A command may be committed twice, or late. So a lease that is free keeps the version at which
-//! it was freed, and a command that was sent before that does not take it.
+//! A command may be committed twice or late. A free lease therefore keeps the version at which it
+//! was freed, and a command sent before that version cannot acquire it.
 
 mod table;
 #[cfg(test)]
@@ -18,7 +19,7 @@ mod tests;
 use std::fmt;
 
 use super::rows::{Rows, RowsMut};
-use super::task::{ClaimId, check_name, check_who};
+use super::task::{ClaimId, check_actor, check_name};
 use crate::codec::{Decode, Encode};
 use crate::id::{GroupId, NodeId, Version};
 
@@ -27,34 +28,34 @@ pub(crate) use table::{get, has_session, page, sessions};
 /// The name of a lease within its namespace.
 pub type LeaseName = String;
 
-/// The most leases that are held at once in a namespace.
+/// The most leases held concurrently in a namespace.
 pub(crate) const HELD_MAX: u64 = 20_000;
 
-/// The shortest and the longest time after which a silent session ends, in milliseconds.
+/// The range of a session's TTL, in milliseconds.
 pub(crate) const TTL_MS_MIN: u64 = 1_000;
 pub(crate) const TTL_MS_MAX: u64 = 60 * 60 * 1_000;
 
-/// Begins names that no user can choose.
-pub(crate) const INTERNAL: char = '\u{1}';
+/// The prefix of internal lease names, which users cannot choose.
+pub(crate) const INTERNAL_PREFIX: char = '\u{1}';
 
-/// A program that holds leases: it ends with the process, and often before.
+/// Identifies a session. A session never outlives its process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
 pub struct SessionId {
     pub(crate) node: NodeId,
-    /// Which start of the node.
+    /// Identifies the node's process start.
     pub(crate) boot: [u8; 16],
     pub(crate) random: [u8; 16],
 }
 
 impl SessionId {
-    /// The node has been started again since one of the two. A node id that outlives its process
-    /// belongs to a data directory, which one process has at a time: so one of the two is dead.
-    pub(crate) fn is_of_other_boot(&self, other: &Self) -> bool {
+    /// Returns whether the sessions belong to different starts of one node. A persistent node ID
+    /// belongs to a data directory, which only one process can open, so one of the two is dead.
+    pub(crate) fn is_other_boot_of(&self, other: &Self) -> bool {
         self.node == other.node && self.boot != other.boot
     }
 }
 
-/// What a session asks for.
+/// A command from a session.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct LeaseCommand {
     pub(crate) session: SessionId,
@@ -64,33 +65,33 @@ pub struct LeaseCommand {
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub(crate) enum LeaseStep {
     Acquire(Acquire),
-    /// The claim does not hold the lease any more, nor will it when an [`Acquire`](Self::Acquire)
-    /// comes late.
+    /// Frees the lease if this claim holds it, and fences off a late `Acquire` by the claim.
     Release {
         name: LeaseName,
         claim: ClaimId,
     },
-    /// All leases of the session are free.
+    /// Frees all leases of the session.
     End,
 }
 
-/// Hold this lease, if it is free.
+/// Acquires the lease if it is free.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct Acquire {
     pub(crate) name: LeaseName,
     pub(crate) claim: ClaimId,
-    /// For people.
+    /// A human-readable name of the holder.
     pub(crate) holder: String,
-    /// How long the leader hears nothing from the session before it ends the session.
+    /// How long the leader waits without a heartbeat before it ends the session.
     pub(crate) ttl_ms: u64,
-    /// A version of the namespace that the sender has seen. The lease must not have changed since.
-    pub(crate) seen: Version,
+    /// The namespace version that the sender last read. The lease must not have changed since.
+    pub(crate) read_version: Version,
 }
 
-/// What is known of one lease.
+/// The stored state of a lease.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
 pub struct LeaseRow {
-    /// When it was acquired or freed last. While it is held: the fencing token.
+    /// The version at which the lease was last acquired or freed. While it is held, this is the
+    /// fencing token.
     pub(crate) changed: Version,
     pub(crate) held: Option<HeldLease>,
 }
@@ -102,42 +103,42 @@ pub(crate) struct HeldLease {
     pub(crate) holder: String,
 }
 
-/// How a lease stands to somebody who asks for it.
+/// The state of a lease relative to one `Acquire`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
-pub enum LeaseStanding {
-    /// The claim holds it, with this token.
+pub enum LeaseState {
+    /// The request's claim holds the lease, with this fencing token.
     Acquired(Version),
-    /// Somebody else holds it.
+    /// Another claim holds the lease.
     Held,
-    /// It has changed since the asker looked.
+    /// The lease has changed since the sender read it.
     Changed,
     Free,
 }
 
 impl LeaseRow {
-    pub(crate) fn standing(&self, session: &SessionId, ask: &Acquire) -> LeaseStanding {
-        let is_unchanged = self.changed <= ask.seen;
+    pub(crate) fn state_for(&self, session: &SessionId, request: &Acquire) -> LeaseState {
+        let is_unchanged = self.changed <= request.read_version;
         match &self.held {
-            Some(held) if held.session == *session && held.claim == ask.claim => {
-                LeaseStanding::Acquired(self.changed)
+            Some(held) if held.session == *session && held.claim == request.claim => {
+                LeaseState::Acquired(self.changed)
             }
-            Some(held) if !held.session.is_of_other_boot(session) => LeaseStanding::Held,
-            // Free, or held by the dead process of the same node. A late command of that process
-            // has not seen what the living one did.
-            _ if is_unchanged => LeaseStanding::Free,
-            _ => LeaseStanding::Changed,
+            Some(held) if !held.session.is_other_boot_of(session) => LeaseState::Held,
+            // The lease is free, or held by another boot of the same node. The version check keeps
+            // a late command of the dead process from taking it back from the live one.
+            _ if is_unchanged => LeaseState::Free,
+            _ => LeaseState::Changed,
         }
     }
 }
 
 impl LeaseCommand {
-    /// Why no honest node proposes it.
+    /// Validates the command before it is proposed.
     pub(crate) fn check(&self) -> Result<(), &'static str> {
         match &self.step {
-            LeaseStep::Acquire(ask) => {
-                check_any_name(&ask.name)?;
-                check_holder(&ask.holder)?;
-                check_ttl(ask.ttl_ms)
+            LeaseStep::Acquire(request) => {
+                check_any_name(&request.name)?;
+                check_holder(&request.holder)?;
+                check_ttl(request.ttl_ms)
             }
             LeaseStep::Release { name, .. } => check_any_name(name),
             LeaseStep::End => Ok(()),
@@ -148,7 +149,9 @@ impl LeaseCommand {
 impl fmt::Display for LeaseCommand {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.step {
-            LeaseStep::Acquire(ask) => write!(f, "acquire {:?} by {:?}", ask.name, ask.holder),
+            LeaseStep::Acquire(request) => {
+                write!(f, "acquire {:?} by {:?}", request.name, request.holder)
+            }
             LeaseStep::Release { name, .. } => write!(f, "release {name:?}"),
             LeaseStep::End => write!(f, "end a session of {}", self.session.node),
         }
@@ -164,18 +167,18 @@ pub(crate) fn check_ttl(ttl_ms: u64) -> Result<(), &'static str> {
 }
 
 pub fn check_holder(holder: &str) -> Result<(), &'static str> {
-    let checked = check_who(holder);
-    checked.map_err(|_| "the name of a holder has 128 bytes at most, and no control characters")
+    let result = check_actor(holder);
+    result.map_err(|_| "the name of a holder has 128 bytes at most, and no control characters")
 }
 
-/// As users choose it.
+/// Validates a lease name chosen by a user.
 pub fn check_lease_name(name: &str) -> Result<(), &'static str> {
-    let checked = check_name(name);
-    checked.map_err(|_| "the name of a lease has 1 to 200 bytes and no control characters")
+    let result = check_name(name);
+    result.map_err(|_| "the name of a lease has 1 to 200 bytes and no control characters")
 }
 
 fn check_any_name(name: &str) -> Result<(), &'static str> {
-    check_lease_name(name.strip_prefix(INTERNAL).unwrap_or(name))
+    check_lease_name(name.strip_prefix(INTERNAL_PREFIX).unwrap_or(name))
 }
 
 /// Returns the leases that the command may change if it is applied next.
@@ -192,10 +195,10 @@ pub(crate) fn affected_by<R: Rows>(
     }
 }
 
-/// Applies the command at log index `version` to the leases of a group. Returns whether this is a
-/// new version of the group.
+/// Applies the command at log index `version` to a group's leases. Returns whether the group's
+/// version advances.
 ///
-/// Total: any command in any state has an effect or none. One that comes again acquires nothing.
+/// Total: every command can be applied in every state. A duplicate acquires nothing.
 pub(crate) fn apply<R: RowsMut>(
     rows: &mut R,
     group: GroupId,
@@ -204,16 +207,16 @@ pub(crate) fn apply<R: RowsMut>(
 ) -> Result<bool, R::Error> {
     let session = command.session;
     match &command.step {
-        LeaseStep::Acquire(ask) => {
-            let lease = get(rows, group, &ask.name)?;
-            let is_free = lease.standing(&session, ask) == LeaseStanding::Free;
+        LeaseStep::Acquire(request) => {
+            let lease = get(rows, group, &request.name)?;
+            let is_free = lease.state_for(&session, request) == LeaseState::Free;
             if !is_free || !table::make_room(rows, group, version, &lease)? {
                 return Ok(false);
             }
             if lease.held.is_some() {
-                table::free(rows, group, version, &ask.name, &lease)?;
+                table::free(rows, group, version, &request.name, &lease)?;
             }
-            table::hold(rows, group, version, session, ask)?;
+            table::grant(rows, group, version, session, request)?;
             Ok(true)
         }
         LeaseStep::Release { name, claim } => {
@@ -221,7 +224,7 @@ pub(crate) fn apply<R: RowsMut>(
             if lease.held.as_ref().is_none_or(|held| held.claim == *claim) {
                 table::free(rows, group, version, name, &lease)?;
             }
-            // The releaser is told this version, and waits for later ones.
+            // Always advance the version: the releaser receives it and waits for later ones.
             Ok(true)
         }
         LeaseStep::End => table::end_session(rows, group, version, session),

@@ -1,4 +1,7 @@
-//! The leases of a namespace as rows.
+//! Row storage for a namespace's leases and sessions.
+//!
+//! A freed lease keeps its row as a tombstone, so that a late `Acquire` is rejected. When
+//! tombstones are purged, `LeaseTotals::purged` takes over for all of them.
 
 use super::{Acquire, HELD_MAX, HeldLease, LeaseName, LeaseRow, SessionId};
 use crate::codec::{Decode, Encode, MalformedError};
@@ -7,19 +10,19 @@ use crate::engine::state_machine::rows::{
 };
 use crate::id::{GroupId, Version};
 
-/// The most names with a row. Beyond that the rows of free leases go.
+/// The most lease rows in a namespace. At this limit the tombstones are purged.
 pub(super) const NAMES_MAX: u64 = 2 * HELD_MAX;
 
 #[derive(Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub(super) struct LeaseTotals {
-    /// How many names have a row.
+    /// The number of lease rows, including tombstones.
     pub(super) names: u64,
     pub(super) held: u64,
     /// A lease without a row counts as freed at this version.
-    pub(super) forgotten: Version,
+    pub(super) purged: Version,
 }
 
-/// What is kept of a session, from its first lease to its last.
+/// A session's row, which exists while the session holds a lease.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 struct SessionRow {
     ttl_ms: u64,
@@ -29,40 +32,42 @@ pub(crate) fn get<R: Rows>(rows: &R, group: GroupId, name: &str) -> Result<Lease
     match rows::find(rows, &lease_key(group, name))? {
         Some(lease) => Ok(lease),
         None => Ok(LeaseRow {
-            changed: totals(rows, group)?.forgotten,
+            changed: totals(rows, group)?.purged,
             held: None,
         }),
     }
 }
 
-/// The first leases that are held, from a name on, and where to go on if there may be more.
+/// Returns a page of held leases starting at name `from`, and the cursor of the next page.
 pub(crate) fn page<R: Rows>(
     rows: &R,
     group: GroupId,
     from: &str,
 ) -> Result<rows::Page<(LeaseName, LeaseRow), LeaseName>, R::Error> {
-    let (found, next) = rows::page(rows, &rows::keys_from(LEASE, group, from.as_bytes()))?;
-    let leases = found.into_iter().map(|(key, value)| {
+    let (entries, next) = rows::page(rows, &rows::keys_from(LEASE, group, from.as_bytes()))?;
+    let leases = entries.into_iter().map(|(key, value)| {
         let lease: LeaseRow = rows::unpack(&value)?;
-        Ok((name_of(rows::rest_of(&key))?, lease))
+        Ok((decode_name(rows::key_suffix(&key))?, lease))
     });
     let mut leases = leases.collect::<Result<Vec<_>, MalformedError>>()?;
     leases.retain(|(_, lease)| lease.held.is_some());
-    let next = next.map(|key| name_of(rows::rest_of(&key))).transpose()?;
+    let next = next
+        .map(|key| decode_name(rows::key_suffix(&key)))
+        .transpose()?;
     Ok((leases, next))
 }
 
-/// All sessions of all namespaces, with the time to live of each in milliseconds.
+/// Returns the sessions of all namespaces, each with its TTL in milliseconds.
 pub(crate) fn sessions<R: Rows>(rows: &R) -> Result<Vec<(GroupId, SessionId, u64)>, R::Error> {
     let mut keys = vec![SESSION]..vec![SESSION + 1];
     let mut sessions = Vec::new();
     loop {
-        let (found, next) = rows::page(rows, &keys)?;
-        for (key, value) in found {
+        let (entries, next) = rows::page(rows, &keys)?;
+        for (key, value) in entries {
             let session: SessionRow = rows::unpack(&value)?;
             let group = key.get(1..).and_then(|key| key.first_chunk());
             let group = group.ok_or(MalformedError::Body("a session without a group".into()))?;
-            let id = rows::unpack(rows::rest_of(&key))?;
+            let id = rows::unpack(rows::key_suffix(&key))?;
             sessions.push((GroupId::from_bytes(*group), id, session.ttl_ms));
         }
         match next {
@@ -72,7 +77,7 @@ pub(crate) fn sessions<R: Rows>(rows: &R) -> Result<Vec<(GroupId, SessionId, u64
     }
 }
 
-/// Whether a session holds any lease.
+/// Returns whether the session holds any lease.
 pub(crate) fn has_session<R: Rows>(
     rows: &R,
     group: GroupId,
@@ -85,7 +90,8 @@ pub(super) fn totals<R: Rows>(rows: &R, group: GroupId) -> Result<LeaseTotals, R
     Ok(rows::find(rows, &rows::key(LEASE_TOTALS, group, &[]))?.unwrap_or_default())
 }
 
-/// Makes room for a lease that is to be held. `lease`: as it is. Returns whether there is room.
+/// Returns whether `lease`, the stored row, can be acquired within `HELD_MAX`. Purges tombstones if
+/// the table is full.
 pub(super) fn make_room<R: RowsMut>(
     rows: &mut R,
     group: GroupId,
@@ -97,17 +103,21 @@ pub(super) fn make_room<R: RowsMut>(
         return Ok(false);
     }
     if totals.names >= NAMES_MAX {
-        forget_free(rows, group, version)?;
+        purge_tombstones(rows, group, version)?;
     }
     Ok(true)
 }
 
-/// Removes the rows of all leases that are free.
-fn forget_free<R: RowsMut>(rows: &mut R, group: GroupId, version: Version) -> Result<(), R::Error> {
-    let mut keys = rows::keys_of(LEASE, group);
+/// Deletes the rows of all free leases.
+fn purge_tombstones<R: RowsMut>(
+    rows: &mut R,
+    group: GroupId,
+    version: Version,
+) -> Result<(), R::Error> {
+    let mut keys = rows::group_keys(LEASE, group);
     loop {
-        let (found, next) = rows::page(rows, &keys)?;
-        for (key, value) in found {
+        let (entries, next) = rows::page(rows, &keys)?;
+        for (key, value) in entries {
             if rows::unpack::<LeaseRow>(&value)?.held.is_none() {
                 rows.delete(key);
             }
@@ -121,21 +131,21 @@ fn forget_free<R: RowsMut>(rows: &mut R, group: GroupId, version: Version) -> Re
     let totals = LeaseTotals {
         names: held,
         held,
-        forgotten: version,
+        purged: version,
     };
     put_totals(rows, group, &totals);
     Ok(())
 }
 
-/// A lease that is free is held from now on.
-pub(super) fn hold<R: RowsMut>(
+/// Grants a free lease to the session.
+pub(super) fn grant<R: RowsMut>(
     rows: &mut R,
     group: GroupId,
     version: Version,
     session: SessionId,
-    ask: &Acquire,
+    request: &Acquire,
 ) -> Result<(), R::Error> {
-    let key = lease_key(group, &ask.name);
+    let key = lease_key(group, &request.name);
     let mut totals = totals(rows, group)?;
     totals.names += u64::from(rows.get(&key)?.is_none());
     totals.held += 1;
@@ -144,13 +154,13 @@ pub(super) fn hold<R: RowsMut>(
         changed: version,
         held: Some(HeldLease {
             session,
-            claim: ask.claim,
-            holder: ask.holder.clone(),
+            claim: request.claim,
+            holder: request.holder.clone(),
         }),
     };
     rows.put(key, rows::pack(&lease));
-    rows.put(session_lease_key(group, session, &ask.name), Vec::new());
-    let ttl_ms = ask.ttl_ms;
+    rows.put(session_lease_key(group, session, &request.name), Vec::new());
+    let ttl_ms = request.ttl_ms;
     rows.put(
         session_key(group, session),
         rows::pack(&SessionRow { ttl_ms }),
@@ -158,7 +168,7 @@ pub(super) fn hold<R: RowsMut>(
     Ok(())
 }
 
-/// A lease is free from now on. `lease`: as it was. A session ends with its last lease.
+/// Frees a lease whose stored row is `lease`. A session ends with its last lease.
 pub(super) fn free<R: RowsMut>(
     rows: &mut R,
     group: GroupId,
@@ -167,8 +177,10 @@ pub(super) fn free<R: RowsMut>(
     lease: &LeaseRow,
 ) -> Result<(), R::Error> {
     let mut totals = totals(rows, group)?;
+    // A name without a row gets no tombstone. Raising the watermark fences off a late `Acquire`
+    // instead.
     if rows.get(&lease_key(group, name))?.is_none() {
-        totals.forgotten = version;
+        totals.purged = version;
         put_totals(rows, group, &totals);
         return Ok(());
     }
@@ -180,7 +192,7 @@ pub(super) fn free<R: RowsMut>(
     put_totals(rows, group, &totals);
     rows.delete(session_lease_key(group, held.session, name));
     let mut is_last = true;
-    rows.scan(&leases_of(group, held.session), &mut |_, _| {
+    rows.scan(&session_lease_keys(group, held.session), &mut |_, _| {
         is_last = false;
         false
     })?;
@@ -196,13 +208,13 @@ pub(super) fn held_by<R: Rows>(
     group: GroupId,
     session: SessionId,
 ) -> Result<Vec<LeaseName>, R::Error> {
-    let mut keys = leases_of(group, session);
-    let prefix = keys.start.len();
+    let mut keys = session_lease_keys(group, session);
+    let prefix_len = keys.start.len();
     let mut names = Vec::new();
     loop {
-        let (found, next) = rows::page(rows, &keys)?;
-        for (key, _) in found {
-            names.push(name_of(key.get(prefix..).unwrap_or_default())?);
+        let (entries, next) = rows::page(rows, &keys)?;
+        for (key, _) in entries {
+            names.push(decode_name(key.get(prefix_len..).unwrap_or_default())?);
         }
         match next {
             Some(next) => keys.start = next,
@@ -254,16 +266,16 @@ fn session_key(group: GroupId, session: SessionId) -> Vec<u8> {
 }
 
 fn session_lease_key(group: GroupId, session: SessionId, name: &str) -> Vec<u8> {
-    let rest = [&rows::pack(&session), name.as_bytes()].concat();
-    rows::key(SESSION_LEASE, group, &rest)
+    let suffix = [&rows::pack(&session), name.as_bytes()].concat();
+    rows::key(SESSION_LEASE, group, &suffix)
 }
 
-fn leases_of(group: GroupId, session: SessionId) -> rows::KeyRange {
+fn session_lease_keys(group: GroupId, session: SessionId) -> rows::KeyRange {
     let prefix = session_lease_key(group, session, "");
-    prefix.clone()..rows::end_of(prefix)
+    prefix.clone()..rows::prefix_end(prefix)
 }
 
-fn name_of(bytes: &[u8]) -> Result<LeaseName, MalformedError> {
+fn decode_name(bytes: &[u8]) -> Result<LeaseName, MalformedError> {
     let name = String::from_utf8(bytes.to_vec());
     name.map_err(|_| MalformedError::Body("the name of a lease is no text".into()))
 }

@@ -1,4 +1,4 @@
-//! The tasks of a namespace in a test, with checks of all rows after each command.
+//! A test fixture for tasks that checks all row invariants after each command.
 
 use std::collections::BTreeMap;
 
@@ -24,32 +24,32 @@ pub(super) fn policy(retries_max: u32) -> Policy {
     }
 }
 
-/// A state, and commands on it one after another.
+/// A namespace to which commands are applied in sequence.
 #[derive(Default)]
-pub(super) struct Story {
+pub(super) struct TaskFixture {
     pub(super) state: State,
     pub(super) version: u64,
     pub(super) now_ms: u64,
 }
 
-impl Story {
+impl TaskFixture {
     pub(super) fn command(&self, n: u8, step: TaskStep) -> TaskCommand {
         TaskCommand {
             task: "t".into(),
             id: id(n),
             by: format!("host-{n}"),
-            seen: Version::new(self.version),
+            read_version: Version::new(self.version),
             at_ms: self.now_ms,
             step,
         }
     }
 
-    pub(super) fn put(&mut self, command: &TaskCommand) -> TaskReply {
+    pub(super) fn apply(&mut self, command: &TaskCommand) -> TaskReply {
         self.version += 1;
         let version = Version::new(self.version);
-        let answer = apply(&mut self.state, namespace(), version, command).unwrap();
+        let reply = apply(&mut self.state, namespace(), version, command).unwrap();
         check_state(&self.state, version);
-        answer
+        reply
     }
 
     pub(super) fn task(&self) -> Option<TaskRow> {
@@ -60,9 +60,9 @@ impl Story {
         history(&self.state, namespace()).unwrap()
     }
 
-    /// About the task as it stands.
-    pub(super) fn ask(&mut self, n: u8, step: TaskStep) -> TaskReply {
-        self.put(&self.command(n, step))
+    /// Applies a step with an up-to-date `read_version`.
+    pub(super) fn submit(&mut self, n: u8, step: TaskStep) -> TaskReply {
+        self.apply(&self.command(n, step))
     }
 
     pub(super) fn claim(&mut self, n: u8, policy: Policy) -> TaskReply {
@@ -70,11 +70,11 @@ impl Story {
             policy,
             ttl_ms: Some(100),
         };
-        self.ask(n, TaskStep::Claim(spec))
+        self.submit(n, TaskStep::Claim(spec))
     }
 
     pub(super) fn finish(&mut self, n: u8, success: bool) -> TaskReply {
-        self.ask(n, TaskStep::Finish(outcome(success)))
+        self.submit(n, TaskStep::Finish(outcome(success)))
     }
 }
 
@@ -86,46 +86,48 @@ pub(super) fn outcome(success: bool) -> Outcome {
     }
 }
 
-pub(super) fn phase(answer: &TaskReply) -> Option<TaskPhase> {
-    answer.task.as_ref().map(TaskRow::phase)
+pub(super) fn phase(reply: &TaskReply) -> Option<TaskPhase> {
+    reply.task.as_ref().map(TaskRow::phase)
 }
 
-/// What must hold of all rows after any command.
+/// Asserts the invariants that hold for all rows after any command.
 pub(super) fn check_state(state: &State, version: Version) {
     let group = namespace();
     let mut tasks = Vec::new();
-    let mut again = State::new();
+    let mut rebuilt = State::new();
     for (key, value) in state {
         if key[0] == TASK {
-            let name = String::from_utf8(rows::rest_of(key).to_vec()).unwrap();
+            let name = String::from_utf8(rows::key_suffix(key).to_vec()).unwrap();
             let task: TaskRow = rows::unpack(value).unwrap();
             assert_eq!(check_task(&task, version), Ok(()), "{task:?}");
-            table::put(&mut again, group, &name, None, &task).unwrap();
+            table::put(&mut rebuilt, group, &name, None, &task).unwrap();
             tasks.push((name, task));
         }
     }
-    // The other tables are made of the tasks, but for what is gone.
-    let is_made = |key: &[u8]| ![TASK_HISTORY, TASK_TOTALS].contains(&key[0]);
-    let made = |state: &State| {
-        let made = state.iter().filter(|(key, _)| is_made(key));
-        made.map(|(key, value)| (key.clone(), value.clone()))
+    // The indexes must equal those rebuilt from the tasks alone. History and totals also reflect
+    // removed tasks.
+    let is_derived = |key: &[u8]| ![TASK_HISTORY, TASK_TOTALS].contains(&key[0]);
+    let derived_rows = |state: &State| {
+        let derived = state.iter().filter(|(key, _)| is_derived(key));
+        derived
+            .map(|(key, value)| (key.clone(), value.clone()))
             .collect::<State>()
     };
-    assert_eq!(made(state), made(&again));
+    assert_eq!(derived_rows(state), derived_rows(&rebuilt));
     let totals = table::totals(state, group).unwrap();
     assert_eq!(totals.tasks, tasks.len() as u64);
     assert!(totals.tasks <= TASKS_MAX && totals.removed <= version);
     assert!(history(state, group).unwrap().len() <= HISTORY_MAX);
 }
 
-/// Why a log up to `version` cannot have made this task.
+/// Checks that a log up to `version` could have produced this task.
 pub(super) fn check_task(task: &TaskRow, version: Version) -> Result<(), &'static str> {
-    let attempted = task.attempt.as_ref();
-    let claimed = attempted.map_or(task.generation, |attempt| attempt.version);
-    if task.generation > claimed || claimed > task.changed || task.changed > version {
+    let last_attempt = task.attempt.as_ref();
+    let claimed_at = last_attempt.map_or(task.generation, |attempt| attempt.version);
+    if task.generation > claimed_at || claimed_at > task.changed || task.changed > version {
         return Err("a task is beyond what is applied");
     }
-    match attempted {
+    match last_attempt {
         Some(attempt) if attempt.number == 0 => Err("a task was started too rarely"),
         Some(attempt) if attempt.number > task.spec.policy.retries() + 1 => {
             Err("a task was started too often")

@@ -8,7 +8,7 @@ use crate::engine::state_machine::groups;
 use crate::engine::state_machine::rows::{self, Rows, TASK, TASK_TOTALS};
 use crate::id::{GroupId, Version};
 
-/// What has happened in a namespace after a version.
+/// The changes in a namespace after some version.
 pub struct NamespaceDelta {
     /// The version of the namespace's last command.
     pub version: Version,
@@ -21,17 +21,17 @@ pub struct NamespaceDelta {
 
 /// Returns each namespace that has ever had a task, with the version of its last command.
 pub fn namespaces<R: Rows>(rows: &R) -> Result<Vec<(GroupId, Version)>, R::Error> {
-    let mut found = Vec::new();
-    let keys = vec![TASK_TOTALS]..rows::end_of(vec![TASK_TOTALS]);
+    let mut namespaces = Vec::new();
+    let keys = vec![TASK_TOTALS]..rows::prefix_end(vec![TASK_TOTALS]);
     rows.scan(&keys, &mut |key, _| {
-        found.extend(key[1..].try_into().ok().map(GroupId::from_bytes));
+        namespaces.extend(key[1..].try_into().ok().map(GroupId::from_bytes));
         true
     })?;
     let with_version = |group| Ok((group, groups::head(rows, group)?.version));
-    found.into_iter().map(with_version).collect()
+    namespaces.into_iter().map(with_version).collect()
 }
 
-/// Returns what has happened after version `after`, or `None` if nothing has.
+/// Returns the changes after version `after`, or `None` if there are none.
 pub fn delta<R: Rows>(
     rows: &R,
     group: GroupId,
@@ -59,8 +59,8 @@ pub fn delta<R: Rows>(
 
 fn names<R: Rows>(rows: &R, group: GroupId) -> Result<BTreeSet<TaskName>, R::Error> {
     let mut names = BTreeSet::new();
-    rows.scan(&rows::keys_of(TASK, group), &mut |key, _| {
-        names.insert(String::from_utf8_lossy(rows::rest_of(key)).into_owned());
+    rows.scan(&rows::group_keys(TASK, group), &mut |key, _| {
+        names.insert(String::from_utf8_lossy(rows::key_suffix(key)).into_owned());
         true
     })?;
     Ok(names)

@@ -1,11 +1,11 @@
 //! Tasks: actions that are claimed before they start.
 //!
-//! A task is created, a worker claims an attempt, and the attempt has an outcome. Each step is
-//! taken once in a generation of the task. A worker that repeats a step with the same id gets the
-//! same answer.
+//! A task is created, an executor claims an attempt, and the attempt gets an outcome. Each step
+//! happens once per generation of the task and is idempotent: repeating a command with the same ID
+//! gets the same reply.
 //!
-//! The leader stamps each command with the time. The time decides one thing only: whether a task
-//! that has ended is forgotten.
+//! The leader stamps each command with its wall clock, which decides only whether an ended task has
+//! expired.
 
 #[cfg(test)]
 mod fixture;
@@ -23,32 +23,32 @@ use crate::codec::{Decode, Encode};
 use crate::id::{GroupId, Version};
 
 #[cfg(feature = "jobs")]
-pub use record::WHO_BYTES_MAX;
+pub use record::ACTOR_BYTES_MAX;
 pub(crate) use record::{
-    AttemptEnd, HistoryRow, Notes, TaskName, TaskPhase, check_outcome, check_who,
+    AttemptEnd, HistoryRow, MetadataRow, TaskName, TaskPhase, check_actor, check_outcome,
 };
 pub use record::{
-    AttemptResult, AttemptRow, ClaimId, ClaimIdError, Failure, FirstTask, HistoryAction, Outcome,
+    AttemptResult, AttemptRow, BaseTask, ClaimId, ClaimIdError, Failure, HistoryAction, Outcome,
     Policy, REASON_BYTES_MAX, TaskMetadata, TaskOrigin, TaskRow, TaskSpec, check_name,
 };
 pub use table::get;
-pub(crate) use table::{ChangedTasks, changes, history, note_history, page};
+pub(crate) use table::{ChangedTasks, append_history, changes, history, page};
 
-/// The most tasks of one namespace, those that have ended and are kept included.
+/// The most tasks in one namespace, including ended tasks that have not expired.
 pub const TASKS_MAX: u64 = 10_000;
 
-/// What is asked of one task.
+/// A command on one task.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct TaskCommand {
     pub task: TaskName,
-    /// The id of this command. An outcome or an expiry has the id of its claim.
+    /// The idempotency key. An outcome or expiry carries the ID of its claim.
     pub(crate) id: ClaimId,
-    /// Who asks; of a claim, the executor.
+    /// The sender: an operator, or the executor that claims.
     pub(crate) by: String,
-    /// The version of the task that the sender has seen. If another command has changed the task
-    /// since, this command does nothing. So a late or repeated command cannot change a newer task.
-    /// Outcomes and expiries name a claim instead.
-    pub seen: Version,
+    /// The version that the sender last read, for optimistic concurrency control. The command has
+    /// no effect if the task has changed since, so a late or duplicate command cannot modify a
+    /// newer task. Outcomes and expiries are matched by claim instead.
+    pub read_version: Version,
     /// The leader's wall clock.
     pub(crate) at_ms: u64,
     pub(crate) step: TaskStep,
@@ -57,33 +57,33 @@ pub struct TaskCommand {
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub enum TaskStep {
     Create(TaskSpec),
-    /// Start the next attempt. A task that is not there is created.
+    /// Starts the next attempt, creating the task if it does not exist.
     Claim(TaskSpec),
-    /// The attempt has ended.
+    /// Records the attempt's outcome.
     Finish(Outcome),
-    /// The leader has not heard from the executor for too long, so another one may start. Only a
-    /// leader proposes this step.
+    /// Ends an at-least-once attempt whose executor missed its heartbeats, so that it may be
+    /// retried. Only the leader proposes this.
     Expire,
-    /// An operator says how a task that runs, or did, has ended.
+    /// Records an operator's outcome for a running or abandoned task.
     Resolve(Outcome),
-    /// Begin a new generation.
+    /// Starts a new generation.
     Reset,
     Delete,
-    /// Forget it if it is over.
-    Judge,
-    /// As `Create`, with labels and annotations.
+    /// Removes the task if its TTL has elapsed.
+    RemoveIfExpired,
+    /// Creates a task with labels and annotations.
     CreateWith(TaskSpec, TaskMetadata),
-    /// Replace the labels and annotations.
+    /// Replaces the labels and annotations.
     SetMetadata(TaskMetadata),
-    /// The executor has started nothing under this claim, and gives it back. Older networks log the
-    /// outcome instead.
+    /// Releases a claim whose action was never started. Below feature level 2, the outcome is
+    /// logged as a `Finish` instead.
     Release(Outcome),
-    /// Replace the TTL, the labels and the annotations. The new TTL counts from the task's end.
+    /// Replaces the TTL, labels and annotations. The new TTL counts from the task's end.
     Update(Option<u64>, TaskMetadata),
 }
 
 impl TaskStep {
-    /// Operators do it, and executors do not.
+    /// Returns whether the step is reserved for operators.
     pub(crate) fn needs_admin(&self) -> bool {
         matches!(
             self,
@@ -91,8 +91,8 @@ impl TaskStep {
         )
     }
 
-    /// The history says who did it.
-    pub(crate) fn is_of_operator(&self) -> bool {
+    /// Returns whether the audit history records the sender of this step.
+    pub(crate) fn is_operator_action(&self) -> bool {
         self.needs_admin() || self.is_create()
     }
 
@@ -102,10 +102,10 @@ impl TaskStep {
 }
 
 impl TaskCommand {
-    /// Why no honest node proposes it.
+    /// Validates the command before it is proposed.
     pub(crate) fn check(&self) -> Result<(), &'static str> {
         check_name(&self.task)?;
-        check_who(&self.by)?;
+        check_actor(&self.by)?;
         match &self.step {
             TaskStep::Create(spec) | TaskStep::Claim(spec) => spec.check(),
             TaskStep::CreateWith(spec, metadata) => spec.check().and(metadata.check()),
@@ -113,7 +113,9 @@ impl TaskCommand {
             TaskStep::Finish(outcome) | TaskStep::Resolve(outcome) | TaskStep::Release(outcome) => {
                 check_outcome(outcome)
             }
-            TaskStep::Expire | TaskStep::Reset | TaskStep::Delete | TaskStep::Judge => Ok(()),
+            TaskStep::Expire | TaskStep::Reset | TaskStep::Delete | TaskStep::RemoveIfExpired => {
+                Ok(())
+            }
         }
     }
 }
@@ -129,7 +131,7 @@ impl fmt::Display for TaskCommand {
             TaskStep::Resolve(_) => "resolve",
             TaskStep::Reset => "reset",
             TaskStep::Delete => "delete",
-            TaskStep::Judge => "judge",
+            TaskStep::RemoveIfExpired => "judge",
             TaskStep::SetMetadata(_) => "set metadata",
             TaskStep::Release(_) => "release",
             TaskStep::Update(..) => "set the TTL of",
@@ -138,38 +140,39 @@ impl fmt::Display for TaskCommand {
     }
 }
 
-/// Why nothing was done.
+/// Why a command was refused. A refused command has no effect.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub enum TaskRefusal {
-    /// There is no such task.
+    /// The task does not exist.
     Missing,
-    /// The task is there already.
+    /// The task already exists.
     Exists,
-    /// There is no room for another task.
+    /// The namespace is full.
     Full,
-    /// It has changed since it was seen.
+    /// The task has changed since the sender read it.
     Changed,
-    /// Somebody else runs it.
+    /// Another claim is running the task.
     Running,
-    /// It has an outcome.
+    /// The task already has an outcome.
     Ended,
-    /// The claim is not that of the last attempt: it was taken over, or another generation began.
-    /// Or what was to be created was, and somebody has ended it since.
+    /// The claim does not belong to the latest attempt, because of a retry or a new generation. For
+    /// a creation: it succeeded earlier, and an operator has since ended that generation.
     Superseded,
-    /// Nobody runs it.
+    /// No attempt is running.
     NotRunning,
 }
 
-/// Why the command was refused, if it was, and the task after the command.
+/// The refusal, if any, and the task after the command.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct TaskReply {
-    pub refused: Option<TaskRefusal>,
+    pub refusal: Option<TaskRefusal>,
     pub task: Option<TaskRow>,
 }
 
-/// Applies the command at log index `version` to the tasks of a group.
+/// Applies the command at log index `version` to a group's tasks.
 ///
-/// Total: any command in any state has an answer, and one that is applied again changes nothing.
+/// Total and idempotent: every command has a reply in every state, and applying it again changes
+/// nothing.
 pub(crate) fn apply<R: RowsMut>(
     rows: &mut R,
     group: GroupId,
@@ -177,66 +180,72 @@ pub(crate) fn apply<R: RowsMut>(
     command: &TaskCommand,
 ) -> Result<TaskReply, R::Error> {
     let name = &command.task;
-    let mut known = table::get(rows, group, name)?;
-    if let Some(task) = known.take_if(|task| task.is_over(command.at_ms)) {
+    let mut existing = table::get(rows, group, name)?;
+    // Expiry is lazy: any command on an expired task removes it first.
+    if let Some(task) = existing.take_if(|task| task.is_expired(command.at_ms)) {
         table::remove(rows, group, name, &task, version)?;
     }
-    if was_done(rows, group, command)? {
+    if is_duplicate(rows, group, command)? {
         return Ok(TaskReply {
-            refused: command.step.is_create().then_some(TaskRefusal::Superseded),
-            task: known,
+            refusal: command.step.is_create().then_some(TaskRefusal::Superseded),
+            task: existing,
         });
     }
-    let done = match (known.clone(), &command.step) {
+    let result = match (existing.clone(), &command.step) {
         (None, TaskStep::Create(spec) | TaskStep::CreateWith(spec, _) | TaskStep::Claim(spec)) => {
-            begin(rows, group, version, command, *spec)?
+            create(rows, group, version, command, *spec)?
         }
-        (None, TaskStep::Delete | TaskStep::Judge | TaskStep::Release(_)) => Ok(None),
+        (None, TaskStep::Delete | TaskStep::RemoveIfExpired | TaskStep::Release(_)) => Ok(None),
         (None, _) => Err(TaskRefusal::Missing),
         (Some(task), _) => {
-            let change = TaskTransition {
+            let transition = TaskTransition {
                 version,
                 command,
                 task,
             };
-            change.apply()
+            transition.apply()
         }
     };
-    let task = match done {
+    let task = match result {
         Ok(task) => task,
         Err(refusal) => {
             return Ok(TaskReply {
-                refused: Some(refusal),
-                task: known,
+                refusal: Some(refusal),
+                task: existing,
             });
         }
     };
-    if task != known {
-        match (&known, &task) {
-            (_, Some(task)) => table::put(rows, group, name, known.as_ref(), task)?,
-            (Some(known), None) => table::remove(rows, group, name, known, version)?,
+    if task != existing {
+        match (&existing, &task) {
+            (_, Some(task)) => table::put(rows, group, name, existing.as_ref(), task)?,
+            (Some(existing), None) => table::remove(rows, group, name, existing, version)?,
             (None, None) => {}
         }
-        if let (Some(before), Some(kind)) = (&known, action_of(&command.step)) {
-            table::note_history(rows, group, &history_entry(version, command, before, kind))?;
+        if let (Some(before), Some(kind)) = (&existing, history_action(&command.step)) {
+            table::append_history(rows, group, &history_entry(version, command, before, kind))?;
         }
     }
     Ok(TaskReply {
-        refused: None,
+        refusal: None,
         task,
     })
 }
 
-/// Whether a copy of this command has taken its effect. The task may be another since.
-fn was_done<R: Rows>(rows: &R, group: GroupId, command: &TaskCommand) -> Result<bool, R::Error> {
-    let kind = action_of(&command.step);
+/// Returns whether the audit history shows that this command was already applied, possibly to an
+/// earlier generation.
+fn is_duplicate<R: Rows>(
+    rows: &R,
+    group: GroupId,
+    command: &TaskCommand,
+) -> Result<bool, R::Error> {
+    let kind = history_action(&command.step);
     let is_create = command.step.is_create();
     if kind.is_none() && !is_create {
         return Ok(false);
     }
     let is_same = |entry: &HistoryRow| {
         if is_create {
-            entry.made == command.id
+            entry.origin_id == command.id
         } else {
             entry.id == command.id && Some(entry.kind) == kind
         }
@@ -249,7 +258,7 @@ fn was_done<R: Rows>(rows: &R, group: GroupId, command: &TaskCommand) -> Result<
 
 type TaskStepResult = Result<Option<TaskRow>, TaskRefusal>;
 
-fn action_of(step: &TaskStep) -> Option<HistoryAction> {
+fn history_action(step: &TaskStep) -> Option<HistoryAction> {
     match step {
         TaskStep::Reset => Some(HistoryAction::Reset),
         TaskStep::Delete => Some(HistoryAction::Deleted),
@@ -261,7 +270,7 @@ fn action_of(step: &TaskStep) -> Option<HistoryAction> {
         | TaskStep::Claim(_)
         | TaskStep::Finish(_)
         | TaskStep::Expire
-        | TaskStep::Judge
+        | TaskStep::RemoveIfExpired
         | TaskStep::Release(_) => None,
     }
 }
@@ -280,16 +289,16 @@ fn history_entry(
         generation: before.generation,
         kind,
         id: command.id,
-        made: before.made.id,
+        origin_id: before.origin.id,
     }
 }
 
-fn made(version: Version, command: &TaskCommand, spec: TaskSpec) -> TaskRow {
-    let task = FirstTask {
+fn new_task(version: Version, command: &TaskCommand, spec: TaskSpec) -> TaskRow {
+    let task = BaseTask {
         generation: version,
         changed: version,
         spec,
-        made: TaskOrigin {
+        origin: TaskOrigin {
             id: command.id,
             by: command.by.clone(),
             at_ms: command.at_ms,
@@ -299,41 +308,45 @@ fn made(version: Version, command: &TaskCommand, spec: TaskSpec) -> TaskRow {
     task.into()
 }
 
-fn notes(version: Version, command: &TaskCommand, metadata: &TaskMetadata) -> Notes {
-    Notes {
+fn metadata_row(version: Version, command: &TaskCommand, metadata: &TaskMetadata) -> MetadataRow {
+    MetadataRow {
         metadata: metadata.clone(),
         id: command.id,
         changed: version,
     }
 }
 
-/// A task that is not there is created, and claimed if that is what was asked for.
-fn begin<R: RowsMut>(
+/// Creates a task that does not exist, and starts its first attempt if the step is a claim.
+fn create<R: RowsMut>(
     rows: &mut R,
     group: GroupId,
     version: Version,
     command: &TaskCommand,
     spec: TaskSpec,
 ) -> Result<TaskStepResult, R::Error> {
-    if table::totals(rows, group)?.removed > command.seen {
+    // Removed tasks leave no tombstones, so after any removal this could be a late duplicate that
+    // would resurrect one.
+    if table::totals(rows, group)?.removed > command.read_version {
         return Ok(Err(TaskRefusal::Changed));
     }
     if table::totals(rows, group)?.tasks >= TASKS_MAX {
-        table::remove_over(rows, group, command.at_ms, version)?;
+        table::remove_expired(rows, group, command.at_ms, version)?;
         if table::totals(rows, group)?.tasks >= TASKS_MAX {
             return Ok(Err(TaskRefusal::Full));
         }
     }
-    let mut task = made(version, command, spec);
+    let mut task = new_task(version, command, spec);
     match &command.step {
-        TaskStep::Claim(_) => task.attempt = Some(attempt(version, command, 1)),
-        TaskStep::CreateWith(_, metadata) => task.more = notes(version, command, metadata),
+        TaskStep::Claim(_) => task.attempt = Some(new_attempt(version, command, 1)),
+        TaskStep::CreateWith(_, metadata) => {
+            task.extension = metadata_row(version, command, metadata)
+        }
         _ => {}
     }
     Ok(Ok(Some(task)))
 }
 
-fn attempt(version: Version, command: &TaskCommand, number: u32) -> AttemptRow {
+fn new_attempt(version: Version, command: &TaskCommand, number: u32) -> AttemptRow {
     AttemptRow {
         number,
         claim: command.id,
@@ -344,7 +357,7 @@ fn attempt(version: Version, command: &TaskCommand, number: u32) -> AttemptRow {
     }
 }
 
-/// A command at its place in the log, and the task as it finds it.
+/// A command, its log index, and the task that it applies to.
 struct TaskTransition<'a> {
     version: Version,
     command: &'a TaskCommand,
@@ -354,144 +367,150 @@ struct TaskTransition<'a> {
 impl TaskTransition<'_> {
     fn apply(mut self) -> TaskStepResult {
         let id = self.command.id;
-        let is_made_by_it = self.task.made.id == id;
+        let is_creator = self.task.origin.id == id;
         match &self.command.step {
-            TaskStep::Create(_) | TaskStep::CreateWith(..) if is_made_by_it => self.unchanged(),
+            TaskStep::Create(_) | TaskStep::CreateWith(..) if is_creator => self.keep_version(),
             TaskStep::Create(_) | TaskStep::CreateWith(..) => Err(TaskRefusal::Exists),
             TaskStep::Claim(_) => self.claim(),
-            TaskStep::Finish(_) | TaskStep::Expire if !self.is_of_last() => {
+            TaskStep::Finish(_) | TaskStep::Expire if !self.owns_last_attempt() => {
                 Err(TaskRefusal::Superseded)
             }
             TaskStep::Finish(outcome) => self.finish(outcome),
             TaskStep::Expire => match (self.task.phase(), self.task.spec.policy) {
                 (TaskPhase::Running, Policy::AtLeastOnce { .. }) => {
-                    self.ended(AttemptResult::Expired)
+                    self.end_attempt(AttemptResult::Expired)
                 }
                 (TaskPhase::Running, Policy::AtMostOnce) => Err(TaskRefusal::Running),
-                _ => self.unchanged(),
+                _ => self.keep_version(),
             },
             TaskStep::Release(_) => self.release(),
             TaskStep::Resolve(outcome) => self.resolve(outcome),
-            TaskStep::Reset if is_made_by_it => self.unchanged(),
-            TaskStep::SetMetadata(_) | TaskStep::Update(..) if self.task.more.id == id => {
-                self.unchanged()
+            TaskStep::Reset if is_creator => self.keep_version(),
+            TaskStep::SetMetadata(_) | TaskStep::Update(..) if self.task.extension.id == id => {
+                self.keep_version()
             }
             TaskStep::Reset
             | TaskStep::Delete
             | TaskStep::SetMetadata(_)
             | TaskStep::Update(..)
-                if !self.is_seen() =>
+                if !self.is_up_to_date() =>
             {
                 Err(TaskRefusal::Changed)
             }
             TaskStep::Reset => {
                 let spec = self.task.spec;
-                self.task.base = made(self.version, self.command, spec).base;
-                self.unchanged()
+                self.task.base = new_task(self.version, self.command, spec).base;
+                self.keep_version()
             }
             TaskStep::Delete => Ok(None),
-            TaskStep::Judge => self.unchanged(),
+            TaskStep::RemoveIfExpired => self.keep_version(),
             TaskStep::SetMetadata(metadata) => {
-                self.task.more = notes(self.version, self.command, metadata);
-                self.unchanged()
+                self.task.extension = metadata_row(self.version, self.command, metadata);
+                self.keep_version()
             }
             TaskStep::Update(ttl_ms, metadata) => {
                 self.task.spec.ttl_ms = *ttl_ms;
-                self.task.more = notes(self.version, self.command, metadata);
-                self.unchanged()
+                self.task.extension = metadata_row(self.version, self.command, metadata);
+                self.keep_version()
             }
         }
     }
 
-    /// The sender knows the task as it is.
-    fn is_seen(&self) -> bool {
-        self.task.version() <= self.command.seen
+    /// Returns whether the sender has read the task's current version.
+    fn is_up_to_date(&self) -> bool {
+        self.task.version() <= self.command.read_version
     }
 
-    /// The last attempt was started by the claim of this command.
-    fn is_of_last(&self) -> bool {
+    /// Returns whether this command's claim started the latest attempt.
+    fn owns_last_attempt(&self) -> bool {
         let last = self.task.attempt.as_ref();
         last.is_some_and(|last| last.claim == self.command.id)
     }
 
     fn claim(mut self) -> TaskStepResult {
         match self.task.phase() {
-            TaskPhase::Running if self.is_of_last() => self.unchanged(),
+            TaskPhase::Running if self.owns_last_attempt() => self.keep_version(),
             TaskPhase::Running => Err(TaskRefusal::Running),
             TaskPhase::Succeeded | TaskPhase::Failed => Err(TaskRefusal::Ended),
-            // This claim has started an attempt already, and a claim starts only one.
-            TaskPhase::Waiting if self.is_of_last() => Err(TaskRefusal::Superseded),
-            TaskPhase::Pending | TaskPhase::Waiting if !self.is_seen() => Err(TaskRefusal::Changed),
+            // This claim has already started an attempt, and a claim starts only one.
+            TaskPhase::Waiting if self.owns_last_attempt() => Err(TaskRefusal::Superseded),
+            TaskPhase::Pending | TaskPhase::Waiting if !self.is_up_to_date() => {
+                Err(TaskRefusal::Changed)
+            }
             TaskPhase::Pending | TaskPhase::Waiting => {
-                let before = self.task.attempt.as_ref().map_or(0, |last| last.number);
-                self.task.attempt = Some(attempt(self.version, self.command, before + 1));
-                self.changed()
+                let previous_number = self.task.attempt.as_ref().map_or(0, |last| last.number);
+                self.task.attempt =
+                    Some(new_attempt(self.version, self.command, previous_number + 1));
+                self.bump_version()
             }
         }
     }
 
     fn finish(self, outcome: &Outcome) -> TaskStepResult {
-        match self.task.last_end() {
-            None => self.ended(AttemptResult::Ended(outcome.clone())),
-            Some(AttemptResult::Ended(_)) => self.unchanged(),
-            // The outcome is late. But no other attempt has started, and nobody was told of
-            // another end.
+        match self.task.last_result() {
+            None => self.end_attempt(AttemptResult::Ended(outcome.clone())),
+            Some(AttemptResult::Ended(_)) => self.keep_version(),
+            // The attempt has expired, but its late outcome still counts because no retry has
+            // started and no final result was published.
             Some(_) if self.task.phase() == TaskPhase::Waiting => {
-                self.ended(AttemptResult::Ended(outcome.clone()))
+                self.end_attempt(AttemptResult::Ended(outcome.clone()))
             }
             Some(_) => Err(TaskRefusal::Ended),
         }
     }
 
     fn release(mut self) -> TaskStepResult {
-        if !self.is_of_last() || self.task.phase() != TaskPhase::Running {
-            // It holds no more, by whatever came first.
-            return self.unchanged();
+        if !self.owns_last_attempt() || self.task.phase() != TaskPhase::Running {
+            // The claim has already ended or been superseded.
+            return self.keep_version();
         }
-        if self.task.made.id == self.command.id {
-            // The claim has made the task: nothing is left of both.
+        if self.task.origin.id == self.command.id {
+            // The claim created the task, so releasing it removes the task too.
             return Ok(None);
         }
-        // A retry has an attempt before it. What became of that one is not known any more.
+        // Roll back to the previous attempt, if any. Its result was overwritten, so it is recorded
+        // as expired.
         self.task.attempt = self.task.base.attempt.take().filter(|last| last.number > 1);
         if let Some(last) = &mut self.task.attempt {
             last.number -= 1;
         }
-        self.ended(AttemptResult::Expired)
+        self.end_attempt(AttemptResult::Expired)
     }
 
     fn resolve(self, outcome: &Outcome) -> TaskStepResult {
-        match self.task.last_end() {
-            Some(AttemptResult::Resolved { id, .. }) if *id == self.command.id => self.unchanged(),
+        match self.task.last_result() {
+            Some(AttemptResult::Resolved { id, .. }) if *id == self.command.id => {
+                self.keep_version()
+            }
             _ if self.task.phase() != TaskPhase::Running => Err(TaskRefusal::NotRunning),
-            _ if !self.is_seen() => Err(TaskRefusal::Changed),
+            _ if !self.is_up_to_date() => Err(TaskRefusal::Changed),
             _ => {
-                let how = AttemptResult::Resolved {
+                let result = AttemptResult::Resolved {
                     id: self.command.id,
                     outcome: outcome.clone(),
                     by: self.command.by.clone(),
                 };
-                self.ended(how)
+                self.end_attempt(result)
             }
         }
     }
 
-    /// The last attempt, if there is one, ends now.
-    fn ended(mut self, how: AttemptResult) -> TaskStepResult {
+    /// Ends the latest attempt, if there is one.
+    fn end_attempt(mut self, result: AttemptResult) -> TaskStepResult {
         if let Some(last) = &mut self.task.attempt {
             let at_ms = self.command.at_ms;
-            last.end = Some(AttemptEnd { at_ms, how });
+            last.end = Some(AttemptEnd { at_ms, result });
         }
-        self.changed()
+        self.bump_version()
     }
 
-    fn changed(mut self) -> TaskStepResult {
+    fn bump_version(mut self) -> TaskStepResult {
         self.task.changed = self.version;
-        self.unchanged()
+        self.keep_version()
     }
 
-    /// Its version stays as it is.
-    fn unchanged(self) -> TaskStepResult {
+    /// Returns the task without updating its `changed` version.
+    fn keep_version(self) -> TaskStepResult {
         Ok(Some(self.task))
     }
 }

@@ -1,29 +1,29 @@
-//! What is kept of one task.
+//! The stored form of a task, and the policy, outcome and claim types that jobs share.
 
 use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
 
-use crate::codec::{Decode, Encode, Grown};
+use crate::codec::{Decode, Encode, Extended};
 use crate::id::Version;
 
 /// The name of a task within its namespace.
 pub type TaskName = String;
 
-/// The longest name of a task, in bytes.
+/// The longest task name, in bytes.
 pub(crate) const NAME_BYTES_MAX: usize = 200;
 
-/// The longest name of an executor, or of an operator, in bytes.
-pub const WHO_BYTES_MAX: usize = 128;
+/// The longest executor or operator name, in bytes.
+pub const ACTOR_BYTES_MAX: usize = 128;
 
-/// The longest reason of a failure that is kept, in bytes.
+/// The longest stored failure reason, in bytes.
 pub const REASON_BYTES_MAX: usize = 512;
 
-/// Retries and pauses beyond these are taken for mistakes.
+/// Retry counts and backoffs above these limits are rejected as mistakes.
 pub(crate) const RETRIES_MAX: u32 = 1_000;
 pub(crate) const BACKOFF_MS_MAX: u64 = 24 * 60 * 60 * 1_000;
 
-/// The most that the labels and annotations of one task take, names included, in bytes.
+/// The largest total size of a task's labels and annotations, including their keys.
 pub(crate) const METADATA_BYTES_MAX: usize = 8 * 1024;
 
 /// How often an action may start.
@@ -33,20 +33,21 @@ pub enum Policy {
     /// abandoned until an operator resolves or resets it.
     #[default]
     AtMostOnce,
-    /// Until it succeeds, or has no retries left. If the process stops reporting, another process
-    /// starts the action, **even if the first one still runs**. Attempt numbers tell them apart.
+    /// Until it succeeds or has no retries left. If the process stops sending heartbeats, another
+    /// process starts the action, **even if the first is still running**. Attempt numbers
+    /// distinguish them.
     AtLeastOnce {
         /// The most retries after the first attempt.
         retries_max: u32,
-        /// The pause before the first retry, in milliseconds; it doubles with each.
+        /// The backoff before the first retry, in milliseconds. It doubles with each retry.
         backoff_first_ms: u64,
-        /// The longest pause, in milliseconds.
+        /// The maximum backoff, in milliseconds.
         backoff_max_ms: u64,
     },
 }
 
 impl Policy {
-    /// Three retries, after a second, two and four.
+    /// Returns a policy with three retries, after 1, 2 and 4 seconds.
     pub const fn at_least_once() -> Self {
         Self::AtLeastOnce {
             retries_max: 3,
@@ -55,7 +56,7 @@ impl Policy {
         }
     }
 
-    /// The pause after an attempt that failed, before the next one.
+    /// Returns the backoff between failed attempt number `attempt` and the next.
     #[doc(hidden)]
     pub fn backoff_ms(&self, attempt: u32) -> u64 {
         match self {
@@ -66,8 +67,8 @@ impl Policy {
                 ..
             } => {
                 let doublings = attempt.saturating_sub(1).min(63);
-                let pause = backoff_first_ms.saturating_mul(1 << doublings);
-                pause.min(*backoff_max_ms)
+                let backoff_ms = backoff_first_ms.saturating_mul(1 << doublings);
+                backoff_ms.min(*backoff_max_ms)
             }
         }
     }
@@ -93,10 +94,10 @@ pub enum Outcome {
 }
 
 impl Outcome {
-    /// Well, with exit code 0.
+    /// Success with exit code 0.
     pub const SUCCESS: Self = Self::Succeeded { code: 0 };
 
-    /// It ended well.
+    /// Returns whether the action succeeded.
     pub fn is_success(&self) -> bool {
         matches!(self, Self::Succeeded { .. })
     }
@@ -105,14 +106,14 @@ impl Outcome {
         Self::Failed(Failure::Error(reason.into()))
     }
 
-    /// Cuts a reason that is too long to be kept.
+    /// Truncates a failure reason to `bytes_max`.
     #[doc(hidden)]
-    pub fn shortened(self, bytes_max: usize) -> Self {
-        const CUT: &str = " [..]";
+    pub fn truncated(self, bytes_max: usize) -> Self {
+        const ELLIPSIS: &str = " [..]";
         match self {
             Self::Failed(Failure::Error(reason)) if reason.len() > bytes_max => {
-                let end = reason.floor_char_boundary(bytes_max - CUT.len());
-                Self::failed(format!("{}{CUT}", &reason[..end]))
+                let end = reason.floor_char_boundary(bytes_max - ELLIPSIS.len());
+                Self::failed(format!("{}{ELLIPSIS}", &reason[..end]))
             }
             other => other,
         }
@@ -122,11 +123,11 @@ impl Outcome {
 /// Why an action failed.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub enum Failure {
-    /// It ended with this exit code.
+    /// The process exited with this code.
     Exit(i32),
-    /// It was ended by this signal.
+    /// The process was terminated by this signal.
     Signal(i32),
-    /// For this reason. What is longer than 512 bytes is cut.
+    /// An error message. It is truncated to 512 bytes.
     Error(String),
 }
 
@@ -140,10 +141,10 @@ impl fmt::Display for Failure {
     }
 }
 
-/// The identity of one start of an action: a random number that the executor makes, and never that
-/// of a host. A retry of a claim carries the same one; an outcome is recorded for it alone.
+/// Identifies one start of an action. It is a random number that the executor generates, not a host
+/// identity. A retried claim reuses its ID, and an outcome is accepted only for the matching claim.
 ///
-/// As text it is 32 hexadecimal digits.
+/// Its text form is 32 hexadecimal digits.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
 pub struct ClaimId(#[doc(hidden)] pub [u8; 16]);
 
@@ -159,7 +160,7 @@ impl fmt::Debug for ClaimId {
     }
 }
 
-/// A text is no claim id.
+/// The error returned when a string is not a valid [`ClaimId`].
 #[derive(Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("a claim id is the 32 hexadecimal digits that the claim was answered with")]
 pub struct ClaimIdError;
@@ -176,11 +177,11 @@ impl FromStr for ClaimId {
     }
 }
 
-/// What a task is to be. Only its TTL can change within a generation.
+/// A task's configuration. Only its TTL can change within a generation.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Encode, Decode)]
 pub struct TaskSpec {
     pub policy: Policy,
-    /// For how long its record is kept after its end.
+    /// How long the task is kept after it ends.
     pub ttl_ms: Option<u64>,
 }
 
@@ -198,10 +199,10 @@ impl TaskSpec {
     }
 }
 
-/// Where a generation began.
+/// Who started a generation, and when.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct TaskOrigin {
-    /// What was asked, so that asking again changes nothing.
+    /// The ID of the command that started it, which makes that command idempotent.
     pub id: ClaimId,
     pub by: String,
     pub at_ms: u64,
@@ -210,12 +211,12 @@ pub struct TaskOrigin {
 /// One start of the action.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct AttemptRow {
-    /// From 1; each is greater than the one before.
+    /// Starts at 1 and increases with each attempt.
     pub number: u32,
     pub claim: ClaimId,
     pub(crate) executor: String,
     pub at_ms: u64,
-    /// Where in the log it was claimed: a fencing token that grows over generations, too.
+    /// The log index of the claim: a fencing token that also increases across generations.
     pub version: Version,
     pub end: Option<AttemptEnd>,
 }
@@ -223,16 +224,16 @@ pub struct AttemptRow {
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct AttemptEnd {
     pub at_ms: u64,
-    pub how: AttemptResult,
+    pub result: AttemptResult,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub enum AttemptResult {
-    /// As the executor said.
+    /// The executor reported this outcome.
     Ended(Outcome),
-    /// It was not heard of for too long.
+    /// The executor missed its heartbeats.
     Expired,
-    /// As an operator said.
+    /// An operator supplied the outcome.
     Resolved {
         id: ClaimId,
         outcome: Outcome,
@@ -240,36 +241,37 @@ pub enum AttemptResult {
     },
 }
 
-/// Where a task stands.
+/// The state of a task.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum TaskPhase {
-    /// Nobody has claimed it.
+    /// No attempt has been claimed.
     Pending,
     Running,
-    /// An attempt has failed, and another one may follow.
+    /// An attempt has failed, and a retry is allowed.
     Waiting,
     Succeeded,
     Failed,
 }
 
-/// A task in its present generation: all that is stored of it, under one key. Its encoding begins
-/// with the generation, which is never 0.
-pub type TaskRow = Grown<FirstTask, Notes>;
+/// The row of a task's current generation. Its encoding starts with the generation, which is never
+/// 0, as `Extended` requires.
+pub type TaskRow = Extended<BaseTask, MetadataRow>;
 
-/// What the first builds knew of a task.
+/// The fields of the original task format.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-pub struct FirstTask {
-    /// Where in the log the generation began: no two are the same, whatever was forgotten.
+pub struct BaseTask {
+    /// The log index at which the generation started. It is unique even across deleted and expired
+    /// tasks.
     pub generation: Version,
-    /// Where its state changed last. See [`TaskRow::version`].
+    /// The version of the last state change, excluding metadata. See `TaskRow::version`.
     pub changed: Version,
     pub spec: TaskSpec,
-    pub made: TaskOrigin,
-    /// The last one.
+    pub origin: TaskOrigin,
+    /// The latest attempt.
     pub attempt: Option<AttemptRow>,
 }
 
-/// Labels and annotations, in the manner of Kubernetes. They decide nothing.
+/// Kubernetes-style labels and annotations. They do not affect execution.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
 pub struct TaskMetadata {
     pub labels: BTreeMap<String, String>,
@@ -278,8 +280,8 @@ pub struct TaskMetadata {
 
 impl TaskMetadata {
     pub fn check(&self) -> Result<(), &'static str> {
-        let all = self.labels.iter().chain(&self.annotations);
-        let bytes: usize = all.map(|(name, value)| name.len() + value.len()).sum();
+        let entries = self.labels.iter().chain(&self.annotations);
+        let bytes: usize = entries.map(|(name, value)| name.len() + value.len()).sum();
         if bytes <= METADATA_BYTES_MAX {
             Ok(())
         } else {
@@ -288,26 +290,26 @@ impl TaskMetadata {
     }
 }
 
-/// The metadata of a task, and who wrote them where.
+/// A task's metadata, with the command and version that wrote it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
-pub struct Notes {
+pub struct MetadataRow {
     pub(crate) metadata: TaskMetadata,
-    /// The command that wrote them: it changes nothing if it comes again.
+    /// The ID of the writing command, which makes that command idempotent.
     pub(crate) id: ClaimId,
     pub(crate) changed: Version,
 }
 
 impl TaskRow {
-    /// Where it changed last.
+    /// Returns the version of the last change to the task's state or metadata.
     pub(crate) fn version(&self) -> Version {
-        self.changed.max(self.more.changed)
+        self.changed.max(self.extension.changed)
     }
 
     pub(crate) fn phase(&self) -> TaskPhase {
         let Some(attempt) = &self.attempt else {
             return TaskPhase::Pending;
         };
-        match attempt.end.as_ref().map(|end| &end.how) {
+        match attempt.end.as_ref().map(|end| &end.result) {
             None => TaskPhase::Running,
             Some(AttemptResult::Ended(outcome) | AttemptResult::Resolved { outcome, .. })
                 if outcome.is_success() =>
@@ -323,31 +325,31 @@ impl TaskRow {
         }
     }
 
-    /// How the last attempt has ended.
-    pub(super) fn last_end(&self) -> Option<&AttemptResult> {
+    /// Returns the result of the latest attempt, if it has ended.
+    pub(super) fn last_result(&self) -> Option<&AttemptResult> {
         let end = self.attempt.as_ref()?.end.as_ref()?;
-        Some(&end.how)
+        Some(&end.result)
     }
 
-    /// It has an outcome that does not change any more.
+    /// Returns whether the task has a final outcome.
     pub(crate) fn has_ended(&self) -> bool {
         matches!(self.phase(), TaskPhase::Succeeded | TaskPhase::Failed)
     }
 
-    /// From when on it may be forgotten, in milliseconds since the Unix epoch. Only a task that has
-    /// ended ever is.
-    pub(crate) fn over_at_ms(&self) -> Option<u64> {
-        let ended = self.attempt.as_ref()?.end.as_ref()?;
+    /// Returns when the task expires, in milliseconds since the Unix epoch. Only an ended task with
+    /// a TTL does.
+    pub(crate) fn expires_at_ms(&self) -> Option<u64> {
+        let end = self.attempt.as_ref()?.end.as_ref()?;
         let ttl_ms = self.spec.ttl_ms.filter(|_| self.has_ended())?;
-        Some(ended.at_ms.saturating_add(ttl_ms))
+        Some(end.at_ms.saturating_add(ttl_ms))
     }
 
-    pub(crate) fn is_over(&self, now_ms: u64) -> bool {
-        self.over_at_ms().is_some_and(|at_ms| at_ms <= now_ms)
+    pub(crate) fn is_expired(&self, now_ms: u64) -> bool {
+        self.expires_at_ms().is_some_and(|at_ms| at_ms <= now_ms)
     }
 
-    /// The claim under which it runs.
-    pub fn running(&self) -> Option<ClaimId> {
+    /// Returns the claim of the running attempt.
+    pub fn running_claim(&self) -> Option<ClaimId> {
         let attempt = self
             .attempt
             .as_ref()
@@ -356,26 +358,26 @@ impl TaskRow {
     }
 }
 
-/// What an operator did.
+/// An audit history entry: one operator action.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct HistoryRow {
     pub(crate) version: Version,
     pub(crate) at_ms: u64,
     pub(crate) by: String,
     pub(crate) task: TaskName,
-    /// Of the task before.
+    /// The task's generation before the action.
     pub(crate) generation: Version,
     pub(crate) kind: HistoryAction,
-    /// Of the command that did it.
+    /// The ID of the command that performed the action.
     pub(crate) id: ClaimId,
-    /// Of the command that had made the task before.
-    pub(crate) made: ClaimId,
+    /// The ID of the command that created that generation.
+    pub(crate) origin_id: ClaimId,
 }
 
-/// What kind of thing it was.
+/// The kind of operator action in a history entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub enum HistoryAction {
-    /// A new generation was begun.
+    /// The task was reset, starting a new generation.
     Reset,
     /// The task was deleted.
     Deleted,
@@ -385,9 +387,9 @@ pub enum HistoryAction {
     Created,
     /// A job was paused.
     Paused,
-    /// A job goes on with its schedule.
+    /// A job was resumed.
     Resumed,
-    /// A job was asked to run at once.
+    /// A manual run of a job was requested.
     RunNow,
     /// A job was changed.
     Changed,
@@ -400,9 +402,9 @@ pub fn check_name(name: &str) -> Result<(), &'static str> {
     Ok(())
 }
 
-pub(crate) fn check_who(who: &str) -> Result<(), &'static str> {
-    // It is shown to others, on terminals too.
-    if who.len() <= WHO_BYTES_MAX && !who.chars().any(char::is_control) {
+pub(crate) fn check_actor(name: &str) -> Result<(), &'static str> {
+    // The name is shown in other users' terminals, so it must not contain escape sequences.
+    if name.len() <= ACTOR_BYTES_MAX && !name.chars().any(char::is_control) {
         Ok(())
     } else {
         Err("the name of an executor or operator has 128 bytes at most, and no control characters")
@@ -423,31 +425,31 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_long_reason_is_cut_between_characters() {
-        let long = Outcome::failed("é".repeat(400)).shortened(REASON_BYTES_MAX);
+    fn long_reason_is_truncated_at_char_boundary() {
+        let long = Outcome::failed("é".repeat(400)).truncated(REASON_BYTES_MAX);
         let Outcome::Failed(Failure::Error(reason)) = long else {
             unreachable!("it failed")
         };
         assert!(reason.len() <= REASON_BYTES_MAX && reason.ends_with("é [..]"));
-        let cut = Outcome::failed("no such file: a.txt").shortened(12);
-        assert_eq!(cut, Outcome::failed("no such [..]"), "all that fits");
+        let truncated = Outcome::failed("no such file: a.txt").truncated(12);
+        assert_eq!(truncated, Outcome::failed("no such [..]"), "all that fits");
     }
 
     #[test]
-    fn pauses_double_up_to_the_longest() {
+    fn backoff_doubles_up_to_maximum() {
         let policy = Policy::at_least_once();
-        let pauses: Vec<u64> = [1, 2, 3, 9, 10, 11, u32::MAX]
+        let backoffs: Vec<u64> = [1, 2, 3, 9, 10, 11, u32::MAX]
             .map(|attempt| policy.backoff_ms(attempt))
             .into();
         let (longest, ninth) = (300_000, 256_000);
         assert_eq!(
-            pauses,
+            backoffs,
             [1_000, 2_000, 4_000, ninth, longest, longest, longest]
         );
     }
 
     #[test]
-    fn a_claim_id_is_read_as_it_is_written_and_nothing_else_is() {
+    fn claim_id_round_trips_and_rejects_other_text() {
         let id = ClaimId([0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 255]);
         assert_eq!(id.to_string().parse(), Ok(id));
         for text in [
@@ -461,7 +463,7 @@ mod tests {
     }
 
     #[test]
-    fn names_have_bounds() {
+    fn name_limits_are_enforced() {
         assert!(check_name("backup@2024-01-15 / Zürich").is_ok());
         assert!(check_name(&"x".repeat(NAME_BYTES_MAX)).is_ok());
         for name in ["", "a\nb", &"x".repeat(NAME_BYTES_MAX + 1)] {

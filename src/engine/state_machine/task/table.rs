@@ -1,4 +1,5 @@
-//! The tasks of a namespace as rows.
+//! Row storage for a namespace's tasks and audit history. Every write also maintains the totals and
+//! the indexes by version and by expiry time.
 
 use super::record::{HistoryRow, TaskName, TaskRow};
 use crate::codec::{Decode, Encode, MalformedError};
@@ -8,7 +9,7 @@ use crate::engine::state_machine::rows::{
 };
 use crate::id::{GroupId, Version};
 
-/// The most steps of operators that the history keeps; then it drops the oldest.
+/// The most audit history entries per namespace. The oldest are dropped first.
 pub(super) const HISTORY_MAX: usize = 256;
 
 #[derive(Default, Encode, Decode)]
@@ -18,12 +19,12 @@ pub(super) struct TaskTotals {
     pub(super) removed: Version,
 }
 
-/// What has changed after a version.
+/// A page of the tasks that changed after some version.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct ChangedTasks {
-    /// In the order of their changes.
+    /// In version order.
     pub(crate) tasks: Vec<(TaskName, TaskRow)>,
-    /// These are all there are up to this version.
+    /// The version up to which the list is complete.
     pub(crate) upto: Version,
     /// The last version at which any task was removed.
     pub(crate) removed: Version,
@@ -33,30 +34,32 @@ pub fn get<R: Rows>(rows: &R, group: GroupId, name: &str) -> Result<Option<TaskR
     rows::find(rows, &rows::key(TASK, group, name.as_bytes()))
 }
 
-/// The first tasks from a name on, and the next name if there are more.
+/// Returns a page of tasks starting at name `from`, and the first name of the next page.
 pub(crate) fn page<R: Rows>(
     rows: &R,
     group: GroupId,
     from: &str,
 ) -> Result<rows::Page<(TaskName, TaskRow), TaskName>, R::Error> {
-    let (found, next) = rows::page(rows, &rows::keys_from(TASK, group, from.as_bytes()))?;
-    let tasks = found.into_iter().map(|(key, value)| {
-        let name = name_of(rows::rest_of(&key))?;
+    let (entries, next) = rows::page(rows, &rows::keys_from(TASK, group, from.as_bytes()))?;
+    let tasks = entries.into_iter().map(|(key, value)| {
+        let name = decode_name(rows::key_suffix(&key))?;
         Ok((name, rows::unpack(&value)?))
     });
-    let next = next.map(|key| name_of(rows::rest_of(&key))).transpose()?;
+    let next = next
+        .map(|key| decode_name(rows::key_suffix(&key)))
+        .transpose()?;
     Ok((tasks.collect::<Result<_, MalformedError>>()?, next))
 }
 
-/// The first tasks that have changed after a version.
+/// Returns a page of the tasks that changed after version `after`.
 pub(crate) fn changes<R: Rows>(
     rows: &R,
     group: GroupId,
     after: Version,
 ) -> Result<ChangedTasks, R::Error> {
-    let (found, upto) = groups::changes(rows, group, after, TASK, |_| true)?;
-    let tasks = found.into_iter();
-    let tasks = tasks.map(|(name, task)| Ok((name_of(&name)?, task)));
+    let (entries, upto) = groups::changes(rows, group, after, TASK, |_| true)?;
+    let tasks = entries.into_iter();
+    let tasks = tasks.map(|(name, task)| Ok((decode_name(&name)?, task)));
     Ok(ChangedTasks {
         tasks: tasks.collect::<Result<_, MalformedError>>()?,
         upto,
@@ -64,10 +67,10 @@ pub(crate) fn changes<R: Rows>(
     })
 }
 
-/// What operators did last, oldest first.
+/// Returns the audit history, oldest first.
 pub(crate) fn history<R: Rows>(rows: &R, group: GroupId) -> Result<Vec<HistoryRow>, R::Error> {
-    let (found, _) = rows::page(rows, &rows::keys_of(TASK_HISTORY, group))?;
-    let history = found.iter().map(|(_, value)| rows::unpack(value));
+    let (entries, _) = rows::page(rows, &rows::group_keys(TASK_HISTORY, group))?;
+    let history = entries.iter().map(|(_, value)| rows::unpack(value));
     Ok(history.collect::<Result<_, _>>()?)
 }
 
@@ -75,7 +78,7 @@ pub(super) fn totals<R: Rows>(rows: &R, group: GroupId) -> Result<TaskTotals, R:
     Ok(rows::find(rows, &rows::key(TASK_TOTALS, group, &[]))?.unwrap_or_default())
 }
 
-/// `before` is the task as it was, if it was there.
+/// Writes a task and its indexes. `before` is the stored row, if any.
 pub(super) fn put<R: RowsMut>(
     rows: &mut R,
     group: GroupId,
@@ -84,7 +87,7 @@ pub(super) fn put<R: RowsMut>(
     task: &TaskRow,
 ) -> Result<(), R::Error> {
     match before {
-        Some(before) => forget_indexes(rows, group, name, before),
+        Some(before) => remove_indexes(rows, group, name, before),
         None => {
             let mut totals = totals(rows, group)?;
             totals.tasks += 1;
@@ -92,45 +95,45 @@ pub(super) fn put<R: RowsMut>(
         }
     }
     rows.put(rows::key(TASK, group, name.as_bytes()), rows::pack(task));
-    groups::note_change(rows, group, task.version(), name.as_bytes());
-    if let Some(at_ms) = task.over_at_ms() {
+    groups::index_change(rows, group, task.version(), name.as_bytes());
+    if let Some(at_ms) = task.expires_at_ms() {
         rows.put(expiry_key(group, at_ms, name), Vec::new());
     }
     Ok(())
 }
 
-/// `task` is the task as it was.
+/// Deletes a task and its indexes. `task` must be the stored row.
 pub(super) fn remove<R: RowsMut>(
     rows: &mut R,
     group: GroupId,
     name: &str,
     task: &TaskRow,
-    at: Version,
+    version: Version,
 ) -> Result<(), R::Error> {
-    forget_indexes(rows, group, name, task);
+    remove_indexes(rows, group, name, task);
     rows.delete(rows::key(TASK, group, name.as_bytes()));
     let mut totals = totals(rows, group)?;
     totals.tasks = totals.tasks.saturating_sub(1);
-    totals.removed = at;
+    totals.removed = version;
     put_totals(rows, group, &totals);
     Ok(())
 }
 
-/// Removes all tasks that are over.
-pub(super) fn remove_over<R: RowsMut>(
+/// Deletes all tasks that have expired by `now_ms`.
+pub(super) fn remove_expired<R: RowsMut>(
     rows: &mut R,
     group: GroupId,
     now_ms: u64,
-    at: Version,
+    version: Version,
 ) -> Result<(), R::Error> {
     let mut keys = rows::keys_upto(TASK_EXPIRY, group, now_ms);
     loop {
-        let (over, next) = rows::page(rows, &keys)?;
-        for (key, _) in over {
-            let name = rows::rest_of(&key).get(size_of::<u64>()..);
-            let name = name_of(name.unwrap_or_default())?;
+        let (expired, next) = rows::page(rows, &keys)?;
+        for (key, _) in expired {
+            let name = rows::key_suffix(&key).get(size_of::<u64>()..);
+            let name = decode_name(name.unwrap_or_default())?;
             match get(rows, group, &name)? {
-                Some(task) => remove(rows, group, &name, &task, at)?,
+                Some(task) => remove(rows, group, &name, &task, version)?,
                 None => rows.delete(key),
             }
         }
@@ -141,17 +144,20 @@ pub(super) fn remove_over<R: RowsMut>(
     }
 }
 
-/// Remembers what an operator did, and forgets the oldest beyond [`HISTORY_MAX`].
-pub(crate) fn note_history<R: RowsMut>(
+/// Appends an audit history entry, dropping the oldest beyond `HISTORY_MAX`.
+pub(crate) fn append_history<R: RowsMut>(
     rows: &mut R,
     group: GroupId,
     entry: &HistoryRow,
 ) -> Result<(), R::Error> {
-    let at = entry.version.as_u64().to_be_bytes();
-    rows.put(rows::key(TASK_HISTORY, group, &at), rows::pack(entry));
-    let (history, _) = rows::page(rows, &rows::keys_of(TASK_HISTORY, group))?;
-    let beyond = history.len().saturating_sub(HISTORY_MAX);
-    for (oldest, _) in history.into_iter().take(beyond) {
+    let version_key = entry.version.as_u64().to_be_bytes();
+    rows.put(
+        rows::key(TASK_HISTORY, group, &version_key),
+        rows::pack(entry),
+    );
+    let (history, _) = rows::page(rows, &rows::group_keys(TASK_HISTORY, group))?;
+    let excess = history.len().saturating_sub(HISTORY_MAX);
+    for (oldest, _) in history.into_iter().take(excess) {
         rows.delete(oldest);
     }
     Ok(())
@@ -161,19 +167,19 @@ fn put_totals<R: RowsMut>(rows: &mut R, group: GroupId, totals: &TaskTotals) {
     rows.put(rows::key(TASK_TOTALS, group, &[]), rows::pack(totals));
 }
 
-fn forget_indexes<R: RowsMut>(rows: &mut R, group: GroupId, name: &str, task: &TaskRow) {
-    groups::forget_change(rows, group, task.version());
-    if let Some(at_ms) = task.over_at_ms() {
+fn remove_indexes<R: RowsMut>(rows: &mut R, group: GroupId, name: &str, task: &TaskRow) {
+    groups::unindex_change(rows, group, task.version());
+    if let Some(at_ms) = task.expires_at_ms() {
         rows.delete(expiry_key(group, at_ms, name));
     }
 }
 
 fn expiry_key(group: GroupId, at_ms: u64, name: &str) -> Vec<u8> {
-    let rest = [&at_ms.to_be_bytes(), name.as_bytes()].concat();
-    rows::key(TASK_EXPIRY, group, &rest)
+    let suffix = [&at_ms.to_be_bytes(), name.as_bytes()].concat();
+    rows::key(TASK_EXPIRY, group, &suffix)
 }
 
-fn name_of(bytes: &[u8]) -> Result<TaskName, MalformedError> {
+fn decode_name(bytes: &[u8]) -> Result<TaskName, MalformedError> {
     let name = String::from_utf8(bytes.to_vec());
     name.map_err(|_| MalformedError::Body("the name of a task is no text".into()))
 }

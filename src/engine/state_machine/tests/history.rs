@@ -1,7 +1,7 @@
-//! What a released build has logged, answered and stored stays as it is for ever.
+//! Golden tests: the commands, replies and rows of released builds must never change.
 //!
-//! A file in `fixtures` has a line for each command of a test below, with its answer, and one for
-//! each row after all of them. Never change it. A new kind of command gets a fixture of its own.
+//! Each file in `fixtures` has one line per command with its reply, followed by one line per
+//! resulting row. Never edit these files. A new kind of command gets its own fixture.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -30,7 +30,7 @@ fn proposal(value: &str) -> Proposal {
     }
 }
 
-fn of_slots() -> Vec<Command> {
+fn slot_commands() -> Vec<Command> {
     let name = CellName::new("cell-0", "u64").unwrap();
     let (cell, map) = (name.group(), GroupId::of_map(StoreId::from("map"), "u64"));
     let set = |group, slot: &str, value, name: Option<&CellName>| {
@@ -55,12 +55,12 @@ fn of_slots() -> Vec<Command> {
         set(map, "slot 2", "other", None),
         set(map, "slot 1", "second", None),
         touch(map, "slot 2"),
-        // Of no map.
+        // Invalid: a map slot cannot be empty.
         touch(map, ""),
     ]
 }
 
-fn of_tasks(first: u64) -> Vec<Command> {
+fn task_commands(first_index: u64) -> Vec<Command> {
     use super::super::task::{TaskCommand as Task, TaskSpec, TaskStep};
     let at_least_once = TaskSpec {
         policy: Policy::at_least_once(),
@@ -81,20 +81,20 @@ fn of_tasks(first: u64) -> Vec<Command> {
         ("c", 7, TaskStep::Finish(failed)),
         ("c", 8, TaskStep::Reset),
         ("a", 9, TaskStep::Delete),
-        ("b", 10, TaskStep::Judge),
+        ("b", 10, TaskStep::RemoveIfExpired),
     ];
-    let command = |((task, id, step), at): ((&str, u8, TaskStep), u64)| Command {
+    let command = |((task, id, step), index): ((&str, u8, TaskStep), u64)| Command {
         group: GroupId::of_tasks("default"),
         op: Op::Task(Task {
             task: task.into(),
             id: ClaimId([id; 16]),
             by: format!("host-{id}"),
-            seen: Version::new(at - 1),
+            read_version: Version::new(index - 1),
             at_ms: NOW_MS,
             step,
         }),
     };
-    steps.into_iter().zip(first..).map(command).collect()
+    steps.into_iter().zip(first_index..).map(command).collect()
 }
 
 fn hex(bytes: &[u8]) -> String {
@@ -107,15 +107,15 @@ fn hex(bytes: &[u8]) -> String {
 
 /// Jobs with names and options, and leases.
 #[expect(clippy::too_many_lines, reason = "one case after the other")]
-fn of_second_builds() -> Vec<Command> {
+fn job_and_lease_commands() -> Vec<Command> {
     use super::super::job::{
-        FirstSpec, JobCommand as Job, JobOptions, JobSpec, JobStep, Overlap, Retry, SkippedTicks,
-        Why,
+        BaseSpec, JobCommand as Job, JobOptions, JobSpec, JobStep, Overlap, Retry, SkipReason,
+        SkippedTicks,
     };
     use super::super::lease::{Acquire, LeaseCommand as Lease, LeaseStep, SessionId};
     let tick = |second| Tick::new(2024, 1, 1, 0, 0, second).unwrap();
     let spec = |name: &str, overlap| {
-        let base = FirstSpec {
+        let base = BaseSpec {
             schedule: "@every 1s".into(),
             zone: "UTC".into(),
             after: tick(0),
@@ -125,12 +125,18 @@ fn of_second_builds() -> Vec<Command> {
             description: String::new(),
             action: Action::Command(vec!["true".into()]),
         };
-        let more = JobOptions {
+        let options = JobOptions {
             name: name.into(),
             overlap,
             start_within_ms: Some(7_200_000),
         };
-        JobStep::Create(JobSpec { base, more }.into())
+        JobStep::Create(
+            JobSpec {
+                base,
+                extension: options,
+            }
+            .into(),
+        )
     };
     let JobStep::Create(other) = spec("other", Overlap::Skip) else {
         unreachable!("it creates a job")
@@ -147,10 +153,10 @@ fn of_second_builds() -> Vec<Command> {
     };
     let job = |id: u8, step| {
         Op::JobStep(Job {
-            job: JobId::of(Version::new(1)),
+            job: JobId::from_version(Version::new(1)),
             id: ClaimId([id; 16]),
             by: "host".into(),
-            seen: Version::new(100),
+            read_version: Version::new(100),
             at_ms: NOW_MS,
             step,
         })
@@ -159,14 +165,14 @@ fn of_second_builds() -> Vec<Command> {
         first: tick(3),
         last: tick(5),
         ticks: 3,
-        why: Why::Late,
+        reason: SkipReason::Late,
     });
     let second_pass = Slot::Tick(tick(9).second_pass());
     let jobs = [
         job(1, spec("report", Overlap::Forbid)),
         job(2, spec("report", Overlap::Allow)),
         job(3, claim(1)),
-        job(3, fail(1, Retry::After { pause_ms: 7_000 })),
+        job(3, fail(1, Retry::After { delay_ms: 7_000 })),
         job(4, claim(2)),
         job(4, JobStep::Abandon { slot: slot(2) }),
         job(4, fail(2, Retry::Never)),
@@ -193,7 +199,7 @@ fn of_second_builds() -> Vec<Command> {
             claim: ClaimId([id; 16]),
             holder: "replica-a".into(),
             ttl_ms: 15_000,
-            seen: Version::new(100),
+            read_version: Version::new(100),
         })
     };
     let release = LeaseStep::Release {
@@ -219,7 +225,7 @@ fn of_second_builds() -> Vec<Command> {
 }
 
 /// Tasks with labels and annotations.
-fn of_third_builds() -> Vec<Command> {
+fn metadata_commands() -> Vec<Command> {
     use super::super::task::{TaskCommand as Task, TaskMetadata, TaskSpec, TaskStep};
     let metadata = |label: &str| TaskMetadata {
         labels: [("app".into(), label.into())].into(),
@@ -240,7 +246,7 @@ fn of_third_builds() -> Vec<Command> {
             task: "a".into(),
             id: ClaimId([id; 16]),
             by: format!("host-{id}"),
-            seen: Version::new(100),
+            read_version: Version::new(100),
             at_ms: NOW_MS,
             step,
         }),
@@ -248,13 +254,13 @@ fn of_third_builds() -> Vec<Command> {
     commands.collect()
 }
 
-/// A job that keeps its failures.
-fn of_fourth_builds() -> Vec<Command> {
-    use super::super::job::{FirstSpec, JobCommand as Job, JobStep};
+/// A job whose failures are finalized.
+fn finalize_failure_commands() -> Vec<Command> {
+    use super::super::job::{BaseSpec, JobCommand as Job, JobStep};
     let tick = |second| Tick::new(2024, 1, 1, 0, 0, second).unwrap();
     let slot = |second| Slot::Tick(tick(second));
     let claim = |slot| JobStep::Claim { slot, attempt: 1 };
-    let spec = FirstSpec {
+    let spec = BaseSpec {
         schedule: "* * * * * *".into(),
         zone: "UTC".into(),
         after: tick(0),
@@ -281,15 +287,15 @@ fn of_fourth_builds() -> Vec<Command> {
                 outcome: failed,
             },
         ),
-        (4, JobStep::KeepFailures),
+        (4, JobStep::FinalizeFailures),
     ];
     let command = |(id, step): (u8, JobStep)| Command {
         group: GroupId::of_jobs("default"),
         op: Op::JobStep(Job {
-            job: JobId::of(Version::new(1)),
+            job: JobId::from_version(Version::new(1)),
             id: ClaimId([id; 16]),
             by: "host".into(),
-            seen: Version::new(100),
+            read_version: Version::new(100),
             at_ms: NOW_MS,
             step,
         }),
@@ -297,8 +303,8 @@ fn of_fourth_builds() -> Vec<Command> {
     steps.into_iter().map(command).collect()
 }
 
-/// Claims that are given back, and a raised level.
-fn of_second_level() -> Vec<Command> {
+/// A raised feature level, and released claims.
+fn level_2_task_commands() -> Vec<Command> {
     use super::super::level::Raise;
     use super::super::task::{TaskCommand as Task, TaskSpec, TaskStep};
     let retried = TaskSpec {
@@ -325,7 +331,7 @@ fn of_second_level() -> Vec<Command> {
                 task: task.into(),
                 id: ClaimId([id; 16]),
                 by: format!("host-{id}"),
-                seen: Version::new(100),
+                read_version: Version::new(100),
                 at_ms: NOW_MS,
                 step,
             }),
@@ -337,9 +343,9 @@ fn of_second_level() -> Vec<Command> {
     raise.into_iter().chain(commands).collect()
 }
 
-/// Jobs that say what is done when they fail, and the output of those that succeed.
-fn of_jobs_of_second_level() -> Vec<Command> {
-    use super::super::job::{FirstSpec, JobCommand as Job, JobStep};
+/// On-failure actions, and the output of successful executions.
+fn level_2_job_commands() -> Vec<Command> {
+    use super::super::job::{BaseSpec, JobCommand as Job, JobStep};
     let tick = |second| Tick::new(2024, 1, 1, 0, 0, second).unwrap();
     let slot = |second| Slot::Tick(tick(second));
     let claim = |second| JobStep::Claim {
@@ -347,7 +353,7 @@ fn of_jobs_of_second_level() -> Vec<Command> {
         attempt: 1,
     };
     let spec = Arc::new(
-        FirstSpec {
+        BaseSpec {
             schedule: "* * * * * *".into(),
             zone: "UTC".into(),
             after: tick(0),
@@ -359,7 +365,7 @@ fn of_jobs_of_second_level() -> Vec<Command> {
         }
         .into(),
     );
-    let tell = |program: &str| Arc::new(Action::Command(vec![program.into()]));
+    let action = |program: &str| Arc::new(Action::Command(vec![program.into()]));
     let (code, output) = (0, "0 files".to_owned());
     let succeed = JobStep::Succeed {
         slot: slot(1),
@@ -371,14 +377,14 @@ fn of_jobs_of_second_level() -> Vec<Command> {
         outcome: Outcome::Failed(Failure::Exit(3)),
     };
     let steps = [
-        (1, JobStep::CreateWith(Arc::clone(&spec), tell("tell"))),
+        (1, JobStep::CreateWith(Arc::clone(&spec), action("tell"))),
         (2, claim(1)),
         (2, succeed),
         (3, claim(2)),
         (3, fail),
-        (4, JobStep::TellFailure { slot: slot(2) }),
-        (5, JobStep::TellFailure { slot: slot(2) }),
-        (6, JobStep::SetOnFailure(Some(tell("tell-all")))),
+        (4, JobStep::ClaimFailureReport { slot: slot(2) }),
+        (5, JobStep::ClaimFailureReport { slot: slot(2) }),
+        (6, JobStep::SetOnFailure(Some(action("tell-all")))),
         (7, JobStep::ChangeWith(spec, None)),
     ];
     let command = |(id, step): (u8, JobStep)| Command {
@@ -386,11 +392,11 @@ fn of_jobs_of_second_level() -> Vec<Command> {
         op: Op::JobStep(Job {
             job: match step {
                 JobStep::SetOnFailure(_) => JobId::NONE,
-                _ => JobId::of(Version::new(1)),
+                _ => JobId::from_version(Version::new(1)),
             },
             id: ClaimId([id; 16]),
             by: "host".into(),
-            seen: Version::new(100),
+            read_version: Version::new(100),
             at_ms: NOW_MS,
             step,
         }),
@@ -399,14 +405,14 @@ fn of_jobs_of_second_level() -> Vec<Command> {
 }
 
 /// Level 3: a failure queues a notification, and workers take each step on it.
-fn of_notifications() -> Vec<Command> {
+fn notification_commands() -> Vec<Command> {
     use super::super::job::{DeliveryResult, FailureKind, JobStep, NotifyCommand, NotifyStep};
     let raise = Command {
         group: GroupId::NETWORK,
         op: Op::Level(level::Raise(3)),
     };
     // The job is created at version 1, and fails at version 6.
-    let mut commands = of_jobs_of_second_level();
+    let mut commands = level_2_job_commands();
     commands.truncate(5);
     commands.insert(1, raise);
     let error = || "HTTP 503".to_owned();
@@ -460,37 +466,37 @@ fn of_notifications() -> Vec<Command> {
     commands
 }
 
-/// A fixture without the jobs of builds before release 0.1.0. No release has written their commands.
-/// So they are refused, and never taken for something else.
-fn without_first_jobs(fixture: &str) -> String {
+/// Strips the job commands of builds before 0.1.0 from a fixture. No release wrote them, so this
+/// also asserts that they fail to decode instead of being misread.
+fn without_prerelease_jobs(fixture: &str) -> String {
     let jobs = hex(GroupId::of_jobs("default").as_bytes());
-    let (of_jobs, others): (Vec<&str>, Vec<&str>) =
+    let (job_lines, other_lines): (Vec<&str>, Vec<&str>) =
         fixture.lines().partition(|line| line.contains(&jobs));
-    let commands = of_jobs.iter().filter_map(|line| {
-        let (_at, rest) = line.split_once(' ').filter(|(at, _)| at.len() < 3)?;
-        rest.split(' ').next()
+    let commands = job_lines.iter().filter_map(|line| {
+        let (_at, fields) = line.split_once(' ').filter(|(index, _)| index.len() < 3)?;
+        fields.split(' ').next()
     });
     let commands: Vec<Vec<u8>> = commands.map(unhex).collect();
     assert_eq!(commands.len(), 14);
     assert!(commands.iter().all(|bytes| Command::decode(bytes).is_err()));
-    others.join("\n")
+    other_lines.join("\n")
 }
 
 fn unhex(text: &str) -> Vec<u8> {
     let digits = (0..text.len()).step_by(2);
-    let bytes = digits.map(|at| u8::from_str_radix(&text[at..at + 2], 16).unwrap());
+    let bytes = digits.map(|index| u8::from_str_radix(&text[index..index + 2], 16).unwrap());
     bytes.collect()
 }
 
-/// Compares what this build does with what is written down.
+/// Applies the commands and compares their encodings, replies and rows with the fixture.
 fn check(commands: &[Command], expected: &str) {
     let (mut rows, mut lines) = (BTreeMap::new(), Vec::new());
-    for (command, at) in commands.iter().zip(1..) {
+    for (command, index) in commands.iter().zip(1..) {
         let bytes = command.encode();
         assert_eq!(Command::decode(&bytes).as_ref(), Ok(command));
-        let reply = apply(&mut rows, Version::new(at), command).unwrap();
+        let reply = apply(&mut rows, Version::new(index), command).unwrap();
         let reply = codec::encode(1, &reply);
-        lines.push(format!("{at} {} {}", hex(&bytes), hex(&reply)));
+        lines.push(format!("{index} {} {}", hex(&bytes), hex(&reply)));
     }
     lines.extend(
         rows.iter()
@@ -498,25 +504,25 @@ fn check(commands: &[Command], expected: &str) {
     );
     let expected: Vec<&str> = expected.lines().collect();
     for (number, line) in lines.iter().enumerate() {
-        let all = lines.join("\n");
+        let actual = lines.join("\n");
         assert_eq!(
             Some(&line.as_str()),
             expected.get(number),
-            "line {number} of:\n{all}\n"
+            "line {number} of:\n{actual}\n"
         );
     }
     assert_eq!(lines.len(), expected.len());
 }
 
 #[test]
-fn old_commands_are_read_answered_and_stored_as_they_ever_were() {
-    let mut commands = of_slots();
-    commands.extend(of_tasks(commands.len() as u64 + 1));
-    check(&commands, &without_first_jobs(FIRST));
-    check(&of_second_builds(), SECOND);
-    check(&of_third_builds(), THIRD);
-    check(&of_fourth_builds(), FOURTH);
-    check(&of_second_level(), FIFTH);
-    check(&of_jobs_of_second_level(), SIXTH);
-    check(&of_notifications(), NOTIFICATIONS);
+fn released_commands_replies_and_rows_match_fixtures() {
+    let mut commands = slot_commands();
+    commands.extend(task_commands(commands.len() as u64 + 1));
+    check(&commands, &without_prerelease_jobs(FIRST));
+    check(&job_and_lease_commands(), SECOND);
+    check(&metadata_commands(), THIRD);
+    check(&finalize_failure_commands(), FOURTH);
+    check(&level_2_task_commands(), FIFTH);
+    check(&level_2_job_commands(), SIXTH);
+    check(&notification_commands(), NOTIFICATIONS);
 }

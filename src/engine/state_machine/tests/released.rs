@@ -1,15 +1,15 @@
-//! What is in commands, answers and rows: each kind of each part. See `codec/released.rs`, and
-//! `history.rs` for whole commands and what they do.
+//! Golden encodings of every variant of the parts of commands, replies and rows. See
+//! `codec/released.rs`, and `history.rs` for whole commands and their effects.
 
 use std::sync::Arc;
 
 use super::super::job::{
-    Action, Call, ExecutionRow, FirstSpec, JobId, JobOptions, JobRow, JobSpec, Overlap,
-    RequestedRun, Slot, Tick, Why,
+    Action, BaseSpec, Call, ExecutionRow, JobId, JobOptions, JobRow, JobSpec, Overlap,
+    RequestedRun, SkipReason, Slot, Tick,
 };
 use super::super::task::{
-    AttemptRow, ClaimId, Failure, FirstTask, HistoryAction, HistoryRow, Notes, Outcome, Policy,
-    TaskMetadata, TaskRow,
+    AttemptRow, BaseTask, ClaimId, Failure, HistoryAction, HistoryRow, MetadataRow, Outcome,
+    Policy, TaskMetadata, TaskRow,
 };
 use super::super::{Proposal, Record, job, lease, task};
 use crate::codec::released::{Line, check, part};
@@ -32,21 +32,21 @@ pub(crate) fn record(value: &str) -> Arc<Record> {
     Record { proposal, version }.into()
 }
 
-/// It has run once, and an operator has resolved it.
+/// Returns a task with one attempt, which an operator has resolved.
 pub(crate) fn task() -> TaskRow {
     let resolved = task::AttemptResult::Resolved {
         id: claim(3),
         outcome: Outcome::SUCCESS,
         by: "operator".into(),
     };
-    let base = FirstTask {
+    let base = BaseTask {
         generation: Version::new(300),
         changed: Version::new(302),
         spec: task::TaskSpec {
             policy: Policy::at_least_once(),
             ttl_ms: Some(60_000),
         },
-        made: task::TaskOrigin {
+        origin: task::TaskOrigin {
             id: claim(1),
             by: "web-1".into(),
             at_ms: NOW_MS,
@@ -59,11 +59,11 @@ pub(crate) fn task() -> TaskRow {
             version: Version::new(301),
             end: Some(task::AttemptEnd {
                 at_ms: NOW_MS + 2,
-                how: resolved,
+                result: resolved,
             }),
         }),
     };
-    let more = Notes {
+    let metadata_row = MetadataRow {
         metadata: TaskMetadata {
             labels: [("app".into(), "web".into())].into(),
             annotations: [("note".into(), "of two words".into())].into(),
@@ -71,7 +71,10 @@ pub(crate) fn task() -> TaskRow {
         id: claim(4),
         changed: Version::new(303),
     };
-    TaskRow { base, more }
+    TaskRow {
+        base,
+        extension: metadata_row,
+    }
 }
 
 pub(crate) fn history() -> Vec<HistoryRow> {
@@ -93,7 +96,7 @@ pub(crate) fn history() -> Vec<HistoryRow> {
         generation: Version::new(1),
         kind,
         id: claim(1),
-        made: claim(2),
+        origin_id: claim(2),
     };
     kinds.map(entry).into()
 }
@@ -102,10 +105,10 @@ pub(crate) fn tick(second: u8) -> Tick {
     Tick::new(2024, 1, 31, 23, 59, second).unwrap()
 }
 
-/// One for each way in which an execution ends, and one that runs.
+/// Returns one running execution and one for each kind of result.
 pub(crate) fn executions() -> Vec<ExecutionRow> {
     let failure = || Failure::Error("HTTP 503".into());
-    let retry = job::Retry::After { pause_ms: 7_000 };
+    let retry = job::Retry::After { delay_ms: 7_000 };
     let never = job::Retry::Never;
     let ends = [
         None,
@@ -123,31 +126,31 @@ pub(crate) fn executions() -> Vec<ExecutionRow> {
         Some(job::ExecutionResult::Abandoned),
         Some(job::ExecutionResult::Skipped {
             ticks: 3,
-            why: Why::Late,
+            reason: SkipReason::Late,
         }),
         Some(job::ExecutionResult::Skipped {
             ticks: 300,
-            why: Why::Overlap,
+            reason: SkipReason::Overlap,
         }),
     ];
-    let execution = |(second, how): (u8, Option<job::ExecutionResult>)| ExecutionRow {
+    let execution = |(second, result): (u8, Option<job::ExecutionResult>)| ExecutionRow {
         slot: Slot::Tick(tick(second)),
         attempt: 1,
         claim: claim(second),
         worker: "voter-a".into(),
         at_ms: NOW_MS,
         version: Version::new(300),
-        end: how.map(|how| job::ExecutionEnd {
-            took_ms: 251,
+        end: result.map(|result| job::ExecutionEnd {
+            duration_ms: 251,
             version: Version::new(301),
-            how,
+            result,
         }),
     };
     (0..).zip(ends).map(execution).collect()
 }
 
 pub(crate) fn job() -> Arc<JobRow> {
-    let base = FirstSpec {
+    let base = BaseSpec {
         schedule: "*/5 * * * *".into(),
         zone: "Europe/Zurich".into(),
         after: tick(0),
@@ -162,30 +165,34 @@ pub(crate) fn job() -> Arc<JobRow> {
             body: "{}".into(),
         }),
     };
-    let more = JobOptions {
+    let options = JobOptions {
         name: "report".into(),
         overlap: Overlap::Forbid,
         start_within_ms: Some(7_200_000),
     };
-    let asked = RequestedRun {
+    let manual_run = RequestedRun {
         version: Version::new(305),
-        is_taken: true,
+        is_claimed: true,
     };
     let job = JobRow {
-        id: JobId::of(Version::new(299)),
-        spec: JobSpec { base, more }.into(),
-        made: job::JobOrigin {
+        id: JobId::from_version(Version::new(299)),
+        spec: JobSpec {
+            base,
+            extension: options,
+        }
+        .into(),
+        origin: job::JobOrigin {
             id: claim(1),
             by: "operator".into(),
             at_ms: NOW_MS,
         },
         changed: Version::new(306),
         operations: vec![claim(1), claim(2)],
-        operated: Version::new(305),
+        operator_version: Version::new(305),
         is_paused: true,
-        is_over: false,
-        last: tick(9).second_pass(),
-        asked: Some(asked),
+        is_exhausted: false,
+        last_tick: tick(9).second_pass(),
+        manual_run: Some(manual_run),
         executions: executions(),
     };
     job.into()
@@ -210,7 +217,7 @@ pub(crate) fn lease() -> lease::LeaseRow {
     }
 }
 
-fn of_tasks() -> Vec<Line> {
+fn task_lines() -> Vec<Line> {
     use task::TaskRefusal::*;
     let outcomes = vec![
         Outcome::Succeeded { code: 3 },
@@ -239,7 +246,7 @@ fn of_tasks() -> Vec<Line> {
     ]
 }
 
-fn of_jobs() -> Vec<Line> {
+fn job_lines() -> Vec<Line> {
     use job::JobRefusal::*;
     let refusals = vec![
         Missing,
@@ -249,7 +256,7 @@ fn of_jobs() -> Vec<Line> {
         Running,
         Ended,
         Superseded,
-        Early,
+        ClockSkew,
         CommandsNotAllowed,
         NameTaken,
     ];
@@ -269,9 +276,9 @@ fn of_jobs() -> Vec<Line> {
 }
 
 #[test]
-fn parts_of_commands_answers_and_rows_stay_as_they_are() {
-    let mut lines = of_tasks();
-    lines.extend(of_jobs());
+fn encodings_match_released_bytes() {
+    let mut lines = task_lines();
+    lines.extend(job_lines());
     lines.push(part("lease", lease()));
     lines.push(part("record", Record::clone(&record("value"))));
     let text = include_str!("../released.txt");

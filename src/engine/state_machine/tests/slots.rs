@@ -1,4 +1,4 @@
-//! Cells and maps against a naive model, and commands of all kinds in any order.
+//! Cells and maps against a naive reference model, and random sequences of all kinds of commands.
 
 use std::collections::BTreeMap;
 use std::ops::{Bound, RangeBounds};
@@ -40,8 +40,8 @@ fn cell(store: &str) -> GroupId {
     GroupId::of_once(StoreId::from(store), "u64")
 }
 
-fn put(state: &mut State, at: u64, command: &Command) -> Reply {
-    apply(state, Version::new(at), command).unwrap()
+fn apply_at(state: &mut State, index: u64, command: &Command) -> Reply {
+    apply(state, Version::new(index), command).unwrap()
 }
 
 fn value_of(reply: &Reply) -> (&[u8], u64) {
@@ -53,30 +53,30 @@ fn value_of(reply: &Reply) -> (&[u8], u64) {
 fn first_write_stays_and_later_writes_advance_the_version() {
     let (mut state, cell) = (State::new(), cell("a"));
     assert_eq!(version(&state, cell), Ok(Version::ZERO));
-    let first = put(&mut state, 2, &set(cell, b"", b"one"));
+    let first = apply_at(&mut state, 2, &set(cell, b"", b"one"));
     assert_eq!(value_of(&first), (&b"one"[..], 2));
     assert_eq!(version(&state, cell), Ok(Version::new(2)));
     assert_eq!(state.len(), 1, "a fresh cell costs one row");
-    for (at, command) in [(5, set(cell, b"", b"two")), (9, touch(cell, b""))] {
-        let later = put(&mut state, at, &command);
+    for (index, command) in [(5, set(cell, b"", b"two")), (9, touch(cell, b""))] {
+        let later = apply_at(&mut state, index, &command);
         assert_eq!(value_of(&later), (&b"one"[..], 2));
-        assert_eq!(later.version, Version::new(at));
-        assert_eq!(version(&state, cell), Ok(Version::new(at)));
+        assert_eq!(later.version, Version::new(index));
+        assert_eq!(version(&state, cell), Ok(Version::new(index)));
     }
 }
 
 #[test]
 fn touch_of_an_undecided_slot_decides_nothing() {
     let (mut state, cell) = (State::new(), cell("a"));
-    assert_eq!(put(&mut state, 1, &touch(cell, b"")).record, None);
+    assert_eq!(apply_at(&mut state, 1, &touch(cell, b"")).record, None);
     assert_eq!(version(&state, cell), Ok(Version::new(1)));
-    let set = put(&mut state, 2, &set(cell, b"", b"one"));
+    let set = apply_at(&mut state, 2, &set(cell, b"", b"one"));
     assert_eq!(value_of(&set), (&b"one"[..], 2));
     assert_eq!(version(&state, cell), Ok(Version::new(2)));
 }
 
 #[test]
-fn commands_that_do_not_fit_their_group_are_answered_and_change_nothing() {
+fn command_for_wrong_group_kind_gets_empty_reply_and_has_no_effect() {
     let mut rng = StdRng::seed_from_u64(1);
     let groups = [
         cell("a"),
@@ -87,18 +87,21 @@ fn commands_that_do_not_fit_their_group_are_answered_and_change_nothing() {
     let ops = [
         set(groups[0], b"", b"v").op,
         set(groups[1], b"slot", b"v").op,
-        Op::Task(generate::task::sound_command(&mut rng, 1)),
-        Op::JobStep(generate::job::sound_command(&mut rng, 1)),
+        Op::Task(generate::task::valid_command(&mut rng, 1)),
+        Op::JobStep(generate::job::valid_command(&mut rng, 1)),
         set(groups[1], &[1; SLOT_BYTES_MAX + 1], b"v").op,
     ];
     let mut state = State::new();
-    for (group, fitting) in groups.into_iter().zip(0..) {
+    for (group, matching) in groups.into_iter().zip(0..) {
         for (number, op) in ops.iter().cloned().enumerate() {
             let command = Command { group, op };
-            assert_eq!(command.check().is_ok(), number == fitting, "{command:?}");
-            if number != fitting {
-                let at = Version::new(3);
-                assert_eq!(apply(&mut state, at, &command), Ok(Reply::at(at)));
+            assert_eq!(command.check().is_ok(), number == matching, "{command:?}");
+            if number != matching {
+                let version = Version::new(3);
+                assert_eq!(
+                    apply(&mut state, version, &command),
+                    Ok(Reply::empty(version))
+                );
             }
         }
     }
@@ -106,7 +109,7 @@ fn commands_that_do_not_fit_their_group_are_answered_and_change_nothing() {
 }
 
 #[test]
-fn values_and_names_that_are_not_what_they_say_are_refused() {
+fn forged_values_and_names_are_rejected() {
     let name = CellName::new("a", "u64").unwrap();
     let other = CellName::new("a", "u32").unwrap();
     let named = |name: &CellName| {
@@ -123,12 +126,12 @@ fn values_and_names_that_are_not_what_they_say_are_refused() {
         proposal.value = b"w".as_slice().into();
     }
     assert!(forged.check().is_err());
-    let of_size = |bytes| set(cell("a"), b"", &vec![7; bytes]).check();
-    assert_eq!(of_size(VALUE_BYTES_CAP), Ok(()));
-    assert!(of_size(VALUE_BYTES_CAP + 1).is_err());
-    // From a node that did not check it.
+    let check_size = |bytes| set(cell("a"), b"", &vec![7; bytes]).check();
+    assert_eq!(check_size(VALUE_BYTES_CAP), Ok(()));
+    assert!(check_size(VALUE_BYTES_CAP + 1).is_err());
+    // Apply it without validation, as if from a faulty node.
     let mut state = State::new();
-    put(&mut state, 1, &named(&other));
+    apply_at(&mut state, 1, &named(&other));
     assert_eq!(state.len(), 1, "a wrong name is not recorded");
 }
 
@@ -137,7 +140,7 @@ fn cells_are_listed_by_store_id_and_other_types_are_found() {
     let mut state = State::new();
     let long = "x".repeat(300);
     let stores = ["orders/2", "orders/10", "order", "users", &long, "a\0b"];
-    for (at, store) in stores.into_iter().enumerate() {
+    for (index, store) in stores.into_iter().enumerate() {
         for type_name in ["u64", "String"] {
             let name = CellName::new(store, type_name).unwrap();
             assert_eq!(
@@ -150,7 +153,7 @@ fn cells_are_listed_by_store_id_and_other_types_are_found() {
                 name: Some(name.clone().into()),
             };
             let group = name.group();
-            put(&mut state, 1 + at as u64, &Command { group, op });
+            apply_at(&mut state, 1 + index as u64, &Command { group, op });
         }
     }
     let other = |store, type_name| {
@@ -163,42 +166,42 @@ fn cells_are_listed_by_store_id_and_other_types_are_found() {
 }
 
 fn all_pages(state: &State, range: Range) -> Vec<Decided> {
-    let (mut all, mut next) = (Vec::new(), Some(range));
+    let (mut decided, mut next) = (Vec::new(), Some(range));
     while let Some(range) = next {
-        let (page, rest) = slots::page(state, generate::map(), &range).unwrap();
+        let (page, remaining) = slots::page(state, generate::map(), &range).unwrap();
         assert!(page.len() <= PAGE_ROWS);
-        all.extend(page);
-        next = rest;
+        decided.extend(page);
+        next = remaining;
     }
-    all
+    decided
 }
 
 fn all_changes(state: &State, mut after: Version, range: &Range) -> Vec<Decided> {
-    let (mut all, map) = (Vec::new(), generate::map());
+    let (mut decided, map) = (Vec::new(), generate::map());
     while after < version(state, map).unwrap() {
         let (page, upto) = slots::changes(state, map, after, range).unwrap();
         assert!(page.len() <= PAGE_ROWS && upto > after);
-        all.extend(page);
+        decided.extend(page);
         after = upto;
     }
-    all
+    decided
 }
 
 #[test]
-fn a_map_reads_as_the_naive_model_does() {
+fn map_matches_reference_model() {
     let mut rng = StdRng::seed_from_u64(5);
     let (mut state, map) = (State::new(), generate::map());
     let mut model: BTreeMap<SlotKey, (Vec<u8>, u64)> = BTreeMap::new();
-    for at in 1..4_000 {
+    for index in 1..4_000 {
         let slot = vec![rng.random_range(1..9), rng.random(), rng.random_range(0..3)];
-        let value = vec![at as u8; rng.random_range(0..90)];
-        let reply = put(&mut state, at, &set(map, &slot, &value));
-        let first = model.entry(slot).or_insert((value, at));
+        let value = vec![index as u8; rng.random_range(0..90)];
+        let reply = apply_at(&mut state, index, &set(map, &slot, &value));
+        let first = model.entry(slot).or_insert((value, index));
         assert_eq!(value_of(&reply), (&first.0[..], first.1));
-        if at % 400 != 0 {
+        if index % 400 != 0 {
             continue;
         }
-        assert_eq!(version(&state, map), Ok(Version::new(at)));
+        assert_eq!(version(&state, map), Ok(Version::new(index)));
         assert_eq!(slots::count(&state, map), Ok(model.len() as u64));
         let (from, to) = (vec![rng.random_range(0..9)], vec![rng.random_range(0..9)]);
         for range in [Range::default(), Range { from, to: Some(to) }] {
@@ -206,25 +209,27 @@ fn a_map_reads_as_the_naive_model_does() {
             expected.retain(|(slot, _)| range.contains(slot));
             let slots_of = |decided: Vec<Decided>| -> Vec<(SlotKey, (Vec<u8>, u64))> {
                 let slots = decided.into_iter();
-                let told = |record: &Record| {
+                let value_and_version = |record: &Record| {
                     let value = record.proposal.value.to_vec();
                     (value, record.version.as_u64())
                 };
-                slots.map(|(slot, record)| (slot, told(&record))).collect()
+                slots
+                    .map(|(slot, record)| (slot, value_and_version(&record)))
+                    .collect()
             };
-            let found = slots_of(all_pages(&state, range.clone()));
-            assert!(found.iter().map(|(s, r)| (s, r)).eq(expected.clone()));
-            let after = rng.random_range(0..=at);
+            let actual = slots_of(all_pages(&state, range.clone()));
+            assert!(actual.iter().map(|(s, r)| (s, r)).eq(expected.clone()));
+            let after = rng.random_range(0..=index);
             expected.retain(|(_, (_, version))| *version > after);
             expected.sort_by_key(|(_, (_, version))| *version);
-            let found = slots_of(all_changes(&state, Version::new(after), &range));
-            assert!(found.iter().map(|(s, r)| (s, r)).eq(expected));
+            let actual = slots_of(all_changes(&state, Version::new(after), &range));
+            assert!(actual.iter().map(|(s, r)| (s, r)).eq(expected));
         }
     }
 }
 
 #[test]
-fn a_range_has_the_slots_that_its_bounds_have() {
+fn range_matches_its_bounds() {
     let bounds = |slot: &[u8]| {
         let (included, excluded) = (
             Bound::Included(slot.to_vec()),
@@ -235,7 +240,7 @@ fn a_range_has_the_slots_that_its_bounds_have() {
     let slots = ["a", "b", "b\0", "c", "d", "d\0", "e"].map(|slot| slot.as_bytes().to_vec());
     for from in bounds(b"b") {
         for to in bounds(b"d") {
-            let range = Range::of_bounds(from.clone(), to.clone());
+            let range = Range::from_bounds(from.clone(), to.clone());
             let both = (from.clone(), to);
             for slot in &slots {
                 assert_eq!(
@@ -249,10 +254,10 @@ fn a_range_has_the_slots_that_its_bounds_have() {
 }
 
 #[test]
-fn small_changes_with_long_names_come_in_one_page() {
+fn small_changes_with_long_keys_fit_in_one_page() {
     let (mut state, map) = (State::new(), generate::map());
     for n in 1..=50 {
-        put(&mut state, n, &set(map, &[n as u8; SLOT_BYTES_MAX], b"v"));
+        apply_at(&mut state, n, &set(map, &[n as u8; SLOT_BYTES_MAX], b"v"));
     }
     let (changes, upto) = slots::changes(&state, map, Version::ZERO, &Range::default()).unwrap();
     assert_eq!((changes.len(), upto), (50, Version::new(50)));
@@ -262,14 +267,14 @@ fn small_changes_with_long_names_come_in_one_page() {
 fn large_values_make_small_pages() {
     let (mut state, map) = (State::new(), generate::map());
     for n in 1..=9 {
-        put(
+        apply_at(
             &mut state,
             n,
             &set(map, &[n as u8], &vec![0; PAGE_BYTES / 2]),
         );
     }
-    let (page, rest) = slots::page(&state, map, &Range::default()).unwrap();
-    assert!(page.len() == 2 && rest.is_some());
+    let (page, remaining) = slots::page(&state, map, &Range::default()).unwrap();
+    assert!(page.len() == 2 && remaining.is_some());
     let (changes, upto) = slots::changes(&state, map, Version::ZERO, &Range::default()).unwrap();
     assert_eq!((changes.len(), upto), (2, Version::new(2)));
     assert_eq!(all_pages(&state, Range::default()).len(), 9);
@@ -280,55 +285,55 @@ fn large_values_make_small_pages() {
 }
 
 #[test]
-fn any_commands_in_any_order_are_answered_and_a_replay_from_anywhere_is_the_same() {
+fn apply_is_total_and_replay_from_any_snapshot_is_deterministic() {
     for seed in 0..60 {
         let mut rng = StdRng::seed_from_u64(seed);
-        let is_any = seed % 2 == 0;
-        let commands = (1..200).map(|at| {
-            if is_any && rng.random() {
+        let allow_invalid = seed % 2 == 0;
+        let commands = (1..200).map(|index| {
+            if allow_invalid && rng.random() {
                 generate::any_command(&mut rng)
             } else {
-                generate::sound_command(&mut rng, at)
+                generate::valid_command(&mut rng, index)
             }
         });
         let commands: Vec<Command> = commands.collect();
-        let (mut state, mut moments, mut replies) = (State::new(), vec![], vec![]);
-        for (command, at) in commands.iter().zip(1..) {
+        let (mut state, mut snapshots, mut replies) = (State::new(), vec![], vec![]);
+        for (command, index) in commands.iter().zip(1..) {
             assert_eq!(Command::decode(&command.encode()).as_ref(), Ok(command));
-            assert!(is_any || command.check().is_ok(), "{command:?}");
-            moments.push(state.clone());
-            let reply = put(&mut state, at, command);
-            assert_eq!(reply.version, Version::new(at));
+            assert!(allow_invalid || command.check().is_ok(), "{command:?}");
+            snapshots.push(state.clone());
+            let reply = apply_at(&mut state, index, command);
+            assert_eq!(reply.version, Version::new(index));
             replies.push(reply);
         }
         let from = rng.random_range(0..commands.len());
-        let mut again = moments[from].clone();
-        for at in from..commands.len() {
-            assert_eq!(again, moments[at], "seed {seed}");
-            let reply = put(&mut again, at as u64 + 1, &commands[at]);
-            assert_eq!(reply, replies[at], "seed {seed}");
+        let mut replayed = snapshots[from].clone();
+        for index in from..commands.len() {
+            assert_eq!(replayed, snapshots[index], "seed {seed}");
+            let reply = apply_at(&mut replayed, index as u64 + 1, &commands[index]);
+            assert_eq!(reply, replies[index], "seed {seed}");
         }
-        assert_eq!(again, state, "seed {seed}");
+        assert_eq!(replayed, state, "seed {seed}");
     }
 }
 
 #[test]
-fn a_row_that_means_nothing_is_an_error() {
+fn corrupt_row_is_an_error_not_a_panic() {
     let mut rng = StdRng::seed_from_u64(2);
     let mut state = State::new();
     let commands: Vec<_> = (1..99)
-        .map(|at| generate::sound_command(&mut rng, at))
+        .map(|index| generate::valid_command(&mut rng, index))
         .collect();
-    for (command, at) in commands.iter().zip(1..) {
-        put(&mut state, at, command);
+    for (command, index) in commands.iter().zip(1..) {
+        apply_at(&mut state, index, command);
     }
     let mut errors = 0;
     for key in state.keys().cloned().collect::<Vec<_>>() {
-        let mut damaged = state.clone();
-        damaged.insert(key, generate::bytes(&mut rng, 9));
-        // Whatever it does, it does not panic.
-        for (command, at) in commands.iter().zip(100..) {
-            errors += usize::from(apply(&mut damaged, Version::new(at), command).is_err());
+        let mut corrupt = state.clone();
+        corrupt.insert(key, generate::bytes(&mut rng, 9));
+        // Any result is acceptable except a panic.
+        for (command, index) in commands.iter().zip(100..) {
+            errors += usize::from(apply(&mut corrupt, Version::new(index), command).is_err());
         }
     }
     assert!(errors > 20, "{errors}");

@@ -1,35 +1,36 @@
-//! How large things may grow, and who writes.
+//! Size limits of the log, and where its writer runs.
 
 use std::sync::Arc;
 
-use crate::metrics::Counts;
+use crate::metrics::NodeMetrics;
 
 #[derive(Clone, Debug)]
 pub(crate) struct LogConfig {
-    /// The log goes on in a new segment when the last one has so many bytes.
+    /// The log rotates to a new segment once the current one reaches this size.
     pub(crate) segment_bytes_max: u64,
-    /// So many bytes of the newest entries stay in memory, and all that are not synced yet.
-    pub(crate) recent_bytes_max: u64,
-    /// Whose figures the log's are a part of.
-    pub(crate) counts: Arc<Counts>,
+    /// The size of the in-memory cache of the newest entries. Entries that are not yet fsynced stay
+    /// in memory even beyond it.
+    pub(crate) cache_bytes_max: u64,
+    /// The metrics of the node that owns the log.
+    pub(crate) metrics: Arc<NodeMetrics>,
 }
 
 impl Default for LogConfig {
     fn default() -> Self {
         Self {
             segment_bytes_max: 64 * 1024 * 1024,
-            recent_bytes_max: 8 * 1024 * 1024,
-            counts: Arc::default(),
+            cache_bytes_max: 8 * 1024 * 1024,
+            metrics: Arc::default(),
         }
     }
 }
 
-/// Who writes.
+/// Where the group commit loop runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum LogWriter {
-    /// A thread of its own.
+    /// A dedicated thread.
     Thread,
-    /// A task on the caller's tokio runtime. For disks that never block: those in memory, and
-    /// those of simulations, which take their time in `Disk::before_sync`.
+    /// A task on the caller's tokio runtime. Only for disks that never block: in-memory disks, and
+    /// simulated disks, whose latency is in `Disk::before_sync`.
     Task,
 }

@@ -1,5 +1,5 @@
-//! What the log says: the hard state and the entries. Records change it when they are queued, and
-//! again when a start reads them.
+//! The logical contents of the log: the hard state and the entries. A record is applied to them
+//! when it is queued, and again when recovery replays it.
 
 use super::entries::LogEntries;
 use super::hard_state::HardState;
@@ -13,7 +13,7 @@ pub(super) struct LogContents {
 }
 
 impl LogContents {
-    /// With no entry yet.
+    /// Creates contents with this hard state and no entries.
     pub(super) fn new(state: HardState) -> Self {
         Self {
             entries: LogEntries::new(state.next_index),
@@ -21,12 +21,12 @@ impl LogContents {
         }
     }
 
-    /// The last entry, or the last one that was purged if there is none.
+    /// Returns the position of the last entry, or of the last purged entry if the log is empty.
     pub(super) fn last(&self) -> Option<LogPosition> {
         self.entries.last().or(self.state.purged)
     }
 
-    /// Returns whether that changed anything. An entry that does not follow the last one does not.
+    /// Applies a record and returns whether it changed anything. A non-contiguous entry is ignored.
     pub(super) fn apply(&mut self, record: &LogRecord) -> bool {
         if !self.state.apply(record) {
             return false;

@@ -1,4 +1,5 @@
-//! Where the entries of the log are: the newest in memory, all others in the segments.
+//! The in-memory index of the log's entries, and a cache of the newest payloads. Older payloads are
+//! read from the segments.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -7,9 +8,9 @@ use super::record::HEADER_BYTES;
 use super::segment::Segment;
 use crate::engine::storage::{LogEntry, LogPosition};
 
-/// Where the record of an entry is.
+/// The segment and offset of an entry's record.
 #[derive(Clone, Debug)]
-pub(super) struct RecordPosition {
+pub(super) struct RecordLocation {
     pub(super) segment: Arc<Segment>,
     pub(super) offset: u32,
 }
@@ -17,23 +18,23 @@ pub(super) struct RecordPosition {
 #[derive(Debug)]
 struct EntrySlot {
     term: u64,
-    /// `None`: not written yet. Then its payload is in memory.
-    place: Option<RecordPosition>,
+    /// `None` until the entry is fsynced. Until then its payload stays cached.
+    location: Option<RecordLocation>,
     payload_bytes: u32,
 }
 
-/// Where to find one entry.
+/// Where an entry can be read from.
 #[derive(Clone, Debug)]
-pub(super) enum Found {
+pub(super) enum EntrySource {
     InMemory(LogEntry),
     InSegment {
         at: LogPosition,
-        place: RecordPosition,
+        location: RecordLocation,
         payload_bytes: usize,
     },
 }
 
-impl Found {
+impl EntrySource {
     pub(super) fn payload_bytes(&self) -> usize {
         match self {
             Self::InMemory(entry) => entry.payload.len(),
@@ -42,46 +43,45 @@ impl Found {
     }
 }
 
-/// Invariant: the entries are consecutive, and `recent` has the payloads of the last ones.
+/// Invariant: the entries are contiguous, and `cache` holds the payloads of a suffix of them.
 #[derive(Debug, Default)]
 pub(super) struct LogEntries {
-    /// The index of the next entry.
-    next: u64,
+    next_index: u64,
     slots: VecDeque<EntrySlot>,
-    recent: VecDeque<Arc<[u8]>>,
-    recent_bytes: u64,
+    cache: VecDeque<Arc<[u8]>>,
+    cache_bytes: u64,
     bytes: u64,
 }
 
 impl LogEntries {
-    /// None yet; the first one will have this index.
-    pub(super) fn new(next: u64) -> Self {
+    /// Creates an empty index whose first entry will be `next_index`.
+    pub(super) fn new(next_index: u64) -> Self {
         Self {
-            next,
+            next_index,
             ..Self::default()
         }
     }
 
     pub(super) fn first(&self) -> u64 {
-        self.next - self.slots.len() as u64
+        self.next_index - self.slots.len() as u64
     }
 
     pub(super) fn last(&self) -> Option<LogPosition> {
         let slot = self.slots.back()?;
         Some(LogPosition {
             term: slot.term,
-            index: self.next - 1,
+            index: self.next_index - 1,
         })
     }
 
-    /// What all of them take on disk.
+    /// Returns the size of all entries on disk.
     pub(super) fn bytes(&self) -> u64 {
         self.bytes
     }
 
-    /// The index up to which entries can go, so that those after it take `bytes` or less.
-    pub(super) fn index_before_last(&self, bytes: u64) -> u64 {
-        let (mut index, mut sum) = (self.next, 0);
+    /// Returns the lowest index up to which a purge leaves at most `bytes` of entries.
+    pub(super) fn purge_index_retaining(&self, bytes: u64) -> u64 {
+        let (mut index, mut sum) = (self.next_index, 0);
         for slot in self.slots.iter().rev() {
             sum += record_bytes(slot.payload_bytes);
             if sum > bytes {
@@ -92,90 +92,96 @@ impl LogEntries {
         index.saturating_sub(1)
     }
 
-    /// The entry has to follow the last one.
+    /// Appends an entry, which must directly follow the last one.
     pub(super) fn push(&mut self, entry: &LogEntry) {
-        debug_assert_eq!(entry.at.index, self.next);
+        debug_assert_eq!(entry.at.index, self.next_index);
         let payload_bytes = entry.payload.len() as u32;
-        self.next += 1;
+        self.next_index += 1;
         self.slots.push_back(EntrySlot {
             term: entry.at.term,
-            place: None,
+            location: None,
             payload_bytes,
         });
-        self.recent.push_back(entry.payload.clone());
-        self.recent_bytes += record_bytes(payload_bytes);
+        self.cache.push_back(entry.payload.clone());
+        self.cache_bytes += record_bytes(payload_bytes);
         self.bytes += record_bytes(payload_bytes);
     }
 
     /// Removes the entries from `index` on.
     pub(super) fn truncate_from(&mut self, index: u64) {
-        while index < self.next
+        while index < self.next_index
             && let Some(slot) = self.slots.pop_back()
         {
-            self.next -= 1;
+            self.next_index -= 1;
             self.bytes -= record_bytes(slot.payload_bytes);
-            if self.recent.pop_back().is_some() {
-                self.recent_bytes -= record_bytes(slot.payload_bytes);
+            if self.cache.pop_back().is_some() {
+                self.cache_bytes -= record_bytes(slot.payload_bytes);
             }
         }
-        self.next = self.next.min(index);
+        self.next_index = self.next_index.min(index);
     }
 
-    /// Removes the entries up to `index`. The next one comes after it, even if it was not here.
+    /// Removes the entries up to and including `index`. If `index` is past the end, the log resumes
+    /// after it.
     pub(super) fn purge(&mut self, index: u64) {
         while self.first() <= index
             && let Some(slot) = self.slots.pop_front()
         {
             self.bytes -= record_bytes(slot.payload_bytes);
-            if self.recent.len() > self.slots.len() {
-                self.forget_oldest(slot.payload_bytes);
+            if self.cache.len() > self.slots.len() {
+                self.evict_oldest(slot.payload_bytes);
             }
         }
-        self.next = self.next.max(index + 1);
+        self.next_index = self.next_index.max(index + 1);
     }
 
-    /// The entry at this position can be read there from now on. It may be gone again.
+    /// Records where the entry `at` was written, unless it has since been truncated or purged.
     ///
-    /// A position names one entry for ever: Raft never has two entries with one term and index.
-    pub(super) fn set_place(&mut self, at: LogPosition, place: RecordPosition) {
+    /// Comparing terms suffices, because in Raft a term and an index identify one entry.
+    pub(super) fn set_location(&mut self, at: LogPosition, location: RecordLocation) {
         if let Some(position) = self.position_of(at.index)
             && self.slots[position].term == at.term
         {
-            self.slots[position].place = Some(place);
+            self.slots[position].location = Some(location);
         }
     }
 
-    /// Forgets the oldest payloads that can be read from a segment, down to `bytes_max`.
-    pub(super) fn shrink(&mut self, bytes_max: u64) {
-        while self.recent_bytes > bytes_max {
-            let oldest = self.slots.len() - self.recent.len();
-            let Some(slot) = self.slots.get(oldest).filter(|slot| slot.place.is_some()) else {
+    /// Evicts the oldest payloads until the cache fits `bytes_max`. Stops at the first one that is
+    /// not yet on disk.
+    pub(super) fn evict_to(&mut self, bytes_max: u64) {
+        while self.cache_bytes > bytes_max {
+            let oldest = self.slots.len() - self.cache.len();
+            let Some(slot) = self
+                .slots
+                .get(oldest)
+                .filter(|slot| slot.location.is_some())
+            else {
                 return;
             };
-            self.forget_oldest(slot.payload_bytes);
+            self.evict_oldest(slot.payload_bytes);
         }
     }
 
-    fn forget_oldest(&mut self, payload_bytes: u32) {
-        self.recent.pop_front();
-        self.recent_bytes -= record_bytes(payload_bytes);
+    fn evict_oldest(&mut self, payload_bytes: u32) {
+        self.cache.pop_front();
+        self.cache_bytes -= record_bytes(payload_bytes);
     }
 
-    pub(super) fn get(&self, index: u64) -> Option<Found> {
+    pub(super) fn get(&self, index: u64) -> Option<EntrySource> {
         let position = self.position_of(index)?;
         let slot = &self.slots[position];
         let at = LogPosition {
             term: slot.term,
             index,
         };
-        let in_segments = self.slots.len() - self.recent.len();
-        if let Some(recent) = position.checked_sub(in_segments) {
-            let payload = self.recent[recent].clone();
-            return Some(Found::InMemory(LogEntry { at, payload }));
+        let uncached = self.slots.len() - self.cache.len();
+        if let Some(cache_position) = position.checked_sub(uncached) {
+            let payload = self.cache[cache_position].clone();
+            return Some(EntrySource::InMemory(LogEntry { at, payload }));
         }
-        Some(Found::InSegment {
+        Some(EntrySource::InSegment {
             at,
-            place: slot.place.clone()?,
+            location: slot.location.clone()?,
             payload_bytes: slot.payload_bytes as usize,
         })
     }
@@ -196,9 +202,9 @@ mod tests {
     use super::*;
     use crate::engine::storage::SimDisk;
 
-    fn place() -> RecordPosition {
+    fn location() -> RecordLocation {
         let segment = Segment::create(&SimDisk::new(1), 1, 1, &HardState::default());
-        RecordPosition {
+        RecordLocation {
             segment: Arc::new(segment.unwrap()),
             offset: 0,
         }
@@ -211,7 +217,7 @@ mod tests {
         }
     }
 
-    fn ten() -> LogEntries {
+    fn ten_entries() -> LogEntries {
         let mut entries = LogEntries::new(5);
         for index in 5..15 {
             entries.push(&entry(1, index));
@@ -220,16 +226,16 @@ mod tests {
     }
 
     fn in_memory(entries: &LogEntries) -> Vec<u64> {
-        let found = (0..100).filter_map(|index| match entries.get(index) {
-            Some(Found::InMemory(entry)) => Some(entry.at.index),
+        let indexes = (0..100).filter_map(|index| match entries.get(index) {
+            Some(EntrySource::InMemory(entry)) => Some(entry.at.index),
             _ => None,
         });
-        found.collect()
+        indexes.collect()
     }
 
     #[test]
     fn entries_are_consecutive_through_truncation_and_purge() {
-        let mut entries = ten();
+        let mut entries = ten_entries();
         assert_eq!((entries.first(), entries.bytes()), (5, 1_000));
         entries.truncate_from(12);
         entries.purge(7);
@@ -243,47 +249,53 @@ mod tests {
     }
 
     #[test]
-    fn a_purge_leaves_as_many_entries_as_fit_into_the_bytes() {
-        let left = |upto| {
-            let mut entries = ten();
+    fn purge_index_retains_as_many_entries_as_fit() {
+        let bytes_after_purge = |upto| {
+            let mut entries = ten_entries();
             entries.purge(upto);
             entries.bytes()
         };
-        for bytes in 0..=ten().bytes() {
-            let upto = ten().index_before_last(bytes);
-            assert!(left(upto) <= bytes, "{bytes}");
-            assert!(upto < ten().first() || left(upto - 1) > bytes, "{bytes}");
+        for bytes in 0..=ten_entries().bytes() {
+            let upto = ten_entries().purge_index_retaining(bytes);
+            assert!(bytes_after_purge(upto) <= bytes, "{bytes}");
+            assert!(
+                upto < ten_entries().first() || bytes_after_purge(upto - 1) > bytes,
+                "{bytes}"
+            );
         }
     }
 
     #[test]
-    fn only_written_payloads_leave_the_memory_oldest_first() {
-        let mut entries = ten();
-        entries.shrink(300);
+    fn only_written_payloads_are_evicted_oldest_first() {
+        let mut entries = ten_entries();
+        entries.evict_to(300);
         assert_eq!(in_memory(&entries).len(), 10);
         for index in 5..11 {
-            entries.set_place(entry(1, index).at, place());
+            entries.set_location(entry(1, index).at, location());
         }
-        entries.shrink(700);
+        entries.evict_to(700);
         assert_eq!(in_memory(&entries), [8, 9, 10, 11, 12, 13, 14]);
-        entries.shrink(300);
+        entries.evict_to(300);
         assert_eq!(in_memory(&entries), [11, 12, 13, 14]);
-        assert!(matches!(entries.get(10), Some(Found::InSegment { .. })));
+        assert!(matches!(
+            entries.get(10),
+            Some(EntrySource::InSegment { .. })
+        ));
         entries.truncate_from(9);
         entries.push(&entry(2, 9));
         assert_eq!(in_memory(&entries), [9]);
         entries.purge(9);
-        assert_eq!(entries.recent_bytes, 0);
+        assert_eq!(entries.cache_bytes, 0);
     }
 
     #[test]
-    fn a_place_belongs_to_one_term() {
-        let mut entries = ten();
+    fn disk_offset_of_truncated_entry_is_ignored() {
+        let mut entries = ten_entries();
         entries.truncate_from(14);
         entries.push(&entry(2, 14));
-        entries.set_place(entry(1, 14).at, place());
-        assert!(entries.slots[9].place.is_none());
-        entries.set_place(entry(2, 14).at, place());
-        assert!(entries.slots[9].place.is_some());
+        entries.set_location(entry(1, 14).at, location());
+        assert!(entries.slots[9].location.is_none());
+        entries.set_location(entry(2, 14).at, location());
+        assert!(entries.slots[9].location.is_some());
     }
 }

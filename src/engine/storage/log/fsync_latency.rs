@@ -1,11 +1,11 @@
-//! How long the log's disk takes, and the warnings when that is too long.
+//! Fsync latency tracking, and warnings for a slow or stalled disk.
 
 use std::sync::Mutex;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use crate::metrics::Counts;
+use crate::metrics::NodeMetrics;
 use crate::sync::lock;
 
 /// An fsync that takes this long is logged.
@@ -27,7 +27,7 @@ pub(super) struct SyncTimes(Mutex<Samples>);
 struct Samples {
     busy_since: Option<Instant>,
     last: Option<Duration>,
-    /// The slow fsyncs since the last warning: their number, and the longest.
+    /// The count and the longest duration of the slow fsyncs since the last warning.
     slow: Option<(u64, Duration)>,
 }
 
@@ -36,12 +36,12 @@ impl SyncTimes {
         lock(&self.0).busy_since = is_busy.then(Instant::now);
     }
 
-    pub(super) fn record(&self, took: Duration) {
+    pub(super) fn record(&self, elapsed: Duration) {
         let mut samples = lock(&self.0);
-        samples.last = Some(took);
-        if took >= SLOW_SYNC {
+        samples.last = Some(elapsed);
+        if elapsed >= SLOW_SYNC {
             let (count, longest) = samples.slow.unwrap_or_default();
-            samples.slow = Some((count + 1, longest.max(took)));
+            samples.slow = Some((count + 1, longest.max(elapsed)));
         }
     }
 
@@ -60,14 +60,14 @@ impl SyncTimes {
 
     /// Logs slow and stalled fsyncs; never returns. The writer cannot, because it is the one that
     /// hangs.
-    pub(super) async fn run_warnings(&self, counts: &Counts) {
+    pub(super) async fn run_warnings(&self, metrics: &NodeMetrics) {
         let mut next_slow_warning = Instant::now();
         let mut next_stall_warning = Instant::now();
         loop {
             sleep(CHECK_INTERVAL).await;
             let now = Instant::now();
             if let Some(stalled) = self.stalled_for() {
-                counts.store_stalled_seconds.one();
+                metrics.store_stalled_seconds.increment();
                 if now >= next_stall_warning {
                     next_stall_warning = now + WARNING_INTERVAL;
                     tracing::warn!(

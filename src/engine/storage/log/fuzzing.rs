@@ -1,5 +1,5 @@
-//! What a fuzzer does with the log: it writes segments, which a start then has to make sense of.
-//! Their checksums are right, so that the numbers behind them are reached.
+//! The fuzz target for log recovery. The input scripts the contents of the segments. Checksums are
+//! valid, so that the fuzzer reaches the validation behind them.
 
 use std::sync::Arc;
 
@@ -7,31 +7,31 @@ use super::hard_state::HardState;
 use super::record::LogRecord;
 use super::segment::{HEAD_BYTES, Segment, segment_name};
 use super::{Log, LogConfig, LogWriter};
-use crate::engine::storage::{LogEntry, LogPosition, OpenError, SimDisk, StorageFailed, Vote};
+use crate::engine::storage::{LogEntry, LogPosition, OpenError, SimDisk, StorageError, Vote};
 use crate::id::NodeId;
 
-/// No log goes so far, and the script can count on from there.
-const FAR: u64 = u64::MAX - 1_000_000;
+/// Larger than any real index, with headroom so that the script can increment it.
+const FUZZED_NUMBER_MAX: u64 = u64::MAX - 1_000_000;
 
-/// Nor has it so many segments.
+/// More segments than any real log has.
 const SEGMENTS_MAX: u64 = 1 << 31;
 
-/// Reads numbers off the input; what is not there is zero.
+/// Reads numbers from the fuzzer's input, and zeros once that is exhausted.
 struct Script<'a>(&'a [u8]);
 
 impl Script<'_> {
     fn byte(&mut self) -> u8 {
-        let (first, rest) = self.0.split_first().unwrap_or((&0, &[]));
-        self.0 = rest;
+        let (first, tail) = self.0.split_first().unwrap_or((&0, &[]));
+        self.0 = tail;
         *first
     }
 
-    /// Mostly `expected` or near it, since that leads further.
+    /// Returns a number that is usually `expected` or close to it, because those reach deeper code.
     fn number(&mut self, expected: u64) -> u64 {
         match self.byte() {
             0..=239 => expected,
             near @ 240..=250 => (expected + u64::from(near)).saturating_sub(245),
-            _ => u64::from_le_bytes(std::array::from_fn(|_| self.byte())).min(FAR),
+            _ => u64::from_le_bytes(std::array::from_fn(|_| self.byte())).min(FUZZED_NUMBER_MAX),
         }
     }
 
@@ -61,7 +61,7 @@ impl Script<'_> {
     }
 }
 
-/// Writes what the script says; returns where it failed.
+/// Writes the segments that `script` describes.
 fn write(disk: &SimDisk, script: &mut Script) -> std::io::Result<()> {
     let mut state = HardState::default();
     let mut sequence = 1;
@@ -85,8 +85,13 @@ fn write(disk: &SimDisk, script: &mut Script) -> std::io::Result<()> {
             _ => {
                 let record = script.record(state.next_index);
                 state.apply(&record);
-                let earlier = script.number(0) as u32;
-                record.encode(segment.id, script.number(sequence), earlier, &mut bytes);
+                let batch_offset = script.number(0) as u32;
+                record.encode(
+                    segment.id,
+                    script.number(sequence),
+                    batch_offset,
+                    &mut bytes,
+                );
                 sequence += 1;
             }
         }
@@ -98,36 +103,37 @@ fn write(disk: &SimDisk, script: &mut Script) -> std::io::Result<()> {
 
 type Contents = (Option<Vote>, Option<LogPosition>, u64, Vec<LogEntry>);
 
-fn contents(log: &Log) -> Result<Contents, StorageFailed> {
+fn contents(log: &Log) -> Result<Contents, StorageError> {
     let entries = log.read(0, u64::MAX, usize::MAX)?;
-    Ok((log.vote(), log.last(), log.synced(), entries))
+    Ok((log.vote(), log.last(), log.synced_sequence(), entries))
 }
 
 fn open(disk: &SimDisk) -> Result<Log, OpenError> {
     let config = LogConfig {
         segment_bytes_max: 5_000,
-        recent_bytes_max: 300,
+        cache_bytes_max: 300,
         ..LogConfig::default()
     };
     Log::open(Arc::new(disk.clone()), config, LogWriter::Thread)
 }
 
-/// A log is refused, today and tomorrow, or it can be read and goes on.
+/// Checks that a log is either rejected on every start, or is readable and accepts appends. Returns
+/// whether it opened.
 pub(crate) fn log_recovery(bytes: &[u8]) -> bool {
     let disk = SimDisk::new(1);
     write(&disk, &mut Script(bytes)).expect("nothing fails on this disk");
     let log = match open(&disk) {
         Ok(log) => log,
         Err(error) => {
-            let again = open(&disk.kill()).err().map(|error| error.to_string());
-            assert_eq!(again, Some(error.to_string()));
+            let second_error = open(&disk.kill()).err().map(|error| error.to_string());
+            assert_eq!(second_error, Some(error.to_string()));
             return false;
         }
     };
-    let found = contents(&log).expect("it is open");
+    let recovered = contents(&log).expect("it is open");
     let disk = disk.kill();
     let log = open(&disk).expect("it was opened before");
-    assert_eq!(contents(&log), Ok(found.clone()));
+    assert_eq!(contents(&log), Ok(recovered.clone()));
     let next = LogEntry {
         at: LogPosition {
             term: u64::MAX,
@@ -138,7 +144,7 @@ pub(crate) fn log_recovery(bytes: &[u8]) -> bool {
     log.append(vec![next.clone()], |result| result.expect("nothing fails"));
     futures::executor::block_on(log.close());
     let log = open(&disk.kill()).expect("it was opened before");
-    let (vote, _, synced, mut entries) = found;
+    let (vote, _, synced, mut entries) = recovered;
     entries.push(next.clone());
     assert_eq!(
         contents(&log),

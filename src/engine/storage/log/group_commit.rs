@@ -1,4 +1,5 @@
-//! Takes all records that wait, writes and syncs them together, then answers.
+//! Group commit: the writer takes all queued records, persists them with one write and one fsync,
+//! and then runs their callbacks.
 
 use std::sync::Arc;
 
@@ -8,30 +9,30 @@ use tokio::time::Instant;
 use super::record::LogRecord;
 use super::shared::SharedLog;
 use super::writer::Writer;
-use crate::engine::storage::StorageFailed;
+use crate::engine::storage::StorageError;
 
-/// Fields are dropped in this order: when `_closed` ends, the files are released.
+/// Field order matters: the files are released before `_closed` is dropped.
 pub(super) struct GroupCommit {
     pub(super) writer: Writer,
     pub(super) shared: Arc<SharedLog>,
-    /// Its end tells that the log is closed.
+    /// Dropping this sender signals that the log is closed.
     pub(super) _closed: watch::Sender<()>,
 }
 
 impl GroupCommit {
     /// Runs until the log is closed or fails.
     pub(super) async fn run(mut self) {
-        while let Some(batch) = self.shared.next().await {
+        while let Some(batch) = self.shared.wait_for_batch().await {
             self.shared.sync_times.set_busy(true);
             let result = self
                 .write(&batch.records, batch.bytes, batch.has_probe)
                 .await;
-            self.shared.counts.store_queue_bytes.sub(batch.bytes);
-            if !batch.answer(&result) {
-                // The caller is in an unknown state. To go on would hide that.
+            self.shared.metrics.store_queue_bytes.sub(batch.bytes);
+            if !batch.complete(&result) {
+                // The caller's state is now unknown, and continuing would hide that.
                 self.shared.health.poison("a callback of the log panicked");
             }
-            // After the answers: nobody waits for a new segment.
+            // Rotate after the callbacks, so that no caller waits for a new segment.
             if result.is_err() || self.rotate().is_err() {
                 return;
             }
@@ -44,36 +45,36 @@ impl GroupCommit {
         records: &[LogRecord],
         bytes: usize,
         has_probe: bool,
-    ) -> Result<(), StorageFailed> {
+    ) -> Result<(), StorageError> {
         self.shared.health.check()?;
         if records.is_empty() && !has_probe {
             return Ok(());
         }
-        let failed = |error| {
+        let poison = |error| {
             let reason = format!("the log could not be written: {error}");
             self.shared.health.poison(&reason)
         };
-        let began = Instant::now();
-        let places = if records.is_empty() {
-            self.writer.touch().map(|()| Vec::new())
+        let started_at = Instant::now();
+        let locations = if records.is_empty() {
+            self.writer.dirty_page().map(|()| Vec::new())
         } else {
             self.writer.write(records)
         };
-        let places = places.map_err(failed)?;
+        let locations = locations.map_err(poison)?;
         self.writer.disk.before_sync().await;
-        self.writer.sync().map_err(failed)?;
-        self.shared.set_synced(self.writer.sequence, places);
-        let took = began.elapsed();
-        self.shared.sync_times.record(took);
-        let counts = &self.shared.counts;
-        counts.sync_us.record(took);
-        counts.store_syncs.one();
-        counts.sync_records.record(records.len());
-        counts.sync_bytes.record(bytes);
+        self.writer.sync().map_err(poison)?;
+        self.shared.set_synced(self.writer.sequence, locations);
+        let elapsed = started_at.elapsed();
+        self.shared.sync_times.record(elapsed);
+        let metrics = &self.shared.metrics;
+        metrics.sync_us.record(elapsed);
+        metrics.store_syncs.increment();
+        metrics.sync_records.record(records.len());
+        metrics.sync_bytes.record(bytes);
         Ok(())
     }
 
-    fn rotate(&mut self) -> Result<(), StorageFailed> {
+    fn rotate(&mut self) -> Result<(), StorageError> {
         self.shared.health.check()?;
         self.writer.rotate().map_err(|error| {
             let reason = format!("the log could not go on in a new segment: {error}");
@@ -82,12 +83,12 @@ impl GroupCommit {
     }
 }
 
-/// Also when it panics, or when the runtime of its task ends.
+/// Fails all pending callbacks, also if the writer panics or its runtime shuts down.
 impl Drop for GroupCommit {
     fn drop(&mut self) {
         if std::thread::panicking() {
             self.shared.health.poison("the writer of the log panicked");
         }
-        self.shared.end();
+        self.shared.fail_pending();
     }
 }

@@ -1,4 +1,5 @@
-//! What a voter remembers beside its entries, and where those end.
+//! The hard state: everything that the log persists besides its entries, and the index at which
+//! those end.
 
 use std::collections::BTreeMap;
 
@@ -7,35 +8,36 @@ use crate::codec::{Decode, Encode};
 use crate::engine::storage::{LogPosition, Vote};
 use crate::id::NodeId;
 
-/// Voters whose synced numbers are remembered. A network has five at a time; replaced ones add up.
-/// The head of a segment has room for so many.
+/// The number of peers whose fsynced sequence number is tracked. A cluster has five voters at a
+/// time, but replaced ones accumulate. This many fit into a segment head.
 const PEERS_MAX: usize = 128;
 
-/// Small enough to be written again at the head of each segment, so that old segments can go.
+/// It is small enough to repeat in every segment head, which allows old segments to be deleted.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub(super) struct HardState {
     pub(super) vote: Option<Vote>,
     pub(super) purged: Option<LogPosition>,
     pub(super) committed: Option<LogPosition>,
+    /// The highest fsynced sequence number that each peer has reported. Used to detect a
+    /// rolled-back disk.
     pub(super) peers: BTreeMap<NodeId, u64>,
-    /// The index of the next entry.
     pub(super) next_index: u64,
 }
 
 impl HardState {
-    /// The index of the first entry that is not purged.
+    /// Returns the index of the first entry that is not purged.
     pub(super) fn first_index(&self) -> u64 {
         self.purged.map_or(0, |at| at.index + 1)
     }
 
-    /// Returns whether that changed anything. An entry that does not follow the last one does not.
-    /// Purged, committed and peers never go back.
+    /// Applies a record and returns whether it changed anything. A non-contiguous entry is ignored,
+    /// and `purged`, `committed` and `peers` only advance.
     pub(super) fn apply(&mut self, record: &LogRecord) -> bool {
         match record {
             LogRecord::Entry(entry) => {
-                let follows = entry.at.index == self.next_index;
-                self.next_index += u64::from(follows);
-                follows
+                let is_contiguous = entry.at.index == self.next_index;
+                self.next_index += u64::from(is_contiguous);
+                is_contiguous
             }
             LogRecord::TruncateFrom(index) => {
                 let next_index = self.first_index().max(*index).min(self.next_index);
@@ -48,19 +50,23 @@ impl HardState {
             }
             LogRecord::Vote(vote) => self.vote.replace(*vote) != Some(*vote),
             LogRecord::Committed(at) => advance(&mut self.committed, *at),
-            LogRecord::Peer(id, synced) => self.note_peer(*id, *synced),
+            LogRecord::Peer(id, synced) => self.record_peer_sequence(*id, *synced),
         }
     }
 
-    fn note_peer(&mut self, id: NodeId, synced: u64) -> bool {
-        if self.peers.get(&id).is_some_and(|&known| known >= synced) {
+    fn record_peer_sequence(&mut self, id: NodeId, synced: u64) -> bool {
+        if self
+            .peers
+            .get(&id)
+            .is_some_and(|&current| current >= synced)
+        {
             return false;
         }
         if self.peers.len() == PEERS_MAX && !self.peers.contains_key(&id) {
-            // The one that wrote least is most likely gone.
-            let least = self.peers.iter().min_by_key(|(_, until)| **until);
-            if let Some(gone) = least.map(|(peer, _)| *peer) {
-                self.peers.remove(&gone);
+            // The peer with the lowest sequence number is the most likely to have been replaced.
+            let lowest = self.peers.iter().min_by_key(|(_, sequence)| **sequence);
+            if let Some(evicted) = lowest.map(|(peer, _)| *peer) {
+                self.peers.remove(&evicted);
             }
         }
         self.peers.insert(id, synced);
@@ -68,10 +74,10 @@ impl HardState {
     }
 }
 
-fn advance(old: &mut Option<LogPosition>, at: LogPosition) -> bool {
-    let is_newer = old.is_none_or(|old| old.index < at.index);
+fn advance(position: &mut Option<LogPosition>, at: LogPosition) -> bool {
+    let is_newer = position.is_none_or(|current| current.index < at.index);
     if is_newer {
-        *old = Some(at);
+        *position = Some(at);
     }
     is_newer
 }
@@ -81,7 +87,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn positions_and_peers_never_go_back() {
+    fn positions_and_peer_sequences_are_monotonic() {
         let at = |index| LogPosition { term: 1, index };
         let peer = |synced| LogRecord::Peer(NodeId::from_u64(1), synced);
         let mut state = HardState::default();
@@ -98,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_peer_takes_the_place_of_the_one_that_wrote_least() {
+    fn new_peer_evicts_lowest_sequence() {
         let mut state = HardState::default();
         for id in 1..=PEERS_MAX as u64 + 1 {
             state.apply(&LogRecord::Peer(NodeId::from_u64(id), 1_000 - id));
@@ -117,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn only_another_vote_is_a_change() {
+    fn repeated_vote_is_not_a_change() {
         let vote = |term| {
             LogRecord::Vote(Vote {
                 term,

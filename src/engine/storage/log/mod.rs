@@ -1,4 +1,4 @@
-//! The Raft log, in files of our own: entries, and what else a voter must remember.
+//! The Raft log: a segmented write-ahead log that holds the entries and the hard state.
 //!
 //! ```text
 //! Log -> shared -> queue -> group_commit -> writer -> segments
@@ -6,11 +6,11 @@
 //!       contents              one write and one sync for all that waits, then the callbacks
 //! ```
 //!
-//! Entries can be read as soon as they are queued. The newest stay in memory; older ones are read
-//! from the segments. `recovery` says what a start makes of the files.
+//! Entries are readable as soon as they are queued. The newest are cached in memory; older ones are
+//! read from the segments. `recovery` describes how the files are validated at startup.
 //!
-//! Small things (what is purged and committed, what peers have synced) have no sync of their own:
-//! they are written with the next record that somebody waits for, or when the log is closed.
+//! Lazy records (the purged and committed positions, and the peers' sequence numbers) trigger no
+//! fsync. They are written with the next record that a caller waits for, or when the log is closed.
 
 mod config;
 mod contents;
@@ -42,21 +42,21 @@ pub(crate) use config::{LogConfig, LogWriter};
 pub(crate) use fsync_latency::{SLOW_SYNC, STALL_TIMEOUT};
 pub(crate) use record::ENTRY_BYTES_MAX;
 
-use self::entries::Found;
+use self::entries::EntrySource;
 use self::group_commit::GroupCommit;
 use self::queue::Completion;
 use self::record::LogRecord;
 use self::shared::SharedLog;
 use super::disk::Disk;
-use super::{LogEntry, LogPosition, OpenError, StorageFailed, Vote};
+use super::{LogEntry, LogPosition, OpenError, StorageError, Vote};
 use crate::id::NodeId;
-use crate::metrics::Counts;
+use crate::metrics::NodeMetrics;
 
 /// The result of a probe is reused for this long, so that requests cannot keep the disk busy.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A handle on the log; clones share it. When the last one goes without [`Log::close`], what was
-/// queued is still written.
+/// A cloneable handle to the log. If the last one is dropped without [`Log::close`], queued records
+/// are still written.
 #[derive(Clone)]
 pub(crate) struct Log(Arc<Handle>);
 
@@ -75,12 +75,12 @@ impl Drop for Handle {
 }
 
 impl Log {
-    /// Opens the log on `disk`, and recovers it if need be. Reads all that is not purged, so this
-    /// may take a second.
+    /// Opens the log on `disk`, recovering from a crash if necessary. Blocks while it reads all
+    /// unpurged entries, which may take a second.
     ///
     /// # Panics
     ///
-    /// If a task shall write and there is no tokio runtime.
+    /// Panics if `executor` is [`LogWriter::Task`] and there is no tokio runtime.
     pub(crate) fn open(
         disk: Arc<dyn Disk>,
         config: LogConfig,
@@ -88,11 +88,11 @@ impl Log {
     ) -> Result<Self, OpenError> {
         let (contents, writer) = recovery::recover(disk, &config)?;
         let shared = Arc::new(SharedLog::new(contents, writer.sequence, &config));
-        let (closing, closed) = watch::channel(());
+        let (closed_tx, closed) = watch::channel(());
         let group_commit = GroupCommit {
             writer,
             shared: shared.clone(),
-            _closed: closing,
+            _closed: closed_tx,
         };
         let run = group_commit.run();
         match executor {
@@ -111,7 +111,7 @@ impl Log {
         })))
     }
 
-    /// The position of the last entry, or of the last purged one if there is no other.
+    /// Returns the position of the last entry, or of the last purged entry if the log is empty.
     pub(crate) fn last(&self) -> Option<LogPosition> {
         self.0.shared.contents(|contents| contents.last())
     }
@@ -128,58 +128,61 @@ impl Log {
         self.0.shared.contents(|contents| contents.state.vote)
     }
 
-    /// What peers said of the number of records that they have synced.
+    /// Returns the highest fsynced sequence number that each peer has reported.
     pub(crate) fn peers(&self) -> BTreeMap<NodeId, u64> {
         self.0
             .shared
             .contents(|contents| contents.state.peers.clone())
     }
 
-    /// The bytes that all entries take on disk: what a purge would free.
+    /// Returns the size of all entries on disk, which is the most that a purge can free.
     pub(crate) fn bytes(&self) -> u64 {
         self.0.shared.contents(|contents| contents.entries.bytes())
     }
 
-    /// The index up to which entries can go, so that those after it take `bytes` or less.
-    pub(crate) fn index_before_last(&self, bytes: u64) -> u64 {
+    /// Returns the lowest index up to which a purge leaves at most `bytes` of entries.
+    pub(crate) fn purge_index_retaining(&self, bytes: u64) -> u64 {
         let shared = &self.0.shared;
-        shared.contents(|contents| contents.entries.index_before_last(bytes))
+        shared.contents(|contents| contents.entries.purge_index_retaining(bytes))
     }
 
-    /// The number of the last record that is synced: votes, entries and truncations each count. It
-    /// never goes back on one disk. A new log has 0.
-    pub(crate) fn synced(&self) -> u64 {
-        self.0.shared.synced()
+    /// Returns the sequence number of the last fsynced record, or 0 for a new log. Every record
+    /// counts, including votes and truncations. It never decreases unless the disk is rolled back.
+    pub(crate) fn synced_sequence(&self) -> u64 {
+        self.0.shared.synced_sequence()
     }
 
-    /// The bytes that wait to be synced. They have no limit here: callers keep them in theirs.
+    /// Returns the bytes that are waiting for an fsync. The log does not bound them: callers apply
+    /// backpressure.
     pub(crate) fn queued_bytes(&self) -> usize {
-        let bytes = self.0.shared.counts.store_queue_bytes.get();
+        let bytes = self.0.shared.metrics.store_queue_bytes.get();
         usize::try_from(bytes).unwrap_or(usize::MAX)
     }
 
-    /// The entries with `from <= index < to`, also those that are not written yet, up to about
-    /// `bytes_max` bytes but at least one. Purged entries are missing at the front: compare the
-    /// first index if that matters.
+    /// Returns the entries with `from <= index < to`, including those that are only queued: up to
+    /// about `bytes_max` bytes, but at least one. Purged entries are skipped, so check the first
+    /// index if that matters.
     ///
-    /// Reads from the disk if they are old; never waits for a sync. An entry that cannot be read,
-    /// or is damaged, stops the log for good.
+    /// Blocks on the disk for uncached entries, but never waits for an fsync. An unreadable or
+    /// corrupt entry poisons the log.
     pub(crate) fn read(
         &self,
         from: u64,
         to: u64,
         bytes_max: usize,
-    ) -> Result<Vec<LogEntry>, StorageFailed> {
-        let found = self.0.shared.find(from, to, bytes_max)?;
-        let entries = found.into_iter().map(|found| match found {
-            Found::InMemory(entry) => Ok(entry),
-            Found::InSegment {
+    ) -> Result<Vec<LogEntry>, StorageError> {
+        let sources = self.0.shared.locate(from, to, bytes_max)?;
+        let entries = sources.into_iter().map(|source| match source {
+            EntrySource::InMemory(entry) => Ok(entry),
+            EntrySource::InSegment {
                 at,
-                place,
+                location,
                 payload_bytes,
             } => {
-                let read = place.segment.read_entry(at, place.offset, payload_bytes);
-                read.map_err(|error| {
+                let result = location
+                    .segment
+                    .read_entry(at, location.offset, payload_bytes);
+                result.map_err(|error| {
                     let reason = format!("the log could not be read: {error}");
                     self.0.shared.health.poison(&reason)
                 })
@@ -188,42 +191,44 @@ impl Log {
         entries.collect()
     }
 
-    /// Queues entries and returns; never waits for the disk. They can be read at once.
+    /// Queues entries without waiting for the disk. They are readable immediately.
     ///
-    /// `done` runs exactly once: when they are synced, or with the failure. Callbacks run in the
-    /// order of the calls, on the writer's thread. They hold up all others, so they must not block.
+    /// `callback` runs exactly once, after the fsync or with the error. Callbacks run in call order
+    /// on the writer's thread and must not block.
     ///
-    /// The first entry has to follow [`Log::last`]; in a new log it has index 0. Otherwise, or if
-    /// a payload has more than [`ENTRY_BYTES_MAX`] bytes, none of them is taken.
+    /// The first entry must directly follow [`Log::last`], or have index 0 in a new log. If it does
+    /// not, or if a payload exceeds [`ENTRY_BYTES_MAX`], all entries are rejected.
     pub(crate) fn append(
         &self,
         entries: Vec<LogEntry>,
-        done: impl FnOnce(Result<(), StorageFailed>) + Send + 'static,
+        callback: impl FnOnce(Result<(), StorageError>) + Send + 'static,
     ) {
         let records = entries.into_iter().map(LogRecord::Entry).collect();
-        self.0.shared.push(records, Some(Completion::new(done)));
+        self.0.shared.push(records, Some(Completion::new(callback)));
     }
 
-    /// Queues a vote. For `done` see [`Log::append`].
+    /// Queues a vote. `callback` runs as for [`Log::append`].
     pub(crate) fn save_vote(
         &self,
         vote: Vote,
-        done: impl FnOnce(Result<(), StorageFailed>) + Send + 'static,
+        callback: impl FnOnce(Result<(), StorageError>) + Send + 'static,
     ) {
-        let done = Completion::new(done);
-        self.0.shared.push(vec![LogRecord::Vote(vote)], Some(done));
+        let callback = Completion::new(callback);
+        self.0
+            .shared
+            .push(vec![LogRecord::Vote(vote)], Some(callback));
     }
 
-    /// Removes the entries from `index` on. That is durable before any later entry is; to wait for
-    /// it, use [`Log::flush`].
+    /// Removes the entries from `index` on. The truncation is durable no later than any subsequent
+    /// entry; use [`Log::flush`] to wait for it.
     pub(crate) fn truncate_from(&self, index: u64) {
         self.0
             .shared
             .push(vec![LogRecord::TruncateFrom(index)], None);
     }
 
-    /// Removes the entries up to this one. The next entry follows `upto`, also if the log ended
-    /// before that. Their segments go after the next write.
+    /// Removes the entries up to and including `upto`. If `upto` is past the end, the log resumes
+    /// after it. Obsolete segments are deleted after the next write.
     pub(crate) fn purge(&self, upto: LogPosition) {
         self.0.shared.push(vec![LogRecord::Purge(upto)], None);
     }
@@ -232,14 +237,19 @@ impl Log {
         self.0.shared.push(vec![LogRecord::Committed(at)], None);
     }
 
-    /// Remembers how many records another voter says it has synced, if that is more than before.
-    pub(crate) fn note_peer(&self, id: NodeId, synced: u64) {
-        self.0.shared.push(vec![LogRecord::Peer(id, synced)], None);
+    /// Records the fsynced sequence number that another voter has reported, if it is the highest
+    /// yet.
+    pub(crate) fn record_peer_sequence(&self, id: NodeId, synced_sequence: u64) {
+        self.0
+            .shared
+            .push(vec![LogRecord::Peer(id, synced_sequence)], None);
     }
 
-    /// Calls `done` when everything that was queued before is durable.
-    pub(crate) fn flush(&self, done: impl FnOnce(Result<(), StorageFailed>) + Send + 'static) {
-        self.0.shared.push(Vec::new(), Some(Completion::new(done)));
+    /// Calls `callback` once everything queued so far is durable.
+    pub(crate) fn flush(&self, callback: impl FnOnce(Result<(), StorageError>) + Send + 'static) {
+        self.0
+            .shared
+            .push(Vec::new(), Some(Completion::new(callback)));
     }
 
     /// Returns whether the disk completes the writes that callers wait for, or an fsync of its own
@@ -249,15 +259,16 @@ impl Log {
     pub(crate) async fn probe(&self) -> bool {
         let requested_at = Instant::now();
         loop {
-            let mut last = self.0.last_probe.clone().lock_owned().await;
-            if let Some((began, has_synced)) = *last
-                && began + PROBE_INTERVAL > requested_at
+            let mut last_probe = self.0.last_probe.clone().lock_owned().await;
+            if let Some((started_at, has_synced)) = *last_probe
+                && started_at + PROBE_INTERVAL > requested_at
             {
                 return has_synced;
             }
-            let began = Instant::now();
-            let done = move |result: Result<(), _>| *last = Some((began, result.is_ok()));
-            self.0.shared.push_probe(Completion::new(done));
+            let started_at = Instant::now();
+            let callback =
+                move |result: Result<(), _>| *last_probe = Some((started_at, result.is_ok()));
+            self.0.shared.push_probe(Completion::new(callback));
         }
     }
 
@@ -275,25 +286,25 @@ impl Log {
     /// open.
     pub(crate) fn run_warnings(&self) -> impl Future<Output = ()> + Send + 'static {
         let shared = self.0.shared.clone();
-        async move { shared.sync_times.run_warnings(&shared.counts).await }
+        async move { shared.sync_times.run_warnings(&shared.metrics).await }
     }
 
     /// Returns the metrics of the voter that owns this log.
-    pub(crate) fn counts(&self) -> &Counts {
-        &self.0.shared.counts
+    pub(crate) fn metrics(&self) -> &NodeMetrics {
+        &self.0.shared.metrics
     }
 
-    /// Resolves when the log stops for good after a failure. To close it is none.
-    pub(crate) async fn failed(&self) -> StorageFailed {
-        self.0.shared.health.failed().await
+    /// Waits until the log is poisoned. Closing it does not count as a failure.
+    pub(crate) async fn wait_for_failure(&self) -> StorageError {
+        self.0.shared.health.wait_for_failure().await
     }
 
-    /// Writes what is queued and releases all files. Later calls fail with
-    /// [`StorageFailed::Closed`]. Every call returns only when all this is done.
+    /// Writes the queued records and releases all files. Later operations fail with
+    /// [`StorageError::Closed`]. Every call waits for completion, including concurrent ones.
     pub(crate) async fn close(&self) {
         self.0.shared.close();
         let mut closed = self.0.closed.clone();
-        // Nothing is ever sent: the end of the sender tells.
+        // Nothing is ever sent; the loop ends when the writer drops the sender.
         while closed.changed().await.is_ok() {}
     }
 }

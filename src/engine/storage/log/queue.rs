@@ -1,32 +1,33 @@
-//! Records on their way to the disk, in the order of the calls, and the callbacks that wait for
+//! The FIFO queue of records that await group commit, interleaved with the callbacks that wait for
 //! them.
 
 use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use super::record::{LogRecord, NoteTopic};
-use crate::engine::storage::StorageFailed;
+use crate::engine::storage::StorageError;
 
-/// A write takes no further record once it is this big.
+/// A batch accepts no further record once it reaches this size.
 const WRITE_BYTES_MAX: usize = 4 * 1024 * 1024;
 
-type Callback = Box<dyn FnOnce(Result<(), StorageFailed>) + Send>;
+type Callback = Box<dyn FnOnce(Result<(), StorageError>) + Send>;
 
-/// The answer that somebody waits for. It is given exactly once: with an error if this is dropped,
-/// because a callback that never comes would hang the caller.
+/// A callback that runs exactly once. If it is dropped, it runs with an error, because the caller
+/// would otherwise hang.
 pub(super) struct Completion(Option<Callback>);
 
 impl Completion {
-    pub(super) fn new(callback: impl FnOnce(Result<(), StorageFailed>) + Send + 'static) -> Self {
+    pub(super) fn new(callback: impl FnOnce(Result<(), StorageError>) + Send + 'static) -> Self {
         Self(Some(Box::new(callback)))
     }
 
-    /// Returns `false` if the callback panicked. A panic must not stop the other answers.
-    pub(super) fn answer(mut self, result: Result<(), StorageFailed>) -> bool {
+    /// Runs the callback and returns `false` if it panicked. The panic is caught so that the other
+    /// callbacks still run.
+    pub(super) fn complete(mut self, result: Result<(), StorageError>) -> bool {
         self.call(result)
     }
 
-    fn call(&mut self, result: Result<(), StorageFailed>) -> bool {
+    fn call(&mut self, result: Result<(), StorageError>) -> bool {
         match self.0.take() {
             Some(callback) => catch_unwind(AssertUnwindSafe(|| callback(result))).is_ok(),
             None => true,
@@ -36,77 +37,84 @@ impl Completion {
 
 impl Drop for Completion {
     fn drop(&mut self) {
-        self.call(Err(StorageFailed::Closed));
+        self.call(Err(StorageError::Closed));
     }
 }
 
 enum Item {
     Record(LogRecord),
-    /// To be answered when everything before it is synced.
-    Done(Completion),
-    /// Like `Done`, but forces an fsync even if no record precedes it.
+    /// Completed once everything before it is fsynced.
+    Waiter(Completion),
+    /// Like `Waiter`, but forces an fsync even if no record precedes it.
     Probe(Completion),
 }
 
 #[derive(Default)]
 pub(super) struct BatchQueue {
     items: VecDeque<Item>,
-    /// How many callbacks wait in it.
-    waiting: usize,
+    /// The number of completions in `items`.
+    waiters: usize,
 }
 
 impl BatchQueue {
     pub(super) fn push_record(&mut self, record: LogRecord) {
-        if let Some(topic) = record.note_topic() {
-            self.remove_older_note(topic);
+        if let Some(key) = record.coalescing_key() {
+            self.remove_superseded(key);
         }
         self.items.push_back(Item::Record(record));
     }
 
-    /// Notes may wait here for long while nobody writes, so they must not pile up.
-    fn remove_older_note(&mut self, topic: NoteTopic) {
+    /// Coalesces lazy records, which would otherwise accumulate while the log is idle. Only the
+    /// trailing run of lazy records is searched, so the order relative to other items is preserved.
+    fn remove_superseded(&mut self, key: NoteTopic) {
         for position in (0..self.items.len()).rev() {
             let older = match &self.items[position] {
-                Item::Record(record) => record.note_topic(),
-                Item::Done(_) | Item::Probe(_) => None,
+                Item::Record(record) => record.coalescing_key(),
+                Item::Waiter(_) | Item::Probe(_) => None,
             };
-            if older == Some(topic) {
+            if older == Some(key) {
                 self.items.remove(position);
             }
-            if older.is_none() || older == Some(topic) {
+            if older.is_none() || older == Some(key) {
                 return;
             }
         }
     }
 
-    pub(super) fn push_done(&mut self, done: Completion) {
-        self.items.push_back(Item::Done(done));
-        self.waiting += 1;
+    pub(super) fn push_waiter(&mut self, completion: Completion) {
+        self.items.push_back(Item::Waiter(completion));
+        self.waiters += 1;
     }
 
     /// Queues a probe ahead of the records that no caller waits for yet, because a truncation among
-    /// them must not become durable early: see [`take`](Self::take).
-    pub(super) fn push_probe(&mut self, done: Completion) {
-        let is_done = |item: &Item| matches!(item, Item::Done(_));
-        let at = self.items.iter().rposition(is_done).map_or(0, |at| at + 1);
-        self.items.insert(at, Item::Probe(done));
-        self.waiting += 1;
+    /// them must not become durable early: see `take_batch`.
+    pub(super) fn push_probe(&mut self, completion: Completion) {
+        let is_waiter = |item: &Item| matches!(item, Item::Waiter(_));
+        let position = self
+            .items
+            .iter()
+            .rposition(is_waiter)
+            .map_or(0, |position| position + 1);
+        self.items.insert(position, Item::Probe(completion));
+        self.waiters += 1;
     }
 
     pub(super) fn is_empty(&self) -> bool {
         self.items.is_empty()
     }
 
-    /// Some callback waits, so the disk should not.
-    pub(super) fn is_urgent(&self) -> bool {
-        self.waiting > 0
+    /// Returns whether a callback is waiting, in which case a write is due.
+    pub(super) fn has_waiters(&self) -> bool {
+        self.waiters > 0
     }
 
-    /// The records of the next write. If callbacks wait, the write ends at the last of them.
+    /// Removes the records of the next write. If callbacks are waiting, the batch ends at the last
+    /// of them.
     ///
-    /// So a truncation before a snapshot, which may remove acknowledged entries, does not become
-    /// durable with an earlier write. It waits for the purge that follows the snapshot.
-    pub(super) fn take(&mut self) -> Batch {
+    /// This matters for the truncation that precedes a snapshot, which may remove acknowledged
+    /// entries. It must not become durable with an earlier write, but only with the purge that
+    /// follows the snapshot.
+    pub(super) fn take_batch(&mut self) -> Batch {
         let mut batch = Batch::default();
         while batch.bytes < WRITE_BYTES_MAX
             && let Some(item) = self.items.pop_front()
@@ -117,10 +125,10 @@ impl BatchQueue {
                     batch.bytes += record.queued_bytes();
                     batch.records.push(record);
                 }
-                Item::Done(done) | Item::Probe(done) => {
-                    self.waiting -= 1;
-                    batch.dones.push(done);
-                    if self.waiting == 0 {
+                Item::Waiter(completion) | Item::Probe(completion) => {
+                    self.waiters -= 1;
+                    batch.completions.push(completion);
+                    if self.waiters == 0 {
                         break;
                     }
                 }
@@ -130,24 +138,24 @@ impl BatchQueue {
     }
 }
 
-/// Records that are written and synced together, and who is told then.
+/// Records that share one write and one fsync, and the callbacks to run afterward.
 #[derive(Default)]
 pub(super) struct Batch {
     pub(super) records: Vec<LogRecord>,
-    /// The sum of their `queued_bytes`.
+    /// The sum of the records' `queued_bytes`.
     pub(super) bytes: usize,
     pub(super) has_probe: bool,
-    dones: Vec<Completion>,
+    completions: Vec<Completion>,
 }
 
 impl Batch {
-    /// Returns whether all callbacks came back.
-    pub(super) fn answer(self, result: &Result<(), StorageFailed>) -> bool {
-        let mut all = true;
-        for done in self.dones {
-            all &= done.answer(result.clone());
+    /// Runs all callbacks and returns `false` if any panicked.
+    pub(super) fn complete(self, result: &Result<(), StorageError>) -> bool {
+        let mut all_returned = true;
+        for completion in self.completions {
+            all_returned &= completion.complete(result.clone());
         }
-        all
+        all_returned
     }
 }
 
@@ -167,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn notes_that_wait_do_not_pile_up() {
+    fn queued_lazy_records_are_coalesced() {
         let mut queue = BatchQueue::default();
         queue.push_record(committed(1));
         queue.push_record(LogRecord::TruncateFrom(7));
@@ -176,8 +184,8 @@ mod tests {
             queue.push_record(peer(1, round));
             queue.push_record(peer(2, round));
         }
-        assert!(!queue.is_urgent());
-        // The first one stays: order counts for what is no note.
+        assert!(!queue.has_waiters());
+        // The first record survives, because coalescing does not cross a truncation.
         let expected = [
             committed(1),
             LogRecord::TruncateFrom(7),
@@ -185,45 +193,45 @@ mod tests {
             peer(1, 999),
             peer(2, 999),
         ];
-        assert_eq!(queue.take().records, expected);
+        assert_eq!(queue.take_batch().records, expected);
         assert!(queue.is_empty());
     }
 
     #[test]
-    fn a_write_ends_with_what_somebody_waits_for() {
+    fn batch_ends_at_last_waiter() {
         let mut queue = BatchQueue::default();
         queue.push_record(committed(1));
-        queue.push_done(Completion::new(|_| ()));
+        queue.push_waiter(Completion::new(|_| ()));
         queue.push_record(LogRecord::TruncateFrom(7));
-        assert_eq!(queue.take().records, [committed(1)]);
-        assert!(!queue.is_urgent());
-        // The log is closed.
-        assert_eq!(queue.take().records, [LogRecord::TruncateFrom(7)]);
+        assert_eq!(queue.take_batch().records, [committed(1)]);
+        assert!(!queue.has_waiters());
+        // This is what the writer takes when the log closes.
+        assert_eq!(queue.take_batch().records, [LogRecord::TruncateFrom(7)]);
     }
 
     #[test]
     fn probe_follows_awaited_records_and_leaves_the_others_queued() {
         let mut queue = BatchQueue::default();
         queue.push_record(committed(1));
-        queue.push_done(Completion::new(|_| ()));
+        queue.push_waiter(Completion::new(|_| ()));
         queue.push_record(LogRecord::TruncateFrom(7));
         for expected in [vec![committed(1)], vec![]] {
             queue.push_probe(Completion::new(|_| ()));
-            let batch = queue.take();
+            let batch = queue.take_batch();
             assert_eq!((batch.records, batch.has_probe), (expected, true));
-            assert!(!queue.is_urgent() && !queue.is_empty());
+            assert!(!queue.has_waiters() && !queue.is_empty());
         }
     }
 
     #[test]
-    fn a_callback_is_called_when_it_is_dropped() {
-        let (answer, answered) = std::sync::mpsc::channel();
-        drop(Completion::new(move |result| answer.send(result).unwrap()));
-        assert_eq!(answered.recv(), Ok(Err(StorageFailed::Closed)));
+    fn dropped_completion_reports_closed() {
+        let (tx, rx) = std::sync::mpsc::channel();
+        drop(Completion::new(move |result| tx.send(result).unwrap()));
+        assert_eq!(rx.recv(), Ok(Err(StorageError::Closed)));
     }
 
     #[test]
-    fn a_write_that_is_full_takes_no_further_record() {
+    fn full_batch_takes_no_further_record() {
         let mut queue = BatchQueue::default();
         for index in 0..5 {
             queue.push_record(LogRecord::Entry(LogEntry {
@@ -231,15 +239,15 @@ mod tests {
                 payload: vec![0; WRITE_BYTES_MAX / 4 - HEADER_BYTES].into(),
             }));
         }
-        assert_eq!(queue.take().records.len(), 4);
-        assert_eq!(queue.take().records.len(), 1);
+        assert_eq!(queue.take_batch().records.len(), 4);
+        assert_eq!(queue.take_batch().records.len(), 1);
     }
 
     #[test]
-    fn one_callback_that_panics_among_others_is_told() {
+    fn panic_in_one_callback_is_reported() {
         let mut queue = BatchQueue::default();
-        queue.push_done(Completion::new(|_| panic!("on purpose")));
-        queue.push_done(Completion::new(|_| ()));
-        assert!(!queue.take().answer(&Ok(())));
+        queue.push_waiter(Completion::new(|_| panic!("on purpose")));
+        queue.push_waiter(Completion::new(|_| ()));
+        assert!(!queue.take_batch().complete(&Ok(())));
     }
 }

@@ -1,28 +1,29 @@
-//! The bytes of a record. All numbers are little-endian.
+//! The on-disk format of a record. All integers are little-endian.
 //!
 //! ```text
-//! magic 3 | kind 1 | payload bytes 4 | sequence 8 | a 8 | b 8 | earlier 4 | payload crc 4
+//! magic 3 | kind 1 | payload bytes 4 | sequence 8 | a 8 | b 8 | batch offset 4 | payload crc 4
 //!         | header crc 4 | payload
 //! ```
 //!
-//! The kind says what `a`, `b` and the payload are. `earlier` is the number of records that stand
-//! before this one in the same write: so a start can tell the last write from those before it.
+//! The kind determines the meaning of `a`, `b` and the payload. The batch offset is the number of
+//! records that precede this one in the same write, which lets recovery distinguish the last write
+//! from earlier ones.
 //!
-//! Both checksums are salted with the id of the segment. So bytes of another segment, or a copy of
-//! a log inside a value, never pass for a record.
+//! Both checksums are salted with the segment ID, so neither bytes of another segment nor a copy of
+//! a log inside a value can pass for a record.
 
 use crate::engine::storage::{LogEntry, LogPosition, Vote};
 use crate::id::NodeId;
 
 pub(super) const HEADER_BYTES: usize = 44;
 
-/// The largest payload of an entry, in bytes: a value of 1 MiB and what travels with it.
+/// The largest payload of an entry: a 1 MiB value plus its envelope.
 pub(crate) const ENTRY_BYTES_MAX: usize = 1024 * 1024 + 64 * 1024;
 
 pub(super) const RECORD_BYTES_MAX: usize = HEADER_BYTES + ENTRY_BYTES_MAX;
 
-/// No log gets as far as this, one record at a time. A greater number is damage, and a smaller one
-/// can be counted up without fear.
+/// An upper bound on indexes and sequence numbers that no real log reaches. A larger number
+/// indicates corruption, and a smaller one can be incremented without overflow.
 pub(super) const NUMBER_MAX: u64 = 1 << 62;
 
 const MAGIC: [u8; 3] = *b"oR\xb1";
@@ -31,12 +32,12 @@ const MAGIC: [u8; 3] = *b"oR\xb1";
 pub(super) enum LogRecord {
     Entry(LogEntry),
     Vote(Vote),
-    /// Entries from this index on are gone.
+    /// Removes the entries from this index on.
     TruncateFrom(u64),
-    /// Entries up to this one are gone.
+    /// Removes the entries up to and including this one.
     Purge(LogPosition),
     Committed(LogPosition),
-    /// How many records a peer said it has synced.
+    /// The fsynced sequence number that a peer has reported.
     Peer(NodeId, u64),
 }
 
@@ -49,9 +50,9 @@ pub(super) struct NoteTopic {
 }
 
 impl LogRecord {
-    /// Notes are written with the next record that somebody waits for. Of those with the same topic
-    /// only the newest counts.
-    pub(super) fn note_topic(&self) -> Option<NoteTopic> {
+    /// Returns `Some` for lazy records, which are written only with the next record that a caller
+    /// waits for. A lazy record supersedes earlier ones with the same key.
+    pub(super) fn coalescing_key(&self) -> Option<NoteTopic> {
         match self {
             Self::Purge(_) | Self::Committed(_) => Some(NoteTopic {
                 kind: self.fields().0,
@@ -65,15 +66,16 @@ impl LogRecord {
         }
     }
 
-    /// What counts as waiting for the disk. Notes do not: they wait for others.
+    /// Returns the bytes that count toward backpressure. Lazy records count as 0, because they do
+    /// not wait for the disk.
     pub(super) fn queued_bytes(&self) -> usize {
-        match self.note_topic() {
+        match self.coalescing_key() {
             Some(_) => 0,
             None => HEADER_BYTES + self.fields().3.len(),
         }
     }
 
-    /// Kind, `a`, `b` and payload.
+    /// Returns the kind, `a`, `b` and the payload.
     fn fields(&self) -> (u8, u64, u64, &[u8]) {
         match self {
             Self::Entry(LogEntry { at, payload }) => (1, at.term, at.index, payload),
@@ -120,7 +122,13 @@ impl LogRecord {
     }
 
     /// Appends the bytes of this record to `out`.
-    pub(super) fn encode(&self, segment_id: u64, sequence: u64, earlier: u32, out: &mut Vec<u8>) {
+    pub(super) fn encode(
+        &self,
+        segment_id: u64,
+        sequence: u64,
+        batch_offset: u32,
+        out: &mut Vec<u8>,
+    ) {
         let (kind, a, b, payload) = self.fields();
         let start = out.len();
         out.extend_from_slice(&MAGIC);
@@ -130,14 +138,15 @@ impl LogRecord {
         out.extend_from_slice(&sequence.to_le_bytes());
         out.extend_from_slice(&a.to_le_bytes());
         out.extend_from_slice(&b.to_le_bytes());
-        out.extend_from_slice(&earlier.to_le_bytes());
+        out.extend_from_slice(&batch_offset.to_le_bytes());
         out.extend_from_slice(&crc(segment_id, payload).to_le_bytes());
         let header_crc = crc(segment_id, &out[start..]);
         out.extend_from_slice(&header_crc.to_le_bytes());
         out.extend_from_slice(payload);
     }
 
-    /// Reads the record that starts at `bytes[0]`. `None`: torn, damaged or never written.
+    /// Decodes the record at the start of `bytes`. Returns `None` if it is torn, corrupt or was
+    /// never written.
     pub(super) fn decode(segment_id: u64, bytes: &[u8]) -> Option<(Header, Self)> {
         let header = Header::decode(segment_id, bytes)?;
         let payload = bytes.get(HEADER_BYTES..header.bytes())?;
@@ -151,10 +160,10 @@ impl LogRecord {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Header {
-    /// The number of this record, over all segments. The first record has number 1.
+    /// The record's sequence number, counted from 1 across all segments.
     pub(super) sequence: u64,
-    /// Less than `sequence`.
-    earlier: u32,
+    /// The number of preceding records in the same write. Always less than `sequence`.
+    batch_offset: u32,
     payload_bytes: u32,
     payload_crc: u32,
     kind: u8,
@@ -163,28 +172,28 @@ pub(super) struct Header {
 }
 
 impl Header {
-    /// Reads the header that starts at `bytes[0]`; says nothing about the payload after it.
+    /// Decodes the header at the start of `bytes`, without verifying the payload.
     pub(super) fn decode(segment_id: u64, bytes: &[u8]) -> Option<Self> {
-        let mut rest = bytes.get(..HEADER_BYTES)?;
-        if !rest.starts_with(&MAGIC) {
+        let mut input = bytes.get(..HEADER_BYTES)?;
+        if !input.starts_with(&MAGIC) {
             return None;
         }
-        let header_crc = crc(segment_id, &rest[..HEADER_BYTES - 4]);
-        let _: [u8; 3] = take(&mut rest)?;
-        let [kind] = take(&mut rest)?;
-        let payload_bytes = u32::from_le_bytes(take(&mut rest)?);
-        let sequence = u64::from_le_bytes(take(&mut rest)?);
-        let a = u64::from_le_bytes(take(&mut rest)?);
-        let b = u64::from_le_bytes(take(&mut rest)?);
-        let earlier = u32::from_le_bytes(take(&mut rest)?);
-        let payload_crc = u32::from_le_bytes(take(&mut rest)?);
-        let is_whole = u32::from_le_bytes(take(&mut rest)?) == header_crc;
-        let makes_sense = payload_bytes as usize <= ENTRY_BYTES_MAX
+        let header_crc = crc(segment_id, &input[..HEADER_BYTES - 4]);
+        let _: [u8; 3] = take(&mut input)?;
+        let [kind] = take(&mut input)?;
+        let payload_bytes = u32::from_le_bytes(take(&mut input)?);
+        let sequence = u64::from_le_bytes(take(&mut input)?);
+        let a = u64::from_le_bytes(take(&mut input)?);
+        let b = u64::from_le_bytes(take(&mut input)?);
+        let batch_offset = u32::from_le_bytes(take(&mut input)?);
+        let payload_crc = u32::from_le_bytes(take(&mut input)?);
+        let is_intact = u32::from_le_bytes(take(&mut input)?) == header_crc;
+        let is_plausible = payload_bytes as usize <= ENTRY_BYTES_MAX
             && sequence <= NUMBER_MAX
-            && u64::from(earlier) < sequence;
-        (is_whole && makes_sense).then_some(Self {
+            && u64::from(batch_offset) < sequence;
+        (is_intact && is_plausible).then_some(Self {
             sequence,
-            earlier,
+            batch_offset,
             payload_bytes,
             payload_crc,
             kind,
@@ -193,20 +202,20 @@ impl Header {
         })
     }
 
-    /// Header and payload.
+    /// Returns the size of the record, including its header.
     pub(super) fn bytes(&self) -> usize {
         HEADER_BYTES + self.payload_bytes as usize
     }
 
-    /// The number of the first record in the same write.
-    pub(super) fn first_of_write(&self) -> u64 {
-        self.sequence - u64::from(self.earlier)
+    /// Returns the sequence number of the first record in the same write.
+    pub(super) fn batch_first_sequence(&self) -> u64 {
+        self.sequence - u64::from(self.batch_offset)
     }
 }
 
 fn take<const N: usize>(bytes: &mut &[u8]) -> Option<[u8; N]> {
-    let (first, rest) = bytes.split_first_chunk()?;
-    *bytes = rest;
+    let (first, tail) = bytes.split_first_chunk()?;
+    *bytes = tail;
     Some(*first)
 }
 
@@ -223,7 +232,7 @@ mod tests {
 
     const AT: LogPosition = LogPosition { term: 3, index: 9 };
 
-    fn each_kind() -> Vec<LogRecord> {
+    fn sample_records() -> Vec<LogRecord> {
         let vote = |committed| {
             let node = NodeId::from_u64(u64::MAX);
             LogRecord::Vote(Vote {
@@ -257,21 +266,21 @@ mod tests {
     }
 
     #[test]
-    fn each_kind_of_record_is_read_back() {
-        for record in each_kind() {
+    fn every_record_kind_round_trips() {
+        for record in sample_records() {
             let mut bytes = encoded(&record);
             let length = bytes.len();
             bytes.extend_from_slice(b"what follows");
             let (header, decoded) = LogRecord::decode(7, &bytes).unwrap();
             assert_eq!(decoded, record);
-            assert_eq!((header.sequence, header.first_of_write()), (41, 39));
+            assert_eq!((header.sequence, header.batch_first_sequence()), (41, 39));
             assert_eq!(header.bytes(), length);
         }
     }
 
     #[test]
-    fn every_flipped_bit_and_every_cut_is_noticed() {
-        for record in each_kind() {
+    fn bit_flips_and_truncation_are_detected() {
+        for record in sample_records() {
             let bytes = encoded(&record);
             for bit in 0..bytes.len() * 8 {
                 let mut flipped = bytes.clone();
@@ -285,21 +294,25 @@ mod tests {
     }
 
     #[test]
-    fn a_record_of_another_segment_and_zeros_are_no_record() {
-        for record in each_kind() {
+    fn foreign_record_and_zeros_are_rejected() {
+        for record in sample_records() {
             assert_eq!(LogRecord::decode(8, &encoded(&record)), None);
         }
         assert_eq!(LogRecord::decode(7, &[0; 100]), None);
     }
 
-    /// Their checksums are right: only the numbers are not.
+    /// The checksums are valid; only the numbers are out of range.
     #[test]
-    fn numbers_that_no_log_reaches_are_no_record() {
+    fn implausible_numbers_are_rejected() {
         let record = LogRecord::TruncateFrom(1);
-        for (sequence, earlier) in [(0, 0), (NUMBER_MAX + 1, 0), (u64::MAX, 0), (5, 5)] {
+        for (sequence, batch_offset) in [(0, 0), (NUMBER_MAX + 1, 0), (u64::MAX, 0), (5, 5)] {
             let mut bytes = Vec::new();
-            record.encode(7, sequence, earlier, &mut bytes);
-            assert_eq!(LogRecord::decode(7, &bytes), None, "{sequence}, {earlier}");
+            record.encode(7, sequence, batch_offset, &mut bytes);
+            assert_eq!(
+                LogRecord::decode(7, &bytes),
+                None,
+                "{sequence}, {batch_offset}"
+            );
         }
         let index = NUMBER_MAX + 1;
         let at = LogPosition { term: 1, index };

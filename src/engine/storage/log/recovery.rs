@@ -1,10 +1,10 @@
-//! Reads the log at a start: it ends with every acknowledged record, or with an error. Nothing is
-//! dropped silently.
+//! Crash recovery. It yields either every acknowledged record or an error; nothing is dropped
+//! silently.
 //!
-//! What the writer guarantees: at most one write was not synced, and it was the last one. A segment
-//! is created only when everything before it is synced, and records go to it only when it is synced
-//! itself. So a bad record is a torn end only if no later write and no later segment follows. Any
-//! other bad record had been synced: that is damage.
+//! It relies on the writer's invariants: at most one write is not fsynced, and it is the last. A
+//! segment is created only after everything before it is fsynced, and receives records only after
+//! its own head is. An invalid record is therefore a torn tail only if no later write and no later
+//! segment follows it. Any other invalid record had been fsynced, and is corruption.
 
 use std::collections::VecDeque;
 use std::io;
@@ -19,15 +19,15 @@ use super::writer::Writer;
 use crate::engine::storage::disk::Disk;
 use crate::engine::storage::error::OpenError;
 
-/// Returns what the log says, and a writer that goes on where it ends.
+/// Replays the log and returns its contents, with a writer positioned at its end.
 pub(super) fn recover(
     disk: Arc<dyn Disk>,
     config: &LogConfig,
 ) -> Result<(LogContents, Writer), OpenError> {
-    let failed = OpenError::io("the log cannot be recovered");
-    // We may see names that a process created which died before it synced them.
-    disk.sync_names().map_err(&failed)?;
-    let (removed, mut numbers) = find_segments(&*disk).map_err(&failed)?;
+    let io_error = OpenError::io("the log cannot be recovered");
+    // The previous process may have crashed before it fsynced the directory.
+    disk.sync_names().map_err(&io_error)?;
+    let (stale, mut numbers) = find_segments(&*disk).map_err(&io_error)?;
     let unfinished = match numbers.last() {
         Some(&last) if is_unfinished(&*disk, last)? => numbers.pop(),
         _ => None,
@@ -38,41 +38,45 @@ pub(super) fn recover(
             let missing = segment_name(number - 1);
             return Err(OpenError::corrupt(format!("{missing} is missing")));
         }
-        // The first start, or one that was interrupted.
+        // A new log, or one whose creation was interrupted.
         (None, _) => {
             let first = Segment::create(&*disk, 1, 1, &HardState::default());
-            first.map_err(&failed)?.number
+            first.map_err(&io_error)?.number
         }
     };
 
-    let mut replay = Replay::new(config.recent_bytes_max);
+    let mut replay = Replay::new(config.cache_bytes_max);
     let mut older = VecDeque::new();
     for number in numbers {
-        older.push_back(replay.segment(&*disk, number, false)?.0);
+        older.push_back(replay.replay_segment(&*disk, number, false)?.0);
     }
-    let (current, end) = replay.segment(&*disk, last, unfinished.is_none())?;
+    let (current, end) = replay.replay_segment(&*disk, last, unfinished.is_none())?;
     let Replay {
         contents, sequence, ..
     } = replay;
-    let (first, found) = (contents.state.first_index(), contents.entries.first());
-    if first < found {
-        let what = format!("the log lacks the entries from {first} to {}", found - 1);
-        return Err(OpenError::corrupt(what));
+    let (expected_first, actual_first) = (contents.state.first_index(), contents.entries.first());
+    if expected_first < actual_first {
+        let message = format!(
+            "the log lacks the entries from {expected_first} to {}",
+            actual_first - 1
+        );
+        return Err(OpenError::corrupt(message));
     }
 
-    // Only now: until the log is found to be good, the unfinished segment has to go on saying that
-    // the one before it is whole. And it has to be gone for good before that one grows.
+    // Remove the unfinished segment only after validation, because until then it is the evidence
+    // that its predecessor was fully fsynced. The removal must be durable before the predecessor
+    // grows again.
     if let Some(number) = unfinished.filter(|&number| number != last) {
-        disk.remove(&segment_name(number)).map_err(&failed)?;
-        disk.sync_names().map_err(&failed)?;
+        disk.remove(&segment_name(number)).map_err(&io_error)?;
+        disk.sync_names().map_err(&io_error)?;
     }
-    end.settle(&*current.segment.file).map_err(&failed)?;
-    for number in removed {
-        disk.remove(&segment_name(number)).map_err(&failed)?;
+    end.repair_tail(&*current.segment.file).map_err(&io_error)?;
+    for number in stale {
+        disk.remove(&segment_name(number)).map_err(&io_error)?;
     }
     let writer = Writer {
         disk,
-        // The last write may exceed it.
+        // Leave headroom, because a segment's last write may exceed the limit.
         segment_bytes_max: config.segment_bytes_max.min(SEGMENT_BYTES_MAX / 2),
         older,
         current,
@@ -84,14 +88,14 @@ pub(super) fn recover(
     Ok((contents, writer))
 }
 
-/// The numbers of the segments, in two parts. Those before a gap had been removed: a crash brought
-/// some of them back.
+/// Returns the numbers of the stale segments and of the live ones. Segments before a gap are stale:
+/// they were deleted, and a crash undid some of the deletions.
 fn find_segments(disk: &dyn Disk) -> io::Result<(Vec<u32>, Vec<u32>)> {
-    let mut removed = segment_numbers(disk)?;
-    let start = removed
+    let mut stale = segment_numbers(disk)?;
+    let start = stale
         .windows(2)
         .rposition(|pair| pair[0] + 1 != pair[1])
         .map_or(0, |gap| gap + 1);
-    let numbers = removed.split_off(start);
-    Ok((removed, numbers))
+    let numbers = stale.split_off(start);
+    Ok((stale, numbers))
 }

@@ -1,96 +1,98 @@
-//! Reads the records of the segments, one segment after the other.
+//! Replays the segments in order, and distinguishes a torn tail from corruption.
 
 use std::io;
 use std::sync::Arc;
 
 use super::contents::LogContents;
-use super::entries::RecordPosition;
+use super::entries::RecordLocation;
 use super::record::{HEADER_BYTES, Header, LogRecord, RECORD_BYTES_MAX};
 use super::segment::{HEAD_BYTES, SEGMENT_BYTES_MAX, Segment, SegmentHead, segment_name};
-use super::window::Window;
-use super::writer::{BatchPart, write_zeros};
+use super::window::ReadWindow;
+use super::writer::{TrackedSegment, write_zeros};
 use crate::engine::storage::disk::{Disk, DiskFile};
 use crate::engine::storage::error::OpenError;
 
 pub(super) struct Replay {
-    /// What the records so far say.
+    /// The result of the records replayed so far.
     pub(super) contents: LogContents,
-    /// The number of the last record.
+    /// The sequence number of the last replayed record.
     pub(super) sequence: u64,
-    recent_bytes_max: u64,
+    cache_bytes_max: u64,
 }
 
-/// Where a segment ends.
+/// The offsets at which a segment's valid data ends.
 pub(super) struct SegmentEnd {
-    /// Where the last write starts. If there is none: 0, where the head is.
+    /// The offset of the last write, or 0 (the head) if the segment has no records.
     last_write: u64,
-    /// Where the last good record ends.
+    /// The end offset of the last valid record.
     pub(super) used: u64,
     pub(super) file_bytes: u64,
 }
 
 impl Replay {
-    pub(super) fn new(recent_bytes_max: u64) -> Self {
+    pub(super) fn new(cache_bytes_max: u64) -> Self {
         Self {
             contents: LogContents::default(),
             sequence: 0,
-            recent_bytes_max,
+            cache_bytes_max,
         }
     }
 
-    /// Reads the next segment. `is_last`: no later one was ever created, so it may be torn.
-    pub(super) fn segment(
+    /// Replays the next segment. It may have a torn tail only if `is_last`, which means that no
+    /// later segment was ever created.
+    pub(super) fn replay_segment(
         &mut self,
         disk: &dyn Disk,
         number: u32,
         is_last: bool,
-    ) -> Result<(BatchPart, SegmentEnd), OpenError> {
+    ) -> Result<(TrackedSegment, SegmentEnd), OpenError> {
         let (file, head) = open(disk, number)?;
         let head = head.ok_or_else(|| corrupt(number, "has a damaged head"))?;
         if self.sequence == 0 {
-            // The first segment says what the log held before.
+            // The oldest segment's head summarizes the deleted segments before it.
             self.sequence = head.first_sequence - 1;
             self.contents = LogContents::new(head.state.clone());
         }
-        // The head says the same as all segments before it: they can be gone at the next start.
-        let goes_on = head.state == self.contents.state;
-        if head.first_sequence != self.sequence + 1 || !goes_on {
-            let what = format!("does not go on after record {}", self.sequence);
-            return Err(corrupt(number, &what));
+        // The head must agree with the preceding segments, because it replaces them once they are
+        // deleted.
+        let state_matches = head.state == self.contents.state;
+        if head.first_sequence != self.sequence + 1 || !state_matches {
+            let message = format!("does not go on after record {}", self.sequence);
+            return Err(corrupt(number, &message));
         }
         let segment = Segment {
             number,
             id: head.id,
             file,
         };
-        let mut part = BatchPart {
+        let mut tracked = TrackedSegment {
             segment: Arc::new(segment),
             last_index: None,
         };
-        let read = part.segment.clone();
-        let mut window = Window::new(&*read.file).map_err(unreadable(number))?;
-        let end = self.records(&mut window, &mut part)?;
-        let is_torn = is_torn(&mut window, head.id, end.used, self.sequence + 1);
-        match is_torn.map_err(unreadable(number))? {
-            Torn::No => Ok((part, end)),
-            Torn::LastWrite if is_last => Ok((part, end)),
+        let file_owner = tracked.segment.clone();
+        let mut window = ReadWindow::new(&*file_owner.file).map_err(unreadable(number))?;
+        let end = self.replay_records(&mut window, &mut tracked)?;
+        let tail = classify_tail(&mut window, head.id, end.used, self.sequence + 1);
+        match tail.map_err(unreadable(number))? {
+            Tail::Clean => Ok((tracked, end)),
+            Tail::Torn if is_last => Ok((tracked, end)),
             _ => {
-                let what = format!("is damaged at byte {}, in a synced record", end.used);
-                Err(corrupt(number, &what))
+                let message = format!("is damaged at byte {}, in a synced record", end.used);
+                Err(corrupt(number, &message))
             }
         }
     }
 
-    /// Reads all good records.
-    fn records(
+    /// Replays records up to the first invalid one.
+    fn replay_records(
         &mut self,
-        window: &mut Window,
-        part: &mut BatchPart,
+        window: &mut ReadWindow,
+        tracked: &mut TrackedSegment,
     ) -> Result<SegmentEnd, OpenError> {
-        let BatchPart {
+        let TrackedSegment {
             segment,
             last_index,
-        } = part;
+        } = tracked;
         let mut end = SegmentEnd {
             last_write: 0,
             used: HEAD_BYTES as u64,
@@ -106,19 +108,19 @@ impl Replay {
             let is_applied = self.contents.apply(&record);
             if let LogRecord::Entry(entry) = &record {
                 *last_index = Some(entry.at.index);
-                let place = RecordPosition {
+                let location = RecordLocation {
                     segment: segment.clone(),
                     offset: end.used as u32,
                 };
-                self.contents.entries.set_place(entry.at, place);
-                self.contents.entries.shrink(self.recent_bytes_max);
+                self.contents.entries.set_location(entry.at, location);
+                self.contents.entries.evict_to(self.cache_bytes_max);
             }
             let is_gap = matches!(record, LogRecord::Entry(_)) && !is_applied;
             if is_gap || header.sequence != self.sequence {
-                let what = format!("lacks a record at byte {}", end.used);
-                return Err(corrupt(segment.number, &what));
+                let message = format!("lacks a record at byte {}", end.used);
+                return Err(corrupt(segment.number, &message));
             }
-            if header.first_of_write() == header.sequence {
+            if header.batch_first_sequence() == header.sequence {
                 end.last_write = end.used;
             }
             end.used += header.bytes() as u64;
@@ -127,12 +129,13 @@ impl Replay {
 }
 
 impl SegmentEnd {
-    /// Makes everything up to here durable and the rest zeros, so that the log can go on.
+    /// Makes the valid records durable and zeroes the rest of the file, so that appends can resume.
     ///
-    /// Both are written again even if they are there: they may come from the system's cache, left
-    /// by a process that died before its sync, or whose sync failed. After a failed sync, another
-    /// one alone reports success for pages that were never written.
-    pub(super) fn settle(&self, file: &dyn DiskFile) -> io::Result<()> {
+    /// The last write and the zeros are rewritten even if they read back correctly. They may exist
+    /// only in the page cache, left by a process that crashed before its fsync or whose fsync
+    /// failed. After a failed fsync, a second one reports success for pages that were never
+    /// written.
+    pub(super) fn repair_tail(&self, file: &dyn DiskFile) -> io::Result<()> {
         let mut last_write = vec![0; (self.used.min(self.file_bytes) - self.last_write) as usize];
         file.read_at(self.last_write, &mut last_write)?;
         file.write_at(self.last_write, &last_write)?;
@@ -141,11 +144,11 @@ impl SegmentEnd {
     }
 }
 
-/// The last segment was being created when its process died. It holds nothing, and says that
-/// everything before it was synced.
+/// Returns whether a crash interrupted the creation of this segment. Such a segment has no records,
+/// and proves that everything before it was fsynced.
 pub(super) fn is_unfinished(disk: &dyn Disk, number: u32) -> Result<bool, OpenError> {
     let (file, head) = open(disk, number)?;
-    let mut window = Window::new(&*file).map_err(unreadable(number))?;
+    let mut window = ReadWindow::new(&*file).map_err(unreadable(number))?;
     let end = window.end_of_data(HEAD_BYTES as u64);
     Ok(head.is_none() && end.map_err(unreadable(number))? == HEAD_BYTES as u64)
 }
@@ -167,34 +170,36 @@ fn open(disk: &dyn Disk, number: u32) -> Result<OpenedSegment, OpenError> {
     Ok((file, SegmentHead::decode(&head)?))
 }
 
-enum Torn {
+/// What follows the last valid record of a segment.
+enum Tail {
     /// Only zeros follow.
-    No,
-    /// The last write is not whole.
-    LastWrite,
-    /// The record that starts here is bad, though it had been synced: a later write follows it.
-    Synced,
+    Clean,
+    /// The last write is incomplete.
+    Torn,
+    /// A later write follows the invalid record, which had therefore been fsynced.
+    Corrupt,
 }
 
-/// What follows the last good record, which ends at `used`. The next one would have the number
-/// `next`.
-fn is_torn(window: &mut Window, id: u64, used: u64, next: u64) -> io::Result<Torn> {
+/// Classifies the bytes after the last valid record, which ends at `used`.
+fn classify_tail(
+    window: &mut ReadWindow,
+    segment_id: u64,
+    used: u64,
+    next_sequence: u64,
+) -> io::Result<Tail> {
     let end = window.end_of_data(used)?;
+    // Record boundaries are lost after an invalid record, so try every offset.
     for at in used..end {
-        let header = Header::decode(id, window.read(at, HEADER_BYTES)?);
-        if header.is_some_and(|header| header.first_of_write() > next) {
-            return Ok(Torn::Synced);
+        let header = Header::decode(segment_id, window.read(at, HEADER_BYTES)?);
+        if header.is_some_and(|header| header.batch_first_sequence() > next_sequence) {
+            return Ok(Tail::Corrupt);
         }
     }
-    Ok(if end == used {
-        Torn::No
-    } else {
-        Torn::LastWrite
-    })
+    Ok(if end == used { Tail::Clean } else { Tail::Torn })
 }
 
-fn corrupt(number: u32, what: &str) -> OpenError {
-    OpenError::corrupt(format!("{} {what}", segment_name(number)))
+fn corrupt(number: u32, message: &str) -> OpenError {
+    OpenError::corrupt(format!("{} {message}", segment_name(number)))
 }
 
 fn unreadable(number: u32) -> impl Fn(io::Error) -> OpenError {

@@ -1,4 +1,4 @@
-//! The files of the log. Each begins with a head of fixed size; records follow, then zeros.
+//! Segment files. Each has a fixed-size head, followed by records and then by preallocated zeros.
 //!
 //! ```text
 //! head: magic 8 | crc 4 | body bytes 4 | body (version byte first) | zeros
@@ -15,22 +15,22 @@ use crate::engine::storage::{LogEntry, LogPosition};
 
 pub(super) const HEAD_BYTES: usize = 4096;
 
-/// No segment gets as large as this. So offsets fit into 32 bits.
+/// An upper bound on the size of a segment, which keeps offsets within 32 bits.
 pub(super) const SEGMENT_BYTES_MAX: u64 = 1024 * 1024 * 1024;
 
-/// Of the head and of all records of a segment.
+/// The format version of a segment's head and records.
 pub(super) const FORMAT_VERSION: u8 = 1;
 
 const MAGIC: [u8; 8] = *b"onceLOG\n";
 const FRAME_BYTES: usize = 16;
 
-/// Restates what the segments before this one say, except for the entries that are not purged yet.
-/// When all those are, the old segments can go.
+/// A checkpoint of all earlier segments, except for their entries. Once those are purged, the
+/// earlier segments can be deleted.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub(super) struct SegmentHead {
     /// Salts the checksums of this segment's records.
     pub(super) id: u64,
-    /// The number of the first record in this segment.
+    /// The sequence number of the first record in this segment.
     pub(super) first_sequence: u64,
     pub(super) state: HardState,
 }
@@ -48,29 +48,32 @@ impl SegmentHead {
         bytes
     }
 
-    /// `None`: torn, damaged or never written.
+    /// Decodes a head. Returns `None` if it is torn, corrupt or was never written.
     pub(super) fn decode(bytes: &[u8]) -> Result<Option<Self>, OpenError> {
-        let Some((frame, rest)) = bytes.split_first_chunk::<FRAME_BYTES>() else {
+        let Some((frame, tail)) = bytes.split_first_chunk::<FRAME_BYTES>() else {
             return Ok(None);
         };
         let [.., l0, l1, l2, l3] = *frame;
-        let Some(body) = rest.get(..u32::from_le_bytes([l0, l1, l2, l3]) as usize) else {
+        let Some(body) = tail.get(..u32::from_le_bytes([l0, l1, l2, l3]) as usize) else {
             return Ok(None);
         };
         if frame[..8] != MAGIC || frame[8..12] != crc32fast::hash(body).to_le_bytes() {
             return Ok(None);
         }
         match codec::decode::<Self>(FORMAT_VERSION, body) {
-            Ok(head) => Ok(head.makes_sense().then_some(head)),
-            Err(MalformedError::Version { found, known }) => Err(OpenError::Version {
+            Ok(head) => Ok(head.is_plausible().then_some(head)),
+            Err(MalformedError::Version {
+                found,
+                known: supported,
+            }) => Err(OpenError::Version {
                 found: found.into(),
-                known: known.into(),
+                known: supported.into(),
             }),
             Err(_) => Ok(None),
         }
     }
 
-    fn makes_sense(&self) -> bool {
+    fn is_plausible(&self) -> bool {
         let HardState {
             purged, next_index, ..
         } = self.state;
@@ -80,7 +83,7 @@ impl SegmentHead {
     }
 }
 
-/// One file, open. Readers keep it while the log moves on.
+/// An open segment file. Readers can keep using it after it is rotated out or deleted.
 #[derive(Debug)]
 pub(super) struct Segment {
     pub(super) number: u32,
@@ -89,7 +92,7 @@ pub(super) struct Segment {
 }
 
 impl Segment {
-    /// A new segment without records. It is durable, name and all, when this returns.
+    /// Creates an empty segment. Both the file and its directory entry are durable on return.
     pub(super) fn create(
         disk: &dyn Disk,
         number: u32,
@@ -102,7 +105,7 @@ impl Segment {
             state: state.clone(),
         };
         let file = disk.open(&segment_name(number))?;
-        // An earlier start may have been interrupted here.
+        // Discard what an interrupted earlier attempt may have left.
         file.set_len(0)?;
         file.write_at(0, &head.encode())?;
         file.sync()?;
@@ -114,7 +117,7 @@ impl Segment {
         })
     }
 
-    /// Reads an entry that was written before.
+    /// Reads and verifies the entry at `offset`.
     pub(super) fn read_entry(
         &self,
         at: LogPosition,
@@ -137,7 +140,7 @@ pub(super) fn segment_name(number: u32) -> String {
     format!("log/{number:08x}")
 }
 
-/// The numbers of all segments, ascending. Other files are not ours.
+/// Returns the numbers of all segments in ascending order, ignoring foreign files.
 pub(super) fn segment_numbers(disk: &dyn Disk) -> io::Result<Vec<u32>> {
     let names = disk.list()?;
     let numbers = names.iter().filter_map(|name| {
@@ -185,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn the_largest_head_fits_and_is_read_back() {
+    fn largest_head_fits_and_round_trips() {
         let head = full_head();
         let bytes = head.encode();
         assert_eq!(bytes.len(), HEAD_BYTES);
@@ -193,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn a_damaged_or_senseless_head_is_none() {
+    fn corrupt_or_implausible_head_is_rejected() {
         let bytes = full_head().encode();
         for bit in 0..FRAME_BYTES * 8 + 800 {
             let mut flipped = bytes.clone();
@@ -217,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn a_head_whose_next_entry_is_purged_is_none() {
+    fn head_with_purged_next_index_is_rejected() {
         let mut head = full_head();
         head.state.next_index = head.state.purged.unwrap().index;
         assert_eq!(SegmentHead::decode(&head.encode()).unwrap(), None);

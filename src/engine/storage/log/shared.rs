@@ -1,4 +1,5 @@
-//! What callers, readers and the writer share. The lock is never held while the disk works.
+//! The state shared by callers, readers and the writer. Invariant: the lock is never held during
+//! I/O.
 
 use std::sync::{Arc, Mutex, MutexGuard};
 
@@ -6,48 +7,48 @@ use tokio::sync::Notify;
 
 use super::config::LogConfig;
 use super::contents::LogContents;
-use super::entries::{Found, LogEntries, RecordPosition};
+use super::entries::{EntrySource, LogEntries, RecordLocation};
 use super::fsync_latency::SyncTimes;
 use super::queue::{Batch, BatchQueue, Completion};
 use super::record::{ENTRY_BYTES_MAX, HEADER_BYTES, LogRecord};
 use crate::engine::storage::health::Health;
-use crate::engine::storage::{LogEntry, LogPosition, StorageFailed};
-use crate::metrics::Counts;
+use crate::engine::storage::{LogEntry, LogPosition, StorageError};
+use crate::metrics::NodeMetrics;
 use crate::sync::lock;
 
 pub(super) struct SharedLog {
     state: Mutex<LogInner>,
-    /// Tells the writer that somebody waits, or that the log is closed.
+    /// Wakes the writer when a caller waits or the log is closed.
     changed: Notify,
     pub(super) health: Arc<Health>,
-    pub(super) counts: Arc<Counts>,
+    pub(super) metrics: Arc<NodeMetrics>,
     pub(super) sync_times: SyncTimes,
-    recent_bytes_max: u64,
+    cache_bytes_max: u64,
 }
 
 struct LogInner {
-    /// With all that is queued.
+    /// Includes the effect of queued records.
     contents: LogContents,
     queue: BatchQueue,
-    synced: u64,
-    /// Nothing is taken any more.
+    synced_sequence: u64,
+    /// Whether new records are rejected.
     is_closed: bool,
 }
 
 impl SharedLog {
-    pub(super) fn new(contents: LogContents, synced: u64, config: &LogConfig) -> Self {
+    pub(super) fn new(contents: LogContents, synced_sequence: u64, config: &LogConfig) -> Self {
         Self {
             state: Mutex::new(LogInner {
                 contents,
                 queue: BatchQueue::default(),
-                synced,
+                synced_sequence,
                 is_closed: false,
             }),
             changed: Notify::new(),
             health: Health::new(),
-            counts: config.counts.clone(),
+            metrics: config.metrics.clone(),
             sync_times: SyncTimes::default(),
-            recent_bytes_max: config.recent_bytes_max,
+            cache_bytes_max: config.cache_bytes_max,
         }
     }
 
@@ -55,63 +56,64 @@ impl SharedLog {
         read(&self.lock().contents)
     }
 
-    pub(super) fn synced(&self) -> u64 {
-        self.lock().synced
+    pub(super) fn synced_sequence(&self) -> u64 {
+        self.lock().synced_sequence
     }
 
-    /// Takes all of the records or none. Without `done` they wait until somebody else waits.
-    pub(super) fn push(&self, records: Vec<LogRecord>, done: Option<Completion>) {
+    /// Queues all of the records, or none. Without a `completion`, they are written only once a
+    /// later caller waits.
+    pub(super) fn push(&self, records: Vec<LogRecord>, completion: Option<Completion>) {
         let mut state = self.lock();
         if let Err(failure) = self.check(&state, &records) {
             drop(state);
-            if let Some(done) = done {
-                done.answer(Err(failure));
+            if let Some(completion) = completion {
+                completion.complete(Err(failure));
             }
             return;
         }
         for record in records {
-            // What changes nothing is not written.
+            // Records that change nothing are not written.
             if state.contents.apply(&record) {
-                self.counts.store_queue_bytes.add(record.queued_bytes());
+                self.metrics.store_queue_bytes.add(record.queued_bytes());
                 state.queue.push_record(record);
             }
         }
-        if let Some(done) = done {
-            state.queue.push_done(done);
+        if let Some(completion) = completion {
+            state.queue.push_waiter(completion);
             drop(state);
             self.changed.notify_one();
         }
     }
 
-    pub(super) fn push_probe(&self, done: Completion) {
+    pub(super) fn push_probe(&self, completion: Completion) {
         let mut state = self.lock();
         if let Err(failure) = self.check(&state, &[]) {
             drop(state);
-            done.answer(Err(failure));
+            completion.complete(Err(failure));
             return;
         }
-        state.queue.push_probe(done);
+        state.queue.push_probe(completion);
         drop(state);
         self.changed.notify_one();
     }
 
-    fn check(&self, state: &LogInner, records: &[LogRecord]) -> Result<(), StorageFailed> {
+    fn check(&self, state: &LogInner, records: &[LogRecord]) -> Result<(), StorageError> {
         self.health.check()?;
         if state.is_closed {
-            return Err(StorageFailed::Closed);
+            return Err(StorageError::Closed);
         }
         let mut next = state.contents.state.next_index;
         for record in records {
             if let LogRecord::Entry(LogEntry { at, payload }) = record {
                 if payload.len() > ENTRY_BYTES_MAX {
-                    return Err(StorageFailed::TooLarge {
+                    return Err(StorageError::TooLarge {
                         bytes: payload.len(),
                         bytes_max: ENTRY_BYTES_MAX,
                     });
                 }
                 if at.index != next {
                     let index = at.index;
-                    return Err(StorageFailed::Gap { index, next });
+                    return Err(StorageError::Gap { index, next });
                 }
                 next += 1;
             }
@@ -119,38 +121,38 @@ impl SharedLog {
         Ok(())
     }
 
-    /// Where the entries of `from..to` are: those that exist, in order, until there are
-    /// `bytes_max` bytes; but at least one.
-    pub(super) fn find(
+    /// Locates the existing entries in `from..to`, in order: up to `bytes_max` bytes, but at least
+    /// one.
+    pub(super) fn locate(
         &self,
         from: u64,
         to: u64,
         bytes_max: usize,
-    ) -> Result<Vec<Found>, StorageFailed> {
+    ) -> Result<Vec<EntrySource>, StorageError> {
         self.health.check()?;
         let state = self.lock();
         if state.is_closed {
-            return Err(StorageFailed::Closed);
+            return Err(StorageError::Closed);
         }
         let entries = &state.contents.entries;
         let mut bytes = 0;
-        let found = (from.max(entries.first())..to)
+        let sources = (from.max(entries.first())..to)
             .map_while(|index| entries.get(index))
-            .take_while(|found| {
+            .take_while(|source| {
                 let is_first = bytes == 0;
-                bytes += HEADER_BYTES + found.payload_bytes();
+                bytes += HEADER_BYTES + source.payload_bytes();
                 is_first || bytes <= bytes_max
             });
-        Ok(found.collect())
+        Ok(sources.collect())
     }
 
-    /// What has to be written next; waits for it. `None`: the log is closed and all is written.
-    pub(super) async fn next(&self) -> Option<Batch> {
+    /// Waits for the next batch to write. Returns `None` once the log is closed and drained.
+    pub(super) async fn wait_for_batch(&self) -> Option<Batch> {
         loop {
             {
                 let mut state = self.lock();
-                if state.queue.is_urgent() || state.is_closed && !state.queue.is_empty() {
-                    return Some(state.queue.take());
+                if state.queue.has_waiters() || state.is_closed && !state.queue.is_empty() {
+                    return Some(state.queue.take_batch());
                 }
                 if state.is_closed {
                     return None;
@@ -160,39 +162,43 @@ impl SharedLog {
         }
     }
 
-    /// The records up to number `synced` are durable, and their entries are at `places`.
-    pub(super) fn set_synced(&self, synced: u64, places: Vec<(LogPosition, RecordPosition)>) {
+    /// Marks the records up to `synced_sequence` as durable, and records where their entries were
+    /// written.
+    pub(super) fn set_synced(
+        &self,
+        synced_sequence: u64,
+        locations: Vec<(LogPosition, RecordLocation)>,
+    ) {
         let mut state = self.lock();
-        state.synced = synced;
+        state.synced_sequence = synced_sequence;
         let entries = &mut state.contents.entries;
-        for (at, place) in places {
-            entries.set_place(at, place);
+        for (at, location) in locations {
+            entries.set_location(at, location);
         }
-        entries.shrink(self.recent_bytes_max);
+        entries.evict_to(self.cache_bytes_max);
     }
 
-    /// Takes nothing any more. What is queued is still written.
+    /// Rejects new records. Those already queued are still written.
     pub(super) fn close(&self) {
         self.lock().is_closed = true;
         self.changed.notify_one();
     }
 
-    /// Nobody writes any more: answers all that wait, and releases the segments.
-    pub(super) fn end(&self) {
+    /// Fails all pending callbacks and releases the segments. Called when the writer exits.
+    pub(super) fn fail_pending(&self) {
         let mut state = self.lock();
         state.is_closed = true;
-        let mut left = std::mem::take(&mut state.queue);
+        let mut pending = std::mem::take(&mut state.queue);
         state.contents.entries = LogEntries::default();
         drop(state);
-        let result = self.health.check().and(Err(StorageFailed::Closed));
-        while !left.is_empty() {
-            let batch = left.take();
-            self.counts.store_queue_bytes.sub(batch.bytes);
-            batch.answer(&result);
+        let result = self.health.check().and(Err(StorageError::Closed));
+        while !pending.is_empty() {
+            let batch = pending.take_batch();
+            self.metrics.store_queue_bytes.sub(batch.bytes);
+            batch.complete(&result);
         }
     }
 
-    /// No panic leaves the state half changed.
     fn lock(&self) -> MutexGuard<'_, LogInner> {
         lock(&self.state)
     }

@@ -1,5 +1,5 @@
-//! Bytes that are cheap to copy: copies share what neither has changed since. A disk is copied at
-//! each simulated crash.
+//! A chunked copy-on-write byte buffer. Clones must be cheap, because every simulated crash copies
+//! the disk.
 
 use std::sync::Arc;
 
@@ -7,7 +7,7 @@ const CHUNK_BYTES: usize = 4096;
 
 type Chunk = [u8; CHUNK_BYTES];
 
-/// What lies after `len` in the last chunk is zero.
+/// Invariant: the bytes past `len` in the last chunk are zero.
 #[derive(Clone, Default)]
 pub(super) struct Bytes {
     chunks: Vec<Arc<Chunk>>,
@@ -19,13 +19,13 @@ impl Bytes {
         self.len
     }
 
-    /// Cuts the end off, or puts zeros there.
+    /// Truncates the buffer, or extends it with zeros.
     pub(super) fn set_len(&mut self, len: usize) {
         let chunks = len.div_ceil(CHUNK_BYTES);
         self.chunks.truncate(chunks);
-        let within = len % CHUNK_BYTES;
-        if len < self.len && within > 0 {
-            Arc::make_mut(&mut self.chunks[chunks - 1])[within..].fill(0);
+        let chunk_offset = len % CHUNK_BYTES;
+        if len < self.len && chunk_offset > 0 {
+            Arc::make_mut(&mut self.chunks[chunks - 1])[chunk_offset..].fill(0);
         }
         if self.chunks.len() < chunks {
             self.chunks.resize(chunks, Arc::new([0; CHUNK_BYTES]));
@@ -33,39 +33,42 @@ impl Bytes {
         self.len = len;
     }
 
-    /// Fills `out`, or there is too little.
+    /// Fills `out`, or returns `None` if the range is out of bounds.
     pub(super) fn read(&self, from: usize, out: &mut [u8]) -> Option<()> {
         if from + out.len() > self.len {
             return None;
         }
-        let mut at = from;
-        let mut rest = out;
-        while !rest.is_empty() {
-            let within = at % CHUNK_BYTES;
-            let (part, after) = rest.split_at_mut(rest.len().min(CHUNK_BYTES - within));
-            part.copy_from_slice(&self.chunks[at / CHUNK_BYTES][within..within + part.len()]);
-            at += part.len();
-            rest = after;
+        let mut offset = from;
+        let mut remaining = out;
+        while !remaining.is_empty() {
+            let chunk_offset = offset % CHUNK_BYTES;
+            let (part, tail) =
+                remaining.split_at_mut(remaining.len().min(CHUNK_BYTES - chunk_offset));
+            part.copy_from_slice(
+                &self.chunks[offset / CHUNK_BYTES][chunk_offset..chunk_offset + part.len()],
+            );
+            offset += part.len();
+            remaining = tail;
         }
         Some(())
     }
 
-    /// Replaces bytes that are there.
+    /// Overwrites existing bytes.
     pub(super) fn write(&mut self, from: usize, bytes: &[u8]) {
         assert!(from + bytes.len() <= self.len, "a write behind the end");
-        let mut at = from;
-        let mut rest = bytes;
-        while !rest.is_empty() {
-            let within = at % CHUNK_BYTES;
-            let (part, after) = rest.split_at(rest.len().min(CHUNK_BYTES - within));
-            let chunk = Arc::make_mut(&mut self.chunks[at / CHUNK_BYTES]);
-            chunk[within..within + part.len()].copy_from_slice(part);
-            at += part.len();
-            rest = after;
+        let mut offset = from;
+        let mut remaining = bytes;
+        while !remaining.is_empty() {
+            let chunk_offset = offset % CHUNK_BYTES;
+            let (part, tail) = remaining.split_at(remaining.len().min(CHUNK_BYTES - chunk_offset));
+            let chunk = Arc::make_mut(&mut self.chunks[offset / CHUNK_BYTES]);
+            chunk[chunk_offset..chunk_offset + part.len()].copy_from_slice(part);
+            offset += part.len();
+            remaining = tail;
         }
     }
 
-    /// Replaces `from..to` by what `other` has there.
+    /// Copies the range `from..to` from `other`.
     pub(super) fn copy_from(&mut self, other: &Self, from: usize, to: usize) {
         let mut part = vec![0; to - from];
         other.read(from, &mut part).expect("both are as long");
@@ -79,17 +82,17 @@ impl Bytes {
     }
 
     pub(super) fn to_vec(&self) -> Vec<u8> {
-        let mut all = vec![0; self.len];
-        self.read(0, &mut all).expect("it is as long");
-        all
+        let mut contents = vec![0; self.len];
+        self.read(0, &mut contents).expect("it is as long");
+        contents
     }
 }
 
 impl From<&[u8]> for Bytes {
-    fn from(all: &[u8]) -> Self {
+    fn from(contents: &[u8]) -> Self {
         let mut bytes = Self::default();
-        bytes.set_len(all.len());
-        bytes.write(0, all);
+        bytes.set_len(contents.len());
+        bytes.write(0, contents);
         bytes
     }
 }
@@ -102,23 +105,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn they_are_what_a_vector_would_be_and_copies_are_their_own() {
-        let mut chance = StdRng::seed_from_u64(1);
+    fn matches_vec_and_clones_are_independent() {
+        let mut rng = StdRng::seed_from_u64(1);
         let (mut bytes, mut model) = (Bytes::default(), Vec::new());
         let mut copies: Vec<(Bytes, Vec<u8>)> = Vec::new();
         for _ in 0..500 {
-            match chance.random_range(0..4) {
+            match rng.random_range(0..4) {
                 0 => {
-                    let len = chance.random_range(0..3 * CHUNK_BYTES);
+                    let len = rng.random_range(0..3 * CHUNK_BYTES);
                     bytes.set_len(len);
                     model.resize(len, 0);
                 }
                 1 | 2 if !model.is_empty() => {
-                    let from = chance.random_range(0..model.len());
-                    let to = chance.random_range(from..=model.len());
-                    let with = vec![chance.random(); to - from];
-                    bytes.write(from, &with);
-                    model[from..to].copy_from_slice(&with);
+                    let from = rng.random_range(0..model.len());
+                    let to = rng.random_range(from..=model.len());
+                    let data = vec![rng.random(); to - from];
+                    bytes.write(from, &data);
+                    model[from..to].copy_from_slice(&data);
                 }
                 _ => copies.push((bytes.clone(), model.clone())),
             }

@@ -1,4 +1,5 @@
-//! One file's bytes: what a process sees, what is on the disk, and which pages differ.
+//! The page cache model of one file: the bytes that a process sees, the durable bytes, and the
+//! dirty pages.
 
 use std::collections::BTreeSet;
 
@@ -9,44 +10,44 @@ use super::bytes::Bytes;
 use super::faults::{Fault, Faults};
 
 const PAGE_BYTES: usize = 512;
-/// What a disk writes at once, at the very least.
+/// The unit of atomic writes.
 const SECTOR_BYTES: usize = 64;
 
 #[derive(Clone, Default)]
 pub(super) struct Contents {
-    pub(super) now: Bytes,
+    pub(super) cached: Bytes,
     durable: Bytes,
     dirty: BTreeSet<usize>,
-    /// Pages of a failed sync: in the cache, and clean as far as later syncs know.
+    /// Pages whose fsync failed. They remain cached but count as clean, so later fsyncs skip them.
     lost: BTreeSet<usize>,
 }
 
 impl Contents {
-    fn touch(&mut self, from: usize, to: usize) {
+    fn mark_dirty(&mut self, from: usize, to: usize) {
         self.dirty
             .extend(from / PAGE_BYTES..to.div_ceil(PAGE_BYTES));
     }
 
     pub(super) fn write(&mut self, from: usize, bytes: &[u8]) {
         let to = from + bytes.len();
-        if to > self.now.len() {
+        if to > self.cached.len() {
             self.set_len(to);
         }
-        self.now.write(from, bytes);
-        self.touch(from, to);
+        self.cached.write(from, bytes);
+        self.mark_dirty(from, to);
     }
 
     pub(super) fn set_len(&mut self, len: usize) {
-        let old = self.now.len();
-        self.now.set_len(len);
-        self.touch(old.min(len), old.max(len));
+        let old = self.cached.len();
+        self.cached.set_len(len);
+        self.mark_dirty(old.min(len), old.max(len));
     }
 
     pub(super) fn sync(&mut self) {
-        self.durable.set_len(self.now.len());
+        self.durable.set_len(self.cached.len());
         for page in std::mem::take(&mut self.dirty) {
-            let (from, to) = bounds(page, self.now.len());
-            self.durable.copy_from(&self.now, from, to);
+            let (from, to) = bounds(page, self.cached.len());
+            self.durable.copy_from(&self.cached, from, to);
         }
     }
 
@@ -54,50 +55,49 @@ impl Contents {
         self.lost.append(&mut self.dirty);
     }
 
-    /// As a copy of what a process sees has it.
-    pub(super) fn settle(&mut self) {
-        self.durable.clone_from(&self.now);
+    /// Makes the cached bytes durable, as in a copy of the file.
+    pub(super) fn make_durable(&mut self) {
+        self.durable.clone_from(&self.cached);
         self.dirty.clear();
         self.lost.clear();
     }
 
-    /// Flips one bit of what is on the disk, and of what a process sees unless it has written
-    /// there and not synced.
+    /// Flips one durable bit, and the cached bit too unless its page is dirty.
     pub(super) fn flip_bit(&mut self, bit: usize) {
         let (byte, mask) = (bit / 8, 1 << (bit % 8));
         self.durable.flip(byte, mask);
         if !self.dirty.contains(&(byte / PAGE_BYTES)) {
-            self.now.flip(byte, mask);
+            self.cached.flip(byte, mask);
         }
     }
 
-    /// A power cut. `kept` is the share of what was not synced that survives.
-    pub(super) fn crash(&mut self, chance: &mut StdRng, kept: f64, faults: &mut Faults) {
+    /// Simulates a power cut, which each unsynced page survives with probability `survival_rate`.
+    pub(super) fn crash(&mut self, rng: &mut StdRng, survival_rate: f64, faults: &mut Faults) {
         self.dirty.append(&mut self.lost);
-        let mut len = self.now.len();
-        if len != self.durable.len() && !chance.random_bool(kept) {
+        let mut len = self.cached.len();
+        if len != self.durable.len() && !rng.random_bool(survival_rate) {
             len = self.durable.len();
             faults.count(Fault::LengthLost, 1);
         }
         self.durable.set_len(len);
         for page in std::mem::take(&mut self.dirty) {
-            let (from, to) = bounds(page, len.min(self.now.len()));
+            let (from, to) = bounds(page, len.min(self.cached.len()));
             if from == to {
                 continue;
             }
             let sectors = || (from..to).step_by(SECTOR_BYTES);
-            let survives: Vec<usize> = match () {
-                () if chance.random_bool(0.1) => {
+            let surviving_sectors: Vec<usize> = match () {
+                () if rng.random_bool(0.1) => {
                     faults.count(Fault::PageTorn, 1);
-                    // From the front up to somewhere, or any of them.
-                    if chance.random_bool(0.5) {
-                        let cut = chance.random_range(from..=to);
+                    // Either a prefix of the sectors survives, or a random subset.
+                    if rng.random_bool(0.5) {
+                        let cut = rng.random_range(from..=to);
                         sectors().take_while(|&sector| sector < cut).collect()
                     } else {
-                        sectors().filter(|_| chance.random_bool(0.5)).collect()
+                        sectors().filter(|_| rng.random_bool(0.5)).collect()
                     }
                 }
-                () if chance.random_bool(kept) => {
+                () if rng.random_bool(survival_rate) => {
                     faults.count(Fault::PageKept, 1);
                     sectors().collect()
                 }
@@ -106,12 +106,12 @@ impl Contents {
                     continue;
                 }
             };
-            for sector in survives {
+            for sector in surviving_sectors {
                 let end = to.min(sector + SECTOR_BYTES);
-                self.durable.copy_from(&self.now, sector, end);
+                self.durable.copy_from(&self.cached, sector, end);
             }
         }
-        self.now.clone_from(&self.durable);
+        self.cached.clone_from(&self.durable);
     }
 }
 

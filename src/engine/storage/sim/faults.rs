@@ -1,14 +1,15 @@
-//! What a disk is told to do wrong, and how often it did.
+//! The fault schedule of a simulated disk, and counters of the faults that it injected.
 
 use std::collections::BTreeMap;
 use std::io;
 
-/// The kinds that tests count.
+/// A kind of injected fault. Tests count them to prove coverage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(in crate::engine::storage) enum Fault {
     PowerCut,
     Kill,
-    /// Un-synced pages at a power cut: none of it, all of it, or a part of it survived.
+    /// An unsynced page did not survive a power cut. The next two variants survived fully and
+    /// partly.
     PageLost,
     PageKept,
     PageTorn,
@@ -19,71 +20,81 @@ pub(in crate::engine::storage) enum Fault {
     SyncFailed,
     ReadFailed,
     NoSpace,
-    /// No space, after a part was written.
-    WriteCut,
-    /// Something worked again on a disk that had been full.
-    SpaceBack,
+    /// The disk filled up in the middle of a write.
+    ShortWrite,
+    /// An operation succeeded on a disk that had been full.
+    SpaceRestored,
 }
 
-/// So many still succeed, and then so many fail.
+/// A number of operations that succeed, followed by a number that fail.
 #[derive(Clone, Copy)]
-struct Spell {
-    good: u64,
-    bad: u64,
+struct FaultWindow {
+    successes: u64,
+    failures: u64,
 }
 
 #[derive(Default)]
 pub(super) struct Faults {
-    /// How many changes still succeed; after that nothing does.
+    /// The number of changes that still succeed. All later ones fail.
     pub(super) changes_left: Option<u64>,
-    syncs: Option<Spell>,
-    reads: Option<Spell>,
-    /// In bytes, then in refused calls.
-    space: Option<Spell>,
+    syncs: Option<FaultWindow>,
+    reads: Option<FaultWindow>,
+    /// Here `successes` counts bytes, and `failures` counts calls.
+    space: Option<FaultWindow>,
     pub(super) changes: u64,
-    counted: BTreeMap<Fault, u64>,
+    counts: BTreeMap<Fault, u64>,
 }
 
 impl Faults {
-    /// For the next process on the same disk: nothing is wrong any more.
-    pub(super) fn next(&self) -> Self {
+    /// Returns the state for the next process on this disk: the counters, without any scheduled
+    /// fault.
+    pub(super) fn after_restart(&self) -> Self {
         Self {
-            counted: self.counted.clone(),
+            counts: self.counts.clone(),
             ..Self::default()
         }
     }
 
-    pub(super) fn fail_after_syncs(&mut self, good: u64) {
-        let bad = u64::MAX;
-        self.syncs = Some(Spell { good, bad });
+    pub(super) fn fail_after_syncs(&mut self, successes: u64) {
+        let failures = u64::MAX;
+        self.syncs = Some(FaultWindow {
+            successes,
+            failures,
+        });
     }
 
-    pub(super) fn fail_reads(&mut self, good: u64, bad: u64) {
-        self.reads = Some(Spell { good, bad });
+    pub(super) fn fail_reads(&mut self, successes: u64, failures: u64) {
+        self.reads = Some(FaultWindow {
+            successes,
+            failures,
+        });
     }
 
-    pub(super) fn run_out_of_space(&mut self, good: u64, bad: u64) {
-        self.space = Some(Spell { good, bad });
+    pub(super) fn run_out_of_space(&mut self, successes: u64, failures: u64) {
+        self.space = Some(FaultWindow {
+            successes,
+            failures,
+        });
     }
 
-    pub(super) fn is_to_fail(&self) -> bool {
+    pub(super) fn has_write_fault(&self) -> bool {
         self.syncs.is_some() || self.space.is_some() || self.changes_left.is_some()
     }
 
     pub(super) fn count(&mut self, fault: Fault, times: u64) {
-        *self.counted.entry(fault).or_default() += times;
+        *self.counts.entry(fault).or_default() += times;
     }
 
-    pub(super) fn counted(&self) -> BTreeMap<Fault, u64> {
-        self.counted.clone()
+    pub(super) fn counts(&self) -> BTreeMap<Fault, u64> {
+        self.counts.clone()
     }
 
     pub(super) fn change(&mut self) -> io::Result<()> {
         self.changes += 1;
         match &mut self.changes_left {
             Some(0) => Err(io::Error::other("the power is cut")),
-            Some(left) => {
-                *left -= 1;
+            Some(remaining) => {
+                *remaining -= 1;
                 Ok(())
             }
             None => Ok(()),
@@ -92,7 +103,7 @@ impl Faults {
 
     pub(super) fn sync(&mut self) -> io::Result<()> {
         self.change()?;
-        if ends(&mut self.syncs) {
+        if next_call_fails(&mut self.syncs) {
             self.count(Fault::SyncFailed, 1);
             return Err(io::Error::other("the sync failed"));
         }
@@ -100,35 +111,39 @@ impl Faults {
     }
 
     pub(super) fn read(&mut self) -> io::Result<()> {
-        if ends(&mut self.reads) {
+        if next_call_fails(&mut self.reads) {
             self.count(Fault::ReadFailed, 1);
             return Err(io::Error::other("the read failed"));
         }
         Ok(())
     }
 
-    /// How many of `bytes` more find room. A creation or a rename needs one.
-    pub(super) fn room(&mut self, bytes: usize) -> usize {
-        let Some(Spell { good, bad }) = &mut self.space else {
+    /// Returns how many of `bytes` fit on the disk. A creation or rename needs one byte.
+    pub(super) fn allocate(&mut self, bytes: usize) -> usize {
+        let Some(FaultWindow {
+            successes,
+            failures,
+        }) = &mut self.space
+        else {
             return bytes;
         };
-        if *good == 0 && *bad == 0 {
+        if *successes == 0 && *failures == 0 {
             self.space = None;
-            self.count(Fault::SpaceBack, 1);
+            self.count(Fault::SpaceRestored, 1);
             return bytes;
         }
-        let fits = (bytes as u64).min(*good);
-        *good -= fits;
-        if fits < bytes as u64 {
-            *bad = bad.saturating_sub(1);
+        let granted = (bytes as u64).min(*successes);
+        *successes -= granted;
+        if granted < bytes as u64 {
+            *failures = failures.saturating_sub(1);
             self.count(Fault::NoSpace, 1);
-            self.count(Fault::WriteCut, u64::from(fits > 0));
+            self.count(Fault::ShortWrite, u64::from(granted > 0));
         }
-        fits as usize
+        granted as usize
     }
 
-    pub(super) fn room_for_name(&mut self) -> io::Result<()> {
-        match self.room(1) {
+    pub(super) fn allocate_name(&mut self) -> io::Result<()> {
+        match self.allocate(1) {
             1 => Ok(()),
             _ => Err(no_space()),
         }
@@ -139,20 +154,26 @@ pub(super) fn no_space() -> io::Error {
     io::ErrorKind::StorageFull.into()
 }
 
-/// Counts a call down; says whether it is one of the bad ones.
-fn ends(spell: &mut Option<Spell>) -> bool {
-    match spell {
+/// Counts one call against `window` and returns whether it fails.
+fn next_call_fails(window: &mut Option<FaultWindow>) -> bool {
+    match window {
         None => false,
-        Some(Spell { good: 0, bad: 0 }) => {
-            *spell = None;
+        Some(FaultWindow {
+            successes: 0,
+            failures: 0,
+        }) => {
+            *window = None;
             false
         }
-        Some(Spell { good: 0, bad }) => {
-            *bad -= 1;
+        Some(FaultWindow {
+            successes: 0,
+            failures,
+        }) => {
+            *failures -= 1;
             true
         }
-        Some(Spell { good, .. }) => {
-            *good -= 1;
+        Some(FaultWindow { successes, .. }) => {
+            *successes -= 1;
             false
         }
     }

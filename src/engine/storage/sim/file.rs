@@ -1,4 +1,4 @@
-//! The simulated disk behind the seam.
+//! The `Disk` and `DiskFile` implementations of the simulated disk.
 
 use std::io;
 use std::time::Duration;
@@ -22,7 +22,7 @@ impl Disk for SimDisk {
             Some(&inode) => inode,
             None => {
                 state.faults.change()?;
-                state.faults.room_for_name()?;
+                state.faults.allocate_name()?;
                 let inode = state.files.len();
                 state.files.push(Contents::default());
                 state.names.insert(name.to_owned(), inode);
@@ -39,7 +39,7 @@ impl Disk for SimDisk {
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
         let mut state = self.state();
         state.faults.change()?;
-        state.faults.room_for_name()?;
+        state.faults.allocate_name()?;
         let inode = state.names.remove(from).ok_or(io::ErrorKind::NotFound)?;
         state.names.insert(to.to_owned(), inode);
         state
@@ -57,16 +57,16 @@ impl Disk for SimDisk {
     }
 
     fn sync_names(&self) -> io::Result<()> {
-        let mut state = self.synced_state();
+        let mut state = self.lock_for_sync();
         state.faults.sync()?;
-        if !state.lies {
+        if !state.ignores_syncs {
             state.sync_names();
         }
         Ok(())
     }
 
     fn random_id(&self) -> u64 {
-        self.state().chance.random()
+        self.state().rng.random()
     }
 
     fn free_bytes(&self) -> Option<u64> {
@@ -75,17 +75,18 @@ impl Disk for SimDisk {
 
     fn before_sync(&self) -> BoxFuture<'_, ()> {
         if tokio::runtime::Handle::try_current().is_err() {
-            // A thread of its own waits in `sync`.
+            // A dedicated writer thread blocks in `sync` instead.
             return future::ready(()).boxed();
         }
         let wait = async {
-            // As with a thread: the caller goes on before the answer comes.
+            // Yield so that the caller continues before the fsync completes, as it would with a
+            // writer thread.
             tokio::task::yield_now().await;
             let ms = self.draw_sync_ms();
             if ms > 0 {
                 tokio::time::sleep(Duration::from_millis(ms)).await;
             }
-            self.until_released().await;
+            self.wait_for_release().await;
         };
         wait.boxed()
     }
@@ -104,22 +105,22 @@ impl std::fmt::Debug for SimFile {
 
 impl DiskFile for SimFile {
     fn len(&self) -> io::Result<u64> {
-        Ok(self.disk.state().files[self.inode].now.len() as u64)
+        Ok(self.disk.state().files[self.inode].cached.len() as u64)
     }
 
     fn read_at(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
         let mut state = self.disk.state();
         state.faults.read()?;
-        let read = state.files[self.inode].now.read(offset as usize, out);
-        read.ok_or_else(|| io::ErrorKind::UnexpectedEof.into())
+        let result = state.files[self.inode].cached.read(offset as usize, out);
+        result.ok_or_else(|| io::ErrorKind::UnexpectedEof.into())
     }
 
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
         let mut state = self.disk.state();
         state.faults.change()?;
-        let fits = state.faults.room(bytes.len());
-        state.files[self.inode].write(offset as usize, &bytes[..fits]);
-        if fits < bytes.len() {
+        let granted = state.faults.allocate(bytes.len());
+        state.files[self.inode].write(offset as usize, &bytes[..granted]);
+        if granted < bytes.len() {
             return Err(no_space());
         }
         Ok(())
@@ -129,8 +130,8 @@ impl DiskFile for SimFile {
         let mut state = self.disk.state();
         state.faults.change()?;
         let len = len as usize;
-        let growth = len.saturating_sub(state.files[self.inode].now.len());
-        if state.faults.room(growth) < growth {
+        let growth = len.saturating_sub(state.files[self.inode].cached.len());
+        if state.faults.allocate(growth) < growth {
             return Err(no_space());
         }
         state.files[self.inode].set_len(len);
@@ -138,16 +139,16 @@ impl DiskFile for SimFile {
     }
 
     fn sync(&self) -> io::Result<()> {
-        let mut state = self.disk.synced_state();
-        let synced = state.faults.sync();
-        if state.lies {
-            return synced;
+        let mut state = self.disk.lock_for_sync();
+        let result = state.faults.sync();
+        if state.ignores_syncs {
+            return result;
         }
         let file = &mut state.files[self.inode];
-        match synced {
+        match result {
             Ok(()) => file.sync(),
             Err(_) => file.fail_sync(),
         }
-        synced
+        result
     }
 }

@@ -1,6 +1,6 @@
-//! A disk that lies, for tests: it loses power, tears pages, fails, fills up, rots, is copied and
-//! goes back in time. Un-synced pages, lengths and names survive a power cut or do not, each on
-//! its own, as one seed decides.
+//! A simulated disk with fault injection: power cuts, torn pages, I/O errors, exhausted space, bit
+//! rot, copies and rollbacks. Each unsynced page, length and name survives a power cut
+//! independently, as determined by the seed.
 
 mod bytes;
 mod contents;
@@ -19,35 +19,36 @@ use faults::Faults;
 
 pub(super) use faults::Fault;
 
-/// A handle on one disk; clones share it.
+/// A cloneable handle to a simulated disk.
 #[derive(Clone)]
 pub(crate) struct SimDisk(Arc<Shared>);
 
 struct Shared {
     state: Mutex<State>,
-    /// Tell threads and tasks that `State::held` or `State::syncing` has changed.
+    /// Wakes threads when `syncs_held` or `blocked_syncs` changes. `changed_tasks` does so for
+    /// tasks.
     changed: Condvar,
     changed_tasks: Notify,
 }
 
 struct State {
-    /// By inode; names point into it.
+    /// Indexed by inode, to which `names` maps.
     files: Vec<Contents>,
     names: BTreeMap<String, usize>,
     durable_names: BTreeMap<String, usize>,
-    /// All other names are the same in both.
+    /// The names that may differ between `names` and `durable_names`.
     unsynced_names: BTreeSet<String>,
     faults: Faults,
-    /// No sync ends while this is true.
-    held: bool,
-    /// How many syncs wait for that.
-    syncing: usize,
-    lies: bool,
-    /// What it says about its room, if it says anything.
+    /// While this is set, no fsync completes.
+    syncs_held: bool,
+    /// The number of threads blocked on `syncs_held`.
+    blocked_syncs: usize,
+    ignores_syncs: bool,
+    /// The free space to report, if any.
     free_bytes: Option<u64>,
-    /// How long a sync of a task takes, at least and at most.
+    /// The minimum and maximum latency of `before_sync`.
     sync_ms: (u64, u64),
-    chance: StdRng,
+    rng: StdRng,
 }
 
 impl std::fmt::Debug for SimDisk {
@@ -58,22 +59,22 @@ impl std::fmt::Debug for SimDisk {
 
 impl SimDisk {
     pub(crate) fn new(seed: u64) -> Self {
-        Self::of(State {
+        Self::from_state(State {
             files: Vec::new(),
             names: BTreeMap::new(),
             durable_names: BTreeMap::new(),
             unsynced_names: BTreeSet::new(),
             faults: Faults::default(),
-            held: false,
-            syncing: 0,
-            lies: false,
+            syncs_held: false,
+            blocked_syncs: 0,
+            ignores_syncs: false,
             free_bytes: None,
             sync_ms: (0, 0),
-            chance: StdRng::seed_from_u64(seed),
+            rng: StdRng::seed_from_u64(seed),
         })
     }
 
-    fn of(state: State) -> Self {
+    fn from_state(state: State) -> Self {
         Self(Arc::new(Shared {
             state: Mutex::new(state),
             changed: Condvar::new(),
@@ -81,115 +82,117 @@ impl SimDisk {
         }))
     }
 
-    /// The power fails after this many more changes: in the middle of whatever that is.
+    /// Cuts the power after this many more changes, whatever is in progress.
     pub(crate) fn fail_after_changes(&self, changes: u64) {
         self.state().faults.changes_left = Some(changes);
     }
 
-    /// Syncs fail after this many more. What a failed one wrote is in the cache, not on the disk.
+    /// Fails all fsyncs after this many more. The pages of a failed fsync stay cached but are not
+    /// durable.
     pub(crate) fn fail_after_syncs(&self, syncs: u64) {
         self.state().faults.fail_after_syncs(syncs);
     }
 
-    /// After this many more reads, the next `failures` fail.
+    /// Fails `failures` reads, after `after` more have succeeded.
     pub(crate) fn fail_reads(&self, after: u64, failures: u64) {
         self.state().faults.fail_reads(after, failures);
     }
 
-    /// After this many more bytes written there is no space, until that was said often enough.
-    /// Writing over old bytes takes space too, as where nothing is written in place.
+    /// Fails `refusals` operations for lack of space, after `after_bytes` more are written.
+    /// Overwrites also consume space, as on a copy-on-write file system.
     pub(crate) fn run_out_of_space(&self, after_bytes: u64, refusals: u64) {
         self.state().faults.run_out_of_space(after_bytes, refusals);
     }
 
-    /// From now on it says that so many bytes are free, whatever is written.
+    /// Reports this much free space from now on, regardless of writes.
     pub(crate) fn set_free_bytes(&self, bytes: u64) {
         self.state().free_bytes = Some(bytes);
     }
 
-    /// It fails a sync or a write from some moment on, or does already.
-    pub(crate) fn is_to_fail(&self) -> bool {
-        self.state().faults.is_to_fail()
+    /// Returns whether a write or fsync fault is scheduled or active.
+    pub(crate) fn has_write_fault(&self) -> bool {
+        self.state().faults.has_write_fault()
     }
 
-    /// Nothing can be changed on it any more.
+    /// Returns whether the power is off, so that every change fails.
     pub(crate) fn is_off(&self) -> bool {
         self.state().faults.changes_left == Some(0)
     }
 
-    /// From now on syncs report success and do nothing.
-    pub(super) fn lie_about_syncs(&self) {
-        self.state().lies = true;
+    /// Makes fsyncs report success without persisting anything.
+    pub(super) fn ignore_syncs(&self) {
+        self.state().ignores_syncs = true;
     }
 
-    /// From now on no sync ends. A log on a task or on a thread waits, and its records pile up. On
-    /// a runtime a sync ends nevertheless if nobody has awaited `before_sync`.
+    /// Stalls fsyncs until `release_syncs`, so that the log's records queue up. Inside a tokio
+    /// runtime, only callers that await `before_sync` are stalled.
     pub(crate) fn hold_syncs(&self) {
-        self.state().held = true;
+        self.state().syncs_held = true;
     }
 
     pub(crate) fn release_syncs(&self) {
-        self.state().held = false;
-        self.tell();
+        self.state().syncs_held = false;
+        self.notify_waiters();
     }
 
-    fn tell(&self) {
+    fn notify_waiters(&self) {
         self.0.changed.notify_all();
         self.0.changed_tasks.notify_waiters();
     }
 
-    /// From now on a sync of a log on a task takes so long.
-    pub(crate) fn set_sync_ms(&self, least: u64, most: u64) {
-        self.state().sync_ms = (least, most.max(least));
+    /// Sets the range of the fsync latency that `before_sync` simulates.
+    pub(crate) fn set_sync_ms(&self, min: u64, max: u64) {
+        self.state().sync_ms = (min, max.max(min));
     }
 
-    /// How long the next one takes.
+    /// Draws the latency of the next fsync.
     fn draw_sync_ms(&self) -> u64 {
         let mut state = self.state();
-        let (least, most) = state.sync_ms;
-        if least < most {
-            state.chance.random_range(least..=most)
+        let (min, max) = state.sync_ms;
+        if min < max {
+            state.rng.random_range(min..=max)
         } else {
-            least
+            min
         }
     }
 
-    async fn until_released(&self) {
+    async fn wait_for_release(&self) {
         loop {
             let changed = self.0.changed_tasks.notified();
-            if !self.state().held {
+            if !self.state().syncs_held {
                 return;
             }
             changed.await;
         }
     }
 
-    /// For a sync, once nobody holds it. On a runtime `before_sync` has waited instead.
-    fn synced_state(&self) -> MutexGuard<'_, State> {
+    /// Locks the state for an fsync, blocking while fsyncs are held. Inside a tokio runtime,
+    /// `before_sync` has waited instead.
+    fn lock_for_sync(&self) -> MutexGuard<'_, State> {
         let mut state = self.state();
-        if state.held && tokio::runtime::Handle::try_current().is_err() {
-            state.syncing += 1;
-            self.tell();
-            let held = |now: &mut State| now.held;
-            state = self.0.changed.wait_while(state, held).unwrap();
-            state.syncing -= 1;
+        if state.syncs_held && tokio::runtime::Handle::try_current().is_err() {
+            state.blocked_syncs += 1;
+            self.notify_waiters();
+            let is_held = |state: &mut State| state.syncs_held;
+            state = self.0.changed.wait_while(state, is_held).unwrap();
+            state.blocked_syncs -= 1;
         }
         state
     }
 
-    /// How often the disk was changed or synced.
+    /// Returns the number of changes so far, including fsyncs.
     pub(crate) fn changes(&self) -> u64 {
         self.state().faults.changes
     }
 
-    /// What went wrong so far, on this disk and on those that it was copied from.
+    /// Returns the faults injected so far, on this disk and on those that it was copied from.
     pub(super) fn faults(&self) -> BTreeMap<Fault, u64> {
-        self.state().faults.counted()
+        self.state().faults.counts()
     }
 
-    /// What it did to what was not synced, in words.
+    /// Returns labeled counts of the unsynced data that power cuts have destroyed.
     pub(crate) fn losses(&self) -> impl Iterator<Item = (&'static str, u64)> {
-        let words = |fault: Fault| match fault {
+        let label = |fault: Fault| match fault {
             Fault::PageLost => Some("pages lost"),
             Fault::PageTorn => Some("pages torn"),
             Fault::LengthLost => Some("lengths lost"),
@@ -197,41 +200,42 @@ impl SimDisk {
             _ => None,
         };
         let faults = self.faults().into_iter();
-        faults.filter_map(move |(fault, times)| Some((words(fault)?, times)))
+        faults.filter_map(move |(fault, count)| Some((label(fault)?, count)))
     }
 
-    /// What a process finds that starts after this one was killed: all of it, synced or not.
-    /// Old users of this disk cannot change anything any more.
+    /// Simulates a killed process and returns the disk as the next process sees it, including
+    /// unsynced data. Old handles can no longer change anything.
     pub(crate) fn kill(&self) -> Self {
-        let mut next = self.end();
+        let mut next = self.power_off();
         next.faults.count(Fault::Kill, 1);
-        Self::of(next)
+        Self::from_state(next)
     }
 
-    /// A durable copy of what a process sees just now, synced or not: a backup, or a clone. This
-    /// disk lives on.
+    /// Returns a durable copy of the current contents, including unsynced data, like a backup. This
+    /// disk stays usable.
     pub(crate) fn copy(&self) -> Self {
-        let mut next = self.state().next();
-        next.files.iter_mut().for_each(Contents::settle);
+        let mut next = self.state().successor();
+        next.files.iter_mut().for_each(Contents::make_durable);
         next.sync_names();
-        Self::of(next)
+        Self::from_state(next)
     }
 
-    /// From this moment on nothing changes here any more.
-    fn end(&self) -> State {
+    /// Fails all further changes through this handle, and returns the state for the next process.
+    fn power_off(&self) -> State {
         let mut state = self.state();
         state.faults.changes_left = Some(0);
-        let next = state.next();
+        let next = state.successor();
         drop(state);
         self.release_syncs();
         next
     }
 
-    /// What is left after a power cut. Old users of this disk cannot change anything any more.
+    /// Simulates a power cut and returns the disk with the data that survived. Old handles can no
+    /// longer change anything.
     pub(crate) fn cut_power(&self) -> Self {
-        let mut next = self.end();
+        let mut next = self.power_off();
         let State {
-            chance,
+            rng,
             faults,
             files,
             names,
@@ -240,17 +244,17 @@ impl SimDisk {
             ..
         } = &mut next;
         faults.count(Fault::PowerCut, 1);
-        // Sometimes nearly all is lost, sometimes nearly nothing.
-        let kept = [0.0, 0.1, 0.5, 0.9, 1.0][chance.random_range(0..5)];
+        // Vary the severity from losing nearly everything to losing nearly nothing.
+        let survival_rate = [0.0, 0.1, 0.5, 0.9, 1.0][rng.random_range(0..5)];
         for file in files {
-            file.crash(chance, kept, faults);
+            file.crash(rng, survival_rate, faults);
         }
         for name in std::mem::take(unsynced_names) {
             let inode = names.get(&name).copied();
             if inode == durable_names.get(&name).copied() {
                 continue;
             }
-            if !chance.random_bool(kept) {
+            if !rng.random_bool(survival_rate) {
                 faults.count(Fault::NameLost, 1);
                 continue;
             }
@@ -260,18 +264,18 @@ impl SimDisk {
             };
         }
         next.names = next.durable_names.clone();
-        Self::of(next)
+        Self::from_state(next)
     }
 
-    /// Damages a file where it lies, durably.
-    pub(super) fn damage(&self, name: &str, change: impl FnOnce(&mut Vec<u8>)) {
+    /// Durably modifies a file in place.
+    pub(super) fn corrupt(&self, name: &str, change: impl FnOnce(&mut Vec<u8>)) {
         let mut state = self.state();
         let inode = state.names[name];
         let file = &mut state.files[inode];
-        let mut bytes = file.now.to_vec();
+        let mut bytes = file.cached.to_vec();
         change(&mut bytes);
-        file.now = bytes.as_slice().into();
-        file.settle();
+        file.cached = bytes.as_slice().into();
+        file.make_durable();
     }
 
     pub(super) fn flip_bit(&self, name: &str, bit: usize) {
@@ -281,7 +285,7 @@ impl SimDisk {
     }
 
     pub(super) fn truncate(&self, name: &str, bytes: usize) {
-        self.damage(name, |contents| contents.truncate(bytes));
+        self.corrupt(name, |contents| contents.truncate(bytes));
     }
 
     pub(super) fn files(&self) -> Vec<String> {
@@ -290,7 +294,7 @@ impl SimDisk {
 
     pub(super) fn bytes(&self, name: &str) -> Vec<u8> {
         let state = self.state();
-        state.files[state.names[name]].now.to_vec()
+        state.files[state.names[name]].cached.to_vec()
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -308,29 +312,29 @@ impl State {
         }
     }
 
-    /// The same disk for the next process.
-    fn next(&mut self) -> Self {
+    /// Returns the state of this disk for the next process.
+    fn successor(&mut self) -> Self {
         let mut next = Self {
             files: Vec::new(),
             names: self.names.clone(),
             durable_names: self.durable_names.clone(),
             unsynced_names: self.unsynced_names.clone(),
-            faults: self.faults.next(),
-            held: false,
-            syncing: 0,
-            lies: false,
+            faults: self.faults.after_restart(),
+            syncs_held: false,
+            blocked_syncs: 0,
+            ignores_syncs: false,
             free_bytes: self.free_bytes,
             sync_ms: self.sync_ms,
-            chance: StdRng::seed_from_u64(self.chance.random()),
+            rng: StdRng::seed_from_u64(self.rng.random()),
         };
-        // Files without a name are gone.
-        let mut moved = BTreeMap::new();
+        // Drop unlinked files, and renumber the other inodes.
+        let mut new_inodes = BTreeMap::new();
         let names = next
             .names
             .values_mut()
             .chain(next.durable_names.values_mut());
         for inode in names {
-            *inode = *moved.entry(*inode).or_insert_with(|| {
+            *inode = *new_inodes.entry(*inode).or_insert_with(|| {
                 next.files.push(self.files[*inode].clone());
                 next.files.len() - 1
             });

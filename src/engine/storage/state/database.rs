@@ -1,4 +1,4 @@
-//! redb, and what it does not have yet.
+//! The redb database and the memtable in front of it.
 
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -12,54 +12,55 @@ use redb::{
 use tokio::time::Instant;
 
 use super::StateConfig;
-use super::bloom::KnownKeys;
+use super::bloom::KeyFilter;
 use super::compaction::compact_if_mostly_free;
-use super::memtable::{Recent, RowChanges};
+use super::memtable::{Memtable, RowChanges};
 use super::page_file::{Backend, PageFile};
 use super::stored::StoredRows;
 use super::tables::{
-    BATCHES, FORMAT, MEMBERSHIP, META, ROWS, create_tables, make_batch, mark_level,
+    BATCHES, FORMAT, MEMBERSHIP, META, ROWS, create_tables, encode_batch, set_format_from_level,
 };
 use crate::engine::state_machine::level::{self, LEVEL};
 use crate::engine::storage::disk::Disk;
-use crate::engine::storage::error::{OpenError, StorageFailed};
+use crate::engine::storage::error::{OpenError, StorageError};
 use crate::engine::storage::health::Health;
 use crate::engine::storage::{LogPosition, spool};
 use crate::sync::lock;
 
 /// Invariant: a durable commit holds exactly the effect of the log up to its last batch.
 pub(super) struct StateDatabase {
-    /// This must be before `database`: Rust drops it first, and its transaction needs redb.
-    now: Mutex<StateNow>,
+    /// Must precede `database`, so that its read transaction is dropped first.
+    current: Mutex<CurrentState>,
     pub(super) config: StateConfig,
-    /// Those of its rows, and of the rows that arrive.
-    pub(super) keys: KnownKeys,
+    /// Covers the stored rows and the rows of incoming snapshot pages.
+    pub(super) key_filter: KeyFilter,
     pub(super) database: Database,
-    /// Held while redb gets changes.
+    /// Serializes write transactions.
     writer: Mutex<()>,
     pub(super) file: Arc<PageFile>,
-    /// How large it was when somebody last looked how much of it is free.
-    pub(super) looked_at_bytes: AtomicU64,
+    /// The size of the file at the last free-space check.
+    pub(super) last_checked_bytes: AtomicU64,
     pub(super) health: Arc<Health>,
-    /// Another one after each start.
+    /// Random, and new after each start.
     pub(super) id: u64,
-    /// The versions whose state followers get now, and when each got its last page.
-    sent: Mutex<BTreeMap<u64, Instant>>,
+    /// The versions whose snapshots are being sent to followers, and when each last sent a page.
+    sent_versions: Mutex<BTreeMap<u64, Instant>>,
 }
 
-/// The state as it is now. Both change under one lock, so that a reader finds each change once.
-struct StateNow {
-    recent: Recent,
+/// The memtable and the redb snapshot beneath it. They are swapped under one lock, so that a reader
+/// sees every change exactly once.
+struct CurrentState {
+    memtable: Memtable,
     stored: Arc<StoredRows>,
 }
 
-/// How long after a page the follower may still ask for what has changed since its moment.
-const SENT_MATTERS: Duration = Duration::from_secs(600);
+/// How long after its last page a follower may still request the changes since that snapshot.
+const SENT_VERSION_TTL: Duration = Duration::from_secs(600);
 
 impl StateDatabase {
     pub(super) fn open(disk: &Arc<dyn Disk>, config: StateConfig) -> Result<Self, OpenError> {
-        let failed = OpenError::io("what a crash has left cannot be deleted");
-        spool::remove_left(disk.as_ref()).map_err(failed)?;
+        let io_error = OpenError::io("what a crash has left cannot be deleted");
+        spool::remove_orphans(disk.as_ref()).map_err(io_error)?;
         let (file, is_new) = PageFile::open(disk)?;
         let backend = Backend(file.clone());
         let open = || {
@@ -68,7 +69,7 @@ impl StateDatabase {
                 .create_with_backend(backend)?;
             if is_new {
                 create_tables(&database)?;
-                file.save()?;
+                file.mark_initialized()?;
             } else {
                 compact_if_mostly_free(&mut database, file.bytes())?;
             }
@@ -77,9 +78,9 @@ impl StateDatabase {
             let stored = StoredRows::open(&database)?;
             Ok((stored, database, format))
         };
-        let opened = catch_unwind(AssertUnwindSafe(open));
-        let opened = opened.unwrap_or_else(|_| Err(Error::Corrupted("redb panicked".into())));
-        let (stored, database, format) = opened.map_err(to_open_error)?;
+        let result = catch_unwind(AssertUnwindSafe(open));
+        let result = result.unwrap_or_else(|_| Err(Error::Corrupted("redb panicked".into())));
+        let (stored, database, format) = result.map_err(to_open_error)?;
         match format.as_deref() {
             Some(&[found]) if u32::from(found) <= LEVEL => {}
             Some(&[found]) => {
@@ -90,115 +91,120 @@ impl StateDatabase {
             }
             _ => return Err(OpenError::corrupt("the state does not tell its format")),
         }
-        let recent = Recent::default();
+        let memtable = Memtable::default();
         Ok(Self {
-            now: Mutex::new(StateNow { recent, stored }),
+            current: Mutex::new(CurrentState { memtable, stored }),
             config,
-            keys: KnownKeys::default(),
+            key_filter: KeyFilter::default(),
             database,
             writer: Mutex::default(),
             file,
-            looked_at_bytes: AtomicU64::new(0),
+            last_checked_bytes: AtomicU64::new(0),
             health: Health::new(),
             id: disk.random_id(),
-            sent: Mutex::default(),
+            sent_versions: Mutex::default(),
         })
     }
 
-    pub(super) fn note_sent(&self, version: u64) {
-        let mut sent = lock(&self.sent);
-        sent.retain(|_, at| at.elapsed() < SENT_MATTERS);
-        sent.insert(version, Instant::now());
+    pub(super) fn pin_version(&self, version: u64) {
+        let mut sent_versions = lock(&self.sent_versions);
+        sent_versions.retain(|_, sent_at| sent_at.elapsed() < SENT_VERSION_TTL);
+        sent_versions.insert(version, Instant::now());
     }
 
-    /// The oldest version whose state a follower gets now. What has changed since must stay known,
-    /// or the follower of a busy leader would get all rows again and again.
-    pub(super) fn sent(&self) -> Option<u64> {
-        let sent = lock(&self.sent);
-        let mut recent = sent.iter().filter(|(_, at)| at.elapsed() < SENT_MATTERS);
-        recent.next().map(|(version, _)| *version)
+    /// Returns the oldest version that is being sent to a follower. The changes since then must be
+    /// retained, or a busy leader would send full snapshots repeatedly.
+    pub(super) fn oldest_pinned_version(&self) -> Option<u64> {
+        let sent_versions = lock(&self.sent_versions);
+        let mut unexpired = sent_versions
+            .iter()
+            .filter(|(_, at)| at.elapsed() < SENT_VERSION_TTL);
+        unexpired.next().map(|(version, _)| *version)
     }
 
-    /// Commits a batch that ends at `at`.
+    /// Commits a batch that ends at `at` to the memtable.
     pub(super) fn commit(
         &self,
         changes: RowChanges,
         at: LogPosition,
         new_membership: Option<&[u8]>,
-    ) -> Result<(), StorageFailed> {
-        self.run(|| {
-            lock(&self.now).recent.add(changes, at, new_membership);
+    ) -> Result<(), StorageError> {
+        self.guarded(|| {
+            lock(&self.current)
+                .memtable
+                .add(changes, at, new_membership);
             Ok(())
         })
     }
 
-    /// Too much memory is in use until redb gets the changes.
+    /// Returns whether the memtable exceeds its limit and must be flushed.
     pub(super) fn is_full(&self) -> bool {
-        lock(&self.now).recent.bytes() > self.config.recent_bytes_max
+        lock(&self.current).memtable.bytes() > self.config.memtable_bytes_max
     }
 
-    /// What redb has, and what has changed since: one moment of the state.
-    pub(super) fn now(&self) -> Result<(Recent, Arc<StoredRows>), StorageFailed> {
-        self.run(|| {
-            let now = lock(&self.now);
-            Ok((now.recent.clone(), now.stored.clone()))
+    /// Returns a consistent view of the state: the memtable and the redb snapshot beneath it.
+    pub(super) fn snapshot(&self) -> Result<(Memtable, Arc<StoredRows>), StorageError> {
+        self.guarded(|| {
+            let current = lock(&self.current);
+            Ok((current.memtable.clone(), current.stored.clone()))
         })
     }
 
-    /// Gives redb all that is committed.
-    pub(super) fn flush(&self) -> Result<(), StorageFailed> {
-        let has_everything = lock(&self.now).recent.at.is_none();
-        if has_everything {
-            return self.run(|| Ok(()));
+    /// Flushes the memtable to redb, without an fsync.
+    pub(super) fn flush(&self) -> Result<(), StorageError> {
+        let is_empty = lock(&self.current).memtable.at.is_none();
+        if is_empty {
+            return self.guarded(|| Ok(()));
         }
         self.write(Durability::None, |_| Ok(()))
     }
 
-    /// Gives redb all that is committed, and what `change` does, in one transaction. Meanwhile the
-    /// state can be read, and takes new commits.
+    /// Flushes the memtable and runs `change` in one transaction. Reads and new commits proceed
+    /// concurrently.
     pub(super) fn write<T>(
         &self,
         durability: Durability,
         change: impl FnOnce(&WriteTransaction) -> Result<T, Error>,
-    ) -> Result<T, StorageFailed> {
+    ) -> Result<T, StorageError> {
         let _writer = lock(&self.writer);
-        self.run(|| {
-            let leaving = lock(&self.now).recent.leave();
+        self.guarded(|| {
+            let frozen = lock(&self.current).memtable.freeze();
             let mut transaction = self.database.begin_write()?;
             transaction.set_quick_repair(matches!(durability, Durability::Immediate));
             transaction.set_durability(durability)?;
-            if let Some(at) = leaving.at {
-                self.put(&transaction, &leaving, at)?;
+            if let Some(at) = frozen.at {
+                self.write_memtable(&transaction, &frozen, at)?;
             }
-            let changed = change(&transaction)?;
+            let output = change(&transaction)?;
             transaction.commit()?;
             let stored = StoredRows::open(&self.database)?;
-            let mut now = lock(&self.now);
-            now.recent.has_left(&leaving);
-            now.stored = stored;
-            Ok(changed)
+            let mut current = lock(&self.current);
+            current.memtable.drop_flushed(&frozen);
+            current.stored = stored;
+            Ok(output)
         })
     }
 
-    /// Writes the changes up to `at`, in batches of about `batch_rows` rows.
-    fn put(
+    /// Writes the changes up to `at`, and indexes them in batches of about `batch_rows` rows for
+    /// incremental snapshots.
+    fn write_memtable(
         &self,
         transaction: &WriteTransaction,
-        changes: &Recent,
+        changes: &Memtable,
         at: LogPosition,
     ) -> Result<(), Error> {
-        let changed = changes.rows();
-        let mut versions: Vec<u64> = changed.iter().map(|(_, row)| row.version).collect();
+        let changed_rows = changes.rows();
+        let mut versions: Vec<u64> = changed_rows.iter().map(|(_, row)| row.version).collect();
         versions.sort_unstable();
-        let ends = versions
+        let batch_ends = versions
             .chunks_exact(self.config.batch_rows)
             .filter_map(|chunk| chunk.last());
         // Each row belongs to the first batch that does not end before its change.
         let mut batches: BTreeMap<u64, Vec<&Vec<u8>>> =
-            ends.map(|end| (*end, Vec::new())).collect();
+            batch_ends.map(|end| (*end, Vec::new())).collect();
         batches.insert(at.index, Vec::new());
         let mut rows = transaction.open_table(ROWS)?;
-        for (key, row) in changed {
+        for (key, row) in changed_rows {
             let Some((version, keys)) = batches.range_mut(row.version..).next() else {
                 return Err(Error::Corrupted("a change after the last entry".into()));
             };
@@ -207,43 +213,43 @@ impl StateDatabase {
                 rows.remove(key.as_slice())?;
                 continue;
             };
-            self.keys.add(key);
+            self.key_filter.insert(key);
             let version = version.to_be_bytes();
             let bytes = version.len() + value.len();
             let mut stored = rows.insert_reserve(key.as_slice(), bytes)?;
-            let (front, back) = stored.as_mut().split_at_mut(version.len());
-            front.copy_from_slice(&version);
-            back.copy_from_slice(value);
+            let (version_bytes, value_bytes) = stored.as_mut().split_at_mut(version.len());
+            version_bytes.copy_from_slice(&version);
+            value_bytes.copy_from_slice(value);
         }
         let mut stored_batches = transaction.open_table(BATCHES)?;
         for (version, keys) in batches {
-            stored_batches.insert(version, make_batch(at.term, keys).as_slice())?;
+            stored_batches.insert(version, encode_batch(at.term, keys).as_slice())?;
         }
         let mut meta = transaction.open_table(META)?;
         if let Some(membership) = &changes.membership {
             meta.insert(MEMBERSHIP, &**membership)?;
         }
         if changes.get(&level::key()).is_some() {
-            mark_level(&rows, &mut meta)?;
+            set_format_from_level(&rows, &mut meta)?;
         }
         Ok(())
     }
 
-    /// redb may panic where a file makes no sense. After that, as after an error, nothing is read
-    /// or written any more.
-    pub(super) fn run<T>(
+    /// Runs a redb operation. An error poisons the state, and so does a panic, which redb may raise
+    /// on a corrupt file.
+    pub(super) fn guarded<T>(
         &self,
-        run: impl FnOnce() -> Result<T, Error>,
-    ) -> Result<T, StorageFailed> {
+        operation: impl FnOnce() -> Result<T, Error>,
+    ) -> Result<T, StorageError> {
         self.health.check()?;
         if self.file.is_closed() {
-            return Err(StorageFailed::Closed);
+            return Err(StorageError::Closed);
         }
-        let result = catch_unwind(AssertUnwindSafe(run));
+        let result = catch_unwind(AssertUnwindSafe(operation));
         let result = result.unwrap_or_else(|_| Err(Error::Corrupted("redb panicked".into())));
         result.map_err(|error| {
             if self.file.is_closed() {
-                StorageFailed::Closed
+                StorageError::Closed
             } else {
                 self.health.poison(&format!("the state failed: {error}"))
             }
@@ -259,12 +265,12 @@ impl Drop for StateDatabase {
 
 fn to_open_error(error: Error) -> OpenError {
     use std::io::ErrorKind::{InvalidData, UnexpectedEof};
-    let what = "the state cannot be opened";
+    let context = "the state cannot be opened";
     match error {
         Error::Io(source) if !matches!(source.kind(), InvalidData | UnexpectedEof) => {
-            OpenError::io(what)(source)
+            OpenError::io(context)(source)
         }
-        error => OpenError::corrupt(format!("{what}: {error}")),
+        error => OpenError::corrupt(format!("{context}: {error}")),
     }
 }
 
@@ -274,17 +280,21 @@ mod tests {
     use crate::engine::storage::SimDisk;
 
     #[tokio::test(start_paused = true)]
-    async fn the_oldest_sent_version_matters_until_its_follower_is_silent_for_long() {
+    async fn oldest_sent_version_is_pinned_until_ttl_expires() {
         let disk: Arc<dyn Disk> = Arc::new(SimDisk::new(1));
         let database = StateDatabase::open(&disk, StateConfig::default()).unwrap();
-        database.note_sent(5);
-        tokio::time::advance(SENT_MATTERS / 2).await;
-        database.note_sent(9);
+        database.pin_version(5);
+        tokio::time::advance(SENT_VERSION_TTL / 2).await;
+        database.pin_version(9);
         for oldest in [Some(5), Some(9), None] {
-            assert_eq!(database.sent(), oldest);
-            tokio::time::advance(SENT_MATTERS / 2).await;
+            assert_eq!(database.oldest_pinned_version(), oldest);
+            tokio::time::advance(SENT_VERSION_TTL / 2).await;
         }
-        database.note_sent(12);
-        assert_eq!(lock(&database.sent).len(), 1, "old versions pile up");
+        database.pin_version(12);
+        assert_eq!(
+            lock(&database.sent_versions).len(),
+            1,
+            "old versions pile up"
+        );
     }
 }

@@ -1,24 +1,26 @@
-//! What has changed since redb got the state. redb takes all of it at once, with the next snapshot:
-//! for one batch alone, it writes almost as many pages.
+//! The memtable: committed changes that are not yet in redb, as a stack of copy-on-write layers.
+//!
+//! It is flushed in one transaction with the next Raft snapshot, because a single batch would dirty
+//! almost as many B-tree pages.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::engine::state_machine::KeyRange;
 use crate::engine::storage::LogPosition;
-use crate::engine::storage::error::StorageFailed;
+use crate::engine::storage::error::StorageError;
 
-/// What a row takes in memory beside its key and its value, about.
-const ROW_BYTES: usize = 100;
+/// The approximate memory that a row takes besides its key and value.
+const ROW_OVERHEAD_BYTES: usize = 100;
 
-/// By key.
+/// Changed rows by key.
 pub(super) type RowChanges = BTreeMap<Vec<u8>, ChangedRow>;
 
 #[derive(Clone)]
 pub(super) struct ChangedRow {
-    /// `None`: the row is gone.
+    /// `None` is a tombstone.
     pub(super) value: Option<Vec<u8>>,
-    /// Where the commit ended that changed it last. 0 before the commit.
+    /// The last index of the commit that last changed the row, or 0 before the commit.
     pub(super) version: u64,
 }
 
@@ -28,22 +30,23 @@ impl ChangedRow {
     }
 }
 
-/// The effect of the log after what redb has. A clone shares the rows, and stays as it is.
+/// The effect of the log entries that are not yet in redb. A clone is an immutable snapshot that
+/// shares the rows.
 #[derive(Clone, Default)]
-pub(super) struct Recent {
-    /// Where this ends. `None`: redb has everything.
+pub(super) struct Memtable {
+    /// The last applied position, or `None` if everything is flushed.
     pub(super) at: Option<LogPosition>,
-    /// The last one, if there is a new one.
+    /// The latest membership, if it has changed.
     pub(super) membership: Option<Arc<[u8]>>,
-    /// A later layer hides what earlier ones say of the same row.
+    /// Oldest first. A later layer shadows the same key in earlier ones.
     layers: Vec<Arc<RowChanges>>,
-    /// So many of the first layers are on their way to redb.
-    leaving: usize,
+    /// The number of leading layers that are being flushed.
+    frozen_layers: usize,
     bytes: usize,
 }
 
-impl Recent {
-    /// The effect of a batch that ends at `at`.
+impl Memtable {
+    /// Adds the changes of a batch that ends at `at`.
     pub(super) fn add(
         &mut self,
         mut changes: RowChanges,
@@ -52,12 +55,13 @@ impl Recent {
     ) {
         for (key, row) in &mut changes {
             row.version = at.index;
-            self.bytes += ROW_BYTES + key.len() + row.value.as_ref().map_or(0, Vec::len);
+            self.bytes += ROW_OVERHEAD_BYTES + key.len() + row.value.as_ref().map_or(0, Vec::len);
         }
-        // Mostly no clone has the last layer, and the changes go into it. Else they become a layer
-        // of their own. A layer that is not larger than the next one is copied into it. So there
-        // are few layers and no row is copied often, however many clones there are.
-        while self.layers.len() > self.leaving
+        // Usually no reader shares the top layer, and the changes are merged into it. A shared
+        // layer is copied only if it is no larger than the changes, which otherwise form a new
+        // layer. As in size-tiered compaction, this keeps layers few and copies rare, however many
+        // readers there are.
+        while self.layers.len() > self.frozen_layers
             && let Some(below) = self.layers.pop()
         {
             let below = match Arc::try_unwrap(below) {
@@ -77,7 +81,7 @@ impl Recent {
         }
     }
 
-    /// How much memory the changes take, at most: those that later ones hide count, too.
+    /// Returns an upper bound on the memory in use, which includes shadowed rows.
     pub(super) fn bytes(&self) -> usize {
         self.bytes
     }
@@ -87,52 +91,55 @@ impl Recent {
         self.layers.len()
     }
 
-    /// What redb gets now. It stays readable here until [`has_left`](Self::has_left).
-    pub(super) fn leave(&mut self) -> Self {
-        self.leaving = self.layers.len();
+    /// Freezes the current layers and returns them for flushing. They stay readable until
+    /// `drop_flushed`.
+    pub(super) fn freeze(&mut self) -> Self {
+        self.frozen_layers = self.layers.len();
         self.clone()
     }
 
-    pub(super) fn has_left(&mut self, left: &Self) {
-        self.layers.drain(..left.layers.len());
-        self.leaving = 0;
-        self.bytes -= left.bytes;
-        if self.at == left.at {
+    /// Drops the layers that `freeze` returned, once redb has them.
+    pub(super) fn drop_flushed(&mut self, flushed: &Self) {
+        self.layers.drain(..flushed.layers.len());
+        self.frozen_layers = 0;
+        self.bytes -= flushed.bytes;
+        if self.at == flushed.at {
             (self.at, self.membership) = (None, None);
         }
     }
 
-    /// `None`: redb has the row as it is now.
+    /// Returns the latest change of a row, or `None` if redb is up to date for it.
     pub(super) fn get(&self, key: &[u8]) -> Option<&ChangedRow> {
         self.layers.iter().rev().find_map(|layer| layer.get(key))
     }
 
-    /// Each changed row once, by key.
+    /// Returns the latest change of each row, sorted by key.
     pub(super) fn rows(&self) -> Vec<(&Vec<u8>, &ChangedRow)> {
         let layers = self.layers.iter().rev();
         let mut rows: Vec<_> = layers.flat_map(|layer| layer.iter()).collect();
-        // A stable sort, so the latest of several changes is the first, and stays.
+        // The sort is stable, so the latest change of a key comes first and survives the dedup.
         rows.sort_by_key(|(key, _)| *key);
         rows.dedup_by_key(|(key, _)| *key);
         rows
     }
 
-    /// Visits the rows of a range in order, as the changes make them of those that `stored` visits.
+    /// Visits the rows in `range` in key order, overlaying the memtable on those that `stored`
+    /// visits.
     pub(super) fn scan(
         &self,
         range: &KeyRange,
         stored: &VisitRows<'_>,
         visit: &mut RowVisitor<'_>,
-    ) -> Result<(), StorageFailed> {
+    ) -> Result<(), StorageError> {
         scan_layers(&self.layers, range, stored, visit)
     }
 }
 
-/// Gets rows one after another, and says whether it wants the next one.
+/// Receives a row and returns whether to continue the scan.
 pub(super) type RowVisitor<'a> = dyn FnMut(&[u8], &[u8]) -> bool + 'a;
-type VisitRows<'a> = dyn Fn(&mut RowVisitor<'_>) -> Result<(), StorageFailed> + 'a;
+type VisitRows<'a> = dyn Fn(&mut RowVisitor<'_>) -> Result<(), StorageError> + 'a;
 
-/// `above` hides what `below` says of the same row.
+/// Merges two layers, of which `above` wins. Moves the rows of the smaller one.
 fn merge(mut below: RowChanges, mut above: RowChanges) -> RowChanges {
     if below.len() >= above.len() {
         below.extend(above);
@@ -149,39 +156,46 @@ fn scan_layers(
     range: &KeyRange,
     stored: &VisitRows<'_>,
     visit: &mut RowVisitor<'_>,
-) -> Result<(), StorageFailed> {
-    let Some((last, before)) = layers.split_last() else {
+) -> Result<(), StorageError> {
+    let Some((last, older)) = layers.split_last() else {
         return stored(visit);
     };
-    let below = |visitor: &mut RowVisitor<'_>| scan_layers(before, range, stored, visitor);
+    let below = |visitor: &mut RowVisitor<'_>| scan_layers(older, range, stored, visitor);
     scan_over(last, range, below, visit)
 }
 
-/// Visits the rows of a range in order, as `changes` make them of those that `below` visits.
+/// Visits the rows in `range` in key order, as a merge of `changes` over the rows that `below`
+/// visits.
 pub(super) fn scan_over(
     changes: &RowChanges,
     range: &KeyRange,
-    below: impl FnOnce(&mut RowVisitor<'_>) -> Result<(), StorageFailed>,
+    below: impl FnOnce(&mut RowVisitor<'_>) -> Result<(), StorageError>,
     visit: &mut RowVisitor<'_>,
-) -> Result<(), StorageFailed> {
+) -> Result<(), StorageError> {
     if range.is_empty() {
         return Ok(());
     }
     let mut changes = changes.range(range.clone()).peekable();
-    let mut goes_on = true;
+    let mut should_continue = true;
     below(&mut |key, value| {
-        while let Some((changed, new)) = changes.next_if(|(changed, _)| changed.as_slice() <= key) {
-            goes_on = new.value.as_ref().is_none_or(|new| visit(changed, new));
-            if !goes_on || changed == key {
-                return goes_on;
+        // Emit the changes up to this key first. A change of the key itself replaces the row.
+        while let Some((changed_key, row)) =
+            changes.next_if(|(changed_key, _)| changed_key.as_slice() <= key)
+        {
+            should_continue = row
+                .value
+                .as_ref()
+                .is_none_or(|new_value| visit(changed_key, new_value));
+            if !should_continue || changed_key == key {
+                return should_continue;
             }
         }
-        goes_on = visit(key, value);
-        goes_on
+        should_continue = visit(key, value);
+        should_continue
     })?;
-    let mut changes = changes.filter_map(|(key, new)| Some((key, new.value.as_ref()?)));
-    if goes_on {
-        changes.all(|(key, new)| visit(key, new));
+    let mut changes = changes.filter_map(|(key, row)| Some((key, row.value.as_ref()?)));
+    if should_continue {
+        changes.all(|(key, new_value)| visit(key, new_value));
     }
     Ok(())
 }

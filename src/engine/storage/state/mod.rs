@@ -1,14 +1,14 @@
-//! The state that the Raft log builds: ordered rows in redb.
+//! The applied state: ordered rows in redb, behind a memtable.
 //!
 //! ```text
-//! read  -> StateReader   one moment of the state
-//! write -> StateWriter   what a batch of log entries changes -> commit -> Recent, in memory
-//! persist                redb gets what was committed, and makes it durable; the log before it may go
-//! wanted, put_page, install   the way of a follower that is far behind
+//! read  -> StateReader   a consistent snapshot
+//! write -> StateWriter   the changes of a batch of entries -> commit -> Memtable
+//! persist                flushes the memtable and fsyncs, after which the log may be purged
+//! next_page_request, stage_page, install   snapshot transfer to a lagging follower
 //! ```
 //!
-//! A commit can be read at once, and is not durable. After a crash the state is that of the last
-//! [`VoterState::persist`] or [`VoterState::install`], and the log is applied again from there.
+//! A commit is readable immediately but is not durable. After a crash the state reverts to the last
+//! [`VoterState::persist`] or [`VoterState::install`], and the log is reapplied from there.
 
 mod bloom;
 mod compaction;
@@ -30,51 +30,51 @@ use redb::Durability;
 
 use super::LogPosition;
 use super::disk::Disk;
-use super::error::{OpenError, StorageFailed};
+use super::error::{OpenError, StorageError};
 use super::spool::{self, SpoolError, SpoolReader, SpoolWriter};
 use database::StateDatabase;
 use tables::{BATCHES, META, MOSTLY_FREE, applied};
 
-pub(crate) use pages::{StatePage, WantedPage};
+pub(crate) use pages::{PageRequest, StatePage};
 pub(crate) use reader::{NotInMemory, RowsInMemory, StateReader};
 pub(crate) use tables::AppliedTo;
 pub(crate) use writer::StateWriter;
 
-/// For how many versions it is known which rows have changed. A follower that is further behind
-/// gets all rows.
-pub(crate) const CHANGES_KEPT_MAX: u64 = 1_000_000;
+/// The number of versions for which the changed keys are retained. A follower that lags further
+/// receives a full snapshot.
+pub(crate) const RETAINED_VERSIONS_MAX: u64 = 1_000_000;
 
-/// What changes take in memory while they wait for redb. Snapshots mostly come before there is so
-/// much. If the disk is slow, who applies the log must wait for it: see [`VoterState::is_full`].
-const RECENT_BYTES_MAX: usize = 64 * 1024 * 1024;
+/// The size limit of the memtable. A Raft snapshot usually flushes it earlier. If the disk is slow,
+/// the apply loop must wait: see [`VoterState::is_full`].
+const MEMTABLE_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct StateConfig {
-    /// What redb keeps in memory of its file, in bytes.
+    /// The size of redb's page cache.
     pub(crate) cache_bytes_max: usize,
-    /// See [`CHANGES_KEPT_MAX`].
-    pub(crate) changes_kept_max: u64,
-    /// How many changed rows have a common version, about.
+    /// See [`RETAINED_VERSIONS_MAX`].
+    pub(crate) retained_versions_max: u64,
+    /// The approximate number of changed rows that are stored under one version.
     pub(crate) batch_rows: usize,
-    /// See [`RECENT_BYTES_MAX`].
-    pub(crate) recent_bytes_max: usize,
-    /// A smaller file is never compacted, in bytes.
-    pub(crate) compact_from: u64,
+    /// See [`MEMTABLE_BYTES_MAX`].
+    pub(crate) memtable_bytes_max: usize,
+    /// Smaller files are never compacted.
+    pub(crate) compaction_bytes_min: u64,
 }
 
 impl Default for StateConfig {
     fn default() -> Self {
         Self {
             cache_bytes_max: 16 * 1024 * 1024,
-            changes_kept_max: CHANGES_KEPT_MAX,
+            retained_versions_max: RETAINED_VERSIONS_MAX,
             batch_rows: 1_024,
-            recent_bytes_max: RECENT_BYTES_MAX,
-            compact_from: compaction::FILE_BYTES_MIN,
+            memtable_bytes_max: MEMTABLE_BYTES_MAX,
+            compaction_bytes_min: compaction::FILE_BYTES_MIN,
         }
     }
 }
 
-/// The state of one voter. Clones share it.
+/// A cloneable handle to a voter's applied state.
 #[derive(Clone)]
 pub(crate) struct VoterState {
     shared: Arc<StateDatabase>,
@@ -83,12 +83,12 @@ pub(crate) struct VoterState {
 }
 
 impl VoterState {
-    /// Opens the state, or begins an empty one. `log_begins` is the last entry that was purged from
-    /// the log: a state that ends before it misses entries that are gone.
+    /// Opens the state, or creates an empty one. Fails if the state ends before `last_purged`,
+    /// because the log no longer has the entries in between.
     pub(crate) fn open(
         disk: &Arc<dyn Disk>,
         config: StateConfig,
-        log_begins: Option<LogPosition>,
+        last_purged: Option<LogPosition>,
     ) -> Result<Self, OpenError> {
         let shared = Arc::new(StateDatabase::open(disk, config)?);
         let disk = disk.clone();
@@ -101,53 +101,55 @@ impl VoterState {
         let at = applied
             .map_err(|error| OpenError::corrupt(error.to_string()))?
             .at;
-        match log_begins {
-            Some(begins) if at < Some(begins) => Err(OpenError::corrupt(format!(
+        match last_purged {
+            Some(purged) if at < Some(purged) => Err(OpenError::corrupt(format!(
                 "the state ends at entry {}, and the log begins behind entry {}",
                 at.map_or(0, |at| at.index),
-                begins.index
+                purged.index
             ))),
             _ => Ok(state),
         }
     }
 
-    pub(crate) fn read(&self) -> Result<StateReader, StorageFailed> {
+    /// Returns a consistent snapshot of the state, including the memtable.
+    pub(crate) fn read(&self) -> Result<StateReader, StorageError> {
         StateReader::new(&self.shared)
     }
 
-    /// The same for [`StateReader::next_page`], which sees only what redb has. So this first gives
-    /// redb all rows that wait.
-    pub(crate) fn read_stored(&self) -> Result<StateReader, StorageFailed> {
+    /// Flushes the memtable and returns a reader for [`StateReader::next_page`], which sees only
+    /// the rows in redb.
+    pub(crate) fn read_stored(&self) -> Result<StateReader, StorageError> {
         self.shared.flush()?;
-        StateReader::of_stored(&self.shared)
+        StateReader::without_memtable(&self.shared)
     }
 
-    /// A place on this disk for what a slow receiver is to get.
+    /// Creates a spool on this disk, to buffer frames for a slow receiver.
     pub(crate) fn spool(&self) -> Result<(SpoolWriter, SpoolReader), SpoolError> {
         spool::open(&self.disk)
     }
 
-    /// A follower gets the state at this moment now, and asks later for what has changed since.
-    pub(crate) fn keep_changes_since(&self, at: LogPosition) {
-        self.shared.note_sent(at.index);
+    /// Retains the changes after `at`, because a follower that receives the snapshot at `at` will
+    /// request them next.
+    pub(crate) fn retain_changes_since(&self, at: LogPosition) {
+        self.shared.pin_version(at.index);
     }
 
-    /// For who applies the log, one batch after another.
-    pub(crate) fn write(&self) -> Result<StateWriter, StorageFailed> {
+    /// Starts a batch of changes. Only the apply loop calls this, one batch at a time.
+    pub(crate) fn write(&self) -> Result<StateWriter, StorageError> {
         Ok(StateWriter::new(self.read()?))
     }
 
-    pub(crate) fn applied(&self) -> Result<AppliedTo, StorageFailed> {
+    pub(crate) fn applied(&self) -> Result<AppliedTo, StorageError> {
         Ok(self.read()?.applied())
     }
 
-    /// Whether [`flush`](Self::flush) must come before the next commit.
+    /// Returns whether [`flush`](Self::flush) must be called before the next commit.
     pub(crate) fn is_full(&self) -> bool {
         self.shared.is_full()
     }
 
-    /// Makes room in memory: redb gets what was committed. It is not durable.
-    pub(crate) fn flush(&self) -> Result<(), StorageFailed> {
+    /// Flushes the memtable to redb to free memory, without making it durable.
+    pub(crate) fn flush(&self) -> Result<(), StorageError> {
         self.shared.flush()
     }
 
@@ -157,51 +159,56 @@ impl VoterState {
         self.disk.before_sync().await;
     }
 
-    /// Makes durable what was committed, and says how far that is.
-    pub(crate) fn persist(&self) -> Result<AppliedTo, StorageFailed> {
+    /// Makes all commits durable, prunes the change index, and returns the applied position.
+    pub(crate) fn persist(&self) -> Result<AppliedTo, StorageError> {
         self.shared.write(Durability::Immediate, |transaction| {
             let mut batches = transaction.open_table(BATCHES)?;
             let applied = applied(&batches, &transaction.open_table(META)?)?;
             let version = applied.at.map_or(0, |at| at.index);
-            let kept = version.saturating_sub(self.shared.config.changes_kept_max);
-            let kept = kept.min(self.shared.sent().unwrap_or(kept));
-            batches.retain_in(..kept, |_, _| false)?;
+            let oldest_retained = version.saturating_sub(self.shared.config.retained_versions_max);
+            let oldest_retained = oldest_retained.min(
+                self.shared
+                    .oldest_pinned_version()
+                    .unwrap_or(oldest_retained),
+            );
+            batches.retain_in(..oldest_retained, |_, _| false)?;
             Ok(applied)
         })
     }
 
-    /// Learns the next keys that redb had at the start, and returns the last of them. When there are
-    /// no more, redb is not asked for new rows any longer.
-    pub(crate) fn learn_keys(
+    /// Adds the next chunk of stored keys to the Bloom filter and returns the last of them, to be
+    /// passed as `after`. Returns `None` when the filter is complete, or cannot be used.
+    pub(crate) fn populate_key_filter(
         &self,
         after: Option<Vec<u8>>,
-    ) -> Result<Option<Vec<u8>>, StorageFailed> {
-        StateReader::of_stored(&self.shared)?.learn_keys(after)
+    ) -> Result<Option<Vec<u8>>, StorageError> {
+        StateReader::without_memtable(&self.shared)?.populate_key_filter(after)
     }
 
-    /// What this state needs of another voter's. See [`StateReader::next_page`].
-    pub(crate) fn wanted(&self) -> Result<WantedPage, StorageFailed> {
-        self.read_stored()?.wanted()
+    /// Returns the request for the next snapshot page that this state needs. See
+    /// [`StateReader::next_page`].
+    pub(crate) fn next_page_request(&self) -> Result<PageRequest, StorageError> {
+        self.read_stored()?.next_page_request()
     }
 
-    /// Puts a page aside, and says what is wanted next. A page that is not wanted changes nothing.
-    pub(crate) fn put_page(&self, page: &StatePage) -> Result<WantedPage, StorageFailed> {
-        let keys = &self.shared.keys;
-        page.rows.iter().for_each(|(key, _)| keys.add(key));
+    /// Stages a snapshot page and returns the request for the next one. An unexpected page is
+    /// ignored.
+    pub(crate) fn stage_page(&self, page: &StatePage) -> Result<PageRequest, StorageError> {
+        let key_filter = &self.shared.key_filter;
+        page.rows.iter().for_each(|(key, _)| key_filter.insert(key));
         self.count_received(page);
-        let put = |transaction: &_| pages::put_page(transaction, page);
-        self.shared.write(Durability::None, put)?;
-        self.wanted()
+        let stage = |transaction: &_| pages::stage_page(transaction, page);
+        self.shared.write(Durability::None, stage)?;
+        self.next_page_request()
     }
 
-    /// Takes over the state at `at`, whose pages are all here. It is durable when this returns;
-    /// a crash leaves the old state or the new one.
-    pub(crate) fn install(&self, at: LogPosition, membership: &[u8]) -> Result<(), StorageFailed> {
+    /// Atomically and durably installs the snapshot at `at`, all of whose pages must be staged.
+    pub(crate) fn install(&self, at: LogPosition, membership: &[u8]) -> Result<(), StorageError> {
         let install = |transaction: &_| pages::install(transaction, at, membership);
         if self.shared.write(Durability::Immediate, install)? {
             Ok(())
         } else {
-            Err(StorageFailed::Read(
+            Err(StorageError::Read(
                 "pages of the snapshot are missing".into(),
             ))
         }
@@ -219,18 +226,21 @@ impl VoterState {
         self.received_bytes.load(Ordering::Relaxed)
     }
 
-    /// The file has grown to twice its size since it was last looked at.
+    /// Returns whether the file is large enough to compact and has doubled since the last
+    /// free-space check.
     pub(crate) fn has_grown(&self) -> bool {
-        let looked_at = self.shared.looked_at_bytes.load(Ordering::Relaxed);
-        self.shared.file.bytes() >= (2 * looked_at).max(self.shared.config.compact_from)
+        let last_checked = self.shared.last_checked_bytes.load(Ordering::Relaxed);
+        self.shared.file.bytes() >= (2 * last_checked).max(self.shared.config.compaction_bytes_min)
     }
 
-    /// Looks how much of the file is free, which reads all rows. If that is nearly all, the next
-    /// start makes the file smaller. Await [`before_sync`](Self::before_sync) first.
-    pub(crate) fn look_for_free_space(&self) -> Result<(), StorageFailed> {
+    /// Marks the file for compaction at the next start if it is mostly free. Reads all rows. Await
+    /// [`before_sync`](Self::before_sync) first.
+    pub(crate) fn check_free_space(&self) -> Result<(), StorageError> {
         let bytes = self.shared.file.bytes();
-        self.shared.looked_at_bytes.store(bytes, Ordering::Relaxed);
-        if !StateReader::of_stored(&self.shared)?.is_mostly_free(bytes)? {
+        self.shared
+            .last_checked_bytes
+            .store(bytes, Ordering::Relaxed);
+        if !StateReader::without_memtable(&self.shared)?.is_mostly_free(bytes)? {
             return Ok(());
         }
         self.shared.write(Durability::Immediate, |transaction| {
@@ -239,14 +249,14 @@ impl VoterState {
         })
     }
 
-    /// Releases all files. Later calls fail with [`StorageFailed::Closed`]. What was not persisted
-    /// comes from the log at the next start.
+    /// Releases all files. Later calls fail with `StorageError::Closed`. Unpersisted commits are
+    /// reapplied from the log at the next start.
     pub(crate) fn close(&self) {
         self.shared.file.close();
     }
 
-    /// Resolves when the state has failed; pends for ever while it has not.
-    pub(crate) async fn failed(&self) -> StorageFailed {
-        self.shared.health.failed().await
+    /// Waits until the state is poisoned.
+    pub(crate) async fn wait_for_failure(&self) -> StorageError {
+        self.shared.health.wait_for_failure().await
     }
 }

@@ -1,16 +1,17 @@
-//! redb's file, with a checksum for each page.
+//! A redb storage backend with a checksum for each page.
 //!
-//! redb trusts what it reads, unless it reads the whole file at each start. A damaged page could
-//! make it panic, loop or tell a wrong value. So each page is compared with its checksum here.
+//! redb verifies pages only if it reads the whole file at startup. A corrupt page could make it
+//! panic, loop or return a wrong value, so this backend verifies each page when it is read.
 //!
 //! ```text
 //! state.pages   redb's pages; the first one is not used
 //! state.sums    a CRC-32 of each page
-//! state.head    redb's first page, which says which commit is the last
+//! state.head    redb's first page, which identifies the last commit
 //! ```
 //!
-//! redb never writes over pages of the last durable commit, and `state.head` is replaced after all
-//! else is synced. So a crash leaves that commit, with the checksums that belong to it.
+//! Crash safety: redb is copy-on-write and never overwrites pages of the last durable commit, and
+//! `state.head` is replaced atomically after everything else is fsynced. A crash therefore leaves
+//! that commit with matching checksums.
 
 use std::collections::BTreeSet;
 use std::io::{self, ErrorKind};
@@ -25,84 +26,85 @@ use crate::engine::storage::error::OpenError;
 use crate::sync::{lock, read, write};
 
 const PAGES: &str = "state.pages";
-const SUMS: &str = "state.sums";
+const CHECKSUMS: &str = "state.sums";
 const HEAD: &str = "state.head";
 
-/// redb's smallest page. It reads and writes whole pages, but for its header in the first one.
+/// redb's smallest page. redb reads and writes whole pages, except for its header in the first.
 const PAGE_BYTES: usize = 4096;
 
-/// How many checksums are written at once.
-const BLOCK_SUMS: usize = 1024;
+/// Checksums are written in blocks of this many.
+const CHECKSUMS_PER_BLOCK: usize = 1024;
 
 pub(super) struct PageFile {
-    /// Missing after the end.
+    /// `None` once closed.
     files: RwLock<Option<Files>>,
     head: SmallFile,
-    known: Mutex<KnownPages>,
-    /// Nothing is written before redb has made a new file complete, and after the end.
-    is_saved: AtomicBool,
+    metadata: Mutex<PageMetadata>,
+    /// Whether redb has finished creating the database. Until then `state.head` is not written, so
+    /// a crash starts over.
+    is_initialized: AtomicBool,
 }
 
 #[derive(Clone)]
 struct Files {
     pages: Arc<dyn DiskFile>,
-    sums: Arc<dyn DiskFile>,
+    checksums: Arc<dyn DiskFile>,
 }
 
 #[derive(Default)]
-struct KnownPages {
+struct PageMetadata {
     head: Vec<u8>,
-    /// By page.
-    sums: Vec<u32>,
-    /// Blocks of checksums that differ from the file.
-    changed: BTreeSet<usize>,
+    /// Indexed by page.
+    checksums: Vec<u32>,
+    /// The blocks of checksums that have changed since the last fsync.
+    dirty_blocks: BTreeSet<usize>,
 }
 
 impl PageFile {
-    /// Opens the file, or begins an empty one. Also says whether it is new.
+    /// Opens the file, or creates an empty one. Also returns whether it is new.
     pub(super) fn open(disk: &Arc<dyn Disk>) -> Result<(Arc<Self>, bool), OpenError> {
-        let failed = OpenError::io("the state cannot be opened");
+        let io_error = OpenError::io("the state cannot be opened");
         let head = SmallFile::new(disk.clone(), HEAD);
-        let saved = head.read()?;
-        let is_new = saved.is_none();
-        let pages = disk.open(PAGES).map_err(&failed)?;
-        let sums = disk.open(SUMS).map_err(&failed)?;
+        let saved_head = head.read()?;
+        let is_new = saved_head.is_none();
+        let pages = disk.open(PAGES).map_err(&io_error)?;
+        let checksums = disk.open(CHECKSUMS).map_err(&io_error)?;
         if is_new {
-            // What a crash has left of an earlier beginning.
-            pages.set_len(0).map_err(&failed)?;
-            sums.set_len(0).map_err(&failed)?;
+            // Discard what an interrupted earlier creation has left.
+            pages.set_len(0).map_err(&io_error)?;
+            checksums.set_len(0).map_err(&io_error)?;
         }
-        let known = KnownPages {
-            head: saved.unwrap_or_default(),
-            sums: read_sums(pages.as_ref(), sums.as_ref()).map_err(&failed)?,
-            changed: BTreeSet::new(),
+        let metadata = PageMetadata {
+            head: saved_head.unwrap_or_default(),
+            checksums: read_checksums(pages.as_ref(), checksums.as_ref()).map_err(&io_error)?,
+            dirty_blocks: BTreeSet::new(),
         };
         let file = Self {
             files: RwLock::new(Some(Files {
                 pages: pages.into(),
-                sums: sums.into(),
+                checksums: checksums.into(),
             })),
             head,
-            known: Mutex::new(known),
-            is_saved: AtomicBool::new(!is_new),
+            metadata: Mutex::new(metadata),
+            is_initialized: AtomicBool::new(!is_new),
         };
         Ok((Arc::new(file), is_new))
     }
 
-    /// The new file is complete: from now on a start finds it.
-    pub(super) fn save(&self) -> io::Result<()> {
-        self.is_saved.store(true, Ordering::Relaxed);
+    /// Persists a newly created database, so that the next start finds it.
+    pub(super) fn mark_initialized(&self) -> io::Result<()> {
+        self.is_initialized.store(true, Ordering::Relaxed);
         self.sync()
     }
 
-    /// Closes the files. redb would make all commits durable when it closes, and so bring the state
-    /// ahead of the Raft log on this disk.
+    /// Closes the files before redb does. redb would make all commits durable on close, which could
+    /// put the state ahead of the durable Raft log.
     pub(super) fn close(&self) {
         let mut files = write(&self.files);
         files.take();
     }
 
-    /// How large it is; 0 if it is closed.
+    /// Returns the size of the page file, or 0 if it is closed.
     pub(super) fn bytes(&self) -> u64 {
         let files = self.files();
         files.and_then(|files| files.pages.len()).unwrap_or(0)
@@ -119,51 +121,62 @@ impl PageFile {
     }
 
     fn sync(&self) -> io::Result<()> {
-        let Files { pages, sums } = self.files()?;
-        let (head, changed) = {
-            let mut known = self.known();
-            let changed = std::mem::take(&mut known.changed);
-            let blocks = changed.into_iter().map(|block| (block, known.block(block)));
-            (known.head.clone(), blocks.collect::<Vec<_>>())
+        let Files { pages, checksums } = self.files()?;
+        let (head, dirty_blocks) = {
+            let mut metadata = self.metadata();
+            let dirty_blocks = std::mem::take(&mut metadata.dirty_blocks);
+            let blocks = dirty_blocks
+                .into_iter()
+                .map(|block| (block, metadata.block(block)));
+            (metadata.head.clone(), blocks.collect::<Vec<_>>())
         };
-        for (block, bytes) in changed {
-            sums.write_at((block * BLOCK_SUMS * 4) as u64, &bytes)?;
+        for (block, bytes) in dirty_blocks {
+            checksums.write_at((block * CHECKSUMS_PER_BLOCK * 4) as u64, &bytes)?;
         }
         pages.sync()?;
-        sums.sync()?;
-        if self.is_saved.load(Ordering::Relaxed) {
+        checksums.sync()?;
+        if self.is_initialized.load(Ordering::Relaxed) {
             self.head.replace(&head).map_err(io::Error::other)
         } else {
             Ok(())
         }
     }
 
-    /// No panic leaves it half changed.
-    fn known(&self) -> MutexGuard<'_, KnownPages> {
-        lock(&self.known)
+    fn metadata(&self) -> MutexGuard<'_, PageMetadata> {
+        lock(&self.metadata)
     }
 }
 
-impl KnownPages {
+impl PageMetadata {
     fn block(&self, number: usize) -> Vec<u8> {
-        let sums = self.sums.iter().skip(number * BLOCK_SUMS).take(BLOCK_SUMS);
-        sums.flat_map(|sum| sum.to_le_bytes()).collect()
+        let checksums = self
+            .checksums
+            .iter()
+            .skip(number * CHECKSUMS_PER_BLOCK)
+            .take(CHECKSUMS_PER_BLOCK);
+        checksums
+            .flat_map(|checksum| checksum.to_le_bytes())
+            .collect()
     }
 }
 
-fn read_sums(pages: &dyn DiskFile, sums: &dyn DiskFile) -> io::Result<Vec<u32>> {
+fn read_checksums(pages: &dyn DiskFile, checksums: &dyn DiskFile) -> io::Result<Vec<u32>> {
     let bytes_max = pages.len()?.div_ceil(PAGE_BYTES as u64) * 4;
-    let mut bytes = vec![0; sums.len()?.min(bytes_max) as usize];
-    sums.read_at(0, &mut bytes)?;
+    let mut bytes = vec![0; checksums.len()?.min(bytes_max) as usize];
+    checksums.read_at(0, &mut bytes)?;
     let (words, _) = bytes.as_chunks();
-    Ok(words.iter().map(|sum| u32::from_le_bytes(*sum)).collect())
+    Ok(words
+        .iter()
+        .map(|checksum| u32::from_le_bytes(*checksum))
+        .collect())
 }
 
-fn sums_of(bytes: &[u8]) -> impl Iterator<Item = u32> {
+fn page_checksums(bytes: &[u8]) -> impl Iterator<Item = u32> {
     bytes.chunks(PAGE_BYTES).map(crc32fast::hash)
 }
 
-/// redb's own seam to its file. It needs no locks: the data directory is locked.
+/// The adapter to redb's `StorageBackend`. It needs no file locks, because the data directory is
+/// locked.
 #[derive(Clone)]
 pub(super) struct Backend(pub(super) Arc<PageFile>);
 
@@ -185,16 +198,16 @@ impl StorageBackend for Backend {
 
     fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
         if offset == 0 {
-            let known = self.0.known();
-            let head = known.head.get(..out.len());
+            let metadata = self.0.metadata();
+            let head = metadata.head.get(..out.len());
             out.copy_from_slice(head.ok_or(io::Error::from(ErrorKind::UnexpectedEof))?);
             return Ok(());
         }
         self.0.files()?.pages.read_at(offset, out)?;
-        for (page, sum) in (page_at(offset)..).zip(sums_of(out)) {
-            if self.0.known().sums.get(page) != Some(&sum) {
-                let what = format!("page {page} of {PAGES} is damaged");
-                return Err(io::Error::new(ErrorKind::InvalidData, what).into());
+        for (page, checksum) in (page_at(offset)..).zip(page_checksums(out)) {
+            if self.0.metadata().checksums.get(page) != Some(&checksum) {
+                let message = format!("page {page} of {PAGES} is damaged");
+                return Err(io::Error::new(ErrorKind::InvalidData, message).into());
             }
         }
         Ok(())
@@ -211,18 +224,18 @@ impl StorageBackend for Backend {
     fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
         let pages = self.0.files()?.pages;
         if offset == 0 {
-            self.0.known().head = data.to_vec();
+            self.0.metadata().head = data.to_vec();
             return Ok(());
         }
         pages.write_at(offset, data)?;
         let first = page_at(offset);
-        let mut known = self.0.known();
-        for (page, sum) in (first..).zip(sums_of(data)) {
-            if known.sums.len() <= page {
-                known.sums.resize(page + 1, 0);
+        let mut metadata = self.0.metadata();
+        for (page, checksum) in (first..).zip(page_checksums(data)) {
+            if metadata.checksums.len() <= page {
+                metadata.checksums.resize(page + 1, 0);
             }
-            known.sums[page] = sum;
-            known.changed.insert(page / BLOCK_SUMS);
+            metadata.checksums[page] = checksum;
+            metadata.dirty_blocks.insert(page / CHECKSUMS_PER_BLOCK);
         }
         Ok(())
     }
@@ -239,36 +252,36 @@ mod tests {
     }
 
     #[test]
-    fn pages_of_several_blocks_keep_their_checksums_over_a_start() {
+    fn checksums_in_several_blocks_survive_restart() {
         let disk = SimDisk::new(1);
-        let pages =
-            [1, BLOCK_SUMS + 2].map(|page| ((page * PAGE_BYTES) as u64, [page as u8; PAGE_BYTES]));
+        let pages = [1, CHECKSUMS_PER_BLOCK + 2]
+            .map(|page| ((page * PAGE_BYTES) as u64, [page as u8; PAGE_BYTES]));
         let file = open(&disk);
         for (offset, page) in &pages {
             file.write(*offset, page).unwrap();
         }
-        file.0.save().unwrap();
+        file.0.mark_initialized().unwrap();
         let file = open(&disk.cut_power());
         assert_eq!(file.0.bytes(), pages[1].0 + PAGE_BYTES as u64);
         for (offset, page) in pages {
-            let mut found = [0; PAGE_BYTES];
-            file.read(offset, &mut found).unwrap();
-            assert!(found == page);
+            let mut actual = [0; PAGE_BYTES];
+            file.read(offset, &mut actual).unwrap();
+            assert!(actual == page);
         }
     }
 
     #[test]
-    fn syncs_count_from_the_moment_at_which_a_new_file_is_saved() {
+    fn head_is_persisted_only_after_initialization() {
         let mut disk = SimDisk::new(1);
-        let is_found_after_a_sync = |disk: &mut SimDisk, head: u8| {
+        let head_survives_sync = |disk: &mut SimDisk, head: u8| {
             let file = open(disk);
             file.write(0, &[head]).unwrap();
             file.sync_data().unwrap();
             *disk = disk.cut_power();
-            open(disk).0.known().head == [head]
+            open(disk).0.metadata().head == [head]
         };
-        assert!(!is_found_after_a_sync(&mut disk, 1));
-        open(&disk).0.save().unwrap();
-        assert!(is_found_after_a_sync(&mut disk, 2));
+        assert!(!head_survives_sync(&mut disk, 1));
+        open(&disk).0.mark_initialized().unwrap();
+        assert!(head_survives_sync(&mut disk, 2));
     }
 }

@@ -1,105 +1,112 @@
-//! Rows on their way to a follower that is far behind.
+//! Paged, resumable snapshot transfer to a lagging follower.
 //!
-//! The follower says what it wants, a reader of another voter's state makes the next page of it,
-//! and the follower puts the page aside. All pages are of one moment of one voter's state: from
-//! two moments, a change between them could be lost.
+//! The follower requests a page, another voter reads it from a snapshot of its state, and the
+//! follower stages it until all have arrived. A transfer is incremental if the sender's change
+//! index reaches back far enough, and full otherwise.
+//!
+//! Invariant: all staged pages come from one snapshot of one voter. Mixing snapshots could lose a
+//! change made between them.
 
 use redb::{Error, ReadOnlyTable, ReadableTable, WriteTransaction};
 
 use super::tables::{
-    BATCHES, INCOMING, MEMBERSHIP, META, ROWS, TRANSFER, decode, encode, keys_of, make_batch,
-    mark_level, split_row,
+    BATCHES, INCOMING, MEMBERSHIP, META, ROWS, TRANSFER, batch_keys, decode, encode, encode_batch,
+    set_format_from_level, split_row,
 };
 use crate::codec::{Decode, Encode, MalformedError, versioned};
 use crate::engine::storage::LogPosition;
 
-/// The format of an encoded page.
+/// The format version of an encoded page.
 const PAGE_VERSION: u8 = 1;
 
-/// What a follower wants next.
+/// A follower's request for its next page.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
-pub(crate) struct WantedPage {
-    /// How far its own state is in redb.
+pub(crate) struct PageRequest {
+    /// The last index that the follower has flushed to redb.
     pub(super) applied: Option<u64>,
     pub(super) transfer: Option<Transfer>,
 }
 
-impl WantedPage {
-    /// All pages of a state that ends at `at` are here.
-    pub(crate) fn has_all_of(&self, at: LogPosition) -> bool {
+impl PageRequest {
+    /// Returns whether all pages of the snapshot at `at` are staged.
+    pub(crate) fn is_complete_for(&self, at: LogPosition) -> bool {
         let transfer = self.transfer.as_ref();
-        transfer.is_some_and(|transfer| transfer.of.at == at && transfer.next.is_none())
+        transfer.is_some_and(|transfer| transfer.snapshot.at == at && transfer.next.is_none())
     }
 }
 
-impl WantedPage {
-    /// The page for somebody who wants `other` is right for this one, too.
-    pub(crate) fn takes_page_for(&self, other: &Self) -> bool {
+impl PageRequest {
+    /// Returns whether a page that was read for `other` also satisfies this request.
+    pub(crate) fn accepts_page_for(&self, other: &Self) -> bool {
         self.transfer == other.transfer && self.applied >= other.applied
     }
 }
 
-/// How far the pages of one moment have arrived.
+/// The progress of a snapshot transfer.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub(super) struct Transfer {
-    pub(super) of: Moment,
-    /// Where the next page begins; `None` after the last.
+    pub(super) snapshot: Moment,
+    /// Where the next page begins, or `None` after the last page.
     pub(super) next: Option<PagePosition>,
 }
 
+/// Identifies the snapshot to which a page belongs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub(super) struct Moment {
-    /// Whose state it is: a number for each start of each voter.
+    /// Identifies the sending voter's process. It is new after each start.
     pub(super) source: u64,
     pub(super) at: LogPosition,
-    /// All rows are sent, not only those that changed after what the follower has.
-    pub(super) is_whole: bool,
+    /// Whether all rows are sent, and not only those that changed since the follower's state.
+    pub(super) is_full: bool,
 }
 
-/// The rows of a batch from a key on. All of a whole state are taken for one batch, number 0.
+/// A cursor: a batch, and a key within it. A full snapshot counts as a single batch, number 0.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
 pub(super) struct PagePosition {
     batch: u64,
     key: Vec<u8>,
 }
 
-/// A piece of a state.
+/// One page of a snapshot.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct StatePage {
-    pub(super) of: Moment,
+    pub(super) snapshot: Moment,
     pub(super) is_first: bool,
     from: PagePosition,
     next: Option<PagePosition>,
-    /// As they are stored. An empty value stands for a row that is gone.
+    /// Keys and stored values, including their version prefix. An empty value is a tombstone.
     pub(super) rows: Vec<(Vec<u8>, Vec<u8>)>,
 }
 
 versioned!(PAGE_VERSION: StatePage);
 
 impl StatePage {
-    /// What somebody wants who has all pages up to this one.
-    pub(crate) fn following(&self) -> WantedPage {
-        WantedPage {
+    /// Returns the request that a follower makes after staging this page.
+    pub(crate) fn next_request(&self) -> PageRequest {
+        PageRequest {
             applied: None,
             transfer: Some(Transfer {
-                of: self.of,
+                snapshot: self.snapshot,
                 next: self.next.clone(),
             }),
         }
     }
 
     /// Returns whether this page belongs to the transfer in progress, but earlier ones are missing.
-    pub(crate) fn is_ahead_of(&self, wanted: &WantedPage) -> bool {
-        let transfer = wanted.transfer.as_ref().filter(|begun| begun.of == self.of);
-        let next = transfer.and_then(|begun| begun.next.as_ref());
+    pub(crate) fn is_ahead_of(&self, request: &PageRequest) -> bool {
+        let transfer = request
+            .transfer
+            .as_ref()
+            .filter(|transfer| transfer.snapshot == self.snapshot);
+        let next = transfer.and_then(|transfer| transfer.next.as_ref());
         !self.is_first && next.is_some_and(|next| *next < self.from)
     }
 
-    /// Keys and values.
+    /// Returns the keys and values, without their version prefix.
     pub(crate) fn rows(&self) -> impl Iterator<Item = Result<(&[u8], &[u8]), MalformedError>> {
         self.rows.iter().map(|(key, stored)| {
-            let split = split_row(stored);
-            let (_, value) = split.map_err(|error| MalformedError::Body(error.to_string()))?;
+            let result = split_row(stored);
+            let (_, value) = result.map_err(|error| MalformedError::Body(error.to_string()))?;
             Ok((key.as_slice(), value))
         })
     }
@@ -116,67 +123,76 @@ pub(super) struct SnapshotId {
 type RowTable = ReadOnlyTable<&'static [u8], &'static [u8]>;
 type Batches = ReadOnlyTable<u64, &'static [u8]>;
 
-/// The next page of a state for a follower; `None` if the follower has all of them.
+/// Reads the page that `request` asks for. Returns `None` if the follower has all pages.
 pub(super) fn next_page(
     rows: &RowTable,
     batches: &Batches,
     SnapshotId { source, at }: SnapshotId,
-    wanted: &WantedPage,
+    request: &PageRequest,
     bytes_max: usize,
 ) -> Result<Option<StatePage>, Error> {
-    // Of the batches before the oldest one nothing is known any more.
+    // The change index has been pruned before its oldest batch.
     let oldest = batches.first()?.map(|(version, _)| version.value());
-    let is_known = |batch: &u64| oldest.is_some_and(|oldest| oldest < *batch);
-    let begun = wanted.transfer.as_ref();
-    let begun = begun.filter(|begun| (begun.of.source, begun.of.at) == (source, at));
-    let changed = wanted.applied.map(|applied| applied.saturating_add(1));
-    let (is_first, is_whole, from) = match begun {
+    let is_retained = |batch: &u64| oldest.is_some_and(|oldest| oldest < *batch);
+    let transfer = request.transfer.as_ref();
+    let transfer = transfer
+        .filter(|transfer| (transfer.snapshot.source, transfer.snapshot.at) == (source, at));
+    let first_missing_batch = request.applied.map(|applied| applied.saturating_add(1));
+    // Resume the transfer if possible. Otherwise start over: incrementally if the follower's
+    // missing changes are still indexed, or else in full.
+    let (is_first, is_full, from) = match transfer {
         Some(Transfer { next: None, .. }) => return Ok(None),
         Some(Transfer {
-            of,
+            snapshot,
             next: Some(next),
-        }) if of.is_whole || is_known(&next.batch) => (false, of.is_whole, next.clone()),
+        }) if snapshot.is_full || is_retained(&next.batch) => {
+            (false, snapshot.is_full, next.clone())
+        }
         _ => {
-            let changed = changed.filter(is_known);
-            let batch = changed.unwrap_or(0);
+            let first_missing_batch = first_missing_batch.filter(is_retained);
+            let batch = first_missing_batch.unwrap_or(0);
             let key = Vec::new();
-            (true, changed.is_none(), PagePosition { batch, key })
+            (
+                true,
+                first_missing_batch.is_none(),
+                PagePosition { batch, key },
+            )
         }
     };
-    let (sent, next) = if is_whole {
+    let (page_rows, next) = if is_full {
         all_rows(rows, &from, bytes_max)?
     } else {
         changed_rows(rows, batches, &from, bytes_max)?
     };
-    let of = Moment {
+    let snapshot = Moment {
         source,
         at,
-        is_whole,
+        is_full,
     };
     Ok(Some(StatePage {
-        of,
+        snapshot,
         is_first,
         from,
         next,
-        rows: sent,
+        rows: page_rows,
     }))
 }
 
-type SentRows = (Vec<(Vec<u8>, Vec<u8>)>, Option<PagePosition>);
+type PageRows = (Vec<(Vec<u8>, Vec<u8>)>, Option<PagePosition>);
 
-fn all_rows(rows: &RowTable, from: &PagePosition, bytes_max: usize) -> Result<SentRows, Error> {
-    let (mut sent, mut bytes) = (Vec::new(), 0);
+fn all_rows(rows: &RowTable, from: &PagePosition, bytes_max: usize) -> Result<PageRows, Error> {
+    let (mut page_rows, mut bytes) = (Vec::new(), 0);
     for row in rows.range(from.key.as_slice()..)? {
         let (key, stored) = row?;
         let key = key.value().to_vec();
         if bytes >= bytes_max {
-            return Ok((sent, Some(PagePosition { batch: 0, key })));
+            return Ok((page_rows, Some(PagePosition { batch: 0, key })));
         }
         let stored = stored.value().to_vec();
         bytes += key.len() + stored.len();
-        sent.push((key, stored));
+        page_rows.push((key, stored));
     }
-    Ok((sent, None))
+    Ok((page_rows, None))
 }
 
 fn changed_rows(
@@ -184,44 +200,46 @@ fn changed_rows(
     batches: &Batches,
     from: &PagePosition,
     bytes_max: usize,
-) -> Result<SentRows, Error> {
-    let (mut sent, mut bytes) = (Vec::new(), 0);
+) -> Result<PageRows, Error> {
+    let (mut page_rows, mut bytes) = (Vec::new(), 0);
     for batch in batches.range(from.batch..)? {
         let (version, batch) = batch?;
         let version = version.value();
-        let is_behind = |key: &&[u8]| version > from.batch || *key >= from.key.as_slice();
-        for key in keys_of(batch.value()).filter(is_behind) {
+        let is_unsent = |key: &&[u8]| version > from.batch || *key >= from.key.as_slice();
+        for key in batch_keys(batch.value()).filter(is_unsent) {
             if bytes >= bytes_max {
                 let next = PagePosition {
                     batch: version,
                     key: key.to_vec(),
                 };
-                return Ok((sent, Some(next)));
+                return Ok((page_rows, Some(next)));
             }
             let stored = match rows.get(key)? {
                 None => Vec::new(),
                 Some(stored) if split_row(stored.value())?.0 == version => stored.value().to_vec(),
-                // It has changed again, and comes with a later batch.
+                // The row has changed again and is sent with a later batch.
                 Some(_) => continue,
             };
             bytes += key.len() + stored.len();
-            sent.push((key.to_vec(), stored));
+            page_rows.push((key.to_vec(), stored));
         }
     }
-    Ok((sent, None))
+    Ok((page_rows, None))
 }
 
-/// Puts a page aside, unless it is not the next one.
-pub(super) fn put_page(transaction: &WriteTransaction, page: &StatePage) -> Result<(), Error> {
+/// Stages a page, unless it is out of order.
+pub(super) fn stage_page(transaction: &WriteTransaction, page: &StatePage) -> Result<(), Error> {
     let mut meta = transaction.open_table(META)?;
-    let begun = transfer(&meta)?;
-    let fits = if page.is_first {
-        // A crash may have taken what the sender counts on.
-        page.of.is_whole || last_batch(transaction)?.unwrap_or(0) + 1 >= page.from.batch
+    let transfer = transfer(&meta)?;
+    let is_expected = if page.is_first {
+        // A crash may have reverted the follower to before the base of an incremental snapshot.
+        page.snapshot.is_full || last_batch(transaction)?.unwrap_or(0) + 1 >= page.from.batch
     } else {
-        begun.is_some_and(|begun| begun.of == page.of && begun.next.as_ref() == Some(&page.from))
+        transfer.is_some_and(|transfer| {
+            transfer.snapshot == page.snapshot && transfer.next.as_ref() == Some(&page.from)
+        })
     };
-    if !fits {
+    if !is_expected {
         return Ok(());
     }
     if page.is_first {
@@ -232,7 +250,7 @@ pub(super) fn put_page(transaction: &WriteTransaction, page: &StatePage) -> Resu
         incoming.insert(key.as_slice(), stored.as_slice())?;
     }
     let transfer = Transfer {
-        of: page.of,
+        snapshot: page.snapshot,
         next: page.next.clone(),
     };
     meta.insert(TRANSFER, encode(&transfer).as_slice())?;
@@ -253,7 +271,8 @@ fn last_batch(transaction: &WriteTransaction) -> Result<Option<u64>, Error> {
     Ok(batches.last()?.map(|(version, _)| version.value()))
 }
 
-/// Takes over the state at `at`, if that is newer and all its pages are here. Says whether it did.
+/// Installs the snapshot at `at` if it is newer than the state and fully staged. Returns whether it
+/// did.
 pub(super) fn install(
     transaction: &WriteTransaction,
     at: LogPosition,
@@ -261,11 +280,14 @@ pub(super) fn install(
 ) -> Result<bool, Error> {
     let mut meta = transaction.open_table(META)?;
     let is_newer = last_batch(transaction)? < Some(at.index);
-    let of = match transfer(&meta)? {
-        Some(Transfer { of, next: None }) if of.at == at && is_newer => of,
+    let snapshot = match transfer(&meta)? {
+        Some(Transfer {
+            snapshot,
+            next: None,
+        }) if snapshot.at == at && is_newer => snapshot,
         _ => return Ok(false),
     };
-    if of.is_whole {
+    if snapshot.is_full {
         transaction.delete_table(ROWS)?;
         transaction.rename_table(INCOMING, ROWS)?;
     } else {
@@ -280,13 +302,14 @@ pub(super) fn install(
         drop(rows);
         transaction.delete_table(INCOMING)?;
     }
-    // What changed in which batch is not known: who is behind this state gets all of it.
+    // The snapshot carries no change index, so followers behind `at` need a full snapshot from this
+    // voter.
     transaction.delete_table(BATCHES)?;
-    let batch = make_batch(at.term, []);
+    let batch = encode_batch(at.term, []);
     let mut batches = transaction.open_table(BATCHES)?;
     batches.insert(at.index, batch.as_slice())?;
     meta.insert(MEMBERSHIP, membership)?;
     meta.remove(TRANSFER)?;
-    mark_level(&transaction.open_table(ROWS)?, &mut meta)?;
+    set_format_from_level(&transaction.open_table(ROWS)?, &mut meta)?;
     Ok(true)
 }

@@ -1,4 +1,4 @@
-//! One moment of the state.
+//! Snapshot reads of the state: the memtable, then the Bloom filter, then redb.
 
 use std::ops::Bound;
 use std::sync::Arc;
@@ -7,45 +7,46 @@ use redb::{ReadableTable, ReadableTableMetadata};
 
 use super::compaction::is_mostly_free;
 use super::database::StateDatabase;
-use super::memtable::{Recent, RowVisitor};
-use super::pages::{self, StatePage, WantedPage};
+use super::memtable::{Memtable, RowVisitor};
+use super::pages::{self, PageRequest, StatePage};
 use super::stored::StoredRows;
 use super::tables::{AppliedTo, BATCHES, META, split_row};
 use crate::codec::MalformedError;
 use crate::engine::state_machine::{KeyRange, Rows};
-use crate::engine::storage::error::StorageFailed;
+use crate::engine::storage::error::StorageError;
 
-/// If redb has more rows at the start, their keys are not learnt: it would have to read all of its
-/// file, which is half a gigabyte then.
-const LEARNT_MAX: u64 = 1_000_000;
+/// If redb has more rows at startup, the Bloom filter is not used, because populating it would read
+/// the whole file: half a gigabyte at this size.
+const FILTERED_ROWS_MAX: u64 = 1_000_000;
 
-/// So many are learnt at a time.
-const LEARNT_AT_ONCE: usize = 10_000;
+/// The number of keys that one call adds to the Bloom filter.
+const POPULATE_CHUNK_KEYS: usize = 10_000;
 
-/// Stays as it is, whatever is committed. Do not keep it for long: see [`StoredRows`].
+/// A snapshot of the state, unaffected by later commits. Do not hold it for long: see
+/// [`StoredRows`].
 pub struct StateReader {
-    /// What redb did not have at this moment.
-    recent: Recent,
+    /// The changes that were not yet in redb when the snapshot was taken.
+    memtable: Memtable,
     stored: Arc<StoredRows>,
-    /// This must be the last field: Rust drops it after the transaction, which needs redb.
+    /// Must be the last field, so that the database outlives the read transaction.
     shared: Arc<StateDatabase>,
 }
 
 impl StateReader {
-    pub(super) fn new(shared: &Arc<StateDatabase>) -> Result<Self, StorageFailed> {
-        let ((recent, stored), shared) = (shared.now()?, shared.clone());
+    pub(super) fn new(shared: &Arc<StateDatabase>) -> Result<Self, StorageError> {
+        let ((memtable, stored), shared) = (shared.snapshot()?, shared.clone());
         Ok(Self {
-            recent,
+            memtable,
             stored,
             shared,
         })
     }
 
-    /// Without what redb does not have yet.
-    pub(super) fn of_stored(shared: &Arc<StateDatabase>) -> Result<Self, StorageFailed> {
-        let recent = Recent::default();
+    /// Returns a snapshot of only the rows in redb.
+    pub(super) fn without_memtable(shared: &Arc<StateDatabase>) -> Result<Self, StorageError> {
+        let memtable = Memtable::default();
         Ok(Self {
-            recent,
+            memtable,
             ..Self::new(shared)?
         })
     }
@@ -54,15 +55,16 @@ impl StateReader {
         &self.shared
     }
 
-    /// See [`VoterState::look_for_free_space`](super::VoterState::look_for_free_space).
-    pub(super) fn is_mostly_free(&self, file_bytes: u64) -> Result<bool, StorageFailed> {
-        self.shared.run(|| is_mostly_free(&self.stored, file_bytes))
+    /// Returns whether the rows occupy only a small part of `file_bytes`. Reads all rows.
+    pub(super) fn is_mostly_free(&self, file_bytes: u64) -> Result<bool, StorageError> {
+        self.shared
+            .guarded(|| is_mostly_free(&self.stored, file_bytes))
     }
 
     pub(crate) fn applied(&self) -> AppliedTo {
-        let membership = self.recent.membership.as_ref();
+        let membership = self.memtable.membership.as_ref();
         AppliedTo {
-            at: self.recent.at.or(self.stored.applied.at),
+            at: self.memtable.at.or(self.stored.applied.at),
             membership: membership.map_or_else(
                 || self.stored.applied.membership.clone(),
                 |membership| membership.to_vec(),
@@ -70,73 +72,76 @@ impl StateReader {
         }
     }
 
-    pub(super) fn learn_keys(
+    pub(super) fn populate_key_filter(
         &self,
         after: Option<Vec<u8>>,
-    ) -> Result<Option<Vec<u8>>, StorageFailed> {
-        self.shared.run(|| {
+    ) -> Result<Option<Vec<u8>>, StorageError> {
+        self.shared.guarded(|| {
             let (rows, transaction) = (&self.stored.rows, &self.stored.transaction);
-            // Pages of another state that came before the start are not known either.
+            // The filter also stays off if snapshot pages were staged before this start, because it
+            // would lack their keys.
             if after.is_none()
-                && (rows.len()? > LEARNT_MAX
+                && (rows.len()? > FILTERED_ROWS_MAX
                     || pages::transfer(&transaction.open_table(META)?)?.is_some())
             {
                 return Ok(None);
             }
             let after = after.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
             let mut last = None;
-            let next = rows.range((after, Bound::Unbounded))?;
-            for row in next.take(LEARNT_AT_ONCE) {
+            let remaining = rows.range((after, Bound::Unbounded))?;
+            for row in remaining.take(POPULATE_CHUNK_KEYS) {
                 let (key, _) = row?;
-                self.shared.keys.add(key.value());
+                self.shared.key_filter.insert(key.value());
                 last = Some(key.value().to_vec());
             }
             if last.is_none() {
-                self.shared.keys.set_complete();
+                self.shared.key_filter.set_complete();
             }
             Ok(last)
         })
     }
 
-    /// Pages are put into redb. So they build on what redb has: a crash may take the rest.
-    pub(super) fn wanted(&self) -> Result<WantedPage, StorageFailed> {
+    /// Returns the request for the next page. It ignores the memtable, because pages are staged in
+    /// redb and a crash may lose everything else.
+    pub(super) fn next_page_request(&self) -> Result<PageRequest, StorageError> {
         let applied = self.stored.applied.at.map(|at| at.index);
-        self.shared.run(|| {
+        self.shared.guarded(|| {
             let transfer = pages::transfer(&self.stored.transaction.open_table(META)?)?;
-            Ok(WantedPage { applied, transfer })
+            Ok(PageRequest { applied, transfer })
         })
     }
 
-    /// The next page for a follower that wants this; `None` if the follower has all pages of this
-    /// moment. A page ends with the row that brings it to `bytes_max`. For a reader of
-    /// [`VoterState::read_stored`](super::VoterState::read_stored).
+    /// Reads the page that `request` asks for, or returns `None` if the follower has all pages of
+    /// this snapshot. A page ends with the row that brings it to `bytes_max`. The reader must come
+    /// from `VoterState::read_stored`.
     pub(crate) fn next_page(
         &self,
-        wanted: &WantedPage,
+        request: &PageRequest,
         bytes_max: usize,
-    ) -> Result<Option<StatePage>, StorageFailed> {
+    ) -> Result<Option<StatePage>, StorageError> {
         let Some(at) = self.stored.applied.at else {
             return Ok(None);
         };
-        let moment = pages::SnapshotId {
+        let snapshot = pages::SnapshotId {
             source: self.shared.id,
             at,
         };
-        self.shared.run(|| {
+        self.shared.guarded(|| {
             let batches = self.stored.transaction.open_table(BATCHES)?;
-            pages::next_page(&self.stored.rows, &batches, moment, wanted, bytes_max)
+            pages::next_page(&self.stored.rows, &batches, snapshot, request, bytes_max)
         })
     }
 }
 
-/// Reads without the disk.
+/// A view that serves reads from the memtable and the Bloom filter alone, and never blocks on the
+/// disk.
 pub(crate) struct RowsInMemory<'a>(pub(crate) &'a StateReader);
 
-/// Why a row cannot be read without the disk.
+/// Why a row cannot be read from memory.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum NotInMemory {
-    /// redb may have it.
-    AskDisk,
+    /// The row may be in redb.
+    NeedsDisk,
     Malformed,
 }
 
@@ -150,10 +155,10 @@ impl Rows for RowsInMemory<'_> {
     type Error = NotInMemory;
 
     fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, NotInMemory> {
-        match self.0.recent.get(key) {
-            Some(changed) => Ok(changed.value.clone()),
-            None if self.0.shared.keys.lack(key) => Ok(None),
-            None => Err(NotInMemory::AskDisk),
+        match self.0.memtable.get(key) {
+            Some(row) => Ok(row.value.clone()),
+            None if self.0.shared.key_filter.is_absent(key) => Ok(None),
+            None => Err(NotInMemory::NeedsDisk),
         }
     }
 
@@ -162,19 +167,19 @@ impl Rows for RowsInMemory<'_> {
         _: &KeyRange,
         _: &mut dyn FnMut(&[u8], &[u8]) -> bool,
     ) -> Result<(), NotInMemory> {
-        Err(NotInMemory::AskDisk)
+        Err(NotInMemory::NeedsDisk)
     }
 }
 
 impl Rows for StateReader {
-    type Error = StorageFailed;
+    type Error = StorageError;
 
-    fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, StorageFailed> {
-        self.shared.run(|| {
-            if let Some(changed) = self.recent.get(key) {
-                return Ok(changed.value.clone());
+    fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, StorageError> {
+        self.shared.guarded(|| {
+            if let Some(row) = self.memtable.get(key) {
+                return Ok(row.value.clone());
             }
-            if self.shared.keys.lack(key) {
+            if self.shared.key_filter.is_absent(key) {
                 return Ok(None);
             }
             match self.stored.rows.get(key)? {
@@ -188,9 +193,9 @@ impl Rows for StateReader {
         &self,
         range: &KeyRange,
         visit: &mut dyn FnMut(&[u8], &[u8]) -> bool,
-    ) -> Result<(), StorageFailed> {
-        let stored = |visitor: &mut RowVisitor<'_>| {
-            self.shared.run(|| {
+    ) -> Result<(), StorageError> {
+        let scan_stored = |visitor: &mut RowVisitor<'_>| {
+            self.shared.guarded(|| {
                 let range = range.start.as_slice()..range.end.as_slice();
                 for row in self.stored.rows.range(range)? {
                     let (key, stored) = row?;
@@ -201,6 +206,6 @@ impl Rows for StateReader {
                 Ok(())
             })
         };
-        self.recent.scan(range, &stored, visit)
+        self.memtable.scan(range, &scan_stored, visit)
     }
 }

@@ -1,4 +1,4 @@
-//! What redb has.
+//! A snapshot of the rows in redb.
 
 use std::sync::Arc;
 
@@ -6,8 +6,8 @@ use redb::{Database, Error, ReadOnlyTable, ReadTransaction, ReadableDatabase};
 
 use super::tables::{AppliedTo, BATCHES, META, ROWS, applied};
 
-/// One moment of redb. Until it is dropped, redb does not use the space of rows again that have
-/// changed since.
+/// An open read transaction. Until it is dropped, redb cannot reuse the pages of rows that have
+/// changed since it began.
 pub(super) struct StoredRows {
     pub(super) rows: ReadOnlyTable<&'static [u8], &'static [u8]>,
     pub(super) applied: AppliedTo,

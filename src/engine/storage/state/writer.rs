@@ -1,46 +1,48 @@
-//! The state as a batch of log entries makes it.
+//! A write buffer for one batch of log entries, with read-your-writes semantics.
 
 use super::memtable::{ChangedRow, RowChanges, RowVisitor, scan_over};
 use super::reader::StateReader;
 use crate::engine::state_machine::{KeyRange, Rows, RowsMut};
 use crate::engine::storage::LogPosition;
-use crate::engine::storage::error::StorageFailed;
+use crate::engine::storage::error::StorageError;
 
-/// The last commit, and the changes above it. There is one writer at a time: who applies the log.
+/// Uncommitted changes on top of the last commit. Only the apply loop writes, so there is one at a
+/// time.
 pub(crate) struct StateWriter {
-    last: StateReader,
+    base: StateReader,
     changes: RowChanges,
 }
 
 impl StateWriter {
-    pub(super) fn new(last: StateReader) -> Self {
+    pub(super) fn new(base: StateReader) -> Self {
         Self {
-            last,
+            base,
             changes: RowChanges::new(),
         }
     }
 
-    /// Makes the changes readable, but not durable. They are the effect of the log up to `at`,
-    /// which is after all that was committed before.
+    /// Makes the changes visible, but not durable. They are the effect of the log up to `at`, which
+    /// must be later than every earlier commit.
     pub(crate) fn commit(
         self,
         at: LogPosition,
         new_membership: Option<&[u8]>,
-    ) -> Result<(), StorageFailed> {
-        let shared = self.last.shared().clone();
-        // Else the rows that it reads would be kept as they are.
-        drop(self.last);
+    ) -> Result<(), StorageError> {
+        let shared = self.base.shared().clone();
+        // Release the snapshot first, so that the memtable can merge into its top layer without
+        // copying.
+        drop(self.base);
         shared.commit(self.changes, at, new_membership)
     }
 }
 
 impl Rows for StateWriter {
-    type Error = StorageFailed;
+    type Error = StorageError;
 
-    fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, StorageFailed> {
+    fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, StorageError> {
         match self.changes.get(key) {
-            Some(changed) => Ok(changed.value.clone()),
-            None => self.last.get(key),
+            Some(row) => Ok(row.value.clone()),
+            None => self.base.get(key),
         }
     }
 
@@ -48,8 +50,8 @@ impl Rows for StateWriter {
         &self,
         range: &KeyRange,
         visit: &mut dyn FnMut(&[u8], &[u8]) -> bool,
-    ) -> Result<(), StorageFailed> {
-        let below = |visitor: &mut RowVisitor<'_>| self.last.scan(range, visitor);
+    ) -> Result<(), StorageError> {
+        let below = |visitor: &mut RowVisitor<'_>| self.base.scan(range, visitor);
         scan_over(&self.changes, range, below, visit)
     }
 }

@@ -1,4 +1,4 @@
-//! What a test can do to a simulated network while it runs.
+//! Fault injection for a running simulated network: partitions, latency, loss and duplication.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -10,62 +10,63 @@ use rand::rngs::StdRng;
 use super::net::SimNet;
 
 impl SimNet {
-    /// Cuts the link between `a` and `b`, both ways.
+    /// Partitions `a` from `b`, in both directions.
     pub fn cut(&self, a: SocketAddr, b: SocketAddr) {
-        self.change(|net| {
+        self.change_topology(|net| {
             net.cuts.insert((a, b));
             net.cuts.insert((b, a));
         });
     }
 
-    /// Cuts one direction. Connections notice it as if both were: after the idle timeout.
+    /// Cuts one direction. As with a full partition, connections close after the idle timeout.
     pub fn cut_one_way(&self, from: SocketAddr, to: SocketAddr) {
-        self.change(|net| {
+        self.change_topology(|net| {
             net.cuts.insert((from, to));
         });
     }
 
-    /// Cuts `a` from everyone, nodes that come later included.
+    /// Partitions `a` from all other nodes, including future ones.
     pub fn isolate(&self, a: SocketAddr) {
-        self.change(|net| {
+        self.change_topology(|net| {
             net.isolated.insert(a, BTreeSet::new());
         });
     }
 
-    /// Ends what [`isolate`](Self::isolate) began; single cuts stay.
+    /// Undoes [`isolate`](Self::isolate). Individual cuts remain.
     pub fn rejoin(&self, a: SocketAddr) {
-        self.change(|net| {
+        self.change_topology(|net| {
             net.isolated.remove(&a);
         });
     }
 
-    /// Mends everything between `a` and `b`, even if one of them is isolated, and lost replies.
+    /// Restores both directions between `a` and `b`, even if one of them is isolated, and stops
+    /// dropping their replies.
     pub fn heal(&self, a: SocketAddr, b: SocketAddr) {
-        self.change(|net| {
+        self.change_topology(|net| {
             for (from, to) in [(a, b), (b, a)] {
                 net.cuts.remove(&(from, to));
                 net.replies_lost.remove(&(from, to));
-                if let Some(reached) = net.isolated.get_mut(&from) {
-                    reached.insert(to);
+                if let Some(exceptions) = net.isolated.get_mut(&from) {
+                    exceptions.insert(to);
                 }
             }
         });
     }
 
-    /// Mends everything between everyone.
+    /// Heals all partitions and stops dropping replies.
     pub fn heal_all(&self) {
-        self.change(|net| {
+        self.change_topology(|net| {
             net.cuts.clear();
             net.isolated.clear();
             net.replies_lost.clear();
         });
     }
 
-    /// Every message takes a random time in this range, one way. Messages of different requests
-    /// may overtake each other. Without a delay they still pass through the scheduler.
+    /// Delays every message by a random one-way time in this range, which may reorder the messages
+    /// of different requests. Even without a delay, messages pass through the scheduler.
     pub fn set_delay(&self, min: Duration, max: Duration) {
         let mut net = self.lock();
-        (net.pace.min, net.pace.max) = (min, max.max(min));
+        (net.conditions.min, net.conditions.max) = (min, max.max(min));
     }
 
     /// Adds `latency` to the delay of every message in one direction.
@@ -73,53 +74,55 @@ impl SimNet {
         self.lock().latencies.insert((from, to), latency);
     }
 
-    /// Every message also takes the time that its bytes need at this speed.
+    /// Limits the bandwidth: every message is also delayed by its size divided by `bytes`, in
+    /// milliseconds.
     pub fn set_bytes_per_ms(&self, bytes: u64) {
-        self.lock().pace.bytes_per_ms = Some(bytes);
+        self.lock().conditions.bytes_per_ms = Some(bytes);
     }
 
-    /// Of 1,000 messages so many are lost on links that are up. Their receivers wait until they
-    /// give up.
+    /// Drops `per_mille` of every 1,000 messages at random. Their receivers wait until they time
+    /// out.
     pub fn set_loss(&self, per_mille: u32) {
-        self.lock().pace.lost_per_mille = per_mille;
+        self.lock().conditions.lost_per_mille = per_mille;
     }
 
-    /// Of 1,000 requests so many arrive twice, the second time later.
+    /// Duplicates `per_mille` of every 1,000 requests. Each copy has its own delay.
     pub fn set_duplication(&self, per_mille: u32) {
-        self.lock().pace.doubled_per_mille = per_mille;
+        self.lock().conditions.duplicated_per_mille = per_mille;
     }
 
-    /// From now on requests of `to` reach `from` and are executed, but the answers are lost.
+    /// Drops the replies from `from` to `to`. Requests from `to` are still delivered and executed.
     pub fn drop_replies(&self, from: SocketAddr, to: SocketAddr) {
         self.lock().replies_lost.insert((from, to));
     }
 }
 
-/// How long a message is under way.
+/// The delay, bandwidth, loss and duplication that apply to all messages.
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct Pace {
+pub(super) struct Conditions {
     pub(super) min: Duration,
     pub(super) max: Duration,
-    /// `None`: size does not matter.
+    /// `None` means unlimited bandwidth.
     pub(super) bytes_per_ms: Option<u64>,
     pub(super) lost_per_mille: u32,
-    pub(super) doubled_per_mille: u32,
+    pub(super) duplicated_per_mille: u32,
 }
 
-impl Pace {
-    pub(super) fn loses(&self, chance: &mut StdRng) -> bool {
-        self.lost_per_mille > 0 && chance.random_ratio(self.lost_per_mille.min(1_000), 1_000)
+impl Conditions {
+    pub(super) fn should_drop(&self, rng: &mut StdRng) -> bool {
+        self.lost_per_mille > 0 && rng.random_ratio(self.lost_per_mille.min(1_000), 1_000)
     }
 
-    pub(super) fn doubles(&self, chance: &mut StdRng) -> bool {
-        self.doubled_per_mille > 0 && chance.random_ratio(self.doubled_per_mille.min(1_000), 1_000)
+    pub(super) fn should_duplicate(&self, rng: &mut StdRng) -> bool {
+        self.duplicated_per_mille > 0
+            && rng.random_ratio(self.duplicated_per_mille.min(1_000), 1_000)
     }
 
-    pub(super) fn draw(&self, chance: &mut StdRng, bytes: usize) -> Duration {
+    pub(super) fn draw_delay(&self, rng: &mut StdRng, bytes: usize) -> Duration {
         let delay = if self.min == self.max {
             self.min
         } else {
-            chance.random_range(self.min..=self.max)
+            rng.random_range(self.min..=self.max)
         };
         let bytes_per_ms = self.bytes_per_ms.unwrap_or(u64::MAX).max(1);
         delay + Duration::from_millis(bytes as u64 / bytes_per_ms)

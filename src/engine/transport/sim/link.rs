@@ -25,7 +25,7 @@ impl Side {
     }
 }
 
-/// What travels over a link. Streams are numbered by their requester.
+/// A message on a simulated connection. Streams are numbered by the side that opens them.
 #[derive(Debug)]
 pub(super) enum Message {
     Request {
@@ -36,15 +36,15 @@ pub(super) enum Message {
         stream: u64,
         frame: Vec<u8>,
     },
-    /// The requester does not wait any more.
+    /// The requester has canceled the request.
     Abandon {
         stream: u64,
     },
-    /// The responder will not answer.
+    /// The responder has dropped the request without a reply.
     Reset {
         stream: u64,
     },
-    /// A part of a long stream.
+    /// A piece of a long-lived stream.
     Piece {
         stream: StreamId,
         number: u64,
@@ -57,7 +57,7 @@ pub(super) enum Message {
 }
 
 impl Message {
-    /// How much there is to send.
+    /// Returns the size of the payload.
     pub(super) fn bytes(&self) -> usize {
         match self {
             Message::Request { frame, .. } | Message::Reply { frame, .. } => frame.len(),
@@ -69,14 +69,14 @@ impl Message {
         }
     }
 
-    /// A part of a request that can be lost while its link lives on. That a connection ends is
-    /// always learned, if only from its silence.
-    pub(super) fn may_be_lost(&self) -> bool {
+    /// Returns whether random loss applies to this message. A close is exempt, because a real peer
+    /// always detects it, if only by the idle timeout.
+    pub(super) fn is_droppable(&self) -> bool {
         !matches!(self, Message::Close { .. })
     }
 
-    /// The same request once more.
-    pub(super) fn twin(&self) -> Option<Self> {
+    /// Returns a copy of a request. Other messages are never duplicated.
+    pub(super) fn duplicate(&self) -> Option<Self> {
         match self {
             Message::Request { stream, frame } => Some(Message::Request {
                 stream: *stream,
@@ -86,7 +86,7 @@ impl Message {
         }
     }
 
-    /// What it carries, for the history of a simulation.
+    /// Returns the bytes that this message adds to the simulation's digest.
     pub(super) fn content(&self) -> Vec<u8> {
         match self {
             Message::Request { stream, frame } | Message::Reply { stream, frame } => {
@@ -101,7 +101,8 @@ impl Message {
         }
     }
 
-    /// Whether it answers what `to` began, well or badly.
+    /// Returns whether this message responds to a stream that `to` opened, with data or with a
+    /// reset.
     pub(super) fn is_reply(&self, to: Side) -> bool {
         match self {
             Message::Reply { .. } | Message::Reset { .. } => true,
@@ -111,8 +112,8 @@ impl Message {
     }
 }
 
-/// What the peer began and has arrived.
-pub(super) enum Arrived {
+/// A request or stream that the peer opened.
+pub(super) enum Inbound {
     Request {
         stream: u64,
         frame: Vec<u8>,
@@ -123,38 +124,38 @@ pub(super) enum Arrived {
     },
 }
 
-/// What becomes of a request.
-type Replied = Result<Vec<u8>, TransportError>;
+type ReplyResult = Result<Vec<u8>, TransportError>;
 
-/// One end of a link. Once `closed` is set it never changes, `inbox` is `None`, and `pending` and
-/// `inlets` are empty for good.
+/// One end of a connection. Invariant: once `closed` is set it never changes, `inbox` is `None`,
+/// and `pending` and `inlets` stay empty.
 pub(super) struct End {
     pub(super) addr: SocketAddr,
-    /// The node that holds this end; another one may have bound its address since.
+    /// The node that owns this end. Another node may since have bound its address.
     pub(super) node: u64,
     pub(super) closed: Option<Closed>,
     pub(super) on_closed: Arc<Notify>,
-    /// Requests and long streams that have arrived here.
-    inbox: Option<mpsc::UnboundedSender<Arrived>>,
-    /// Requests sent from here that wait for their reply.
-    pub(super) pending: BTreeMap<u64, oneshot::Sender<Replied>>,
-    /// Streams of the peer that it abandoned, if this side still may answer them.
+    /// The queue of inbound requests and streams.
+    inbox: Option<mpsc::UnboundedSender<Inbound>>,
+    /// Outbound requests that await a reply.
+    pub(super) pending: BTreeMap<u64, oneshot::Sender<ReplyResult>>,
+    /// Inbound requests that the peer has canceled, and that this side may still try to reply to.
     pub(super) abandoned: BTreeSet<u64>,
-    /// Long streams, those that have ended included: pieces of them may still be under way.
+    /// Long-lived streams, including finished ones, whose pieces may still be in flight.
     pub(super) inlets: BTreeMap<StreamId, Inlet>,
-    /// The number of the newest stream that was opened here.
-    stream_last: u64,
-    /// How many messages were sent to this end, and which was the newest of those that arrived.
+    /// The ID of the last stream that this end opened.
+    last_stream_id: u64,
+    /// The number of messages sent to this end. Together with `newest_delivered`, it detects
+    /// reordering.
     pub(super) sent: u64,
-    pub(super) newest: u64,
-    /// Messages on the way to this end that wait for the link to heal, oldest first.
+    pub(super) newest_delivered: u64,
+    /// Inbound messages that are held until the partition heals, oldest first.
     pub(super) held: Vec<Message>,
-    /// No handle of it is left.
-    pub(super) dropped: bool,
+    /// Whether all handles to this end are dropped.
+    pub(super) is_dropped: bool,
 }
 
 impl End {
-    pub(super) fn new(addr: SocketAddr, node: u64) -> (Self, mpsc::UnboundedReceiver<Arrived>) {
+    pub(super) fn new(addr: SocketAddr, node: u64) -> (Self, mpsc::UnboundedReceiver<Inbound>) {
         let (inbox, requests) = mpsc::unbounded_channel();
         let end = Self {
             addr,
@@ -165,33 +166,35 @@ impl End {
             pending: BTreeMap::new(),
             abandoned: BTreeSet::new(),
             inlets: BTreeMap::new(),
-            stream_last: 0,
+            last_stream_id: 0,
             sent: 0,
-            newest: 0,
+            newest_delivered: 0,
             held: Vec::new(),
-            dropped: false,
+            is_dropped: false,
         };
         (end, requests)
     }
 
-    /// The number of a new stream from this end.
+    /// Allocates the ID of a new outbound stream.
     fn next_stream(&mut self) -> Result<u64, TransportError> {
         if let Some(closed) = &self.closed {
             return Err(TransportError::Closed(closed.clone()));
         }
-        self.stream_last += 1;
-        Ok(self.stream_last)
+        self.last_stream_id += 1;
+        Ok(self.last_stream_id)
     }
 
-    /// Begins a request from this end.
-    pub(super) fn ask(&mut self) -> Result<(u64, oneshot::Receiver<Replied>), TransportError> {
+    /// Registers an outbound request, and returns its stream ID and the receiver for its reply.
+    pub(super) fn start_request(
+        &mut self,
+    ) -> Result<(u64, oneshot::Receiver<ReplyResult>), TransportError> {
         let stream = self.next_stream()?;
-        let (reply, replied) = oneshot::channel();
-        self.pending.insert(stream, reply);
-        Ok((stream, replied))
+        let (reply_tx, reply_rx) = oneshot::channel();
+        self.pending.insert(stream, reply_tx);
+        Ok((stream, reply_rx))
     }
 
-    /// Opens a long stream from this end, which is on this side.
+    /// Opens a long-lived stream from this end, which is on `side`.
     pub(super) fn open(
         &mut self,
         side: Side,
@@ -210,29 +213,29 @@ impl End {
         self.closed = Some(closed.clone());
         self.inbox = None;
         self.inlets.clear();
-        for (_, reply) in std::mem::take(&mut self.pending) {
-            // An error says that the requester has gone.
-            let _ = reply.send(Err(TransportError::Closed(closed.clone())));
+        for (_, reply_tx) in std::mem::take(&mut self.pending) {
+            // An error means that the requester is gone.
+            let _ = reply_tx.send(Err(TransportError::Closed(closed.clone())));
         }
         self.on_closed.notify_waiters();
     }
 
-    /// Takes a message that has arrived at this end.
+    /// Handles a message that was delivered to this end.
     pub(super) fn receive(&mut self, message: Message) {
         match message {
             Message::Request { stream, frame } => {
-                // One that was overtaken by its own end never happened.
+                // Drop a request whose cancellation has overtaken it.
                 if !self.abandoned.remove(&stream)
                     && let Some(inbox) = &self.inbox
                 {
-                    let _ = inbox.send(Arrived::Request { stream, frame });
+                    let _ = inbox.send(Inbound::Request { stream, frame });
                 }
             }
             Message::Abandon { stream } => {
                 self.abandoned.insert(stream);
             }
-            Message::Reply { stream, frame } => self.settle(stream, Ok(frame)),
-            Message::Reset { stream } => self.settle(stream, Err(TransportError::Reset)),
+            Message::Reply { stream, frame } => self.complete_request(stream, Ok(frame)),
+            Message::Reset { stream } => self.complete_request(stream, Err(TransportError::Reset)),
             Message::Piece {
                 stream,
                 number,
@@ -241,7 +244,7 @@ impl End {
                 if let Some(inbox) = &self.inbox {
                     let inlet = self.inlets.entry(stream).or_insert_with(|| {
                         let (inlet, pieces) = Inlet::new();
-                        let _ = inbox.send(Arrived::Stream { stream, pieces });
+                        let _ = inbox.send(Inbound::Stream { stream, pieces });
                         inlet
                     });
                     inlet.receive(number, piece);
@@ -255,32 +258,32 @@ impl End {
         }
     }
 
-    fn settle(&mut self, stream: u64, result: Replied) {
-        if let Some(reply) = self.pending.remove(&stream) {
-            let _ = reply.send(result);
+    fn complete_request(&mut self, stream: u64, result: ReplyResult) {
+        if let Some(reply_tx) = self.pending.remove(&stream) {
+            let _ = reply_tx.send(result);
         }
     }
 }
 
-/// A simulated connection. Forgotten once both ends are dropped.
+/// A simulated connection. It is removed once both ends are dropped.
 pub(super) struct Link {
     /// Indexed by [`Side`].
     ends: [End; 2],
-    /// A process at one end died: nothing passes any more.
-    pub(super) dead: bool,
-    /// Whether some direction is cut, so that the idle timeout runs.
-    pub(super) silent: bool,
-    /// Counts the changes of `silent`: an idle timeout of an earlier silence does nothing.
-    pub(super) silences: u64,
+    /// Whether the process at either end has died, after which nothing is delivered.
+    pub(super) is_dead: bool,
+    /// Whether either direction is cut, in which case the idle timer is running.
+    pub(super) is_partitioned: bool,
+    /// Incremented whenever `is_partitioned` changes, which invalidates earlier idle timers.
+    pub(super) partition_epoch: u64,
 }
 
 impl Link {
     pub(super) fn new(dialer: End, acceptor: End) -> Self {
         Self {
             ends: [dialer, acceptor],
-            dead: false,
-            silent: false,
-            silences: 0,
+            is_dead: false,
+            is_partitioned: false,
+            partition_epoch: 0,
         }
     }
 

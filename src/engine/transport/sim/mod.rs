@@ -1,13 +1,13 @@
-//! A simulated network, for tests of many nodes in one process.
+//! A deterministic simulated network, for testing many nodes in one process.
 //!
-//! Time is tokio's, so a paused clock works. Nothing here reads a clock, a socket or a random
-//! source other than the seed: on a current-thread runtime one seed gives one history.
+//! It uses tokio's clock, so paused time works. It opens no socket and draws all randomness from
+//! the seed, so on a current-thread runtime a seed always produces the same history.
 //!
-//! - [`net`]: which links are up, what was sent, when it arrives
-//! - [`link`]: the state of one connection, both ends
-//! - [`node`]: the tenant of the transport seam
-//! - [`stream`]: long streams, in order
-//! - [`weather`]: how long a message is under way, and what a test can cut
+//! - `net`: topology and message delivery
+//! - `link`: the state of both ends of a connection
+//! - `node`: the `Transport` and `Connection` implementations
+//! - `stream`: ordered long-lived streams
+//! - `weather`: fault injection (partitions, latency, loss and duplication)
 
 mod faults;
 mod link;
@@ -23,20 +23,19 @@ pub(crate) use node::SimIncoming;
 pub(crate) use node::SimTransport;
 pub(crate) use stream::{SimReceiver, SimSender};
 
-/// What a [`SimNet`](SimNet) has carried since it was made.
+/// Message counters of a [`SimNet`](SimNet) since its creation.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct SimCounts {
-    /// Messages that arrived: requests, replies, and what ends a stream or a connection.
+    /// Messages that were delivered: requests, replies, and the ends of streams and connections.
     pub delivered: u64,
-    /// Messages that were lost for good.
+    /// Messages that were never delivered.
     pub dropped: u64,
-    /// Those of them that were lost on links that are up
-    /// ([`SimNet::set_loss`](SimNet::set_loss)).
+    /// Dropped messages that are due to random loss ([`SimNet::set_loss`](SimNet::set_loss)).
     pub lost: u64,
-    /// Requests that arrived twice.
+    /// Requests that were duplicated.
     pub doubled: u64,
-    /// Messages that arrived before one that was sent earlier in the same direction.
+    /// Messages that were delivered out of order within one direction of a connection.
     pub reordered: u64,
     /// Connections that were opened.
     pub connections: u64,

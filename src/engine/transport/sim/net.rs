@@ -1,4 +1,4 @@
-//! The simulated network: who is where, which links are cut, and when a message arrives.
+//! The core of the simulated network: addresses, partitions and message delivery.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash};
@@ -12,22 +12,21 @@ use tokio::sync::{Notify, mpsc};
 
 use super::super::{Closed, Connection, LinkConfig, PeerKey, TransportError, public_key};
 use super::SimCounts;
-use super::faults::Pace;
+use super::faults::Conditions;
 use super::link::{End, Link, Message, Side};
 use super::node::{Handle, SimConnection, SimTransport};
 use super::stream::StreamId;
 
 use crate::sync::lock;
 
-/// The first port that is tried for a node that binds port 0.
-const PORT_FREE_MIN: u16 = 49_152;
+const EPHEMERAL_PORT_MIN: u16 = 49_152;
 
-/// A network inside one process whose links tests can cut and heal.
+/// An in-process network that tests can partition and heal.
 ///
-/// Nodes are known by the addresses they bound, which are names only: no socket is opened. Time is
-/// that of tokio, so tests may run on a paused clock. A cut link behaves as a real one: what is
-/// sent hangs, and both sides notice after the idle timeout; what was sent is delivered late if
-/// the link heals before.
+/// Nodes are identified by their bound addresses, which are only names: no socket is opened. It
+/// uses tokio's clock, so tests may run with paused time. A partition behaves like a real one:
+/// messages hang, and both sides notice after the idle timeout. If it heals before then, the
+/// messages are delivered late.
 ///
 /// ```
 /// use raft_once::{Network, Once, testing::SimNet};
@@ -66,12 +65,13 @@ impl std::fmt::Debug for SimNet {
 }
 
 impl SimNet {
-    /// A network without nodes, delays or cuts. Whatever is random on it comes from `seed`.
+    /// Creates a network without nodes, delays or partitions. All of its randomness comes from
+    /// `seed`.
     pub fn new(seed: u64) -> Self {
         Self {
             net: Arc::new(Mutex::new(Net {
                 rng: StdRng::seed_from_u64(seed),
-                pace: Pace::default(),
+                conditions: Conditions::default(),
                 latencies: BTreeMap::new(),
                 nodes: BTreeMap::new(),
                 links: BTreeMap::new(),
@@ -80,51 +80,58 @@ impl SimNet {
                 replies_lost: BTreeSet::new(),
                 counts: SimCounts::default(),
                 history: DefaultHasher::new(),
-                node_last: 0,
-                link_last: 0,
-                topology: Arc::default(),
+                last_node_id: 0,
+                last_link_id: 0,
+                topology_changed: Arc::default(),
             })),
             config: LinkConfig::default(),
         }
     }
 
-    /// What nodes on this network draw their own randomness from.
+    /// Returns seeded random bytes, from which nodes derive their own randomness.
     pub(crate) fn random(&self) -> [u8; 32] {
         self.lock().rng.random()
     }
 
-    /// A new node at `addr`; with port 0 at a free one.
+    /// Binds a new node to `addr`. Port 0 selects a free port.
     pub(crate) fn bind(
         &self,
         seed: [u8; 32],
         addr: SocketAddr,
     ) -> Result<SimTransport, TransportError> {
         let mut net = self.lock();
-        let failed = |reason: &str| TransportError::Bind {
+        let bind_error = |reason: &str| TransportError::Bind {
             addr,
             reason: reason.into(),
         };
         let addr = if addr.port() == 0 {
-            (PORT_FREE_MIN..=u16::MAX)
+            (EPHEMERAL_PORT_MIN..=u16::MAX)
                 .map(|port| SocketAddr::new(addr.ip(), port))
                 .find(|addr| !net.nodes.contains_key(addr))
-                .ok_or_else(|| failed("no free port"))?
+                .ok_or_else(|| bind_error("no free port"))?
         } else if net.nodes.contains_key(&addr) {
-            return Err(failed("address already in use"));
+            return Err(bind_error("address already in use"));
         } else {
             addr
         };
         let key = public_key(&seed);
-        let (queue, accepted) = mpsc::unbounded_channel();
-        net.node_last += 1;
-        let id = net.node_last;
-        net.nodes.insert(addr, Node { id, key, queue });
+        let (accepted_tx, accepted_rx) = mpsc::unbounded_channel();
+        net.last_node_id += 1;
+        let id = net.last_node_id;
+        net.nodes.insert(
+            addr,
+            Node {
+                id,
+                key,
+                accepted_tx,
+            },
+        );
         drop(net);
-        Ok(SimTransport::new(self.clone(), id, key, addr, accepted))
+        Ok(SimTransport::new(self.clone(), id, key, addr, accepted_rx))
     }
 
-    /// The process at `addr` dies: it says and hears nothing more, its address is free again, and
-    /// its peers notice by its silence.
+    /// Simulates a crash of the process at `addr`. It stops sending and receiving, its address
+    /// becomes free, and its peers notice after the idle timeout.
     pub fn kill(&self, addr: SocketAddr) {
         let id = self.lock().nodes.get(&addr).map(|node| node.id);
         if let Some(id) = id {
@@ -132,55 +139,60 @@ impl SimNet {
         }
     }
 
-    /// What was carried so far. A quiet cell adds nothing.
+    /// Returns the message counters. An idle cell causes no messages.
     pub fn counts(&self) -> SimCounts {
         self.lock().counts
     }
 
-    /// A digest of all that was delivered, in order: the same for two runs of one seed.
+    /// Returns a digest of all delivered messages, in order. It is equal for two runs with the same
+    /// seed.
     #[cfg(test)]
     pub(crate) fn history(&self) -> u64 {
         std::hash::Hasher::finish(&self.lock().history)
     }
 
-    /// Never held while a handle of a connection is dropped: that takes it too.
+    /// Locks the network. Do not drop a connection handle while holding the guard, because that
+    /// takes the same lock.
     pub(super) fn lock(&self) -> MutexGuard<'_, Net> {
         lock(&self.net)
     }
 
-    /// Changes who reaches whom, then starts and stops idle timeouts and frees held messages.
-    pub(super) fn change(&self, change: impl FnOnce(&mut Net)) {
+    /// Applies a change of reachability, then updates the idle timers and releases held messages.
+    pub(super) fn change_topology(&self, change_topology: impl FnOnce(&mut Net)) {
         let mut net = self.lock();
-        change(&mut net);
+        change_topology(&mut net);
         let ids: Vec<u64> = net.links.keys().copied().collect();
         for id in ids {
-            self.review(&mut net, id);
+            self.reconcile_link(&mut net, id);
         }
-        net.topology.notify_waiters();
+        net.topology_changed.notify_waiters();
     }
 
-    /// Brings a link in line with the cuts.
-    fn review(&self, net: &mut Net, id: u64) {
-        let Some(known) = net.links.get(&id) else {
+    /// Updates a connection's idle timer and held messages to match the current partitions.
+    fn reconcile_link(&self, net: &mut Net, id: u64) {
+        let Some(existing) = net.links.get(&id) else {
             return;
         };
-        let (a, b) = (known.end(Side::Dialer).addr, known.end(Side::Acceptor).addr);
-        let towards = [
-            (Side::Acceptor, known.dead || net.is_cut(a, b)),
-            (Side::Dialer, known.dead || net.is_cut(b, a)),
+        let (a, b) = (
+            existing.end(Side::Dialer).addr,
+            existing.end(Side::Acceptor).addr,
+        );
+        let directions = [
+            (Side::Acceptor, existing.is_dead || net.is_cut(a, b)),
+            (Side::Dialer, existing.is_dead || net.is_cut(b, a)),
         ];
-        let silent = towards.iter().any(|(_, cut)| *cut);
+        let is_partitioned = directions.iter().any(|(_, cut)| *cut);
         let Some(link) = net.links.get_mut(&id) else {
             return;
         };
-        if link.silent != silent {
-            link.silent = silent;
-            link.silences += 1;
-            if silent {
-                self.start_idle_timeout(id, link.silences);
+        if link.is_partitioned != is_partitioned {
+            link.is_partitioned = is_partitioned;
+            link.partition_epoch += 1;
+            if is_partitioned {
+                self.start_idle_timeout(id, link.partition_epoch);
             }
         }
-        for (side, _) in towards.iter().filter(|(_, cut)| !cut) {
+        for (side, _) in directions.iter().filter(|(_, cut)| !cut) {
             let held = match net.links.get_mut(&id) {
                 Some(healed) => std::mem::take(&mut healed.end_mut(*side).held),
                 None => Vec::new(),
@@ -191,53 +203,54 @@ impl SimNet {
         }
     }
 
-    /// Both ends of a link close once it was silent for the idle timeout without a break.
-    fn start_idle_timeout(&self, id: u64, silence: u64) {
+    /// Closes both ends of a connection if it stays partitioned for the whole idle timeout.
+    fn start_idle_timeout(&self, id: u64, epoch: u64) {
         let this = self.clone();
         spawn(async move {
             tokio::time::sleep(Duration::from_millis(this.config.idle_timeout_ms)).await;
             let mut net = this.lock();
             if let Some(link) = net.links.get_mut(&id)
-                && link.silent
-                && link.silences == silence
+                && link.is_partitioned
+                && link.partition_epoch == epoch
             {
                 let held = link.end(Side::Dialer).held.len() + link.end(Side::Acceptor).held.len();
                 for side in [Side::Dialer, Side::Acceptor] {
                     link.end_mut(side).held.clear();
-                    link.end_mut(side).close(&Closed::silence());
+                    link.end_mut(side).close(&Closed::idle_timeout());
                 }
                 net.counts.dropped += held as u64;
             }
         });
     }
 
-    /// Sends a message to the end `to` of a link. It arrives later, or waits for the link to heal.
+    /// Sends a message to the end `to` of a connection, subject to loss and duplication.
     pub(super) fn send(&self, net: &mut Net, id: u64, to: Side, message: Message) {
         let Some(link) = net.links.get(&id) else {
             net.counts.dropped += 1;
             return;
         };
         let route = (link.end(to.other()).addr, link.end(to).addr);
-        let no_reply = message.is_reply(to) && net.replies_lost.contains(&route);
-        let lost = !no_reply && message.may_be_lost() && net.pace.loses(&mut net.rng);
-        if no_reply || lost {
+        let is_dropped_reply = message.is_reply(to) && net.replies_lost.contains(&route);
+        let is_lost =
+            !is_dropped_reply && message.is_droppable() && net.conditions.should_drop(&mut net.rng);
+        if is_dropped_reply || is_lost {
             net.counts.dropped += 1;
-            net.counts.lost += u64::from(lost);
+            net.counts.lost += u64::from(is_lost);
             if let Message::Piece { stream, .. } = message {
                 net.break_stream(id, stream);
             }
             return;
         }
-        if let Some(twin) = message.twin()
-            && net.pace.doubles(&mut net.rng)
+        if let Some(duplicate) = message.duplicate()
+            && net.conditions.should_duplicate(&mut net.rng)
         {
             net.counts.doubled += 1;
-            self.carry(net, id, to, twin);
+            self.schedule_delivery(net, id, to, duplicate);
         }
-        self.carry(net, id, to, message);
+        self.schedule_delivery(net, id, to, message);
     }
 
-    fn carry(&self, net: &mut Net, id: u64, to: Side, message: Message) {
+    fn schedule_delivery(&self, net: &mut Net, id: u64, to: Side, message: Message) {
         let delay = net.delay(message.bytes());
         let Some(link) = net.links.get_mut(&id) else {
             return;
@@ -251,15 +264,15 @@ impl SimNet {
             if !delay.is_zero() {
                 tokio::time::sleep(delay).await;
             }
-            this.lock().arrive(id, to, number, message);
+            this.lock().deliver(id, to, number, message);
         });
     }
 
-    /// Waits until `from` and `to` reach each other. A dial that hangs does it here.
-    async fn reach(&self, from: SocketAddr, to: SocketAddr) {
+    /// Waits until neither direction between `from` and `to` is cut.
+    async fn wait_until_reachable(&self, from: SocketAddr, to: SocketAddr) {
         loop {
-            let topology = Arc::clone(&self.lock().topology);
-            let changed = topology.notified();
+            let topology_changed = Arc::clone(&self.lock().topology_changed);
+            let changed = topology_changed.notified();
             tokio::pin!(changed);
             changed.as_mut().enable();
             {
@@ -281,7 +294,7 @@ impl SimNet {
     ) -> Result<SimConnection, TransportError> {
         let from = dialer.addr;
         let handshake = async {
-            self.reach(from, addr).await;
+            self.wait_until_reachable(from, addr).await;
             let round_trip = {
                 let mut net = self.lock();
                 net.delay(0) + net.delay(0) + net.latency(from, addr) + net.latency(addr, from)
@@ -290,7 +303,7 @@ impl SimNet {
             if !round_trip.is_zero() {
                 tokio::time::sleep(round_trip).await;
             }
-            self.reach(from, addr).await;
+            self.wait_until_reachable(from, addr).await;
         };
         let timeout = Duration::from_millis(self.config.handshake_timeout_ms);
         tokio::time::timeout(timeout, handshake)
@@ -321,13 +334,13 @@ impl SimNet {
         let (near_end, near_requests) = End::new(from, dialer.id);
         let (far_end, far_requests) = End::new(addr, node.id);
         let (near_key, far_key) = (dialer.key, node.key);
-        let queue = node.queue.clone();
-        net.link_last += 1;
+        let accepted_tx = node.accepted_tx.clone();
+        net.last_link_id += 1;
         net.counts.connections += 1;
-        let id = net.link_last;
+        let id = net.last_link_id;
         let binding = net.rng.random();
         net.links.insert(id, Link::new(near_end, far_end));
-        self.review(&mut net, id);
+        self.reconcile_link(&mut net, id);
         drop(net);
         let handle = |side| Handle::new(self.clone(), id, side);
         let near = SimConnection::new(handle(Side::Dialer), far_key, addr, binding, near_requests);
@@ -338,12 +351,12 @@ impl SimNet {
             binding,
             far_requests,
         );
-        // A node that is gone by now drops its end, which closes the link.
-        let _ = queue.send(Arc::new(far) as Arc<dyn Connection>);
+        // If the node is gone by now, its end is dropped, which closes the connection.
+        let _ = accepted_tx.send(Arc::new(far) as Arc<dyn Connection>);
         Ok(near)
     }
 
-    /// A node closes: its peers are told.
+    /// Shuts down a node gracefully, notifying its peers.
     pub(super) fn close_node(&self, node: u64) {
         let mut net = self.lock();
         net.nodes.retain(|_, other| other.id != node);
@@ -352,21 +365,21 @@ impl SimNet {
         }
     }
 
-    /// A node dies: nobody is told.
+    /// Crashes a node without notifying its peers.
     pub(super) fn kill_node(&self, node: u64) {
         let mut net = self.lock();
         net.nodes.retain(|_, other| other.id != node);
         for (id, side) in net.ends_of(node) {
             if let Some(link) = net.links.get_mut(&id) {
-                link.dead = true;
+                link.is_dead = true;
                 link.end_mut(side)
                     .close(&Closed::locally(0, "the node died"));
             }
-            self.review(&mut net, id);
+            self.reconcile_link(&mut net, id);
         }
     }
 
-    /// Closes one end and tells the other.
+    /// Closes one end and notifies the other.
     pub(super) fn close_end(&self, net: &mut Net, id: u64, side: Side, code: u32, reason: &str) {
         let Some(link) = net.links.get_mut(&id) else {
             return;
@@ -379,59 +392,59 @@ impl SimNet {
         self.send(net, id, side.other(), Message::Close { code, reason });
     }
 
-    /// The last handle of an end is gone.
+    /// Closes an end whose last handle was dropped.
     pub(super) fn drop_end(&self, id: u64, side: Side) {
         let mut net = self.lock();
         self.close_end(&mut net, id, side, 0, "");
         if let Some(link) = net.links.get_mut(&id) {
-            link.end_mut(side).dropped = true;
-            if link.end(side.other()).dropped {
+            link.end_mut(side).is_dropped = true;
+            if link.end(side.other()).is_dropped {
                 net.links.remove(&id);
             }
         }
     }
 }
 
-/// The state behind the one lock of a simulated network.
+/// The state of a simulated network, behind a single lock.
 pub(super) struct Net {
     rng: StdRng,
-    pub(super) pace: Pace,
-    /// What messages take in addition, by sender and receiver.
+    pub(super) conditions: Conditions,
+    /// Additional one-way latency, by sender and receiver.
     pub(super) latencies: BTreeMap<(SocketAddr, SocketAddr), Duration>,
     nodes: BTreeMap<SocketAddr, Node>,
     pub(super) links: BTreeMap<u64, Link>,
     /// Directions that are cut.
     pub(super) cuts: BTreeSet<(SocketAddr, SocketAddr)>,
-    /// Isolated nodes, and whom they reach again.
+    /// Isolated nodes, and the peers to which each has been healed.
     pub(super) isolated: BTreeMap<SocketAddr, BTreeSet<SocketAddr>>,
     /// Directions on which replies are lost.
     pub(super) replies_lost: BTreeSet<(SocketAddr, SocketAddr)>,
     counts: SimCounts,
-    /// Of all that was delivered.
+    /// The digest of all delivered messages.
     history: DefaultHasher,
-    node_last: u64,
-    link_last: u64,
-    /// Told at every change of who reaches whom.
-    topology: Arc<Notify>,
+    last_node_id: u64,
+    last_link_id: u64,
+    /// Notified whenever reachability changes.
+    topology_changed: Arc<Notify>,
 }
 
 struct Node {
     id: u64,
     key: PeerKey,
-    queue: mpsc::UnboundedSender<Arc<dyn Connection>>,
+    accepted_tx: mpsc::UnboundedSender<Arc<dyn Connection>>,
 }
 
 impl Net {
     fn is_cut(&self, from: SocketAddr, to: SocketAddr) -> bool {
-        let apart = |a, b| {
-            let reached = self.isolated.get(&a);
-            reached.is_some_and(|reached| !reached.contains(&b))
+        let is_isolated_from = |a, b| {
+            let exceptions = self.isolated.get(&a);
+            exceptions.is_some_and(|exceptions| !exceptions.contains(&b))
         };
-        self.cuts.contains(&(from, to)) || apart(from, to) || apart(to, from)
+        self.cuts.contains(&(from, to)) || is_isolated_from(from, to) || is_isolated_from(to, from)
     }
 
     fn delay(&mut self, bytes: usize) -> Duration {
-        self.pace.draw(&mut self.rng, bytes)
+        self.conditions.draw_delay(&mut self.rng, bytes)
     }
 
     fn latency(&self, from: SocketAddr, to: SocketAddr) -> Duration {
@@ -448,25 +461,25 @@ impl Net {
             .collect()
     }
 
-    /// A frame was lost: there is no going on without it, and both ends learn that.
+    /// Resets a stream at both ends, because it cannot continue after a lost frame.
     fn break_stream(&mut self, id: u64, stream: StreamId) {
         if let Some(link) = self.links.get_mut(&id) {
             for side in [Side::Dialer, Side::Acceptor] {
                 if let Some(inlet) = link.end_mut(side).inlets.get_mut(&stream) {
-                    inlet.break_off();
+                    inlet.reset();
                 }
             }
         }
     }
 
-    /// A message is there, unless the link was cut meanwhile.
-    fn arrive(&mut self, id: u64, to: Side, number: u64, message: Message) {
-        let Some(known) = self.links.get(&id) else {
+    /// Delivers a message, or holds it if its direction is cut.
+    fn deliver(&mut self, id: u64, to: Side, number: u64, message: Message) {
+        let Some(existing) = self.links.get(&id) else {
             self.counts.dropped += 1;
             return;
         };
-        let (from_addr, to_addr) = (known.end(to.other()).addr, known.end(to).addr);
-        let cut = known.dead || self.is_cut(from_addr, to_addr);
+        let (from_addr, to_addr) = (existing.end(to.other()).addr, existing.end(to).addr);
+        let cut = existing.is_dead || self.is_cut(from_addr, to_addr);
         let Some(link) = self.links.get_mut(&id) else {
             return;
         };
@@ -479,13 +492,14 @@ impl Net {
             (from_addr, to_addr, message.content()).hash(&mut self.history);
             end.receive(message);
             self.counts.delivered += 1;
-            self.counts.reordered += u64::from(number < end.newest);
-            end.newest = end.newest.max(number);
+            self.counts.reordered += u64::from(number < end.newest_delivered);
+            end.newest_delivered = end.newest_delivered.max(number);
         }
     }
 }
 
-/// Spawns, if there is a runtime: a handle dropped after its runtime has nobody left to tell.
+/// Spawns `task` if there is a runtime. A handle that outlives its runtime has no peer left to
+/// notify.
 fn spawn(task: impl Future<Output = ()> + Send + 'static) {
     if let Ok(runtime) = tokio::runtime::Handle::try_current() {
         runtime.spawn(task);

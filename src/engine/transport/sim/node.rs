@@ -1,4 +1,4 @@
-//! The simulated tenant of the transport seam.
+//! The simulated implementations of `Transport` and `Connection`.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -10,20 +10,20 @@ use super::super::{
     Allowance, Budget, Closed, Connection, Frame, Incoming, PeerKey, Transport, TransportError,
     WireReceiver, WireSender, WireStream,
 };
-use super::link::{Arrived, Message, Side};
+use super::link::{Inbound, Message, Side};
 use super::net::SimNet;
-use super::stream::{Piece, SimReceiver, SimSender, StreamId, checked};
+use super::stream::{Piece, SimReceiver, SimSender, StreamId, check_limits};
 
-/// Requests of one end of a connection that may be open at once.
+/// The maximum number of concurrent requests from one end of a connection.
 const STREAMS_MAX: usize = 256;
 
-/// A node on a [`SimNet`]. Dropped unclosed, it is a process that died.
+/// A node on a [`SimNet`]. Dropping it without `close` simulates a crash.
 pub(crate) struct SimTransport {
     net: SimNet,
     pub(super) id: u64,
     pub(super) key: PeerKey,
     pub(super) addr: SocketAddr,
-    accepted: AsyncMutex<mpsc::UnboundedReceiver<Arc<dyn Connection>>>,
+    accepted_rx: AsyncMutex<mpsc::UnboundedReceiver<Arc<dyn Connection>>>,
 }
 
 impl SimTransport {
@@ -32,14 +32,14 @@ impl SimTransport {
         id: u64,
         key: PeerKey,
         addr: SocketAddr,
-        accepted: mpsc::UnboundedReceiver<Arc<dyn Connection>>,
+        accepted_rx: mpsc::UnboundedReceiver<Arc<dyn Connection>>,
     ) -> Self {
         Self {
             net,
             id,
             key,
             addr,
-            accepted: AsyncMutex::new(accepted),
+            accepted_rx: AsyncMutex::new(accepted_rx),
         }
     }
 }
@@ -65,8 +65,8 @@ impl Transport for SimTransport {
     }
 
     fn accept(&self) -> BoxFuture<'_, Option<Arc<dyn Connection>>> {
-        // The queue ends when the network forgets this node.
-        Box::pin(async { self.accepted.lock().await.recv().await })
+        // The channel closes when the node is removed from the network.
+        Box::pin(async { self.accepted_rx.lock().await.recv().await })
     }
 
     fn close(&self) -> BoxFuture<'_, ()> {
@@ -76,12 +76,12 @@ impl Transport for SimTransport {
 
 impl Drop for SimTransport {
     fn drop(&mut self) {
-        // Nothing is left to kill after a close.
+        // This has no effect after `close`.
         self.net.kill_node(self.id);
     }
 }
 
-/// One end of a link, as long as someone holds it.
+/// Owns one end of a connection, and closes it on drop.
 pub(crate) struct Handle {
     net: SimNet,
     link: u64,
@@ -89,20 +89,20 @@ pub(crate) struct Handle {
 }
 
 impl Handle {
-    /// To be made once for each end of a link, and without the lock of `net`.
+    /// Creates the handle. Call it once per end, without holding the lock of `net`.
     pub(super) fn new(net: SimNet, link: u64, side: Side) -> Self {
         Self { net, link, side }
     }
 
-    /// Why this end is closed. A link is forgotten only after its handles.
-    fn why(&self) -> Option<Closed> {
+    /// Returns why this end is closed, or `None` if it is open. A connection outlives its handles.
+    fn close_reason(&self) -> Option<Closed> {
         let net = self.net.lock();
         let link = net.links.get(&self.link)?;
         link.end(self.side).closed.clone()
     }
 
-    pub(super) fn why_closed(&self) -> TransportError {
-        TransportError::Closed(self.why().unwrap_or_else(gone))
+    pub(super) fn closed_error(&self) -> TransportError {
+        TransportError::Closed(self.close_reason().unwrap_or_else(link_removed))
     }
 
     pub(super) async fn closed(&self) -> Closed {
@@ -112,25 +112,25 @@ impl Handle {
             link.map(|link| Arc::clone(&link.end(self.side).on_closed))
         };
         let Some(on_closed) = on_closed else {
-            return gone();
+            return link_removed();
         };
         loop {
             let notified = on_closed.notified();
             tokio::pin!(notified);
             notified.as_mut().enable();
-            if let Some(closed) = self.why() {
+            if let Some(closed) = self.close_reason() {
                 return closed;
             }
             notified.await;
         }
     }
 
-    /// Sends a piece of a long stream, unless that is broken.
+    /// Sends a piece of a long-lived stream, unless the stream was reset.
     pub(super) fn send_on(&self, stream: StreamId, message: Message) -> Result<(), TransportError> {
         let mut state = self.net.lock();
         let link = state.links.get(&self.link);
         let end = link
-            .ok_or_else(|| TransportError::Closed(gone()))?
+            .ok_or_else(|| TransportError::Closed(link_removed()))?
             .end(self.side);
         if let Some(closed) = &end.closed {
             return Err(TransportError::Closed(closed.clone()));
@@ -144,7 +144,7 @@ impl Handle {
     }
 }
 
-fn gone() -> Closed {
+fn link_removed() -> Closed {
     Closed::locally(0, "the link is gone")
 }
 
@@ -158,8 +158,8 @@ pub(crate) struct SimConnection {
     handle: Arc<Handle>,
     remote_key: PeerKey,
     remote_addr: SocketAddr,
-    binding: [u8; 32],
-    arrived: AsyncMutex<mpsc::UnboundedReceiver<Arrived>>,
+    channel_binding: [u8; 32],
+    inbound: AsyncMutex<mpsc::UnboundedReceiver<Inbound>>,
     streams: Semaphore,
 }
 
@@ -168,16 +168,16 @@ impl SimConnection {
         handle: Handle,
         remote_key: PeerKey,
         remote_addr: SocketAddr,
-        binding: [u8; 32],
-        arrived: mpsc::UnboundedReceiver<Arrived>,
+        channel_binding: [u8; 32],
+        inbound: mpsc::UnboundedReceiver<Inbound>,
     ) -> Self {
         let streams = Semaphore::new(STREAMS_MAX);
         Self {
             handle: Arc::new(handle),
             remote_key,
             remote_addr,
-            binding,
-            arrived: AsyncMutex::new(arrived),
+            channel_binding,
+            inbound: AsyncMutex::new(inbound),
             streams,
         }
     }
@@ -187,30 +187,30 @@ impl SimConnection {
         frame: Vec<u8>,
         reply_bytes_max: usize,
     ) -> Result<Vec<u8>, TransportError> {
-        // Never closed, so it fails only with the link gone.
+        // The semaphore is never closed, so this fails only if the connection is.
         let _stream = tokio::select! {
             biased;
             closed = self.closed() => return Err(TransportError::Closed(closed)),
             stream = self.streams.acquire() => stream.map_err(|_| TransportError::Reset)?,
         };
         let Handle { net, link, side } = &*self.handle;
-        let (stream, replied) = {
+        let (stream, reply_rx) = {
             let mut state = net.lock();
-            let found = state.links.get_mut(link);
-            let end = found
-                .ok_or_else(|| TransportError::Closed(gone()))?
+            let entry = state.links.get_mut(link);
+            let end = entry
+                .ok_or_else(|| TransportError::Closed(link_removed()))?
                 .end_mut(*side);
-            let (stream, replied) = end.ask()?;
+            let (stream, reply_rx) = end.start_request()?;
             let message = Message::Request { stream, frame };
             net.send(&mut state, *link, side.other(), message);
-            (stream, replied)
+            (stream, reply_rx)
         };
-        let mut waiting = Waiting {
+        let mut cancel_guard = CancelOnDrop {
             handle: &self.handle,
             stream: Some(stream),
         };
-        let reply = replied.await.unwrap_or(Err(TransportError::Reset));
-        waiting.stream = None;
+        let reply = reply_rx.await.unwrap_or(Err(TransportError::Reset));
+        cancel_guard.stream = None;
         let reply = reply?;
         if reply.len() > reply_bytes_max {
             return Err(TransportError::FrameTooLarge {
@@ -231,8 +231,8 @@ impl Connection for SimConnection {
         Some(self.remote_addr)
     }
 
-    fn binding(&self) -> Result<[u8; 32], TransportError> {
-        Ok(self.binding)
+    fn channel_binding(&self) -> Result<[u8; 32], TransportError> {
+        Ok(self.channel_binding)
     }
 
     fn request(
@@ -247,9 +247,9 @@ impl Connection for SimConnection {
         Box::pin(async {
             let Handle { net, link, side } = &*self.handle;
             let mut state = net.lock();
-            let found = state.links.get_mut(link);
-            let end = found
-                .ok_or_else(|| TransportError::Closed(gone()))?
+            let entry = state.links.get_mut(link);
+            let end = entry
+                .ok_or_else(|| TransportError::Closed(link_removed()))?
                 .end_mut(*side);
             let (stream, pieces) = end.open(*side)?;
             Ok(frame_stream(&self.handle, stream, pieces))
@@ -258,14 +258,14 @@ impl Connection for SimConnection {
 
     fn incoming(&self) -> BoxFuture<'_, Result<Incoming, TransportError>> {
         Box::pin(async {
-            let arrived = self.arrived.lock().await.recv().await;
-            let incoming = match arrived {
-                Some(Arrived::Request { stream, frame }) => SimIncoming::Request(SimRequest {
+            let inbound = self.inbound.lock().await.recv().await;
+            let incoming = match inbound {
+                Some(Inbound::Request { stream, frame }) => SimIncoming::Request(SimRequest {
                     handle: Arc::clone(&self.handle),
                     stream: Some(stream),
                     frame,
                 }),
-                Some(Arrived::Stream { stream, pieces }) => {
+                Some(Inbound::Stream { stream, pieces }) => {
                     SimIncoming::Stream(frame_stream(&self.handle, stream, pieces))
                 }
                 None => return Err(TransportError::Closed(self.closed().await)),
@@ -274,8 +274,8 @@ impl Connection for SimConnection {
         })
     }
 
-    /// Who is on a simulated network means well: all may do the same from the start.
-    fn allow(&self, _: Allowance) {}
+    /// Does nothing: simulated peers are trusted, and have the same limits from the start.
+    fn set_allowance(&self, _: Allowance) {}
 
     fn close(&self, code: u32, reason: &str) {
         let Handle { net, link, side } = &*self.handle;
@@ -299,13 +299,13 @@ fn frame_stream(
     }
 }
 
-/// A request that waits for its reply. Dropped before it came, it abandons the stream.
-struct Waiting<'a> {
+/// Cancels a request if it is dropped before the reply arrives.
+struct CancelOnDrop<'a> {
     handle: &'a Handle,
     stream: Option<u64>,
 }
 
-impl Drop for Waiting<'_> {
+impl Drop for CancelOnDrop<'_> {
     fn drop(&mut self) {
         let Some(stream) = self.stream.take() else {
             return;
@@ -319,7 +319,7 @@ impl Drop for Waiting<'_> {
     }
 }
 
-/// What the peer began.
+/// A request or stream that the peer opened.
 pub(crate) enum SimIncoming {
     Request(SimRequest),
     Stream(WireStream),
@@ -333,7 +333,7 @@ impl SimIncoming {
     ) -> Result<Frame, TransportError> {
         match self {
             Self::Request(request) => {
-                checked(std::mem::take(&mut request.frame), bytes_max, budget)
+                check_limits(std::mem::take(&mut request.frame), bytes_max, budget)
             }
             Self::Stream(stream) => {
                 let frame = stream.receiver.recv(bytes_max, budget).await?;
@@ -361,7 +361,7 @@ impl SimIncoming {
     }
 }
 
-/// A request of the peer. `stream` is `None` once it is answered.
+/// An inbound request. `stream` is `None` once the reply is sent.
 pub(crate) struct SimRequest {
     handle: Arc<Handle>,
     stream: Option<u64>,
@@ -396,7 +396,7 @@ impl Drop for SimRequest {
             let Handle { net, link, side } = &*self.handle;
             let mut state = net.lock();
             if let Some(link) = state.links.get_mut(link) {
-                // Nobody waits for what was abandoned.
+                // A canceled request needs no reset.
                 if link.end_mut(*side).abandoned.remove(&stream) {
                     return;
                 }

@@ -1,5 +1,5 @@
-//! Long streams on a simulated link. Frames arrive in order whatever their delays; one that is
-//! lost breaks its stream.
+//! Long-lived streams on a simulated connection. Frames are delivered in order regardless of their
+//! delays, and a lost frame resets its stream.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -11,56 +11,56 @@ use super::super::{Budget, Frame, TransportError};
 use super::link::{Message, Side};
 use super::node::Handle;
 
-/// Frames on one stream and in one direction that the receiver has not taken yet.
+/// The flow-control window: the number of unread frames in one direction of a stream.
 const FRAMES_MAX: usize = 32;
 
-/// Who opened a stream, and its number there.
+/// The side that opened a stream, and the number that it assigned.
 pub(super) type StreamId = (Side, u64);
 
-/// What arrives on a stream.
+/// An item on a stream.
 #[derive(Debug)]
 pub(super) enum Piece {
-    /// The permit is the sender's room for one more frame.
+    /// A frame, with the flow-control credit that is returned when it is read.
     Frame(Vec<u8>, OwnedSemaphorePermit),
     End,
     Broken,
 }
 
-/// Where the pieces of a stream arrive.
+/// The reorder buffer at the receiving end of a stream.
 pub(super) struct Inlet {
     pieces: mpsc::UnboundedSender<Piece>,
     next: u64,
-    /// Those that overtook others.
-    early: BTreeMap<u64, Piece>,
+    /// Pieces that arrived ahead of `next`.
+    out_of_order: BTreeMap<u64, Piece>,
     pub(super) is_broken: bool,
 }
 
 impl Inlet {
     pub(super) fn new() -> (Self, mpsc::UnboundedReceiver<Piece>) {
-        let (pieces, taken) = mpsc::unbounded_channel();
+        let (pieces, rx) = mpsc::unbounded_channel();
         let inlet = Self {
             pieces,
             next: 0,
-            early: BTreeMap::new(),
+            out_of_order: BTreeMap::new(),
             is_broken: false,
         };
-        (inlet, taken)
+        (inlet, rx)
     }
 
     pub(super) fn receive(&mut self, number: u64, piece: Piece) {
-        self.early.insert(number, piece);
-        while let Some(next) = self.early.remove(&self.next) {
+        self.out_of_order.insert(number, piece);
+        while let Some(next) = self.out_of_order.remove(&self.next) {
             self.next += 1;
-            if let Err(mpsc::error::SendError(Piece::Frame(_, room))) = self.pieces.send(next) {
-                // Nobody reads any more: the sender's next frame fails.
-                room.semaphore().close();
+            if let Err(mpsc::error::SendError(Piece::Frame(_, credit))) = self.pieces.send(next) {
+                // The receiver is gone, so fail the sender's next frame.
+                credit.semaphore().close();
             }
         }
     }
 
-    pub(super) fn break_off(&mut self) {
+    pub(super) fn reset(&mut self) {
         self.is_broken = true;
-        // An error says that nobody reads any more.
+        // An error means that the receiver is gone.
         let _ = self.pieces.send(Piece::Broken);
     }
 }
@@ -70,7 +70,7 @@ pub(crate) struct SimSender {
     handle: Arc<Handle>,
     stream: StreamId,
     next: u64,
-    room: Arc<Semaphore>,
+    credit: Arc<Semaphore>,
     has_ended: bool,
 }
 
@@ -80,31 +80,31 @@ impl SimSender {
             handle,
             stream,
             next: 0,
-            room: Arc::new(Semaphore::new(FRAMES_MAX)),
+            credit: Arc::new(Semaphore::new(FRAMES_MAX)),
             has_ended: false,
         }
     }
 
     pub(in super::super) async fn send(&mut self, frame: Vec<u8>) -> Result<(), TransportError> {
-        let room = tokio::select! {
+        let credit = tokio::select! {
             biased;
             closed = self.handle.closed() => return Err(TransportError::Closed(closed)),
-            room = self.room.clone().acquire_owned() => room.map_err(|_| TransportError::Reset)?,
+            credit = self.credit.clone().acquire_owned() => credit.map_err(|_| TransportError::Reset)?,
         };
-        self.piece(Piece::Frame(frame, room))
+        self.send_piece(Piece::Frame(frame, credit))
     }
 
     pub(in super::super) fn finish(mut self) {
         self.has_ended = true;
-        // An error says that there is nobody to tell.
-        let _ = self.piece(Piece::End);
+        // An error means that the stream or its connection has already ended.
+        let _ = self.send_piece(Piece::End);
     }
 
-    fn piece(&mut self, piece: Piece) -> Result<(), TransportError> {
+    fn send_piece(&mut self, send_piece: Piece) -> Result<(), TransportError> {
         let message = Message::Piece {
             stream: self.stream,
             number: self.next,
-            piece,
+            piece: send_piece,
         };
         self.next += 1;
         self.handle.send_on(self.stream, message)
@@ -114,8 +114,8 @@ impl SimSender {
 impl Drop for SimSender {
     fn drop(&mut self) {
         if !self.has_ended {
-            // An error says that there is nobody to tell.
-            let _ = self.piece(Piece::Broken);
+            // An error means that the stream or its connection has already ended.
+            let _ = self.send_piece(Piece::Broken);
         }
     }
 }
@@ -124,7 +124,7 @@ impl Drop for SimSender {
 pub(crate) struct SimReceiver {
     handle: Arc<Handle>,
     pieces: mpsc::UnboundedReceiver<Piece>,
-    /// What has arrived. The sender's room for it is free once it is read.
+    /// Delivered pieces. Reading one returns its credit to the sender.
     unread: VecDeque<Piece>,
     has_ended: bool,
     is_broken: bool,
@@ -161,27 +161,27 @@ impl SimReceiver {
                 }
             }
         }
-        // As in QUIC: what was not read when a stream breaks is lost.
+        // As in QUIC, a reset discards unread data.
         if self.is_broken {
             self.unread.clear();
             return Poll::Ready(Err(TransportError::Reset));
         }
         match self.unread.pop_front() {
             Some(Piece::Frame(frame, _)) => {
-                Poll::Ready(checked(frame, bytes_max, budget).map(Some))
+                Poll::Ready(check_limits(frame, bytes_max, budget).map(Some))
             }
             Some(_) => {
                 self.has_ended = true;
                 Poll::Ready(Ok(None))
             }
-            None if is_closed => Poll::Ready(Err(self.handle.why_closed())),
+            None if is_closed => Poll::Ready(Err(self.handle.closed_error())),
             None => Poll::Pending,
         }
     }
 }
 
-/// A frame as its receiver may take it.
-pub(super) fn checked(
+/// Checks a frame against the size limit and charges it to the budget.
+pub(super) fn check_limits(
     frame: Vec<u8>,
     bytes_max: usize,
     budget: Option<&Budget>,
@@ -192,7 +192,7 @@ pub(super) fn checked(
     }
     let charge = match budget {
         Some(budget) => {
-            let charge = budget.take(bytes);
+            let charge = budget.try_acquire(bytes);
             Some(charge.ok_or(TransportError::OverBudget { bytes })?)
         }
         None => None,

@@ -1,4 +1,4 @@
-//! What tests can do to a simulated network, all on a paused clock.
+//! Fault injection on the simulated network, with a paused clock.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -37,10 +37,10 @@ fn serve(connection: Arc<dyn Connection>) -> tokio::task::JoinHandle<u32> {
 }
 
 const SECOND: Duration = Duration::from_secs(1);
-const IDLE: Duration = Duration::from_millis(1_500);
+const IDLE_TIMEOUT: Duration = Duration::from_millis(1_500);
 
 #[tokio::test(start_paused = true)]
-async fn a_cut_link_hangs_and_dies_of_the_idle_timeout() {
+async fn partitioned_connection_hangs_until_idle_timeout() {
     let net = SimNet::new(1);
     let (a, b) = (node(&net, 1), node(&net, 2));
     let (dialed, accepted) = connect(&a, &b).await;
@@ -48,10 +48,10 @@ async fn a_cut_link_hangs_and_dies_of_the_idle_timeout() {
     net.cut(a.addr, b.addr);
     let start = Instant::now();
     let err = dialed.request(vec![1], 1).await.unwrap_err();
-    assert_eq!(err, TransportError::Closed(Closed::silence()));
-    assert_eq!(start.elapsed(), IDLE);
-    assert_eq!(accepted.closed().await, Closed::silence());
-    assert_eq!(dialed.closed().await, Closed::silence());
+    assert_eq!(err, TransportError::Closed(Closed::idle_timeout()));
+    assert_eq!(start.elapsed(), IDLE_TIMEOUT);
+    assert_eq!(accepted.closed().await, Closed::idle_timeout());
+    assert_eq!(dialed.closed().await, Closed::idle_timeout());
     let start = Instant::now();
     let err = a.dial(b.key, b.addr).await.err();
     assert_eq!(err, Some(TransportError::TimedOut));
@@ -61,32 +61,32 @@ async fn a_cut_link_hangs_and_dies_of_the_idle_timeout() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_link_that_heals_in_time_delivers_late_and_once() {
+async fn early_heal_delivers_late_and_once() {
     let net = SimNet::new(1);
     let (a, b) = (node(&net, 1), node(&net, 2));
     let (dialed, accepted) = connect(&a, &b).await;
     let served = serve(accepted);
     net.cut(a.addr, b.addr);
-    let (waiting, heal) = (dialed.request(vec![1], 1), async {
+    let (request, heal) = (dialed.request(vec![1], 1), async {
         tokio::time::sleep(SECOND).await;
         net.heal(a.addr, b.addr);
     });
     let start = Instant::now();
-    let (reply, ()) = tokio::join!(waiting, heal);
+    let (reply, ()) = tokio::join!(request, heal);
     assert_eq!(reply.unwrap(), [1]);
     assert_eq!(start.elapsed(), SECOND);
-    // The silence is over: its timeout does nothing, and a new one starts anew.
+    // Healing cancels the idle timer, and a new partition restarts it.
     net.cut(a.addr, b.addr);
     tokio::time::sleep(SECOND).await;
     net.heal_all();
-    tokio::time::sleep(2 * IDLE).await;
+    tokio::time::sleep(2 * IDLE_TIMEOUT).await;
     assert!(dialed.request(vec![2], 1).await.is_ok());
     dialed.close(0, "");
     assert_eq!(served.await.unwrap(), 2);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_dial_goes_through_when_the_link_heals() {
+async fn dial_completes_when_partition_heals() {
     let net = SimNet::new(1);
     let (a, b) = (node(&net, 1), node(&net, 2));
     net.cut_one_way(b.addr, a.addr);
@@ -98,7 +98,7 @@ async fn a_dial_goes_through_when_the_link_heals() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_one_way_cut_lets_requests_pass_and_holds_replies() {
+async fn one_way_cut_passes_requests_and_holds_replies() {
     let net = SimNet::new(1);
     let (a, b) = (node(&net, 1), node(&net, 2));
     let (dialed, accepted) = connect(&a, &b).await;
@@ -106,7 +106,7 @@ async fn a_one_way_cut_lets_requests_pass_and_holds_replies() {
     net.cut_one_way(b.addr, a.addr);
     let start = Instant::now();
     assert!(dialed.request(vec![1], 1).await.is_err());
-    assert_eq!(start.elapsed(), IDLE);
+    assert_eq!(start.elapsed(), IDLE_TIMEOUT);
     assert_eq!(served.await.unwrap(), 1);
 }
 
@@ -117,9 +117,9 @@ async fn lost_replies_leave_the_request_executed_and_the_link_up() {
     let (dialed, accepted) = connect(&a, &b).await;
     let served = serve(Arc::clone(&accepted));
     net.drop_replies(b.addr, a.addr);
-    let unanswered = timeout(10 * SECOND, dialed.request(vec![1], 1)).await;
-    assert!(unanswered.is_err());
-    // The other way round requests are answered, and a heal ends it.
+    let result = timeout(10 * SECOND, dialed.request(vec![1], 1)).await;
+    assert!(result.is_err());
+    // Requests in the other direction still get replies, and healing restores both.
     serve(Arc::clone(&dialed));
     assert!(accepted.request(vec![2], 1).await.is_ok());
     net.heal(a.addr, b.addr);
@@ -129,13 +129,13 @@ async fn lost_replies_leave_the_request_executed_and_the_link_up() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_isolated_node_reaches_nobody_until_healed() {
+async fn isolated_node_is_unreachable_until_healed() {
     let net = SimNet::new(1);
     let (a, b, c) = (node(&net, 1), node(&net, 2), node(&net, 3));
     let (to_b, at_b) = connect(&a, &b).await;
     net.isolate(a.addr);
-    assert_eq!(at_b.closed().await, Closed::silence());
-    assert_eq!(to_b.closed().await, Closed::silence());
+    assert_eq!(at_b.closed().await, Closed::idle_timeout());
+    assert_eq!(to_b.closed().await, Closed::idle_timeout());
     let late = net.bind([4; 32], addr(0)).unwrap();
     for other in [&b, &late] {
         assert!(a.dial(other.key, other.addr).await.is_err());
@@ -150,7 +150,7 @@ async fn an_isolated_node_reaches_nobody_until_healed() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_dead_node_is_noticed_by_its_silence_and_a_closed_one_at_once() {
+async fn crash_is_detected_by_timeout_and_close_immediately() {
     let net = SimNet::new(1);
     let (a, b, c) = (node(&net, 1), node(&net, 2), node(&net, 3));
     let (to_b, at_b) = connect(&a, &b).await;
@@ -161,15 +161,15 @@ async fn a_dead_node_is_noticed_by_its_silence_and_a_closed_one_at_once() {
     let closed = to_c.closed().await;
     assert_eq!((closed.code, closed.by_peer), (Some(0), true));
     assert_eq!(start.elapsed(), Duration::ZERO);
-    // The process is dead: nothing it still does gets out.
+    // Nothing that a crashed process does reaches the network.
     at_b.close(9, "unheard");
-    assert_eq!(to_b.closed().await, Closed::silence());
-    assert_eq!(start.elapsed(), IDLE);
+    assert_eq!(to_b.closed().await, Closed::idle_timeout());
+    assert_eq!(start.elapsed(), IDLE_TIMEOUT);
     for n in [2, 3] {
         let err = a.dial(public_key(&[n; 32]), addr(n.into())).await.err();
         assert!(matches!(err, Some(TransportError::Unreachable { .. })));
     }
-    // Its address is free for its successor, who has nothing to do with its connections.
+    // A successor can bind the address, and does not inherit the connections.
     let b = node(&net, 2);
     connect(&a, &b).await;
     net.kill(b.addr);
@@ -177,7 +177,7 @@ async fn a_dead_node_is_noticed_by_its_silence_and_a_closed_one_at_once() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_address_is_bound_once_and_port_zero_is_a_free_one() {
+async fn bind_is_exclusive_and_port_zero_selects_free_port() {
     let net = SimNet::new(1);
     let a = node(&net, 1);
     let err = net.bind([2; 32], a.addr).err().unwrap();
@@ -214,7 +214,7 @@ async fn delays_are_in_range_and_the_same_for_the_same_seed() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn requests_that_overtake_each_other_and_their_ends_are_sorted_out() {
+async fn reordered_requests_and_cancellations_get_correct_replies() {
     let net = SimNet::new(1);
     net.set_delay(Duration::ZERO, Duration::from_millis(50));
     let (a, b) = (node(&net, 1), node(&net, 2));
@@ -230,7 +230,7 @@ async fn requests_that_overtake_each_other_and_their_ends_are_sorted_out() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn counts_show_that_an_idle_link_is_silent() {
+async fn idle_connection_sends_no_messages() {
     let net = SimNet::new(1);
     let (a, b) = (node(&net, 1), node(&net, 2));
     let (dialed, accepted) = connect(&a, &b).await;

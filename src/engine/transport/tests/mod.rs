@@ -1,4 +1,4 @@
-//! What both tenants of the seam have in common, and what only QUIC can show.
+//! Conformance tests for both transports, and tests specific to QUIC.
 
 pub(crate) mod hostile;
 mod stream;
@@ -31,8 +31,8 @@ pub(super) async fn quic(n: u8) -> Arc<dyn Transport> {
     Arc::new(bound.unwrap())
 }
 
-/// A dialer with seed 1 and an acceptor with seed 2, on each tenant in turn.
-pub(super) async fn on_both<F, R>(test: F)
+/// Runs `test` on each transport, with a dialer (seed 1) and an acceptor (seed 2).
+pub(super) async fn for_each_transport<F, R>(test: F)
 where
     F: Fn(Arc<dyn Transport>, Arc<dyn Transport>) -> R,
     R: Future<Output = ()>,
@@ -53,7 +53,7 @@ pub(super) async fn connect(a: &dyn Transport, b: &dyn Transport) -> Pair {
     let (dialed, accepted) = tokio::join!(a.dial(b.local_key(), b.local_addr()), b.accept());
     let pair = (dialed.unwrap(), accepted.unwrap());
     for connection in [&pair.0, &pair.1] {
-        connection.allow(Allowance {
+        connection.set_allowance(Allowance {
             streams_max: 256,
             receive_window_bytes: 8 << 20,
         });
@@ -61,7 +61,7 @@ pub(super) async fn connect(a: &dyn Transport, b: &dyn Transport) -> Pair {
     pair
 }
 
-/// Answers every request with its frame, reversed, until the connection ends.
+/// Replies to every request with its frame reversed, until the connection closes.
 fn serve(connection: Arc<dyn Connection>) -> tokio::task::JoinHandle<()> {
     tokio::spawn(async move {
         while let Ok(mut incoming) = connection.incoming().await {
@@ -77,7 +77,7 @@ fn serve(connection: Arc<dyn Connection>) -> tokio::task::JoinHandle<()> {
 
 #[tokio::test]
 async fn requests_and_replies_pass_both_ways() {
-    on_both(|a, b| async move {
+    for_each_transport(|a, b| async move {
         let (dialed, accepted) = connect(&*a, &*b).await;
         assert_eq!(dialed.remote_key(), b.local_key());
         assert_eq!(accepted.remote_key(), a.local_key());
@@ -98,19 +98,20 @@ async fn requests_and_replies_pass_both_ways() {
 }
 
 #[tokio::test]
-async fn the_public_key_of_a_seed_is_that_of_the_transport() {
-    on_both(|a, _b| async move { assert_eq!(a.local_key(), public_key(&seed(1))) }).await;
+async fn local_key_is_derived_from_seed() {
+    for_each_transport(|a, _b| async move { assert_eq!(a.local_key(), public_key(&seed(1))) })
+        .await;
 }
 
 #[tokio::test]
-async fn another_key_at_the_address_is_refused() {
-    on_both(|a, b| async move {
+async fn wrong_key_fails_handshake() {
+    for_each_transport(|a, b| async move {
         let accepting = Arc::clone(&b);
         let accepting = tokio::spawn(async move { accepting.accept().await.is_some() });
         let dialed = a.dial(public_key(&seed(3)), b.local_addr()).await;
         let err = dialed.err().unwrap();
         assert!(matches!(err, TransportError::Handshake { .. }), "{err}");
-        // And nothing reaches the acceptor, whose next dialer is the right one.
+        // The acceptor sees only the next, valid dial.
         assert!(!accepting.is_finished());
         let dialed = a.dial(b.local_key(), b.local_addr()).await;
         assert!(dialed.is_ok());
@@ -120,16 +121,16 @@ async fn another_key_at_the_address_is_refused() {
 }
 
 #[tokio::test]
-async fn an_oversize_request_is_refused_by_the_responder() {
-    on_both(|a, b| async move {
+async fn oversized_request_is_rejected_by_responder() {
+    for_each_transport(|a, b| async move {
         let (dialed, accepted) = connect(&*a, &*b).await;
-        let refusing = async {
+        let responder = async {
             let mut incoming = accepted.incoming().await.unwrap();
             incoming.read(99, None).await.err().unwrap()
         };
-        let (reply, refused) = tokio::join!(dialed.request(vec![7; 100], 0), refusing);
+        let (reply, error) = tokio::join!(dialed.request(vec![7; 100], 0), responder);
         assert_eq!(
-            refused,
+            error,
             TransportError::FrameTooLarge {
                 bytes: 100,
                 bytes_max: 99
@@ -143,13 +144,13 @@ async fn an_oversize_request_is_refused_by_the_responder() {
 }
 
 #[tokio::test]
-async fn an_oversize_reply_is_refused_by_the_requester() {
-    on_both(|a, b| async move {
+async fn oversized_reply_is_rejected_by_requester() {
+    for_each_transport(|a, b| async move {
         let (dialed, accepted) = connect(&*a, &*b).await;
         serve(accepted);
-        let refused = dialed.request(vec![7; 100], 99).await.unwrap_err();
+        let error = dialed.request(vec![7; 100], 99).await.unwrap_err();
         assert_eq!(
-            refused,
+            error,
             TransportError::FrameTooLarge {
                 bytes: 100,
                 bytes_max: 99
@@ -161,34 +162,34 @@ async fn an_oversize_reply_is_refused_by_the_requester() {
 }
 
 #[tokio::test]
-async fn a_request_that_is_dropped_unanswered_fails_at_once() {
-    on_both(|a, b| async move {
+async fn request_dropped_by_responder_fails_immediately() {
+    for_each_transport(|a, b| async move {
         let (dialed, accepted) = connect(&*a, &*b).await;
-        let dropping = async { drop(accepted.incoming().await.unwrap()) };
-        let (reply, ()) = tokio::join!(dialed.request(b"x".to_vec(), 1), dropping);
+        let responder = async { drop(accepted.incoming().await.unwrap()) };
+        let (reply, ()) = tokio::join!(dialed.request(b"x".to_vec(), 1), responder);
         assert_eq!(reply.unwrap_err(), TransportError::Reset);
-        let dropping = async {
+        let responder = async {
             let mut incoming = accepted.incoming().await.unwrap();
             incoming.read(1, None).await.unwrap();
         };
-        let (reply, ()) = tokio::join!(dialed.request(b"x".to_vec(), 1), dropping);
+        let (reply, ()) = tokio::join!(dialed.request(b"x".to_vec(), 1), responder);
         assert_eq!(reply.unwrap_err(), TransportError::Reset);
     })
     .await;
 }
 
 #[tokio::test]
-async fn a_dropped_request_leaves_the_connection_usable() {
-    on_both(|a, b| async move {
+async fn canceled_request_leaves_connection_usable() {
+    for_each_transport(|a, b| async move {
         let (dialed, accepted) = connect(&*a, &*b).await;
-        let soon = Duration::from_millis(20);
+        let short_timeout = Duration::from_millis(20);
         for _ in 0..300 {
-            // More than `streams_max` of them: abandoned streams are given back.
+            // More requests than `streams_max`, to show that canceled streams are released.
             let request = dialed.request(vec![1; 10], 10);
             let _ = tokio::time::timeout(Duration::ZERO, request).await;
         }
         let request = dialed.request(vec![1; 10], 10);
-        assert!(tokio::time::timeout(soon, request).await.is_err());
+        assert!(tokio::time::timeout(short_timeout, request).await.is_err());
         serve(accepted);
         assert!(dialed.request(b"on".to_vec(), 2).await.is_ok());
     })
@@ -197,12 +198,12 @@ async fn a_dropped_request_leaves_the_connection_usable() {
 
 #[tokio::test]
 async fn incoming_is_cancel_safe() {
-    on_both(|a, b| async move {
+    for_each_transport(|a, b| async move {
         let (dialed, accepted) = connect(&*a, &*b).await;
         let requests = join_all((0..50).map(|n| dialed.request(vec![n], 1)));
-        let answering = async {
-            let mut answered = 0;
-            while answered < 50 {
+        let responder = async {
+            let mut reply_count = 0;
+            while reply_count < 50 {
                 // Dropped as soon as it would wait.
                 let Some(incoming) = accepted.incoming().now_or_never() else {
                     tokio::task::yield_now().await;
@@ -211,26 +212,26 @@ async fn incoming_is_cancel_safe() {
                 let mut incoming = incoming.unwrap();
                 let (frame, _) = incoming.read(1, None).await.unwrap();
                 incoming.reply(frame).await.unwrap();
-                answered += 1;
+                reply_count += 1;
             }
         };
-        let both = async { tokio::join!(requests, answering) };
-        let both = tokio::time::timeout(Duration::from_secs(60), both).await;
-        let (replies, ()) = both.expect("no request is lost");
+        let exchange = async { tokio::join!(requests, responder) };
+        let result = tokio::time::timeout(Duration::from_secs(60), exchange).await;
+        let (replies, ()) = result.expect("no request is lost");
         assert!(replies.iter().all(Result::is_ok));
     })
     .await;
 }
 
 #[tokio::test]
-async fn the_reason_of_a_close_reaches_the_peer_and_every_waiter() {
-    on_both(|a, b| async move {
+async fn close_reason_reaches_peer_and_all_waiters() {
+    for_each_transport(|a, b| async move {
         let (dialed, accepted) = connect(&*a, &*b).await;
-        let waiting = Arc::clone(&accepted);
-        let waiting = tokio::spawn(async move { waiting.request(vec![1], 1).await });
+        let request_task = Arc::clone(&accepted);
+        let request_task = tokio::spawn(async move { request_task.request(vec![1], 1).await });
         let incoming = Arc::clone(&accepted);
         let incoming = tokio::spawn(async move { incoming.incoming().await.err() });
-        let unanswered = dialed.incoming().await.unwrap();
+        let pending_request = dialed.incoming().await.unwrap();
         dialed.close(7, "other network");
         let by_peer = Closed {
             code: Some(7),
@@ -239,21 +240,21 @@ async fn the_reason_of_a_close_reaches_the_peer_and_every_waiter() {
         };
         assert_eq!(accepted.closed().await, by_peer);
         let by_peer = TransportError::Closed(by_peer);
-        assert_eq!(waiting.await.unwrap().unwrap_err(), by_peer);
+        assert_eq!(request_task.await.unwrap().unwrap_err(), by_peer);
         assert_eq!(incoming.await.unwrap().unwrap(), by_peer);
-        let here = Closed::locally(7, "other network");
-        assert_eq!(dialed.closed().await, here);
-        let here = TransportError::Closed(here);
-        assert_eq!(dialed.request(vec![], 0).await.unwrap_err(), here);
-        assert_eq!(dialed.incoming().await.err().unwrap(), here);
-        drop(unanswered);
+        let local = Closed::locally(7, "other network");
+        assert_eq!(dialed.closed().await, local);
+        let local = TransportError::Closed(local);
+        assert_eq!(dialed.request(vec![], 0).await.unwrap_err(), local);
+        assert_eq!(dialed.incoming().await.err().unwrap(), local);
+        drop(pending_request);
     })
     .await;
 }
 
 #[tokio::test]
-async fn a_dropped_connection_is_closed() {
-    on_both(|a, b| async move {
+async fn dropped_connection_is_closed() {
+    for_each_transport(|a, b| async move {
         let (dialed, accepted) = connect(&*a, &*b).await;
         drop(dialed);
         let closed = accepted.closed().await;
@@ -263,8 +264,8 @@ async fn a_dropped_connection_is_closed() {
 }
 
 #[tokio::test]
-async fn sixty_four_requests_at_once_are_all_answered() {
-    on_both(|a, b| async move {
+async fn concurrent_requests_all_get_replies() {
+    for_each_transport(|a, b| async move {
         let (dialed, accepted) = connect(&*a, &*b).await;
         serve(accepted);
         let requests = (0..64u8).map(|n| dialed.request(vec![n, 200], 2));
@@ -276,20 +277,20 @@ async fn sixty_four_requests_at_once_are_all_answered() {
 }
 
 #[tokio::test]
-async fn a_binding_is_the_same_on_both_sides_and_of_one_connection_only() {
-    on_both(|a, b| async move {
+async fn channel_binding_is_shared_and_unique() {
+    for_each_transport(|a, b| async move {
         let (dialed, accepted) = connect(&*a, &*b).await;
-        let (again, _accepted) = connect(&*a, &*b).await;
-        let binding = dialed.binding().unwrap();
-        assert_eq!(binding, accepted.binding().unwrap());
-        assert_ne!(binding, again.binding().unwrap());
+        let (second, _accepted) = connect(&*a, &*b).await;
+        let binding = dialed.channel_binding().unwrap();
+        assert_eq!(binding, accepted.channel_binding().unwrap());
+        assert_ne!(binding, second.channel_binding().unwrap());
     })
     .await;
 }
 
 #[tokio::test]
-async fn a_bind_error_names_the_address_and_a_closed_one_is_free_at_once() {
-    on_both(|a, b| async move {
+async fn bind_error_names_address_and_close_frees_it() {
+    for_each_transport(|a, b| async move {
         let (dialed, accepted) = connect(&*a, &*b).await;
         b.close().await;
         assert!(b.accept().await.is_none());
@@ -305,80 +306,80 @@ async fn a_bind_error_names_the_address_and_a_closed_one_is_free_at_once() {
     let addr = a.local_addr();
     // Handles that are still held do not keep the socket open.
     let (dialed, accepted) = connect(&*b, &*a).await;
-    let serving = serve(Arc::clone(&accepted));
-    let waiting = tokio::spawn(async move { accepted.request(vec![], 0).await });
-    let taken = IrohTransport::bind(seed(2), addr, LinkConfig::default()).await;
-    let err = taken.err().unwrap();
-    assert!(matches!(err, TransportError::Bind { addr: named, .. } if named == addr));
+    let server_task = serve(Arc::clone(&accepted));
+    let request_task = tokio::spawn(async move { accepted.request(vec![], 0).await });
+    let result = IrohTransport::bind(seed(2), addr, LinkConfig::default()).await;
+    let err = result.err().unwrap();
+    assert!(matches!(err, TransportError::Bind { addr: reported, .. } if reported == addr));
     assert!(err.to_string().contains(&addr.to_string()), "{err}");
     a.close().await;
     drop(std::net::UdpSocket::bind(addr).unwrap());
-    let again = IrohTransport::bind(seed(2), addr, LinkConfig::default()).await;
-    again.unwrap().close().await;
-    assert!(waiting.await.unwrap().is_err());
+    let rebound = IrohTransport::bind(seed(2), addr, LinkConfig::default()).await;
+    rebound.unwrap().close().await;
+    assert!(request_task.await.unwrap().is_err());
     assert!(dialed.closed().await.by_peer);
-    serving.await.unwrap();
+    server_task.await.unwrap();
     b.close().await;
 }
 
 #[tokio::test]
-async fn close_ends_a_waiting_accept_and_a_dial_and_waits_for_no_peer() {
-    // Who waits for one of these to pass does not come back before the test is given up.
-    let patient = LinkConfig {
+async fn close_aborts_accept_and_dial_without_waiting_for_peers() {
+    // Timeouts so long that waiting for either would fail the test.
+    let config = LinkConfig {
         idle_timeout_ms: 3_600_000,
         handshake_timeout_ms: 3_600_000,
         ..LinkConfig::default()
     };
     let bind = async |n| {
-        let bound = IrohTransport::bind(seed(n), loopback(), patient).await;
+        let bound = IrohTransport::bind(seed(n), loopback(), config).await;
         Arc::new(bound.unwrap()) as Arc<dyn Transport>
     };
     let (a, b) = (bind(1).await, bind(2).await);
     let _pair = connect(&*a, &*b).await;
-    // The peer is gone without a word.
-    let silent = bind(3).await;
-    let _gone = connect(&*silent, &*b).await;
-    drop(silent);
+    // One peer disappears without closing.
+    let crashed = bind(3).await;
+    let _dead_pair = connect(&*crashed, &*b).await;
+    drop(crashed);
     let accepting = Arc::clone(&b);
     let accepting = tokio::spawn(async move { accepting.accept().await.is_none() });
-    // And one handshake goes nowhere: it is under way when its first packet is here.
-    let nobody = tokio::net::UdpSocket::bind(loopback()).await.unwrap();
-    let (dialing, to) = (Arc::clone(&b), nobody.local_addr().unwrap());
+    // One handshake stalls. Its first packet shows that it is in progress.
+    let black_hole = tokio::net::UdpSocket::bind(loopback()).await.unwrap();
+    let (dialing, to) = (Arc::clone(&b), black_hole.local_addr().unwrap());
     let dialing = tokio::spawn(async move { dialing.dial(public_key(&seed(9)), to).await.err() });
-    nobody.recv_from(&mut [0; 2_048]).await.unwrap();
-    let ended = async {
+    black_hole.recv_from(&mut [0; 2_048]).await.unwrap();
+    let shutdown = async {
         b.close().await;
         assert!(accepting.await.unwrap());
-        let ended = dialing.await.unwrap().unwrap();
-        assert_ne!(ended, TransportError::TimedOut);
+        let error = dialing.await.unwrap().unwrap();
+        assert_ne!(error, TransportError::TimedOut);
     };
-    let ended = tokio::time::timeout(Duration::from_secs(60), ended).await;
-    ended.expect("nobody is waited for");
+    let result = tokio::time::timeout(Duration::from_secs(60), shutdown).await;
+    result.expect("nobody is waited for");
     a.close().await;
 }
 
 #[tokio::test]
-async fn a_dial_that_nobody_answers_times_out() {
+async fn dial_without_response_times_out() {
     let a = quic(1).await;
-    let nobody = std::net::UdpSocket::bind(loopback()).unwrap();
+    let black_hole = std::net::UdpSocket::bind(loopback()).unwrap();
     let err = a
-        .dial(public_key(&seed(2)), nobody.local_addr().unwrap())
+        .dial(public_key(&seed(2)), black_hole.local_addr().unwrap())
         .await;
     assert_eq!(err.err(), Some(TransportError::TimedOut));
     a.close().await;
 }
 
 #[tokio::test]
-async fn only_the_given_address_is_bound() {
+async fn only_requested_address_is_bound() {
     let a = IrohTransport::bind(seed(1), loopback(), LinkConfig::default()).await;
     let a = a.unwrap();
-    assert_eq!(a.bound(), [a.local_addr()]);
+    assert_eq!(a.bound_addrs(), [a.local_addr()]);
     assert!(a.local_addr().ip().is_loopback());
     a.close().await;
 }
 
 #[tokio::test]
-async fn a_transport_that_has_accepted_many_is_bound_anew_at_its_address() {
+async fn rebind_is_due_after_accept_limit_and_keeps_address() {
     let config = LinkConfig {
         accepted_max: 2,
         ..LinkConfig::default()
@@ -388,15 +389,15 @@ async fn a_transport_that_has_accepted_many_is_bound_anew_at_its_address() {
     let mut pairs = Vec::new();
     for due in [
         RebindDue::No,
-        RebindDue::WhenCalm,
-        RebindDue::WhenCalm,
+        RebindDue::WhenIdle,
+        RebindDue::WhenIdle,
         RebindDue::Now,
     ] {
         pairs.push(connect(&*b, &a).await);
         assert_eq!(a.rebind_due(), due);
     }
     let accepting = async { a.accept().await.unwrap() };
-    // Somebody dials it meanwhile, and somebody waits for the next one.
+    // An `accept` that is pending during the rebind receives the next connection.
     let (accepted, ()) = tokio::join!(accepting, async {
         a.rebind().await;
         for (dialed, accepted) in &pairs {
@@ -407,7 +408,7 @@ async fn a_transport_that_has_accepted_many_is_bound_anew_at_its_address() {
     });
     assert_eq!(accepted.remote_key(), b.local_key());
     assert_eq!(
-        (a.rebind_due(), a.bound()),
+        (a.rebind_due(), a.bound_addrs()),
         (RebindDue::No, vec![a.local_addr()])
     );
     let (dialed, _) = connect(&a, &*b).await;
@@ -431,8 +432,8 @@ async fn rebind_requested_during_a_rebind_leaves_the_node_reachable() {
     b.close().await;
 }
 
-/// A peer that speaks QUIC but not our frames.
-async fn stranger(to: &dyn Transport) -> (Endpoint, iroh::endpoint::Connection) {
+/// Connects a peer that speaks QUIC but not the framing protocol.
+async fn connect_raw(to: &dyn Transport) -> (Endpoint, iroh::endpoint::Connection) {
     let endpoint = Endpoint::builder(presets::Minimal)
         .relay_mode(RelayMode::Disabled)
         .clear_ip_transports()
@@ -448,12 +449,12 @@ async fn stranger(to: &dyn Transport) -> (Endpoint, iroh::endpoint::Connection) 
 }
 
 #[tokio::test]
-async fn bytes_behind_a_request_and_cut_frames_are_refused() {
+async fn trailing_bytes_and_truncated_frames_are_rejected() {
     let b = quic(2).await;
-    let ((endpoint, raw), accepted) = tokio::join!(stranger(&*b), b.accept());
+    let ((endpoint, raw), accepted) = tokio::join!(connect_raw(&*b), b.accept());
     let accepted = accepted.unwrap();
-    let (behind, short) = ([1, 0, 0, 0, 7, 7], [9, 0, 0, 0, 7]);
-    for stream in [&behind[..], &short[..]] {
+    let (trailing, short) = ([1, 0, 0, 0, 7, 7], [9, 0, 0, 0, 7]);
+    for stream in [&trailing[..], &short[..]] {
         let (mut send, mut recv) = raw.open_bi().await.unwrap();
         send.write_all(stream).await.unwrap();
         send.finish().unwrap();
@@ -481,10 +482,14 @@ async fn bytes_behind_a_request_and_cut_frames_are_refused() {
 #[tokio::test]
 async fn unidirectional_streams_and_datagrams_are_refused() {
     let b = quic(2).await;
-    let ((endpoint, raw), _accepted) = tokio::join!(stranger(&*b), b.accept());
+    let ((endpoint, raw), _accepted) = tokio::join!(connect_raw(&*b), b.accept());
     assert!(raw.max_datagram_size().is_none());
-    let soon = Duration::from_millis(50);
-    assert!(tokio::time::timeout(soon, raw.open_uni()).await.is_err());
+    let short_timeout = Duration::from_millis(50);
+    assert!(
+        tokio::time::timeout(short_timeout, raw.open_uni())
+            .await
+            .is_err()
+    );
     endpoint.close().await;
     b.close().await;
 }

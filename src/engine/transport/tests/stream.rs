@@ -1,4 +1,4 @@
-//! Long streams, on both tenants of the seam, and what only a simulated network can do to them.
+//! Long-lived streams on both transports, and under simulated faults.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -6,19 +6,21 @@ use std::time::Duration;
 
 use super::super::sim::SimNet;
 use super::super::*;
-use super::{connect, on_both, quic};
+use super::{connect, for_each_transport, quic};
 
 const FRAME_MAX: usize = 1 << 20;
 const FRAMES: usize = 100;
 
-/// Nothing here asserts on speed: this only ends a hanging test.
-const DEADLINE: Duration = Duration::from_secs(60);
+/// Only ends a hanging test; nothing here asserts on speed.
+const TEST_TIMEOUT: Duration = Duration::from_secs(60);
 
-async fn within<T>(work: impl Future<Output = T>) -> T {
-    tokio::time::timeout(DEADLINE, work).await.expect("in vain")
+async fn with_timeout<T>(work: impl Future<Output = T>) -> T {
+    tokio::time::timeout(TEST_TIMEOUT, work)
+        .await
+        .expect("in vain")
 }
 
-/// A stream from a dialer to an acceptor, and the first frame on it.
+/// Opens a stream from `a` to `b` and exchanges its first frame.
 async fn open(a: &dyn Transport, b: &dyn Transport) -> (WireStream, WireStream) {
     let (dialed, accepted) = connect(a, b).await;
     open_on(&*dialed, &*accepted).await
@@ -27,20 +29,20 @@ async fn open(a: &dyn Transport, b: &dyn Transport) -> (WireStream, WireStream) 
 async fn open_on(dialed: &dyn Connection, accepted: &dyn Connection) -> (WireStream, WireStream) {
     let mut near = dialed.open().await.unwrap();
     near.sender.send(b"first".to_vec()).await.unwrap();
-    let mut incoming = within(accepted.incoming()).await.unwrap();
-    let (first, _) = within(incoming.read(FRAME_MAX, None)).await.unwrap();
+    let mut incoming = with_timeout(accepted.incoming()).await.unwrap();
+    let (first, _) = with_timeout(incoming.read(FRAME_MAX, None)).await.unwrap();
     assert_eq!(first, b"first");
     (near, incoming.into_stream().unwrap())
 }
 
 async fn next(stream: &mut WireStream) -> Result<Option<Vec<u8>>, TransportError> {
-    let frame = within(stream.receiver.recv(FRAME_MAX, None)).await?;
+    let frame = with_timeout(stream.receiver.recv(FRAME_MAX, None)).await?;
     Ok(frame.map(|(frame, _)| frame))
 }
 
 #[tokio::test]
-async fn frames_pass_both_ways_in_order_and_each_side_ends_its_own() {
-    on_both(|a, b| async move {
+async fn frames_are_ordered_and_directions_finish_independently() {
+    for_each_transport(|a, b| async move {
         let (mut near, mut far) = open(&*a, &*b).await;
         let sending = async move {
             for n in 0..100_u8 {
@@ -50,46 +52,51 @@ async fn frames_pass_both_ways_in_order_and_each_side_ends_its_own() {
             near.receiver
         };
         let sending = tokio::spawn(sending);
-        let mut answers = Vec::new();
+        let mut replies = Vec::new();
         for n in 0..100 {
             assert_eq!(next(&mut far).await, Ok(Some(vec![n; usize::from(n)])));
-            answers.push(vec![n]);
+            replies.push(vec![n]);
         }
         assert_eq!(next(&mut far).await, Ok(None));
-        // The other direction goes on.
-        let mut receiver = within(sending).await.unwrap();
-        for answer in &answers {
-            far.sender.send(answer.clone()).await.unwrap();
-            let (frame, _) = within(receiver.recv(9, None)).await.unwrap().unwrap();
-            assert_eq!(&frame, answer);
+        // The other direction stays open.
+        let mut receiver = with_timeout(sending).await.unwrap();
+        for reply in &replies {
+            far.sender.send(reply.clone()).await.unwrap();
+            let (frame, _) = with_timeout(receiver.recv(9, None)).await.unwrap().unwrap();
+            assert_eq!(&frame, reply);
         }
         far.sender.finish();
-        assert!(within(receiver.recv(9, None)).await.unwrap().is_none());
+        assert!(
+            with_timeout(receiver.recv(9, None))
+                .await
+                .unwrap()
+                .is_none()
+        );
     })
     .await;
 }
 
 #[tokio::test]
-async fn a_reader_that_stops_holds_up_the_writer_and_nobody_else() {
-    on_both(|a, b| async move {
+async fn stalled_reader_blocks_only_its_own_stream() {
+    for_each_transport(|a, b| async move {
         let (dialed, accepted) = connect(&*a, &*b).await;
         let (mut near, mut far) = open_on(&*dialed, &*accepted).await;
         let sent = Arc::new(AtomicUsize::new(0));
         let count = Arc::clone(&sent);
-        let writing = tokio::spawn(async move {
+        let writer = tokio::spawn(async move {
             for _ in 0..FRAMES {
                 near.sender.send(vec![7; FRAME_MAX / 4]).await.unwrap();
                 count.fetch_add(1, Ordering::Relaxed);
             }
             near.sender.finish();
         });
-        // Until nothing moves for a while.
-        let mut before = usize::MAX;
-        while before != sent.load(Ordering::Relaxed) {
-            before = sent.load(Ordering::Relaxed);
+        // Wait until the writer stalls.
+        let mut last_sent = usize::MAX;
+        while last_sent != sent.load(Ordering::Relaxed) {
+            last_sent = sent.load(Ordering::Relaxed);
             tokio::time::sleep(Duration::from_millis(200)).await;
         }
-        assert!(before < FRAMES, "nothing holds it up");
+        assert!(last_sent < FRAMES, "nothing holds it up");
         let (mut other, mut other_far) = open_on(&*dialed, &*accepted).await;
         other.sender.send(vec![1]).await.unwrap();
         assert_eq!(next(&mut other_far).await, Ok(Some(vec![1])));
@@ -98,13 +105,13 @@ async fn a_reader_that_stops_holds_up_the_writer_and_nobody_else() {
             assert_eq!(frame.len(), FRAME_MAX / 4);
         }
         assert_eq!(next(&mut far).await, Ok(None));
-        writing.await.unwrap();
+        writer.await.unwrap();
     })
     .await;
 }
 
 #[tokio::test]
-async fn a_frame_that_is_cut_short_breaks_the_stream() {
+async fn canceled_send_resets_stream() {
     let (a, b) = (quic(1).await, quic(2).await);
     let (dialed, accepted) = connect(&*a, &*b).await;
     let (mut near, mut far) = open_on(&*dialed, &*accepted).await;
@@ -115,21 +122,21 @@ async fn a_frame_that_is_cut_short_breaks_the_stream() {
             .is_err()
     );
     assert_eq!(near.sender.send(vec![1]).await, Err(TransportError::Reset));
-    let cut = within(far.receiver.recv(usize::MAX, None)).await;
+    let cut = with_timeout(far.receiver.recv(usize::MAX, None)).await;
     assert_eq!(cut.err(), Some(TransportError::Reset));
     a.close().await;
     b.close().await;
 }
 
 #[tokio::test]
-async fn a_stream_that_is_dropped_unfinished_breaks_at_the_peer() {
-    on_both(|a, b| async move {
+async fn dropped_stream_is_reset_at_peer() {
+    for_each_transport(|a, b| async move {
         let (dialed, accepted) = connect(&*a, &*b).await;
         let (near, mut far) = open_on(&*dialed, &*accepted).await;
         drop(near);
         assert_eq!(next(&mut far).await, Err(TransportError::Reset));
-        // The writer learns it too, at the latest when its next frame has arrived.
-        within(async {
+        // The peer's sender fails too, at the latest once its next frame has arrived.
+        with_timeout(async {
             while far.sender.send(vec![1]).await.is_ok() {
                 tokio::time::sleep(Duration::from_millis(5)).await;
             }
@@ -140,8 +147,8 @@ async fn a_stream_that_is_dropped_unfinished_breaks_at_the_peer() {
 }
 
 #[tokio::test]
-async fn a_stream_ends_with_its_connection() {
-    on_both(|a, b| async move {
+async fn stream_ends_with_its_connection() {
+    for_each_transport(|a, b| async move {
         let (dialed, accepted) = connect(&*a, &*b).await;
         let (mut near, mut far) = open_on(&*dialed, &*accepted).await;
         dialed.close(3, "enough");
@@ -156,34 +163,36 @@ async fn a_stream_ends_with_its_connection() {
 
 #[tokio::test]
 async fn frames_beyond_the_limits_are_refused() {
-    on_both(|a, b| async move {
+    for_each_transport(|a, b| async move {
         let (mut near, mut far) = open(&*a, &*b).await;
-        let budget = Budget::alone(10);
+        let budget = Budget::fixed(10);
         near.sender.send(vec![1; 6]).await.unwrap();
         near.sender.send(vec![2; 6]).await.unwrap();
-        let (frame, charge) = within(far.receiver.recv(8, Some(&budget)))
+        let (frame, charge) = with_timeout(far.receiver.recv(8, Some(&budget)))
             .await
             .unwrap()
             .unwrap();
         assert_eq!(frame, [1; 6]);
-        let refused = within(far.receiver.recv(8, Some(&budget))).await.err();
-        assert_eq!(refused, Some(TransportError::OverBudget { bytes: 6 }));
+        let error = with_timeout(far.receiver.recv(8, Some(&budget)))
+            .await
+            .err();
+        assert_eq!(error, Some(TransportError::OverBudget { bytes: 6 }));
         drop(charge);
         let (mut near, mut far) = open(&*a, &*b).await;
         near.sender.send(vec![1; 9]).await.unwrap();
-        let refused = within(far.receiver.recv(8, None)).await.err();
+        let error = with_timeout(far.receiver.recv(8, None)).await.err();
         let too_large = TransportError::FrameTooLarge {
             bytes: 9,
             bytes_max: 8,
         };
-        assert_eq!(refused, Some(too_large));
+        assert_eq!(error, Some(too_large));
     })
     .await;
 }
 
-/// All that the connection may have under way is used up, and the peer gives one stream up.
+/// The connection's window is exhausted when the peer drops a stream.
 #[tokio::test]
-async fn a_writer_that_waits_for_room_learns_that_nobody_reads() {
+async fn blocked_writer_fails_when_reader_is_dropped() {
     let (a, b) = (quic(1).await, quic(2).await);
     let (dialed, accepted) = connect(&*a, &*b).await;
     let mut streams = Vec::new();
@@ -191,14 +200,14 @@ async fn a_writer_that_waits_for_room_learns_that_nobody_reads() {
         streams.push(open_on(&*dialed, &*accepted).await);
     }
     let ends = streams.into_iter().map(|(mut near, far)| {
-        let writing = async move { while near.sender.send(vec![0; FRAME_MAX]).await.is_ok() {} };
-        (tokio::spawn(writing), far)
+        let writer = async move { while near.sender.send(vec![0; FRAME_MAX]).await.is_ok() {} };
+        (tokio::spawn(writer), far)
     });
     let ends: Vec<_> = ends.collect();
     tokio::time::sleep(Duration::from_millis(300)).await;
-    for (writing, far) in ends {
+    for (writer, far) in ends {
         drop(far);
-        within(writing).await.unwrap();
+        with_timeout(writer).await.unwrap();
     }
     a.close().await;
     b.close().await;
@@ -232,7 +241,7 @@ async fn delays_do_not_change_the_order_of_frames() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_lost_frame_breaks_the_stream_and_spares_the_link() {
+async fn lost_frame_resets_only_its_stream() {
     let net = SimNet::new(3);
     let [a, b] = nodes(&net);
     let (mut near, mut far) = open(&*a, &*b).await;
@@ -248,18 +257,18 @@ async fn a_lost_frame_breaks_the_stream_and_spares_the_link() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_cut_holds_frames_back_and_ends_the_stream_after_the_idle_timeout() {
+async fn partition_holds_frames_until_idle_timeout() {
     let net = SimNet::new(3);
     let [a, b] = nodes(&net);
     let (mut near, mut far) = open(&*a, &*b).await;
     net.cut(a.local_addr(), b.local_addr());
     near.sender.send(vec![1]).await.unwrap();
-    let soon = tokio::time::timeout(Duration::from_secs(1), next(&mut far));
-    assert!(soon.await.is_err());
+    let early_read = tokio::time::timeout(Duration::from_secs(1), next(&mut far));
+    assert!(early_read.await.is_err());
     net.heal_all();
     assert_eq!(next(&mut far).await, Ok(Some(vec![1])));
     net.cut(a.local_addr(), b.local_addr());
-    let silence = TransportError::Closed(Closed::silence());
-    assert_eq!(next(&mut far).await, Err(silence.clone()));
-    assert_eq!(near.sender.send(vec![2]).await, Err(silence));
+    let idle_timeout = TransportError::Closed(Closed::idle_timeout());
+    assert_eq!(next(&mut far).await, Err(idle_timeout.clone()));
+    assert_eq!(near.sender.send(vec![2]).await, Err(idle_timeout));
 }

@@ -13,11 +13,11 @@ fn error(text: &str) -> String {
     }
 }
 
-/// Its first ticks after a day begins.
+/// Returns the first `count` ticks after midnight on the date `from`.
 fn ticks(text: &str, from: &str, count: usize) -> Vec<String> {
     let after = format!("{from}T00:00:00").parse().unwrap();
-    let first = schedule(text, "UTC");
-    let upcoming = first.upcoming(after).take(count);
+    let parsed = schedule(text, "UTC");
+    let upcoming = parsed.upcoming(after).take(count);
     upcoming.map(|(tick, _)| tick.to_string()).collect()
 }
 
@@ -39,7 +39,7 @@ fn check_same(texts: &[&str]) {
 
 /// 2027-01-01 is a Friday.
 #[test]
-fn each_mark_of_the_docs_means_what_they_say() {
+fn documented_syntax_yields_documented_ticks() {
     for (text, expected) in [
         (
             "0 0 12 * * MON-FRI",
@@ -123,7 +123,7 @@ fn sunday_is_0_and_7_and_monday_is_1() {
 }
 
 #[test]
-fn short_forms_are_the_schedules_that_they_stand_for() {
+fn shorthands_equal_their_expansions() {
     check_same(&["@yearly", "@annually", "0 0 0 1 1 *"]);
     check_same(&["@monthly", "0 0 0 1 * *"]);
     check_same(&["@weekly", "0 0 0 * * SUN"]);
@@ -141,7 +141,7 @@ fn short_forms_are_the_schedules_that_they_stand_for() {
 }
 
 #[test]
-fn ranges_may_go_on_at_the_start() {
+fn ranges_wrap_around() {
     for same in [
         ["0 0 9 * * FRI-MON", "0 0 9 * * 0,1,5,6"],
         ["0 0 9 * * SAT-SUN", "0 0 9 * * 0,6"],
@@ -165,7 +165,7 @@ fn five_fields_run_at_second_0() {
 }
 
 #[test]
-fn single_time_is_of_the_zone_of_the_job_or_has_an_offset() {
+fn single_time_uses_job_zone_or_explicit_offset() {
     for (text, zone, expected) in [
         (
             "2027-01-01T09:00:00",
@@ -210,13 +210,13 @@ fn single_time_is_of_the_zone_of_the_job_or_has_an_offset() {
         assert!(single.is_single());
     }
     let troll = TimeZone::get("Antarctica/Troll").unwrap();
-    let twice = Schedule::parse("2027-10-31T01:30:00Z", troll).unwrap_err();
-    assert!(twice.contains("use UTC"), "{twice}");
+    let ambiguous = Schedule::parse("2027-10-31T01:30:00Z", troll).unwrap_err();
+    assert!(ambiguous.contains("use UTC"), "{ambiguous}");
 }
 
 #[test]
-fn what_is_no_schedule_is_refused_in_words() {
-    for (text, words) in [
+fn invalid_schedule_is_rejected_with_explanation() {
+    for (text, expected) in [
         ("", "0 fields"),
         ("0 0 12 * * * 2024", "7 fields"),
         ("60 0 12 * * *", "leap second"),
@@ -240,12 +240,12 @@ fn what_is_no_schedule_is_refused_in_words() {
         ("é 0 12 * * *", "six fields"),
     ] {
         let error = error(text);
-        assert!(error.contains(words), "{text}: {error}");
+        assert!(error.contains(expected), "{text}: {error}");
     }
 }
 
 #[test]
-fn numbers_and_marks_that_do_not_fit_are_refused() {
+fn out_of_range_values_and_misplaced_modifiers_are_rejected() {
     for text in [
         "0 60 9 * * *",
         "0 0 24 * * *",
@@ -268,9 +268,9 @@ fn numbers_and_marks_that_do_not_fit_are_refused() {
     }
 }
 
-/// As `toISOString()` of JavaScript writes a time.
+/// JavaScript's `toISOString()` always writes fractional seconds.
 #[test]
-fn parts_of_a_second_are_not_stored() {
+fn fractional_seconds_are_not_stored() {
     for (text, stored) in [
         ("2027-01-01T09:00:00.000Z", "2027-01-01T09:00:00Z"),
         ("2027-01-01 09:00:00.5+02:00", "2027-01-01 09:00:00+02:00"),
@@ -279,6 +279,6 @@ fn parts_of_a_second_are_not_stored() {
         ("2027-01-01T09:00:00.Z", "2027-01-01T09:00:00.Z"),
         ("@every 1.5m", "@every 1.5m"),
     ] {
-        assert_eq!(Schedule::stored(text), stored);
+        assert_eq!(Schedule::normalize(text), stored);
     }
 }

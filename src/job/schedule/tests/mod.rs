@@ -15,7 +15,7 @@ fn instant(text: &str) -> Timestamp {
     text.parse().unwrap()
 }
 
-/// The next ticks, each with its instant.
+/// Asserts the ticks that follow `after`, each with its instant.
 #[track_caller]
 fn check(schedule: &Schedule, after: &str, expected: &[(&str, &str)]) {
     let upcoming = schedule.upcoming(tick(after)).take(expected.len());
@@ -27,7 +27,7 @@ fn check(schedule: &Schedule, after: &str, expected: &[(&str, &str)]) {
 }
 
 #[test]
-fn fixed_time_in_a_skipped_hour_runs_once_at_the_end_of_it() {
+fn fixed_time_in_gap_runs_once_at_transition() {
     let sundays = schedule("0 0 2 * * SUN", "Europe/Berlin");
     check(
         &sundays,
@@ -37,20 +37,20 @@ fn fixed_time_in_a_skipped_hour_runs_once_at_the_end_of_it() {
             ("2027-04-04T02:00:00", "2027-04-04T00:00:00Z"),
         ],
     );
-    let before = schedule("0 30 2 * * *", "Europe/Berlin");
+    let daily = schedule("0 30 2 * * *", "Europe/Berlin");
     for (now, last) in [
         ("2027-03-28T00:59:59Z", "2027-03-27T02:30:00"),
         ("2027-03-28T01:00:00Z", "2027-03-28T02:30:00"),
     ] {
-        assert_eq!(before.last_due(instant(now)), Some(tick(last)), "{now}");
+        assert_eq!(daily.last_due(instant(now)), Some(tick(last)), "{now}");
     }
 }
 
 #[test]
-fn fixed_times_of_one_skipped_hour_are_one_run() {
-    let often = schedule("0 */10 1-3 * * *", "Europe/Berlin");
+fn fixed_times_in_one_gap_collapse_into_one_run() {
+    let frequent = schedule("0 */10 1-3 * * *", "Europe/Berlin");
     check(
-        &often,
+        &frequent,
         "2027-03-28T01:40:00",
         &[
             ("2027-03-28T01:50:00", "2027-03-28T00:50:00Z"),
@@ -59,12 +59,12 @@ fn fixed_times_of_one_skipped_hour_are_one_run() {
             ("2027-03-28T03:10:00", "2027-03-28T01:10:00Z"),
         ],
     );
-    let previous = often.previous(tick("2027-03-28T03:00:00"));
+    let previous = frequent.previous(tick("2027-03-28T03:00:00"));
     assert_eq!(previous, Some(tick("2027-03-28T02:00:00")));
 }
 
 #[test]
-fn schedule_of_all_hours_has_no_ticks_in_a_skipped_hour() {
+fn periodic_schedule_has_no_ticks_in_gap() {
     for hours in ["*", "*/1", "0-23/1"] {
         check(
             &schedule(&format!("0 */30 {hours} * * *"), "Europe/Berlin"),
@@ -83,10 +83,10 @@ fn schedule_of_all_hours_has_no_ticks_in_a_skipped_hour() {
 }
 
 #[test]
-fn schedule_of_all_hours_goes_on_through_a_repeated_hour() {
-    let often = schedule("*/5 * * * * *", "Europe/Berlin");
+fn periodic_schedule_continues_through_fold() {
+    let frequent = schedule("*/5 * * * * *", "Europe/Berlin");
     check(
-        &often,
+        &frequent,
         "2027-10-31T02:59:50",
         &[
             ("2027-10-31T02:59:55", "2027-10-31T00:59:55Z"),
@@ -95,7 +95,7 @@ fn schedule_of_all_hours_goes_on_through_a_repeated_hour() {
         ],
     );
     check(
-        &often,
+        &frequent,
         "2027-10-31T02:59:50-2",
         &[
             ("2027-10-31T02:59:55-2", "2027-10-31T01:59:55Z"),
@@ -103,13 +103,13 @@ fn schedule_of_all_hours_goes_on_through_a_repeated_hour() {
         ],
     );
     let from = instant("2027-10-30T23:59:59Z");
-    let ticks = often.upcoming(often.tick_at(from).unwrap());
+    let ticks = frequent.upcoming(frequent.tick_at(from).unwrap());
     let until = instant("2027-10-31T03:00:00Z");
     assert_eq!(ticks.take_while(|(_, due)| *due < until).count(), 3 * 720);
 }
 
 #[test]
-fn fixed_time_in_a_repeated_hour_runs_once_the_first_time() {
+fn fixed_time_in_fold_runs_only_in_first_pass() {
     let daily = schedule("0 30 2 * * *", "Europe/Berlin");
     check(
         &daily,
@@ -119,21 +119,21 @@ fn fixed_time_in_a_repeated_hour_runs_once_the_first_time() {
             ("2027-11-01T02:30:00", "2027-11-01T01:30:00Z"),
         ],
     );
-    // The clocks show 02:10 again: 02:30 was due before.
+    // It is 02:10 for the second time, so 02:30 has already been due.
     let now = instant("2027-10-31T01:10:00Z");
     assert_eq!(daily.last_due(now), Some(tick("2027-10-31T02:30:00")));
     let resumed = daily.next(daily.tick_at(now).unwrap());
     assert_eq!(resumed, Some(tick("2027-11-01T02:30:00")));
 }
 
-/// All voters of a cluster may not know the second pass yet.
+/// Some voters may run a release that does not support second-pass ticks.
 #[test]
 fn fixed_hours_have_no_second_pass_anywhere() {
     let daily = schedule("0 30 2 * * *", "Europe/Berlin");
-    let all = schedule("0 30 * * * *", "Europe/Berlin");
+    let hourly = schedule("0 30 * * * *", "Europe/Berlin");
     let now = instant("2027-10-31T01:10:00Z");
     assert_eq!(daily.tick_at(now), Some(tick("2027-10-31T02:59:59")));
-    assert_eq!(all.tick_at(now), Some(tick("2027-10-31T02:10:00-2")));
+    assert_eq!(hourly.tick_at(now), Some(tick("2027-10-31T02:10:00-2")));
     let second_pass = tick("2027-10-31T02:10:00-2");
     assert_eq!(daily.next(second_pass), Some(tick("2027-11-01T02:30:00")));
     assert_eq!(
@@ -144,9 +144,9 @@ fn fixed_hours_have_no_second_pass_anywhere() {
 
 #[test]
 fn half_an_hour_is_skipped_and_repeated_on_lord_howe() {
-    let often = schedule("0 */15 * * * *", "Australia/Lord_Howe");
+    let frequent = schedule("0 */15 * * * *", "Australia/Lord_Howe");
     check(
-        &often,
+        &frequent,
         "2027-04-04T01:30:00",
         &[
             ("2027-04-04T01:45:00", "2027-04-03T14:45:00Z"),
@@ -156,7 +156,7 @@ fn half_an_hour_is_skipped_and_repeated_on_lord_howe() {
         ],
     );
     check(
-        &often,
+        &frequent,
         "2027-10-03T01:30:00",
         &[
             ("2027-10-03T01:45:00", "2027-10-02T15:15:00Z"),
@@ -171,7 +171,7 @@ fn half_an_hour_is_skipped_and_repeated_on_lord_howe() {
 }
 
 #[test]
-fn clocks_of_new_york_change_at_their_own_times() {
+fn new_york_transitions_use_local_rules() {
     let daily = schedule("0 30 2 * * *", "America/New_York");
     check(
         &daily,
@@ -194,7 +194,7 @@ fn clocks_of_new_york_change_at_their_own_times() {
 
 /// Two hours are repeated, and ticks are ordered by their hour first.
 #[test]
-fn two_repeated_hours_have_their_ticks_once() {
+fn two_hour_fold_runs_its_ticks_once() {
     let hourly = schedule("0 0 * * * *", "Antarctica/Troll");
     check(
         &hourly,
@@ -208,7 +208,7 @@ fn two_repeated_hours_have_their_ticks_once() {
 }
 
 #[test]
-fn every_so_often_counts_from_the_epoch_and_not_by_the_clocks() {
+fn every_counts_from_epoch_not_civil_time() {
     check(
         &schedule("@every 40m", "Europe/Berlin"),
         "2027-10-31T01:20:00",
@@ -227,13 +227,13 @@ fn every_so_often_counts_from_the_epoch_and_not_by_the_clocks() {
     );
 }
 
-/// The table in the docs.
+/// Checks the table in the docs.
 #[test]
-fn running_schedules_and_every_30_minutes_agree_when_clocks_change() {
+fn step_and_every_agree_across_transitions() {
     for text in ["0 */30 * * * *", "@every 30m"] {
-        let often = schedule(text, "Europe/Berlin");
+        let frequent = schedule(text, "Europe/Berlin");
         check(
-            &often,
+            &frequent,
             "2027-03-28T01:00:00",
             &[
                 ("2027-03-28T01:30:00", "2027-03-28T00:30:00Z"),
@@ -241,7 +241,7 @@ fn running_schedules_and_every_30_minutes_agree_when_clocks_change() {
             ],
         );
         check(
-            &often,
+            &frequent,
             "2027-10-31T01:30:00",
             &[
                 ("2027-10-31T02:00:00", "2027-10-31T00:00:00Z"),
@@ -255,7 +255,7 @@ fn running_schedules_and_every_30_minutes_agree_when_clocks_change() {
 }
 
 #[test]
-fn single_time_has_one_tick_also_in_a_skipped_hour() {
+fn single_time_in_gap_has_one_tick() {
     let single = schedule("2027-03-28T02:30:00", "Europe/Berlin");
     assert!(single.is_single() && !schedule("@daily", "UTC").is_single());
     check(
@@ -270,7 +270,7 @@ fn single_time_has_one_tick_also_in_a_skipped_hour() {
 }
 
 #[test]
-fn date_that_never_comes_has_no_tick() {
+fn impossible_date_has_no_tick() {
     for never in ["0 0 0 31 2 *", "0 0 * 31 2 *"] {
         assert_eq!(
             schedule(never, "Europe/Berlin").next(tick("2024-01-01T00:00:00")),
@@ -280,7 +280,7 @@ fn date_that_never_comes_has_no_tick() {
 }
 
 #[test]
-fn rare_times_are_found_behind_many_changes_of_clocks() {
+fn rare_tick_is_found_across_many_transitions() {
     for hours in ["0", "*"] {
         let leap_days = schedule(&format!("0 0 {hours} 29 2 *"), "Europe/Berlin");
         let next = leap_days.next(tick("2096-02-29T23:00:00"));

@@ -1,4 +1,5 @@
-//! Random schedules around changes of clocks, against a slow search minute by minute.
+//! Differential test: compares random schedules around time zone transitions with a brute-force
+//! search, minute by minute.
 
 use std::collections::BTreeMap;
 
@@ -12,8 +13,8 @@ use super::super::*;
 const DAYS: i32 = 2;
 const MINUTE: SignedDuration = SignedDuration::from_mins(1);
 
-/// Zones, with a day before a change of clocks.
-const CHANGES: [(&str, &str); 14] = [
+/// Time zones, each with the instant one day before a transition.
+const TRANSITIONS: [(&str, &str); 14] = [
     ("Europe/Berlin", "2027-03-27T01:00:00Z"),
     ("Europe/Berlin", "2027-10-30T01:00:00Z"),
     ("America/New_York", "2027-03-13T07:00:00Z"),
@@ -24,7 +25,7 @@ const CHANGES: [(&str, &str); 14] = [
     ("Antarctica/Troll", "2027-10-30T01:00:00Z"),
     // A whole day was skipped.
     ("Pacific/Apia", "2011-12-29T10:00:00Z"),
-    // An hour was repeated from 00:01 on, so two clock hours have a part of it.
+    // An hour was repeated from 00:01, so the fold spans two clock hours.
     ("America/St_Johns", "2010-11-06T02:31:00Z"),
     // The last half hour of a day was repeated.
     ("Asia/Pyongyang", "2015-08-13T15:00:00Z"),
@@ -33,15 +34,16 @@ const CHANGES: [(&str, &str); 14] = [
     ("UTC", "2027-01-01T00:00:00Z"),
 ];
 
-/// Minutes and hours that a schedule has, and whether it goes on with the clocks.
+/// The minutes and hours that a schedule matches, and whether it follows the clock across
+/// transitions.
 struct Shape {
     minutes: Vec<i8>,
     hours: Vec<i8>,
-    is_running: bool,
+    is_periodic: bool,
 }
 
 impl Shape {
-    fn has(&self, at: DateTime) -> bool {
+    fn matches(&self, at: DateTime) -> bool {
         self.minutes.contains(&at.minute()) && self.hours.contains(&at.hour())
     }
 }
@@ -66,71 +68,72 @@ fn random_shape(rng: &mut StdRng) -> (String, Shape) {
     };
     let (hours_text, hours) = match rng.random_range(0..3) {
         0 => steps(rng.random_range(1..4), 23),
-        // Where clocks change.
+        // The hours in which transitions happen.
         1 => ("0-3,23".into(), vec![0, 1, 2, 3, 23]),
         _ => list(rng, 4),
     };
-    let is_running = hours_text.contains('*');
+    let is_periodic = hours_text.contains('*');
     let shape = Shape {
         minutes,
         hours,
-        is_running,
+        is_periodic,
     };
     (format!("0 {minutes_text} {hours_text} * * *"), shape)
 }
 
-/// What the clocks show in each minute of two days.
-fn shown(zone: &TimeZone, from: Timestamp) -> Vec<(Timestamp, DateTime)> {
+/// Returns the instant and civil time of each minute of two days.
+fn timeline(zone: &TimeZone, from: Timestamp) -> Vec<(Timestamp, DateTime)> {
     let minutes = (0..DAYS * 24 * 60).map(|n| from + MINUTE * n);
     minutes.map(|at| (at, zone.to_datetime(at))).collect()
 }
 
-/// All ticks of these days, by looking at each minute.
-fn slow(
-    shown: &[(Timestamp, DateTime)],
-    has: impl Fn(Timestamp, DateTime) -> bool,
+/// Returns the ticks of a periodic schedule by testing every minute.
+fn brute_force(
+    timeline: &[(Timestamp, DateTime)],
+    matches: impl Fn(Timestamp, DateTime) -> bool,
 ) -> Vec<(Tick, Timestamp)> {
     let mut first_pass = BTreeMap::new();
-    let repeated: Vec<DateTime> = shown
+    let repeated: Vec<DateTime> = timeline
         .iter()
         .filter(|(at, civil)| first_pass.insert(*civil, *at).is_some())
         .map(|(_, civil)| *civil)
         .collect();
-    let is_of_one_hour = repeated.last().is_some_and(|last| {
+    let is_within_one_hour = repeated.last().is_some_and(|last| {
         last.minute() == 59 && repeated.iter().all(|civil| civil.hour() == last.hour())
     });
-    let mut seen = Vec::new();
+    let mut visited = Vec::new();
     let mut ticks = Vec::new();
-    for (at, civil) in shown {
-        let is_second_pass = seen.contains(civil);
+    for (at, civil) in timeline {
+        let is_second_pass = visited.contains(civil);
         if repeated.contains(civil) {
-            seen.push(*civil);
+            visited.push(*civil);
         }
         let tick = civil::to_tick(*civil).unwrap();
-        if !has(*at, *civil) {
+        if !matches(*at, *civil) {
             continue;
         }
         if !is_second_pass {
             ticks.push((tick, *at));
-        } else if is_of_one_hour {
+        } else if is_within_one_hour {
             ticks.push((tick.second_pass(), *at));
         }
     }
     ticks
 }
 
-/// The same of fixed hours: what is skipped is run after it.
-fn slow_fixed(shown: &[(Timestamp, DateTime)], shape: &Shape) -> Vec<(Tick, Timestamp)> {
+/// Returns the ticks of a fixed-hour schedule by testing every minute. A time in a gap runs at the
+/// transition.
+fn brute_force_fixed(timeline: &[(Timestamp, DateTime)], shape: &Shape) -> Vec<(Tick, Timestamp)> {
     let mut ticks: Vec<(Tick, Timestamp)> = Vec::new();
-    let mut next = shown[0].1;
-    for (at, civil) in shown {
+    let mut next = timeline[0].1;
+    for (at, civil) in timeline {
         let skipped = iter::successors(Some(next), |minute| Some(*minute + MINUTE));
         let mut skipped = skipped.take_while(|minute| minute < civil);
-        if let Some(first) = skipped.find(|minute| shape.has(*minute)) {
+        if let Some(first) = skipped.find(|minute| shape.matches(*minute)) {
             ticks.push((civil::to_tick(first).unwrap(), *at));
         }
         if *civil >= next {
-            if shape.has(*civil) {
+            if shape.matches(*civil) {
                 ticks.push((civil::to_tick(*civil).unwrap(), *at));
             }
             next = *civil + MINUTE;
@@ -139,62 +142,65 @@ fn slow_fixed(shown: &[(Timestamp, DateTime)], shape: &Shape) -> Vec<(Tick, Time
     ticks
 }
 
-/// All that a schedule says agrees with the list of its ticks.
+/// Asserts that every query on `schedule` agrees with the expected `ticks`.
 fn check(
     schedule: &Schedule,
     ticks: &[(Tick, Timestamp)],
     from: Timestamp,
     until: Timestamp,
-    what: &str,
+    context: &str,
 ) {
-    assert!(ticks.is_sorted_by(|a, b| a.0 < b.0 && a.1 <= b.1), "{what}");
+    assert!(
+        ticks.is_sorted_by(|a, b| a.0 < b.0 && a.1 <= b.1),
+        "{context}"
+    );
     let before = schedule.tick_at(from - SECOND).unwrap();
     let upcoming = schedule
         .upcoming(before)
         .take_while(|(_, due)| *due <= until);
-    assert_eq!(upcoming.collect::<Vec<_>>(), ticks, "{what}");
+    assert_eq!(upcoming.collect::<Vec<_>>(), ticks, "{context}");
     for pair in ticks.windows(2) {
-        assert_eq!(schedule.previous(pair[1].0), Some(pair[0].0), "{what}");
+        assert_eq!(schedule.previous(pair[1].0), Some(pair[0].0), "{context}");
     }
-    // Seconds before, at and after minutes.
+    // Probe one second before, at and after minute boundaries.
     for n in 0..DAYS * 24 * 6 {
         let now = from + MINUTE * (10 * n) + SECOND * (n % 3 - 1);
-        let come = ticks.partition_point(|(_, due)| *due <= now);
+        let due_count = ticks.partition_point(|(_, due)| *due <= now);
         let at = schedule.tick_at(now).unwrap();
-        if let Some((next, _)) = ticks.get(come) {
-            assert_eq!(schedule.next(at), Some(*next), "{what} at {now}");
+        if let Some((next, _)) = ticks.get(due_count) {
+            assert_eq!(schedule.next(at), Some(*next), "{context} at {now}");
         }
-        if come > 0 {
+        if due_count > 0 {
             assert_eq!(
                 schedule.last_due(now),
-                Some(ticks[come - 1].0),
-                "{what} at {now}"
+                Some(ticks[due_count - 1].0),
+                "{context} at {now}"
             );
         }
     }
 }
 
 #[test]
-fn random_schedules_agree_with_a_slow_search() {
+fn random_schedules_agree_with_brute_force() {
     let mut rng = StdRng::seed_from_u64(1);
-    for (name, from) in CHANGES {
+    for (name, from) in TRANSITIONS {
         let zone = TimeZone::get(name).unwrap();
         let from: Timestamp = from.parse().unwrap();
-        let shown = shown(&zone, from);
-        let until = shown.last().unwrap().0;
+        let timeline = timeline(&zone, from);
+        let until = timeline.last().unwrap().0;
         for _ in 0..8 {
             let (text, shape) = random_shape(&mut rng);
             let schedule = Schedule::parse(&text, zone.clone()).unwrap();
-            let ticks = if shape.is_running {
-                slow(&shown, |_, civil| shape.has(civil))
+            let ticks = if shape.is_periodic {
+                brute_force(&timeline, |_, civil| shape.matches(civil))
             } else {
-                slow_fixed(&shown, &shape)
+                brute_force_fixed(&timeline, &shape)
             };
             check(&schedule, &ticks, from, until, &format!("{text} in {name}"));
         }
         for minutes in [7, 40, 90, 24 * 60] {
             let schedule = Schedule::parse(&format!("@every {minutes}m"), zone.clone()).unwrap();
-            let ticks = slow(&shown, |at, _| at.as_second() % (minutes * 60) == 0);
+            let ticks = brute_force(&timeline, |at, _| at.as_second() % (minutes * 60) == 0);
             check(
                 &schedule,
                 &ticks,

@@ -1,8 +1,8 @@
-//! Two releases find the same ticks, or a tick would run twice or not at all. See
-//! `codec/released.rs`.
+//! Golden test: all releases must compute the same ticks, or a tick could run twice or not at all.
+//! See `codec/released.rs`.
 //!
-//! A line has a schedule, its zone and a civil time. Behind the colon stand the next ticks, and when
-//! they are due. All are in the past: what governments decide about their clocks changes none.
+//! Each line has a schedule, a zone and a civil time, then a colon and the next ticks with their
+//! due times. All dates are in the past, so future changes to time zone rules cannot affect them.
 
 use jiff::tz::TimeZone;
 
@@ -16,7 +16,7 @@ fn ticks(schedule: &str, zone: &str, after: &str) -> String {
     let upcoming = schedule.upcoming(after.parse().unwrap()).take(TICKS);
     let upcoming = upcoming.map(|(tick, due)| format!("{tick} = {due}"));
     match upcoming.collect::<Vec<_>>() {
-        none if none.is_empty() => "none".into(),
+        ticks if ticks.is_empty() => "none".into(),
         ticks => ticks.join(", "),
     }
 }

@@ -1,4 +1,5 @@
-//! The input of a command that has nothing to do.
+//! Drains standard input when the command is skipped, so that the pipeline feeding it does not
+//! fail.
 
 use std::fs;
 use std::io::{self, Read};
@@ -7,46 +8,47 @@ use std::os::unix::fs::PermissionsExt;
 use nix::unistd::getppid;
 use tokio::task::spawn_blocking;
 
-/// If one line makes up so much, in bytes, the input has no end: `yes` writes such a one.
-const SAME_LINE_MAX: usize = 1024 * 1024;
+/// If one repeated line fills this many bytes, the input is assumed to be endless, like the output
+/// of `yes`.
+const REPEATED_LINE_BYTES_MAX: usize = 1024 * 1024;
 
-/// Reads the input to its end, if it comes from another command of a pipeline. Otherwise SIGPIPE
-/// would end that command, and with `set -o pipefail` the whole script.
-pub(super) async fn skip() {
-    if is_of_pipeline() {
-        // An error changes nothing: the other command has ended, or ends now.
-        let _ = spawn_blocking(|| read_to_end(io::stdin())).await;
+/// Drains standard input if it comes from an earlier command in a pipeline. Otherwise SIGPIPE would
+/// kill that command and, with `set -o pipefail`, fail the whole script.
+pub(super) async fn drain_stdin() {
+    if is_exclusive_pipe() {
+        // Errors do not matter: the writer has exited or is about to.
+        let _ = spawn_blocking(|| drain(io::stdin())).await;
     }
 }
 
-fn read_to_end(mut input: impl Read) -> io::Result<()> {
-    let mut begin = Vec::new();
-    let mut limited = input.by_ref().take(SAME_LINE_MAX as u64);
-    limited.read_to_end(&mut begin)?;
-    let line = begin.iter().position(|byte| *byte == b'\n');
-    let is_same = line.is_some_and(|end| begin.starts_with(&begin[end + 1..]));
-    if begin.len() < SAME_LINE_MAX || !is_same {
+fn drain(mut input: impl Read) -> io::Result<()> {
+    let mut prefix = Vec::new();
+    let mut limited = input.by_ref().take(REPEATED_LINE_BYTES_MAX as u64);
+    limited.read_to_end(&mut prefix)?;
+    let first_newline = prefix.iter().position(|byte| *byte == b'\n');
+    let is_repeating = first_newline.is_some_and(|end| prefix.starts_with(&prefix[end + 1..]));
+    if prefix.len() < REPEATED_LINE_BYTES_MAX || !is_repeating {
         io::copy(&mut input, &mut io::sink())?;
     }
     Ok(())
 }
 
-/// Whether this process alone reads the pipe. The parent reads it, too, if it is a script that comes
-/// from a pipe, or a loop such as `while read`. A program that writes to the pipe itself may never
-/// close it. Without `/proc` nobody knows.
-fn is_of_pipeline() -> bool {
+/// Returns whether standard input is a pipe that the parent process does not use. The parent also
+/// reads it if it is a piped script or a `while read` loop, and a parent that writes to it may
+/// never close it. Returns `false` without `/proc`.
+fn is_exclusive_pipe() -> bool {
     let Ok(pipe) = fs::read_link("/proc/self/fd/0") else {
         return false;
     };
-    let Ok(of_parent) = fs::read_dir(format!("/proc/{}/fd", getppid())) else {
+    let Ok(parent_fds) = fs::read_dir(format!("/proc/{}/fd", getppid())) else {
         return false;
     };
     let is_used = |file: fs::DirEntry| {
         let mode = file.path().symlink_metadata();
-        let is_written = mode.is_ok_and(|about| about.permissions().mode() & 0o200 != 0);
+        let is_write_end = mode.is_ok_and(|metadata| metadata.permissions().mode() & 0o200 != 0);
         let is_same = fs::read_link(file.path()).is_ok_and(|other| other == pipe);
-        // A shell has other numbers for the pipes that it makes for its commands.
-        is_same && (is_written || file.file_name() == "0")
+        // A shell holds the pipes that it creates for its commands under other descriptors than 0.
+        is_same && (is_write_end || file.file_name() == "0")
     };
-    pipe.to_string_lossy().starts_with("pipe:") && !of_parent.flatten().any(is_used)
+    pipe.to_string_lossy().starts_with("pipe:") && !parent_fds.flatten().any(is_used)
 }

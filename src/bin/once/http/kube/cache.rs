@@ -1,13 +1,13 @@
 //! The contents of the watch cache: tasks by namespace, and tombstones of recent removals.
 //!
 //! Invariant: a client that has received every event up to some version, and resumes from that
-//! version at any voter, either misses nothing or is told to list again.
+//! version at any voter, either misses nothing or gets a 410 and must list again.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, Weak};
 use std::time::UNIX_EPOCH;
 
-use raft_once::internal::protocol::Seen;
+use raft_once::internal::protocol::ObservedTask;
 use raft_once::internal::state_machine::Rows;
 use raft_once::internal::state_machine::task::listing::{self, NamespaceDelta};
 use raft_once::task::{Policy, State, Status};
@@ -40,7 +40,7 @@ struct CachedNamespace {
     version: Version,
     /// Removals up to this version have no tombstones.
     compacted: Version,
-    /// False until its first read, which is no news to any watch.
+    /// False until the first read, which produces no events.
     is_loaded: bool,
     interest: Weak<()>,
 }
@@ -133,18 +133,24 @@ impl TaskCache {
     }
 
     pub(super) fn has_unloaded(&self) -> bool {
-        !self.caches_all && self.namespaces.values().any(|it| !it.is_loaded)
+        !self.caches_all
+            && self
+                .namespaces
+                .values()
+                .any(|namespace| !namespace.is_loaded)
     }
 
     pub(super) fn reader(&self) -> DeltaReader {
         let versions = self.namespaces.iter();
         DeltaReader {
             reads_all: self.caches_all,
-            versions: versions.map(|(group, it)| (*group, it.version)).collect(),
+            versions: versions
+                .map(|(group, namespace)| (*group, namespace.version))
+                .collect(),
         }
     }
 
-    /// Takes in the deltas of one snapshot, and returns the changes in the order of the log.
+    /// Applies the deltas of one snapshot, and returns the changes in log order.
     pub(super) fn apply(&mut self, deltas: Vec<(GroupId, NamespaceDelta)>) -> Vec<CacheChange> {
         let previous = self.version;
         let mut changes = Vec::new();
@@ -172,7 +178,7 @@ impl TaskCache {
         namespace.version = delta.version;
         let (mut removed, mut changes) = (Vec::new(), Vec::new());
         for (name, row) in delta.changed {
-            let mut status = Status::of(name.clone(), &Seen::now(row));
+            let mut status = Status::new(name.clone(), &ObservedTask::from_row(row));
             let mut before = namespace.tasks.remove(&name);
             if let Some(old) = before.take_if(|old| old.generation != status.generation) {
                 removed.push(CacheChange::removal(
@@ -181,7 +187,8 @@ impl TaskCache {
                     just_before(status.generation),
                 ));
             }
-            // The log does not say that a task is abandoned, so a new label must not revive it.
+            // Abandonment is not in the log, so preserve it, or a label change would revive the
+            // task.
             let is_abandoned =
                 |old: &Arc<Status>| old.state == State::Abandoned && old.claimed == status.claimed;
             if status.state == State::Running && before.as_ref().is_some_and(is_abandoned) {
@@ -194,11 +201,11 @@ impl TaskCache {
         if let Some(remaining) = &delta.remaining {
             // Only the last event may carry the version of the last removal, or a client that
             // resumes from an earlier one would miss the rest.
-            let is_gone = |name: &String, _: &mut Arc<Status>| !remaining.contains(name);
-            let mut gone = namespace.tasks.extract_if(.., is_gone).peekable();
-            let is_shared = changes.iter().any(|it| it.version == delta.removed);
-            while let Some((_, old)) = gone.next() {
-                let version = match gone.peek() {
+            let is_removed = |name: &String, _: &mut Arc<Status>| !remaining.contains(name);
+            let mut removed_tasks = namespace.tasks.extract_if(.., is_removed).peekable();
+            let is_shared = changes.iter().any(|change| change.version == delta.removed);
+            while let Some((_, old)) = removed_tasks.next() {
+                let version = match removed_tasks.peek() {
                     None if !is_shared => delta.removed,
                     _ => just_before(delta.removed),
                 };
@@ -229,7 +236,8 @@ impl TaskCache {
             }
         }
         if let Some(new) = &change.after {
-            // Reading a silent at-least-once task would end its attempt, which a watch must not.
+            // Reading an unresponsive at-least-once task would expire its attempt, which a watch
+            // must not cause.
             if is_claimed(new) && new.policy == Policy::AtMostOnce {
                 self.running.insert((group, new.name.clone()));
             }
@@ -252,7 +260,8 @@ impl TaskCache {
 
     fn drop_unwatched(&mut self) {
         let count = self.namespaces.len();
-        let is_kept = |it: &CachedNamespace| self.caches_all || it.interest.strong_count() > 0;
+        let is_kept =
+            |namespace: &CachedNamespace| self.caches_all || namespace.interest.strong_count() > 0;
         self.namespaces.retain(|_, namespace| is_kept(namespace));
         if self.namespaces.len() < count {
             let is_cached = |group: &GroupId| self.namespaces.contains_key(group);
@@ -268,9 +277,9 @@ impl TaskCache {
         match check {
             DueCheck::Liveness => self.running.iter().cloned().collect(),
             DueCheck::Expiry => {
-                let expired = self.expiring.iter().take_while(|it| it.0 <= now_ms);
+                let expired = self.expiring.iter().take_while(|entry| entry.0 <= now_ms);
                 let expired = expired.take(EXPIRIES_MAX);
-                expired.map(|it| (it.1, it.2.clone())).collect()
+                expired.map(|entry| (entry.1, entry.2.clone())).collect()
             }
         }
     }
@@ -286,7 +295,7 @@ impl TaskCache {
         }
         let mut status = Status::clone(cached);
         status.state = current.state;
-        // Its own version would send a resuming client back in time.
+        // The task's own version would move a resuming client backward.
         status.version = self.version;
         let status = Arc::new(status);
         let before = std::mem::replace(cached, status.clone());
@@ -306,42 +315,50 @@ impl TaskCache {
     fn removals_after(
         &self,
         scope: Option<GroupId>,
-        seen: Version,
+        client_version: Version,
     ) -> impl Iterator<Item = &Removal> {
         let is_in_scope = move |group| scope.is_none_or(|scope| scope == group);
         let removals = self.removals.iter();
-        removals.filter(move |removal| removal.version > seen && is_in_scope(removal.group))
+        removals
+            .filter(move |removal| removal.version > client_version && is_in_scope(removal.group))
     }
 
     pub(super) fn groups_with_tasks(&self, scope: Option<GroupId>) -> Vec<GroupId> {
-        let with_tasks = self.in_scope(scope).filter(|(_, it)| !it.tasks.is_empty());
+        let with_tasks = self
+            .in_scope(scope)
+            .filter(|(_, namespace)| !namespace.tasks.is_empty());
         with_tasks.map(|(group, _)| *group).collect()
     }
 
-    /// Returns whether every task that existed at version `seen` is still cached or has a tombstone.
-    /// One that was created and removed between two comparisons has neither.
-    pub(super) fn can_replay(&self, scope: Option<GroupId>, seen: Version) -> bool {
-        self.in_scope(scope).all(|(_, it)| it.compacted <= seen)
-            && self.removals_after(scope, seen).all(|it| it.after >= seen)
+    /// Returns whether every task that existed at `client_version` is still cached or has a
+    /// tombstone. One that was created and removed between two comparisons has neither.
+    pub(super) fn can_replay(&self, scope: Option<GroupId>, client_version: Version) -> bool {
+        self.in_scope(scope)
+            .all(|(_, namespace)| namespace.compacted <= client_version)
+            && self
+                .removals_after(scope, client_version)
+                .all(|removal| removal.after >= client_version)
     }
 
-    /// Returns the latest state of each task that has changed after version `seen`. `is_resumed`:
-    /// the client knows the tasks of that version, so it also needs the removals.
+    /// Returns the latest state of each task that changed after `client_version`. If `is_resumed`,
+    /// the client knows the tasks of that version and also gets the removals.
     pub(super) fn replay(
         &self,
         scope: Option<GroupId>,
-        seen: Version,
+        client_version: Version,
         is_resumed: bool,
     ) -> Vec<CacheChange> {
         let replayed = |group, status: &Arc<Status>| {
-            let before = (status.generation <= seen).then(|| status.clone());
-            (status.version > seen).then(|| CacheChange {
+            let before = (status.generation <= client_version).then(|| status.clone());
+            (status.version > client_version).then(|| CacheChange {
                 is_replayed: is_resumed,
                 ..CacheChange::update(group, before, status.clone())
             })
         };
         let mut changes = Vec::new();
-        let removals = self.removals_after(scope, seen).filter(|_| is_resumed);
+        let removals = self
+            .removals_after(scope, client_version)
+            .filter(|_| is_resumed);
         for removal in removals.flat_map(|removal| &removal.changes) {
             let last = removal.before.as_ref();
             changes.extend(last.and_then(|status| replayed(removal.group, status)));
@@ -378,7 +395,7 @@ impl CacheChange {
     }
 }
 
-/// A removal that shares its version with an update happened after it.
+/// Sorts by version. A removal that shares its version with an update happened after it.
 fn sort(changes: &mut [CacheChange]) {
     changes.sort_by_key(|change| (change.version, change.after.is_none()));
 }

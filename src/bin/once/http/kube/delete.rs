@@ -6,18 +6,18 @@ use axum::response::Response;
 use futures::stream::{StreamExt, TryStreamExt, iter};
 use hyper::HeaderMap;
 use raft_once::internal::state_machine::task::TaskSpec;
-use raft_once::internal::task::steps::Steps;
+use raft_once::internal::task::steps::TaskClient;
 use raft_once::task::{State, Status};
 use serde_json::json;
 
 use super::delete_options::{DeleteRequest, DeleteTarget};
-use super::error::KubeFailure;
+use super::error::KubeError;
 use super::list::ListPage;
 use super::object::uid;
 use super::options::QueryOptions;
 use super::selector::Selector;
-use super::table::Form;
-use super::{GROUP, KubeApi, OfUser, RESOURCE, TRIES_MAX, ok, read_task, tasks, warn};
+use super::table::ResponseFormat;
+use super::{CONFLICT_RETRIES_MAX, GROUP, KubeApi, RESOURCE, UserApi, ok, read_task, tasks, warn};
 use crate::task_steps;
 
 /// How many tasks of a collection are deleted concurrently, which lets them share an fsync.
@@ -31,13 +31,13 @@ struct Deletion<'a> {
 }
 
 pub(super) async fn delete(
-    OfUser(api): OfUser,
+    UserApi(api): UserApi,
     Path((namespace, name)): Path<(String, String)>,
     options: QueryOptions,
     body: Bytes,
-) -> Result<Response, KubeFailure> {
+) -> Result<Response, KubeError> {
     let deletion = Deletion::new(&api, &namespace, &options, &body, DeleteTarget::One)?;
-    let missing = || KubeFailure::missing(&name);
+    let missing = || KubeError::not_found(&name);
     let status = read_task(&api, &namespace, &name).await?;
     let deleted = deletion.delete(status.ok_or_else(missing)?).await?;
     let deleted = deleted.ok_or_else(missing)?;
@@ -52,16 +52,17 @@ pub(super) async fn delete(
     Ok(warn(ok(&success), &deletion.warnings([&deleted])))
 }
 
-/// The namespace controller uses this, so it needs no URL for a task whose name no URL can hold.
+/// Deletes the selected tasks. The namespace controller uses this, so it also removes tasks whose
+/// names cannot appear in a URL.
 pub(super) async fn delete_collection(
-    OfUser(api): OfUser,
+    UserApi(api): UserApi,
     Path(namespace): Path<String>,
     options: QueryOptions,
     headers: HeaderMap,
     body: Bytes,
-) -> Result<Response, KubeFailure> {
+) -> Result<Response, KubeError> {
     let deletion = Deletion::new(&api, &namespace, &options, &body, DeleteTarget::Collection)?;
-    let form = Form::of(&headers, &options)?;
+    let form = ResponseFormat::negotiate(&headers, &options)?;
     let mut page = ListPage::read(&api, Some(&namespace), &options).await?;
     let listed = iter(std::mem::take(&mut page.tasks));
     let deleted = listed.map(|(_, status)| deletion.delete(status));
@@ -79,13 +80,13 @@ impl<'a> Deletion<'a> {
         options: &QueryOptions,
         body: &[u8],
         target: DeleteTarget,
-    ) -> Result<Self, KubeFailure> {
+    ) -> Result<Self, KubeError> {
         let request = DeleteRequest::parse(options, body, target)?;
         // The garbage collector would delete the very objects that the client wants to keep.
         if request.orphans_dependents && api.aggregator.is_some() {
-            let why = "Forbidden: a task cannot orphan its dependents: remove their \
+            let message = "Forbidden: a task cannot orphan its dependents: remove their \
                        ownerReferences, then delete it without this option";
-            return Err(KubeFailure::invalid("", "propagationPolicy", why));
+            return Err(KubeError::invalid("", "propagationPolicy", message));
         }
         Ok(Self {
             api,
@@ -96,18 +97,18 @@ impl<'a> Deletion<'a> {
     }
 
     /// Returns the task as it was deleted, or `None` if it has gone or no longer matches.
-    async fn delete(&self, mut status: Status) -> Result<Option<Status>, KubeFailure> {
+    async fn delete(&self, mut status: Status) -> Result<Option<Status>, KubeError> {
         let name = status.name.clone();
         let tasks = tasks(self.api, self.namespace);
-        let task = Steps::new(tasks, name.clone(), TaskSpec::default());
-        for _ in 0..TRIES_MAX {
+        let task = TaskClient::new(tasks, name.clone(), TaskSpec::default());
+        for _ in 0..CONFLICT_RETRIES_MAX {
             let uid = uid(self.namespace, &name, status.generation);
             if !self.request.allows(&uid, &status.version.to_string()) {
                 break;
             }
             let is_deleted = self.request.is_dry_run || {
-                let deleted = task_steps::delete_at(&task, status.version).await;
-                deleted.map_err(|error| KubeFailure::task(error, &name))?
+                let deleted = task_steps::delete_if_unchanged(&task, status.version).await;
+                deleted.map_err(|error| KubeError::from_task_error(error, &name))?
             };
             if is_deleted {
                 return Ok(Some(status));
@@ -119,17 +120,21 @@ impl<'a> Deletion<'a> {
                 _ => return Ok(None),
             }
         }
-        Err(KubeFailure::conflict(&name))
+        Err(KubeError::conflict(&name))
     }
 
     fn warnings<'s>(&self, deleted: impl IntoIterator<Item = &'s Status>) -> Vec<String> {
-        let running = deleted.into_iter().filter(|it| it.state == State::Running);
+        let running = deleted
+            .into_iter()
+            .filter(|status| status.state == State::Running);
         let running = running.map(|status| {
             let name = &status.name;
-            let who = status.executor.as_deref().unwrap_or("another host");
-            format!("{name} still runs on {who}, and is not stopped by this: two may run at once")
+            let executor = status.executor.as_deref().unwrap_or("another host");
+            format!(
+                "{name} still runs on {executor}, and is not stopped by this: two may run at once"
+            )
         });
-        let of_options = self.request.warnings.iter().cloned();
-        of_options.chain(running).collect()
+        let option_warnings = self.request.warnings.iter().cloned();
+        option_warnings.chain(running).collect()
     }
 }

@@ -1,11 +1,11 @@
 //! The options of a deletion, from the request's body and its query.
 //!
-//! A deleted task runs again, so an option that is unknown or malformed refuses the deletion: it may
-//! be a misspelled dry run or precondition.
+//! A deleted task runs again, so an option that is unknown or malformed refuses the deletion: it
+//! may be a misspelled dry run or precondition.
 
 use serde::Deserialize;
 
-use super::error::KubeFailure;
+use super::error::KubeError;
 use super::options::{QueryOptions, SELECTION, is_dry_run, is_true};
 
 /// Parameters that clients add to any request, and that do not limit a deletion.
@@ -34,20 +34,20 @@ struct DeletePreconditions {
 }
 
 impl DeleteOptions {
-    fn from_body(body: &[u8]) -> Result<Self, KubeFailure> {
+    fn from_body(body: &[u8]) -> Result<Self, KubeError> {
         if body.is_empty() {
             return Ok(Self::default());
         }
         let options: Option<Self> = serde_json::from_slice(body)
-            .map_err(|error| KubeFailure::bad(format!("invalid DeleteOptions: {error}")))?;
+            .map_err(|error| KubeError::bad_request(format!("invalid DeleteOptions: {error}")))?;
         Ok(options.unwrap_or_default())
     }
 
-    fn from_query(query: &QueryOptions, target: DeleteTarget) -> Result<Self, KubeFailure> {
+    fn from_query(query: &QueryOptions, target: DeleteTarget) -> Result<Self, KubeError> {
         let mut options = Self::default();
         let mut preconditions = DeletePreconditions::default();
         for (name, value) in query.iter() {
-            let invalid = || KubeFailure::bad(format!("invalid value for {name}: {value:?}"));
+            let invalid = || KubeError::bad_request(format!("invalid value for {name}: {value:?}"));
             match name {
                 "dryRun" => options.dry_run = Some(vec![value.into()]),
                 "uid" => preconditions.uid = Some(value.into()),
@@ -65,8 +65,8 @@ impl DeleteOptions {
                 _ if target == DeleteTarget::Collection
                     && (SELECTION.contains(&name) || name == "timeoutSeconds") => {}
                 _ => {
-                    let why = format!("a deletion does not support the parameter {name:?}");
-                    return Err(KubeFailure::bad(why));
+                    let message = format!("a deletion does not support the parameter {name:?}");
+                    return Err(KubeError::bad_request(message));
                 }
             }
         }
@@ -81,7 +81,7 @@ pub(super) enum DeleteTarget {
     Collection,
 }
 
-/// What a request asks of a deletion. The options in the body and those in the query both apply.
+/// The effective options of a deletion. Those in the body and those in the query both apply.
 #[derive(Debug, Default)]
 pub(super) struct DeleteRequest {
     pub(super) is_dry_run: bool,
@@ -96,7 +96,7 @@ impl DeleteRequest {
         query: &QueryOptions,
         body: &[u8],
         target: DeleteTarget,
-    ) -> Result<Self, KubeFailure> {
+    ) -> Result<Self, KubeError> {
         let mut request = Self::default();
         request.add(DeleteOptions::from_query(query, target)?)?;
         request.add(DeleteOptions::from_body(body)?)?;
@@ -105,19 +105,22 @@ impl DeleteRequest {
 
     /// Returns whether a task with this UID and resource version meets the preconditions.
     pub(super) fn allows(&self, uid: &str, version: &str) -> bool {
-        let is_met = |expected: &Option<String>, actual| expected.iter().all(|it| it == actual);
-        let mut all = self.preconditions.iter();
-        all.all(|one| is_met(&one.uid, uid) && is_met(&one.resource_version, version))
+        let is_met =
+            |expected: &Option<String>, actual| expected.iter().all(|value| value == actual);
+        let mut preconditions = self.preconditions.iter();
+        preconditions.all(|precondition| {
+            is_met(&precondition.uid, uid) && is_met(&precondition.resource_version, version)
+        })
     }
 
-    fn add(&mut self, options: DeleteOptions) -> Result<(), KubeFailure> {
+    fn add(&mut self, options: DeleteOptions) -> Result<(), KubeError> {
         if let Some(kind) = options.kind.filter(|kind| kind != "DeleteOptions") {
-            let why = format!("the body must be of kind DeleteOptions, not {kind:?}");
-            return Err(KubeFailure::bad(why));
+            let message = format!("the body must be of kind DeleteOptions, not {kind:?}");
+            return Err(KubeError::bad_request(message));
         }
         if options.ignore_store_read_error_with_cluster_breaking_potential == Some(true) {
             let field = "ignoreStoreReadErrorWithClusterBreakingPotential";
-            return Err(KubeFailure::invalid("", field, "Forbidden: not supported"));
+            return Err(KubeError::invalid("", field, "Forbidden: not supported"));
         }
         self.is_dry_run |= is_dry_run(options.dry_run.iter().flatten().map(String::as_str))?;
         self.preconditions.extend(options.preconditions);
@@ -125,7 +128,7 @@ impl DeleteRequest {
             let warning = "the grace period has no effect: a task is deleted immediately";
             self.warnings.push(warning.into());
         }
-        let invalid = |why: &str| Err(KubeFailure::invalid("", "propagationPolicy", why));
+        let invalid = |message: &str| Err(KubeError::invalid("", "propagationPolicy", message));
         match (
             options.propagation_policy.as_deref(),
             options.orphan_dependents,

@@ -1,4 +1,5 @@
-//! What `kubectl` asks first: which resources there are, and which fields they have.
+//! Kubernetes API discovery and the OpenAPI schemas, which `kubectl` fetches before any other
+//! request.
 
 use axum::Router;
 use axum::response::Response;
@@ -11,26 +12,26 @@ use super::{GROUP, KubeApi, RESOURCE};
 use crate::http::response;
 use crate::resource::{API_VERSION, KIND};
 
-/// The description of the group, in the form of OpenAPI 3.0.
+/// The OpenAPI 3.0 description of the group.
 const OPENAPI: &str = include_str!("openapi.json");
 
-/// Clients ask for it, and this build knows no more of the API than that version did.
+/// The Kubernetes minor version to report: the latest whose API this build knows.
 const KUBERNETES_MINOR: &str = "32";
 
 pub(super) fn routes() -> Router<KubeApi> {
-    let others = Router::new()
+    let dynamic_routes = Router::new()
         .route("/apis/konductor.io/v1", get(resources))
         .route("/openapi/v2", get(openapi_2))
         .route("/openapi/v3/apis/konductor.io/v1", get(openapi_3));
     documents()
         .into_iter()
-        .fold(others, |routes, (path, document)| {
-            let answer = move || async move { response::json(StatusCode::OK, &document) };
-            routes.route(path, get(answer))
+        .fold(dynamic_routes, |routes, (path, document)| {
+            let handler = move || async move { response::json(StatusCode::OK, &document) };
+            routes.route(path, get(handler))
         })
 }
 
-/// What is always the same, by path.
+/// Returns the static discovery documents, by path.
 fn documents() -> [(&'static str, Value); 6] {
     let version = json!({
         "major": "1",
@@ -38,13 +39,13 @@ fn documents() -> [(&'static str, Value); 6] {
         "gitVersion": format!("v1.{KUBERNETES_MINOR}.0+once.{}", env!("CARGO_PKG_VERSION")),
         "platform": format!("{}/{}", std::env::consts::OS, std::env::consts::ARCH),
     });
-    let of_group = json!({ "groupVersion": API_VERSION, "version": "v1" });
+    let group_version = json!({ "groupVersion": API_VERSION, "version": "v1" });
     let group = json!({
         "kind": "APIGroup",
         "apiVersion": "v1",
         "name": GROUP,
-        "versions": [of_group],
-        "preferredVersion": of_group,
+        "versions": [group_version],
+        "preferredVersion": group_version,
     });
     let groups = json!({ "kind": "APIGroupList", "apiVersion": "v1", "groups": [group] });
     let events = json!({
@@ -54,21 +55,21 @@ fn documents() -> [(&'static str, Value); 6] {
         "kind": "Event",
         "verbs": ["list"],
     });
-    let described = json!({ "serverRelativeURL": "/openapi/v3/apis/konductor.io/v1" });
+    let openapi_link = json!({ "serverRelativeURL": "/openapi/v3/apis/konductor.io/v1" });
     [
         ("/version", version),
         ("/api", json!({ "kind": "APIVersions", "versions": ["v1"] })),
-        ("/api/v1", list_of("v1", &events)),
+        ("/api/v1", resource_list("v1", &events)),
         ("/apis", groups),
         ("/apis/konductor.io", group),
         (
             "/openapi/v3",
-            json!({ "paths": { "apis/konductor.io/v1": described } }),
+            json!({ "paths": { "apis/konductor.io/v1": openapi_link } }),
         ),
     ]
 }
 
-fn list_of(version: &str, resource: &Value) -> Value {
+fn resource_list(version: &str, resource: &Value) -> Value {
     json!({
         "kind": "APIResourceList",
         "apiVersion": "v1",
@@ -97,31 +98,31 @@ async fn resources() -> Response {
         "kind": KIND,
         "verbs": verbs,
     });
-    response::json(StatusCode::OK, &list_of(API_VERSION, &onces))
+    response::json(StatusCode::OK, &resource_list(API_VERSION, &onces))
 }
 
 async fn openapi_3() -> Response {
-    response::typed(StatusCode::OK, "application/json", OPENAPI)
+    response::with_content_type(StatusCode::OK, "application/json", OPENAPI)
 }
 
-/// The same for older clients. They ask for Protobuf, in which no bytes are a description of
-/// nothing: then they leave all checks to this server.
+/// Serves OpenAPI 2.0 for older clients. A request for Protobuf gets an empty body, which is a
+/// valid empty schema and leaves all validation to this server.
 async fn openapi_2(headers: HeaderMap) -> Response {
     let accepted = headers.get(ACCEPT).and_then(|value| value.to_str().ok());
     if accepted.is_some_and(|accepted| accepted.contains("protobuf")) {
-        return response::typed(StatusCode::OK, "application/octet-stream", "");
+        return response::with_content_type(StatusCode::OK, "application/octet-stream", "");
     }
     let text = OPENAPI.replace("#/components/schemas/", "#/definitions/");
-    let mut described: Value = serde_json::from_str(&text).expect("the description is JSON");
-    to_swagger(&mut described);
-    let all = json!({
+    let mut openapi: Value = serde_json::from_str(&text).expect("the description is JSON");
+    to_swagger(&mut openapi);
+    let swagger = json!({
         "swagger": "2.0",
-        "info": described["info"],
+        "info": openapi["info"],
         // The API server drops definitions that no path refers to.
-        "paths": described["paths"],
-        "definitions": described["components"]["schemas"],
+        "paths": openapi["paths"],
+        "definitions": openapi["components"]["schemas"],
     });
-    response::json(StatusCode::OK, &all)
+    response::json(StatusCode::OK, &swagger)
 }
 
 /// Rewrites the constructs of OpenAPI 3.0 that `openapi.json` uses to those of 2.0.
@@ -132,8 +133,8 @@ fn to_swagger(value: &mut Value) {
         _ => return,
     };
     fields.values_mut().for_each(to_swagger);
-    if let Some(mut all) = fields.remove("allOf") {
-        fields.insert("$ref".into(), all[0]["$ref"].take());
+    if let Some(mut all_of) = fields.remove("allOf") {
+        fields.insert("$ref".into(), all_of[0]["$ref"].take());
     }
     if fields.contains_key("in")
         && let Some(mut schema) = fields.remove("schema")
@@ -141,7 +142,7 @@ fn to_swagger(value: &mut Value) {
         fields.insert("type".into(), schema["type"].take());
     }
     if let Some(Value::Object(content)) = fields.remove("content") {
-        let schema = content.values().next().map(|it| it["schema"].clone());
+        let schema = content.values().next().map(|media| media["schema"].clone());
         fields.insert("schema".into(), schema.unwrap_or_default());
         // A response has a description, and a request body has none.
         if !fields.contains_key("description") {

@@ -1,4 +1,4 @@
-//! Errors in the words of Kubernetes: `kubectl` prints the message, and acts on the reason.
+//! Errors as Kubernetes `Status` objects. `kubectl` prints the message and acts on the reason.
 
 use std::collections::BTreeMap;
 
@@ -16,11 +16,11 @@ use crate::resource::KIND;
 const RETRY_AFTER_S: u16 = 1;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct KubeFailure {
+pub(super) struct KubeError {
     code: StatusCode,
     reason: &'static str,
     message: String,
-    /// Of the task, if one is meant.
+    /// The name of the task, or empty if the error concerns none.
     name: String,
     /// Each is a `StatusCause`.
     causes: Vec<Value>,
@@ -28,7 +28,7 @@ pub(super) struct KubeFailure {
     is_retryable: bool,
 }
 
-impl KubeFailure {
+impl KubeError {
     fn new(code: StatusCode, reason: &'static str, message: impl Into<String>) -> Self {
         Self {
             code,
@@ -40,7 +40,7 @@ impl KubeFailure {
         }
     }
 
-    fn of(self, name: &str) -> Self {
+    fn with_name(self, name: &str) -> Self {
         let name = name.into();
         Self { name, ..self }
     }
@@ -56,13 +56,13 @@ impl KubeFailure {
         self
     }
 
-    pub(super) fn bad(message: impl Into<String>) -> Self {
+    pub(super) fn bad_request(message: impl Into<String>) -> Self {
         Self::new(StatusCode::BAD_REQUEST, "BadRequest", message)
     }
 
-    pub(super) fn missing(name: &str) -> Self {
+    pub(super) fn not_found(name: &str) -> Self {
         let message = format!("{RESOURCE}.{GROUP} {name:?} not found");
-        Self::new(StatusCode::NOT_FOUND, "NotFound", message).of(name)
+        Self::new(StatusCode::NOT_FOUND, "NotFound", message).with_name(name)
     }
 
     pub(super) fn unknown_path() -> Self {
@@ -70,23 +70,25 @@ impl KubeFailure {
         Self::new(StatusCode::NOT_FOUND, "NotFound", message)
     }
 
-    pub(super) fn exists(name: &str) -> Self {
+    pub(super) fn already_exists(name: &str) -> Self {
         let message = format!("{RESOURCE}.{GROUP} {name:?} already exists");
-        Self::new(StatusCode::CONFLICT, "AlreadyExists", message).of(name)
+        Self::new(StatusCode::CONFLICT, "AlreadyExists", message).with_name(name)
     }
 
     pub(super) fn conflict(name: &str) -> Self {
         let message = format!(
-            "Operation cannot be fulfilled on {RESOURCE}.{GROUP} {name:?}: the object has been modified; \
-             please apply your changes to the latest version and try again"
+            "Operation cannot be fulfilled on {RESOURCE}.{GROUP} {name:?}: the object has been \
+             modified; please apply your changes to the latest version and try again"
         );
-        Self::new(StatusCode::CONFLICT, "Conflict", message).of(name)
+        Self::new(StatusCode::CONFLICT, "Conflict", message).with_name(name)
     }
 
-    pub(super) fn invalid(name: &str, field: &'static str, why: &str) -> Self {
-        let message = format!("{KIND}.{GROUP} {name:?} is invalid: {field}: {why}");
-        let failure = Self::new(StatusCode::UNPROCESSABLE_ENTITY, "Invalid", message);
-        failure.of(name).with_cause("FieldValueInvalid", field, why)
+    pub(super) fn invalid(name: &str, field: &'static str, detail: &str) -> Self {
+        let message = format!("{KIND}.{GROUP} {name:?} is invalid: {field}: {detail}");
+        let error = Self::new(StatusCode::UNPROCESSABLE_ENTITY, "Invalid", message);
+        error
+            .with_name(name)
+            .with_cause("FieldValueInvalid", field, detail)
     }
 
     /// `conflicts` has the contested fields of each manager. kubectl and Helm parse the causes.
@@ -99,14 +101,14 @@ impl KubeFailure {
         let lines = lines.collect::<Vec<_>>().join("\n");
         let plural = if count == 1 { "" } else { "s" };
         let message = format!("Apply failed with {count} conflict{plural}: {lines}");
-        let mut failure = Self::new(StatusCode::CONFLICT, "Conflict", message);
+        let mut error = Self::new(StatusCode::CONFLICT, "Conflict", message);
         for (owner, paths) in conflicts {
             for path in paths {
                 let cause = format!("conflict with {owner}");
-                failure = failure.with_cause("FieldManagerConflict", path, &cause);
+                error = error.with_cause("FieldManagerConflict", path, &cause);
             }
         }
-        failure
+        error
     }
 
     pub(super) fn missing_namespace(namespace: &str) -> Self {
@@ -120,14 +122,14 @@ impl KubeFailure {
              {namespace} because it is being terminated"
         );
         let cause = format!("namespace {namespace} is being terminated");
-        let failure = Self::new(StatusCode::FORBIDDEN, "Forbidden", message).of(name);
-        failure.with_cause("NamespaceTerminating", "metadata.namespace", &cause)
+        let error = Self::new(StatusCode::FORBIDDEN, "Forbidden", message).with_name(name);
+        error.with_cause("NamespaceTerminating", "metadata.namespace", &cause)
     }
 
     pub(super) fn unknown_media_type() -> Self {
         let message = "the body of the request was in an unknown format - accepted media types include: \
-                       application/json-patch+json, application/merge-patch+json, \
-                       application/apply-patch+yaml";
+             application/json-patch+json, application/merge-patch+json, \
+             application/apply-patch+yaml";
         Self::new(
             StatusCode::UNSUPPORTED_MEDIA_TYPE,
             "UnsupportedMediaType",
@@ -136,8 +138,8 @@ impl KubeFailure {
     }
 
     /// Makes the client list again.
-    pub(super) fn expired(why: &str) -> Self {
-        let message = format!("too old resource version: {why}");
+    pub(super) fn expired(detail: &str) -> Self {
+        let message = format!("too old resource version: {detail}");
         Self::new(StatusCode::GONE, "Expired", message)
     }
 
@@ -147,8 +149,8 @@ impl KubeFailure {
 
     pub(super) fn too_new(requested: Version, current: Version) -> Self {
         let message = format!("Too large resource version: {requested}, current: {current}");
-        let failure = Self::new(StatusCode::GATEWAY_TIMEOUT, "Timeout", message);
-        failure.with_cause("ResourceVersionTooLarge", "", "Too large resource version")
+        let error = Self::new(StatusCode::GATEWAY_TIMEOUT, "Timeout", message);
+        error.with_cause("ResourceVersionTooLarge", "", "Too large resource version")
     }
 
     pub(super) fn too_many_watches(limit: usize, scope: &str) -> Self {
@@ -165,25 +167,25 @@ impl KubeFailure {
         Self::new(code, "ServiceUnavailable", message)
     }
 
-    pub(super) fn task(error: TaskError, name: &str) -> Self {
+    pub(super) fn from_task_error(error: TaskError, name: &str) -> Self {
         let message = error.to_string();
         match error {
-            TaskError::Missing => Self::missing(name),
-            TaskError::Exists(_) => Self::exists(name),
+            TaskError::Missing => Self::not_found(name),
+            TaskError::Exists(_) => Self::already_exists(name),
             TaskError::Busy => Self::conflict(name),
             TaskError::Invalid(_) => Self::invalid(name, "metadata", &message),
             TaskError::Denied(_) | TaskError::Full => {
-                Self::new(StatusCode::FORBIDDEN, "Forbidden", message).of(name)
+                Self::new(StatusCode::FORBIDDEN, "Forbidden", message).with_name(name)
             }
             _ => {
                 let code = StatusCode::SERVICE_UNAVAILABLE;
-                Self::new(code, "ServiceUnavailable", message).of(name)
+                Self::new(code, "ServiceUnavailable", message).with_name(name)
             }
         }
     }
 }
 
-impl From<ApiError> for KubeFailure {
+impl From<ApiError> for KubeError {
     fn from(error: ApiError) -> Self {
         let reason = match error.status {
             StatusCode::UNAUTHORIZED => "Unauthorized",
@@ -194,7 +196,7 @@ impl From<ApiError> for KubeFailure {
     }
 }
 
-impl KubeFailure {
+impl KubeError {
     /// Returns the object of kind `Status`.
     pub(super) fn status(&self) -> Value {
         let kind = if self.reason == "Invalid" {
@@ -220,7 +222,7 @@ impl KubeFailure {
     }
 }
 
-impl IntoResponse for KubeFailure {
+impl IntoResponse for KubeError {
     fn into_response(self) -> Response {
         let mut response = response::json(self.code, &self.status());
         if self.is_retryable {

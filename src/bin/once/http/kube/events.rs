@@ -1,4 +1,4 @@
-//! What has happened to a task, for the end of `kubectl describe`.
+//! Synthesizes Kubernetes events from a task's status, for `kubectl describe`.
 
 use std::collections::BTreeMap;
 use std::time::SystemTime;
@@ -9,12 +9,12 @@ use hyper::StatusCode;
 use raft_once::task::Status;
 use serde_json::{Value, json};
 
-use super::error::KubeFailure;
+use super::error::KubeError;
 use super::object::uid;
 use super::options::QueryOptions;
 use super::selector::{NAME, NAMESPACE, Selector};
-use super::{OfUser, tasks};
-use crate::error::words;
+use super::{UserApi, tasks};
+use crate::error::describe_outcome;
 use crate::http::response;
 use crate::output::console;
 use crate::resource::{API_VERSION, KIND};
@@ -38,28 +38,31 @@ const FIELDS: [&str; 13] = [
 
 /// Lists the selected events of a namespace's tasks. Other objects have none.
 pub(super) async fn list(
-    OfUser(api): OfUser,
+    UserApi(api): UserApi,
     Path(namespace): Path<String>,
     options: QueryOptions,
-) -> Result<Response, KubeFailure> {
+) -> Result<Response, KubeError> {
     if options.is_set("watch") {
-        let why = "events cannot be watched: use `kubectl get once -w`";
-        return Err(KubeFailure::bad(why));
+        let message = "events cannot be watched: use `kubectl get once -w`";
+        return Err(KubeError::bad_request(message));
     }
     let selector = options.selector_over(&FIELDS)?;
     let is_task = selector.allows("involvedObject.kind", KIND);
     let tasks = tasks(&api, &namespace);
     let name = selector.required("involvedObject.name");
-    let found = match name {
+    let statuses = match name {
         _ if !is_task => Ok(Vec::new()),
         Some(name) => {
             let status = tasks.task(name).status().await;
             status.map(|status| status.into_iter().collect())
         }
-        None => tasks.page("", usize::MAX).await.map(|(all, _)| all),
+        None => tasks.page("", usize::MAX).await.map(|(page, _)| page),
     };
-    let found = found.map_err(|error| KubeFailure::task(error, name.unwrap_or_default()))?;
-    let items = found.iter().flat_map(|status| events(&namespace, status));
+    let statuses =
+        statuses.map_err(|error| KubeError::from_task_error(error, name.unwrap_or_default()))?;
+    let items = statuses
+        .iter()
+        .flat_map(|status| events(&namespace, status));
     let items: Vec<Value> = items.filter(|event| matches(&selector, event)).collect();
     let list = json!({ "kind": "EventList", "apiVersion": "v1", "metadata": {}, "items": items });
     Ok(response::json(StatusCode::OK, &list))
@@ -77,10 +80,10 @@ fn matches(selector: &Selector, event: &Value) -> bool {
     FIELDS.iter().all(allows) && selector.allows_labels(&BTreeMap::new())
 }
 
-/// Those that the last attempt has left.
+/// Returns the events for a task's creation and its latest attempt.
 fn events(namespace: &str, status: &Status) -> Vec<Value> {
     let event = |kind: &str, reason: &str, at: SystemTime, message: String| {
-        let at = console::time(at);
+        let at = console::format_time(at);
         json!({
             "kind": "Event",
             "apiVersion": "v1",
@@ -107,8 +110,8 @@ fn events(namespace: &str, status: &Status) -> Vec<Value> {
     };
     let created = format!("created by {}", status.created_by);
     let mut events = vec![event("Normal", "Created", status.created_at, created)];
-    if let (Some(who), Some(at)) = (&status.executor, status.executed_at) {
-        let claimed = format!("attempt {} started by {who}", status.attempt);
+    if let (Some(executor), Some(at)) = (&status.executor, status.executed_at) {
+        let claimed = format!("attempt {} started by {executor}", status.attempt);
         events.push(event("Normal", "Claimed", at, claimed));
     }
     if let (Some(outcome), Some(at)) = (&status.outcome, status.ended_at) {
@@ -117,7 +120,7 @@ fn events(namespace: &str, status: &Status) -> Vec<Value> {
         } else {
             ("Warning", "Failed")
         };
-        events.push(event(kind, reason, at, words(outcome)));
+        events.push(event(kind, reason, at, describe_outcome(outcome)));
     }
     events
 }

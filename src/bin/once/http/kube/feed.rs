@@ -1,14 +1,15 @@
-//! The watch cache: one copy of the watched tasks per voter, from which all watches get their events.
+//! The watch cache: one copy of the watched tasks per voter, from which all watches get their
+//! events.
 //!
 //! The cache is compared with snapshots of the voter's own state, so events are in log order across
-//! namespaces. Expiry and abandonment are not logged until the leader is asked about the task, so
-//! the feed asks when one may be due.
+//! namespaces. Expiry and abandonment are not logged until the leader is queried about the task, so
+//! the feed sends that query when one may be due.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::stream::{TryStreamExt, iter};
-use raft_once::internal::protocol::{Ask, Response, TasksAnswer, TasksQuery};
+use raft_once::internal::protocol::{RequestBody, Response, TasksQuery, TasksResponse};
 use raft_once::internal::server::{Server, local_tasks};
 use raft_once::internal::state_machine::task::listing;
 use raft_once::task::{Status, TaskError};
@@ -17,7 +18,7 @@ use tokio::sync::{Mutex, broadcast, watch};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::cache::{CacheChange, DueCheck, TaskCache};
-use super::error::KubeFailure;
+use super::error::KubeError;
 
 /// The shortest time between two comparisons. Changes of one task within it become one event.
 const REFRESH_INTERVAL: Duration = Duration::from_millis(20);
@@ -43,7 +44,7 @@ pub(super) struct TaskFeed {
 struct LockedFeed {
     cache: TaskCache,
     batches: broadcast::Sender<Arc<ChangeBatch>>,
-    /// Unchanged if the cache is current.
+    /// Marked as changed whenever the cache may be stale.
     signal: watch::Receiver<()>,
 }
 
@@ -64,8 +65,8 @@ pub(super) enum WatchStart {
 }
 
 pub(super) struct FeedSubscription {
-    pub(super) first: ChangeBatch,
-    pub(super) later: broadcast::Receiver<Arc<ChangeBatch>>,
+    pub(super) initial: ChangeBatch,
+    pub(super) updates: broadcast::Receiver<Arc<ChangeBatch>>,
     /// The namespaces in scope that have tasks.
     pub(super) groups: Vec<GroupId>,
     /// Keeps the namespace in the cache.
@@ -76,9 +77,9 @@ impl TaskFeed {
     /// With `caches_all`, every namespace stays cached even without a watch. Behind an API server,
     /// a client's list and its watch reach different voters, and each must know recent deletions.
     pub(super) fn new(network: &Network, caches_all: bool) -> Self {
-        let server = network.client().own_server();
+        let server = network.client().local_server();
         let server = server.expect("only voters serve HTTP").clone();
-        let mut signal = local_tasks::changes(&server);
+        let mut signal = local_tasks::subscribe_changes(&server);
         signal.mark_changed();
         Self {
             network: network.clone(),
@@ -101,9 +102,12 @@ impl TaskFeed {
         );
     }
 
-    /// Waits until this voter has everything that was committed before the call, and returns the
-    /// latest version. Refuses a version `seen` by the client that the cluster has not reached.
-    pub(super) async fn catch_up(&self, seen: Option<Version>) -> Result<Version, KubeFailure> {
+    /// Waits until this voter has applied everything committed before the call, and returns the
+    /// latest version. Fails if the cluster has not reached `client_version`.
+    pub(super) async fn catch_up(
+        &self,
+        client_version: Option<Version>,
+    ) -> Result<Version, KubeError> {
         let retry = async {
             loop {
                 match local_tasks::catch_up(&self.server).await {
@@ -113,17 +117,19 @@ impl TaskFeed {
             }
         };
         let latest = timeout(self.network.write_timeout(), retry).await;
-        let latest = latest.map_err(|_| KubeFailure::task(TaskError::Offline, ""))?;
-        match seen {
-            Some(seen) if seen > latest => Err(KubeFailure::too_new(seen, latest)),
+        let latest = latest.map_err(|_| KubeError::from_task_error(TaskError::Offline, ""))?;
+        match client_version {
+            Some(client_version) if client_version > latest => {
+                Err(KubeError::too_new(client_version, latest))
+            }
             _ => Ok(latest),
         }
     }
 
     /// Returns the namespaces that have ever had a task, with their versions.
-    pub(super) async fn namespaces(&self) -> Result<Vec<(GroupId, Version)>, KubeFailure> {
-        let read = local_tasks::read_snapshot(&self.server, listing::namespaces).await;
-        read.ok_or_else(storage_failed)
+    pub(super) async fn namespaces(&self) -> Result<Vec<(GroupId, Version)>, KubeError> {
+        let namespaces = local_tasks::read_snapshot(&self.server, listing::namespaces).await;
+        namespaces.ok_or_else(storage_failed)
     }
 
     /// Subscribes to one namespace, or to all.
@@ -131,7 +137,7 @@ impl TaskFeed {
         &self,
         scope: Option<GroupId>,
         start: WatchStart,
-    ) -> Result<FeedSubscription, KubeFailure> {
+    ) -> Result<FeedSubscription, KubeError> {
         let mut state = self.state.lock().await;
         let interest = scope.map(|group| state.cache.track(group));
         if state.cache.has_unloaded() {
@@ -141,31 +147,31 @@ impl TaskFeed {
         let cache = &state.cache;
         let changes = match start {
             WatchStart::Existing => cache.replay(scope, Version::ZERO, false),
-            WatchStart::After(seen) if cache.can_replay(scope, seen) => {
-                cache.replay(scope, seen, true)
+            WatchStart::After(client_version) if cache.can_replay(scope, client_version) => {
+                cache.replay(scope, client_version, true)
             }
-            WatchStart::After(_) => return Err(KubeFailure::too_old()),
+            WatchStart::After(_) => return Err(KubeError::too_old()),
             WatchStart::Now => Vec::new(),
         };
         Ok(FeedSubscription {
-            first: ChangeBatch {
+            initial: ChangeBatch {
                 changes,
                 version: cache.version(),
             },
-            later: state.batches.subscribe(),
+            updates: state.batches.subscribe(),
             groups: cache.groups_with_tasks(scope),
             interest,
         })
     }
 
     async fn run_refresh(&self) {
-        let mut signal = local_tasks::changes(&self.server);
+        let mut signal = local_tasks::subscribe_changes(&self.server);
         loop {
-            let began = Instant::now();
+            let started_at = Instant::now();
             // After a storage failure the voter stops.
             let _ = self.refresh(&mut *self.state.lock().await).await;
             // A comparison reads a row per namespace. This keeps it below a fifth of a core.
-            sleep(REFRESH_INTERVAL.max(4 * began.elapsed().min(EXPIRY_INTERVAL))).await;
+            sleep(REFRESH_INTERVAL.max(4 * started_at.elapsed().min(EXPIRY_INTERVAL))).await;
             let _ = signal.changed().await;
         }
     }
@@ -201,16 +207,21 @@ impl TaskFeed {
 
     /// Reads a task at the leader, which removes it if it has expired.
     async fn check(&self, group: GroupId, name: String) -> Result<(), TaskError> {
-        let query = TasksQuery::Look { task: name.clone() };
+        let query = TasksQuery::Get { task: name.clone() };
         let deadline = Instant::now() + self.network.write_timeout();
         let client = self.network.client();
-        let response = client.ask(Ask::Tasks { group, query }, deadline).await?;
-        if let Response::Tasks(TasksAnswer::Seen {
-            seen: Some(seen), ..
+        let response = client
+            .request(RequestBody::Tasks { group, query }, deadline)
+            .await?;
+        if let Response::Tasks(TasksResponse::Task {
+            observed: Some(snapshot),
+            ..
         }) = response
         {
             let mut state = self.state.lock().await;
-            let change = state.cache.set_liveness(group, &Status::of(name, &seen));
+            let change = state
+                .cache
+                .set_liveness(group, &Status::new(name, &snapshot));
             state.publish(change.into_iter().collect());
         }
         Ok(())
@@ -234,7 +245,7 @@ impl LockedFeed {
     fn publish(&self, changes: Vec<CacheChange>) {
         if !changes.is_empty() {
             let version = self.cache.version();
-            // It fails if there is no watch.
+            // Sending fails only if there are no watches.
             let _ = self
                 .batches
                 .send(Arc::new(ChangeBatch { changes, version }));
@@ -242,6 +253,6 @@ impl LockedFeed {
     }
 }
 
-fn storage_failed() -> KubeFailure {
-    KubeFailure::unavailable("this voter cannot read its data: try another voter".into())
+fn storage_failed() -> KubeError {
+    KubeError::unavailable("this voter cannot read its data: try another voter".into())
 }

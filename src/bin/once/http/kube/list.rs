@@ -10,11 +10,11 @@ use raft_once::task::Status;
 use raft_once::{GroupId, Version};
 use serde_json::json;
 
-use super::error::KubeFailure;
+use super::error::KubeError;
 use super::options::QueryOptions;
 use super::selector::{NAME, NAMESPACE, Selector};
-use super::table::{Form, row};
-use super::{KubeApi, OfUser, ok, tasks, watch};
+use super::table::{ResponseFormat, row};
+use super::{KubeApi, UserApi, ok, tasks, watch};
 
 /// How many namespaces are read concurrently.
 const CONCURRENT_READS: usize = 16;
@@ -34,19 +34,19 @@ pub(super) struct ListPage {
 }
 
 pub(super) async fn list_all(
-    OfUser(api): OfUser,
+    UserApi(api): UserApi,
     options: QueryOptions,
     headers: HeaderMap,
-) -> Result<Response, KubeFailure> {
+) -> Result<Response, KubeError> {
     respond(&api, None, &options, &headers).await
 }
 
 pub(super) async fn list(
-    OfUser(api): OfUser,
+    UserApi(api): UserApi,
     Path(namespace): Path<String>,
     options: QueryOptions,
     headers: HeaderMap,
-) -> Result<Response, KubeFailure> {
+) -> Result<Response, KubeError> {
     respond(&api, Some(namespace), &options, &headers).await
 }
 
@@ -55,13 +55,13 @@ async fn respond(
     namespace: Option<String>,
     options: &QueryOptions,
     headers: &HeaderMap,
-) -> Result<Response, KubeFailure> {
-    let form = Form::of(headers, options)?;
+) -> Result<Response, KubeError> {
+    let format = ResponseFormat::negotiate(headers, options)?;
     if options.is_set("watch") {
-        return watch::start(api, namespace, options, form).await;
+        return watch::start(api, namespace, options, format).await;
     }
     let page = ListPage::read(api, namespace.as_deref(), options).await?;
-    Ok(page.respond(form))
+    Ok(page.respond(format))
 }
 
 impl ListPage {
@@ -69,60 +69,62 @@ impl ListPage {
         api: &KubeApi,
         namespace: Option<&str>,
         options: &QueryOptions,
-    ) -> Result<Self, KubeFailure> {
+    ) -> Result<Self, KubeError> {
         let selector = options.selector()?;
         let limit = options.limit()?;
         let is_exact = options.is_exact_version()?;
-        let seen = options.seen()?;
-        if seen.is_some() {
-            api.feed.catch_up(seen).await?;
+        let client_version = options.resource_version()?;
+        if client_version.is_some() {
+            api.feed.catch_up(client_version).await?;
         }
         let token = options.get("continue").unwrap_or_default();
         let mut page = match namespace {
-            Some(name) => Self::of_namespace(api, name, &selector, token, limit).await?,
-            None => Self::of_all(api, &selector, token, limit).await?,
+            Some(name) => Self::read_namespace(api, name, &selector, token, limit).await?,
+            None => Self::read_all(api, &selector, token, limit).await?,
         };
-        if is_exact && Some(page.version) > seen {
-            return Err(KubeFailure::expired("only the current version is kept"));
+        if is_exact && Some(page.version) > client_version {
+            return Err(KubeError::expired("only the current version is kept"));
         }
         let first_page = token.rsplit_once(TOKEN_SEPARATOR);
         let first_version = first_page.and_then(|(_, version)| version.parse().ok());
-        let version = page.version.max(seen.unwrap_or_default());
+        let version = page.version.max(client_version.unwrap_or_default());
         page.version = first_version.map_or(version, Version::new);
         Ok(page)
     }
 
-    async fn of_namespace(
+    async fn read_namespace(
         api: &KubeApi,
         namespace: &str,
         selector: &Selector,
         from: &str,
         limit: usize,
-    ) -> Result<Self, KubeFailure> {
+    ) -> Result<Self, KubeError> {
         let name = selector.required(NAME);
         let (from, limit) = name.map_or((from, limit), |name| (name.max(from), 1));
         let page = tasks(api, namespace).page_at(from, limit).await;
-        let (page, next, version) = page.map_err(|error| KubeFailure::task(error, ""))?;
+        let (page, next, version) = page.map_err(|error| KubeError::from_task_error(error, ""))?;
         let last = page.last().filter(|_| next.is_some() && name.is_none());
         let last = last.map(|status| status.name.clone());
         let selected = page.into_iter();
         let selected = selected.filter(|status| selector.matches(namespace, status));
         Ok(Self {
-            tasks: selected.map(|it| (namespace.to_owned(), it)).collect(),
+            tasks: selected
+                .map(|status| (namespace.to_owned(), status))
+                .collect(),
             last,
             version,
         })
     }
 
-    async fn of_all(
+    async fn read_all(
         api: &KubeApi,
         selector: &Selector,
         token: &str,
         limit: usize,
-    ) -> Result<Self, KubeFailure> {
+    ) -> Result<Self, KubeError> {
         let namespaces = api.namespaces()?;
         api.feed.catch_up(None).await?;
-        // Most namespaces never have a task, and the voter's own state says which do.
+        // Most namespaces never have a task, and the voter's own state tells which ones do.
         let used: BTreeMap<_, _> = api.feed.namespaces().await?.into_iter().collect();
         let mut names = namespaces.list().await?;
         // No namespace has a slash in its name.
@@ -132,34 +134,35 @@ impl ListPage {
                 && selector.allows(NAMESPACE, name)
                 && used.contains_key(&GroupId::of_tasks(name))
         });
-        let mut all = Self {
+        let mut merged = Self {
             tasks: Vec::new(),
             last: None,
             version: used.values().copied().max().unwrap_or_default(),
         };
         let read = |name: String| async move {
             let start = if name == first { from } else { "" };
-            let page = Self::of_namespace(api, &name, selector, start, limit).await?;
-            Ok::<_, KubeFailure>((name, page))
+            let page = Self::read_namespace(api, &name, selector, start, limit).await?;
+            Ok::<_, KubeError>((name, page))
         };
         let mut pages = iter(names).map(read).buffered(CONCURRENT_READS);
         while let Some(result) = pages.next().await {
             let (namespace, page) = result?;
-            all.tasks.extend(page.tasks);
-            all.last = page.last.map(|name| format!("{namespace}/{name}"));
-            if all.tasks.len() > limit {
-                all.tasks.truncate(limit);
-                let last = all.tasks.last();
-                all.last = last.map(|(of, status)| format!("{of}/{}", status.name));
+            merged.tasks.extend(page.tasks);
+            merged.last = page.last.map(|name| format!("{namespace}/{name}"));
+            if merged.tasks.len() > limit {
+                merged.tasks.truncate(limit);
+                let last = merged.tasks.last();
+                merged.last =
+                    last.map(|(namespace, status)| format!("{namespace}/{}", status.name));
             }
-            if all.last.is_some() {
+            if merged.last.is_some() {
                 break;
             }
         }
-        Ok(all)
+        Ok(merged)
     }
 
-    pub(super) fn respond(self, form: Form) -> Response {
+    pub(super) fn respond(self, format: ResponseFormat) -> Response {
         let version = self.version;
         let token = |last| format!("{last}{TOKEN_SEPARATOR}{version}");
         let metadata = json!({
@@ -168,6 +171,6 @@ impl ListPage {
         });
         let rows = self.tasks.iter();
         let rows = rows.map(|(namespace, status)| row(namespace, status));
-        ok(&form.list(metadata, rows.collect()))
+        ok(&format.render_list(metadata, rows.collect()))
     }
 }

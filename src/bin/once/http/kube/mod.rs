@@ -1,4 +1,4 @@
-//! Tasks as `kubectl` sees them: the API group `konductor.io/v1` with the resource `onces`.
+//! Serves tasks through the Kubernetes API, as the resource `onces` in the group `konductor.io/v1`.
 //!
 //! ```text
 //! kubectl -> discovery.rs
@@ -8,8 +8,8 @@
 //!         -> events.rs (for `kubectl describe`)
 //! ```
 //!
-//! A namespace of Kubernetes is a namespace of tasks. `resourceVersion` is a version in the log.
-//! `kubectl` may also reach the voter through an API server that forwards this group.
+//! A Kubernetes namespace maps to a task namespace, and `resourceVersion` is a log version.
+//! `kubectl` connects either directly or through an API server that forwards this group.
 
 mod cache;
 mod delete;
@@ -48,26 +48,25 @@ use super::aggregator::Aggregator;
 use super::front_proxy::ForwardedFor;
 use super::token::Token;
 use super::{Api, auth, response};
-use error::KubeFailure;
+use error::KubeError;
 use feed::TaskFeed;
 use namespaces::Namespaces;
 use options::QueryOptions;
-use table::{Form, row};
+use table::{ResponseFormat, row};
 use watch_limit::WatchLimit;
 
 const GROUP: &str = "konductor.io";
 const RESOURCE: &str = "onces";
 
-/// How often a write is tried on a task that others change concurrently.
-const TRIES_MAX: u32 = 64;
+/// Maximum attempts at a write that conflicts with concurrent changes.
+const CONFLICT_RETRIES_MAX: u32 = 64;
 
-/// The most warnings of one response.
 const WARNINGS_MAX: usize = 16;
 
 #[derive(Clone)]
 pub(super) struct KubeApi {
     network: Network,
-    /// In whose name tasks are changed.
+    /// The identity recorded for changes to tasks.
     who: String,
     feed: Arc<TaskFeed>,
     watch_limit: Arc<WatchLimit>,
@@ -76,10 +75,10 @@ pub(super) struct KubeApi {
     namespaces: Option<Arc<Namespaces>>,
 }
 
-/// The API, acting in the name of the user for whom a request was forwarded.
-struct OfUser(KubeApi);
+/// Extractor for the API under the identity of the forwarded user, if there is one.
+struct UserApi(KubeApi);
 
-impl FromRequestParts<KubeApi> for OfUser {
+impl FromRequestParts<KubeApi> for UserApi {
     type Rejection = std::convert::Infallible;
 
     async fn from_request_parts(parts: &mut Parts, api: &KubeApi) -> Result<Self, Self::Rejection> {
@@ -99,7 +98,9 @@ impl KubeApi {
             who: api.who.clone(),
             feed: Arc::new(TaskFeed::new(&api.network, aggregator.is_some())),
             watch_limit: Arc::new(WatchLimit::new(aggregator.is_some())),
-            namespaces: aggregator.clone().map(|it| Arc::new(Namespaces::new(it))),
+            namespaces: aggregator
+                .clone()
+                .map(|aggregator| Arc::new(Namespaces::new(aggregator))),
             aggregator,
         }
     }
@@ -109,32 +110,35 @@ impl KubeApi {
         self.feed.run().await;
     }
 
-    fn namespaces(&self) -> Result<&Arc<Namespaces>, KubeFailure> {
-        let why = "once cannot list all namespaces: name one with -n NAMESPACE";
-        self.namespaces.as_ref().ok_or(KubeFailure::bad(why))
+    fn namespaces(&self) -> Result<&Arc<Namespaces>, KubeError> {
+        let message = "once cannot list all namespaces: name one with -n NAMESPACE";
+        self.namespaces
+            .as_ref()
+            .ok_or(KubeError::bad_request(message))
     }
 }
 
 pub(super) fn routes(token: Token, api: &KubeApi) -> Router {
     let onces = "/apis/konductor.io/v1/namespaces/{namespace}/onces";
     let collection = get(list::list).post(write::create);
-    let one = get(show).put(write::replace).patch(write::patch);
+    let item = get(show).put(write::replace).patch(write::patch);
     let resource = Router::new()
         .route("/apis/konductor.io/v1/onces", get(list::list_all))
         .route(onces, collection.delete(delete::delete_collection))
-        .route(&format!("{onces}/{{name}}"), one.delete(delete::delete))
+        .route(&format!("{onces}/{{name}}"), item.delete(delete::delete))
         .route_layer(from_fn(warn_of_unused_parameters));
     discovery::routes()
         .merge(resource)
         .route("/api/v1/namespaces/{namespace}/events", get(events::list))
         .route("/apis/{*path}", any(unknown))
         .route("/api/v1/{*path}", any(unknown))
-        .layer(from_fn_with_state((token, api.clone()), with_token))
+        .layer(from_fn_with_state((token, api.clone()), authenticate))
         .with_state(api.clone())
 }
 
-/// The API server has checked what its user may do. All others need the token.
-async fn with_token(
+/// Admits requests forwarded by the API server, which has already authorized the user. All other
+/// requests need the API token.
+async fn authenticate(
     State((token, api)): State<(Token, KubeApi)>,
     request: Request,
     next: Next,
@@ -142,15 +146,18 @@ async fn with_token(
     if request.extensions().get::<ForwardedFor>().is_some() {
         return next.run(request).await;
     }
-    // This may be an API server that the voter cannot recognize yet. After a 401, its user would
-    // be told to log in; after a 503, the client retries, probably at another voter.
-    let unready = api.aggregator.as_ref().and_then(|it| it.failure());
+    // This may be an API server that the voter cannot recognize yet. A 401 would prompt its user to
+    // log in, whereas after a 503 the client retries, probably at another voter.
+    let unready = api
+        .aggregator
+        .as_ref()
+        .and_then(|aggregator| aggregator.failure());
     if let Some(reason) = unready.filter(|_| !request.headers().contains_key(AUTHORIZATION)) {
-        return KubeFailure::unready(&reason).into_response();
+        return KubeError::unready(&reason).into_response();
     }
-    match auth::check(request.headers(), token) {
+    match auth::check_token(request.headers(), token) {
         Ok(()) => next.run(request).await,
-        Err(error) => KubeFailure::from(error).into_response(),
+        Err(error) => KubeError::from(error).into_response(),
     }
 }
 
@@ -160,22 +167,22 @@ async fn warn_of_unused_parameters(request: Request, next: Next) -> Response {
 }
 
 async fn show(
-    OfUser(api): OfUser,
+    UserApi(api): UserApi,
     Path((namespace, name)): Path<(String, String)>,
     options: QueryOptions,
     headers: HeaderMap,
-) -> Result<Response, KubeFailure> {
-    let form = Form::of(&headers, &options)?;
-    if let Some(seen) = options.seen()? {
-        api.feed.catch_up(Some(seen)).await?;
+) -> Result<Response, KubeError> {
+    let form = ResponseFormat::negotiate(&headers, &options)?;
+    if let Some(client_version) = options.resource_version()? {
+        api.feed.catch_up(Some(client_version)).await?;
     }
     let status = read_task(&api, &namespace, &name).await?;
-    let status = status.ok_or_else(|| KubeFailure::missing(&name))?;
-    Ok(ok(&form.one(row(&namespace, &status))))
+    let status = status.ok_or_else(|| KubeError::not_found(&name))?;
+    Ok(ok(&form.render_one(row(&namespace, &status))))
 }
 
-async fn unknown() -> KubeFailure {
-    KubeFailure::unknown_path()
+async fn unknown() -> KubeError {
+    KubeError::unknown_path()
 }
 
 fn tasks(api: &KubeApi, namespace: &str) -> Tasks {
@@ -186,9 +193,9 @@ async fn read_task(
     api: &KubeApi,
     namespace: &str,
     name: &str,
-) -> Result<Option<Status>, KubeFailure> {
+) -> Result<Option<Status>, KubeError> {
     let status = tasks(api, namespace).task(name).status().await;
-    status.map_err(|error| KubeFailure::task(error, name))
+    status.map_err(|error| KubeError::from_task_error(error, name))
 }
 
 fn ok(value: &Value) -> Response {
@@ -199,7 +206,7 @@ fn ok(value: &Value) -> Response {
 fn warn(mut response: Response, warnings: &[String]) -> Response {
     for warning in warnings.iter().take(WARNINGS_MAX) {
         let warning = format!("299 - {}", Value::from(warning.as_str()));
-        // A name may have characters that no header can have.
+        // Skip a warning that quotes a name with characters that are invalid in a header.
         if let Ok(warning) = warning.parse() {
             response.headers_mut().append(WARNING, warning);
         }

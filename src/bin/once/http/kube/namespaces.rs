@@ -9,11 +9,11 @@ use raft_once::GroupId;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
-use super::error::KubeFailure;
+use super::error::KubeError;
 use crate::http::aggregator::Aggregator;
 use crate::http::kube_client::{ApiServerError, NamespacePhase};
 
-/// For how long watches assume that tasks outside Kubernetes' namespaces are still outside.
+/// How long watches cache the fact that a group is not a Kubernetes namespace.
 const UNKNOWN_TTL: Duration = Duration::from_secs(30);
 
 pub(super) struct Namespaces {
@@ -35,42 +35,44 @@ impl Namespaces {
     }
 
     /// Returns the current names, in order.
-    pub(super) async fn list(&self) -> Result<Vec<String>, KubeFailure> {
+    pub(super) async fn list(&self) -> Result<Vec<String>, KubeError> {
         let names = self.aggregator.api_server.namespaces().await;
         names.map_err(unavailable)
     }
 
-    /// Returns the names of those `groups` that are namespaces of Kubernetes.
+    /// Returns the names of the `groups` that are Kubernetes namespaces.
     pub(super) async fn resolve(
         &self,
         groups: &BTreeSet<GroupId>,
-    ) -> Result<BTreeMap<GroupId, String>, KubeFailure> {
+    ) -> Result<BTreeMap<GroupId, String>, KubeError> {
         let mut cached = self.cached.lock().await;
         let CachedNames { names, unknown } = &mut *cached;
         unknown.retain(|_, since| since.elapsed() < UNKNOWN_TTL);
         let is_cached = |group| names.contains_key(group) || unknown.contains_key(group);
         if !groups.iter().all(is_cached) {
             let listed = self.list().await?.into_iter();
-            *names = listed.map(|it| (GroupId::of_tasks(&it), it)).collect();
+            *names = listed
+                .map(|name| (GroupId::of_tasks(&name), name))
+                .collect();
             let missing = groups.iter().filter(|group| !names.contains_key(group));
             unknown.extend(missing.map(|group| (*group, Instant::now())));
         }
-        let named = |group: &GroupId| Some((*group, names.get(group)?.clone()));
-        Ok(groups.iter().filter_map(named).collect())
+        let with_name = |group: &GroupId| Some((*group, names.get(group)?.clone()));
+        Ok(groups.iter().filter_map(with_name).collect())
     }
 
     /// Refuses to create task `name` unless its namespace is active. The API server runs no
     /// admission plugin on the requests that it forwards.
-    pub(super) async fn admit(&self, namespace: &str, name: &str) -> Result<(), KubeFailure> {
+    pub(super) async fn admit(&self, namespace: &str, name: &str) -> Result<(), KubeError> {
         let phase = self.aggregator.api_server.namespace_phase(namespace).await;
         match phase.map_err(unavailable)? {
             Some(NamespacePhase::Active) => Ok(()),
-            Some(NamespacePhase::Terminating) => Err(KubeFailure::terminating(namespace, name)),
-            None => Err(KubeFailure::missing_namespace(namespace)),
+            Some(NamespacePhase::Terminating) => Err(KubeError::terminating(namespace, name)),
+            None => Err(KubeError::missing_namespace(namespace)),
         }
     }
 }
 
-fn unavailable(error: ApiServerError) -> KubeFailure {
-    KubeFailure::unavailable(format!("the voter cannot list namespaces: {error}"))
+fn unavailable(error: ApiServerError) -> KubeError {
+    KubeError::unavailable(format!("the voter cannot list namespaces: {error}"))
 }

@@ -1,16 +1,16 @@
-//! A task as an object of Kubernetes, and back.
+//! Converts between tasks and Kubernetes objects.
 
 use std::collections::BTreeMap;
 use std::time::SystemTime;
 
 use raft_once::Version;
 use raft_once::internal::job::duration;
-use raft_once::internal::protocol::Seen;
-use raft_once::internal::state_machine::task::{FirstTask, TaskOrigin, TaskSpec};
+use raft_once::internal::protocol::ObservedTask;
+use raft_once::internal::state_machine::task::{BaseTask, TaskOrigin, TaskSpec};
 use raft_once::task::{ClaimId, State, Status};
 use serde_json::{Value, json};
 
-use super::error::KubeFailure;
+use super::error::KubeError;
 use super::options::Validation;
 use super::ownership;
 use crate::output::console;
@@ -18,7 +18,7 @@ use crate::resource::kube_fields::{self, FieldManager, KubeFields};
 use crate::resource::{KIND, Resource};
 
 /// Fields that are not read through [`Resource`].
-const FILLED_IN: [&str; 9] = [
+const SERVER_METADATA: [&str; 9] = [
     "generateName",
     "deletionTimestamp",
     "deletionGracePeriodSeconds",
@@ -30,19 +30,19 @@ const FILLED_IN: [&str; 9] = [
     "selfLink",
 ];
 
-/// Fields that Kubernetes keeps, and this does not.
-const NOT_KEPT: [&str; 2] = ["finalizers", "ownerReferences"];
+/// Metadata that Kubernetes stores but this server drops.
+const DROPPED_METADATA: [&str; 2] = ["finalizers", "ownerReferences"];
 
-const KNOWN: [&str; 5] = ["apiVersion", "kind", "metadata", "spec", "status"];
-const KNOWN_METADATA: [&str; 4] = ["name", "namespace", "labels", "annotations"];
-const KNOWN_SPEC: [&str; 5] = ["ttl", "policy", "retries", "backoff", "backoffMax"];
+const TOP_LEVEL_FIELDS: [&str; 5] = ["apiVersion", "kind", "metadata", "spec", "status"];
+const METADATA_FIELDS: [&str; 4] = ["name", "namespace", "labels", "annotations"];
+const SPEC_FIELDS: [&str; 5] = ["ttl", "policy", "retries", "backoff", "backoffMax"];
 const DURATIONS: [&str; 3] = ["ttl", "backoff", "backoffMax"];
 
-/// What a client has sent.
-pub(super) struct SentObject {
+/// A validated object from a request body.
+pub(super) struct RequestObject {
     pub(super) resource: Resource,
-    /// The version on which it is based, if it says so.
-    pub(super) seen: Option<Version>,
+    /// The `resourceVersion` precondition, if any.
+    pub(super) resource_version: Option<Version>,
     pub(super) uid: Option<String>,
     pub(super) generate_name: Option<String>,
     /// The durations that are not written as `once` prints them.
@@ -60,7 +60,7 @@ pub(super) fn object(namespace: &str, status: &Status) -> Value {
     for (field, written) in fields.durations {
         // `once apply` may have changed the duration since.
         let value = object["spec"].get_mut(field);
-        if let Some(value) = value.filter(|it| Some(&**it) == canonical(&written).as_ref()) {
+        if let Some(value) = value.filter(|value| Some(&**value) == canonical(&written).as_ref()) {
             *value = written.into();
         }
     }
@@ -102,36 +102,37 @@ fn health_conditions(status: &Status) -> Vec<Value> {
             "status": if holds { "True" } else { "False" },
             "reason": state.reason,
             "message": state.message,
-            "lastTransitionTime": console::time(since.unwrap_or(status.created_at)),
+            "lastTransitionTime": console::format_time(since.unwrap_or(status.created_at)),
         })
     };
     let kinds = [("Reconciling", is_reconciling), ("Stalled", is_stalled)];
     kinds.map(condition).into()
 }
 
-/// Returns a task as it would be if `who` created it now.
+/// Returns the status that a task would have if `who` created it now.
 pub(super) fn draft(name: &str, spec: TaskSpec, who: &str) -> Status {
-    let task = FirstTask {
+    let task = BaseTask {
         generation: Version::ZERO,
         changed: Version::ZERO,
         spec,
-        made: TaskOrigin {
+        origin: TaskOrigin {
             id: ClaimId::default(),
             by: who.into(),
             at_ms: 0,
         },
         attempt: None,
     };
-    let mut status = Status::of(name.into(), &Seen::now(task.into()));
+    let mut status = Status::new(name.into(), &ObservedTask::from_row(task.into()));
     status.created_at = SystemTime::now();
     status
 }
 
-/// Each generation has another one, as if the task was deleted and created again.
+/// Derives a task's UID. It differs for each generation, as if the task had been deleted and
+/// recreated.
 pub(super) fn uid(namespace: &str, name: &str, generation: Version) -> String {
     let hash = blake3::hash(format!("{namespace}\0{name}\0{generation}").as_bytes());
     let hex = hash.to_hex();
-    // A UUID of version 8, whose bits everybody may choose.
+    // Format it as a version 8 UUID, whose bits are application-defined.
     format!(
         "{}-{}-8{}-8{}-{}",
         &hex[..8],
@@ -142,21 +143,22 @@ pub(super) fn uid(namespace: &str, name: &str, generation: Version) -> String {
     )
 }
 
-impl SentObject {
-    /// `namespace` is that of the path, and so is the name, if the path has one.
-    pub(super) fn read(
+impl RequestObject {
+    /// Validates a request body against the `namespace` and, if there is one, the `name` in the
+    /// request path.
+    pub(super) fn parse(
         mut body: Value,
         namespace: &str,
         name: Option<&str>,
         validation: Validation,
-    ) -> Result<Self, KubeFailure> {
+    ) -> Result<Self, KubeError> {
         let text = |field: &str| {
             let value = body["metadata"][field].as_str();
-            value.filter(|it| !it.is_empty()).map(String::from)
+            value.filter(|text| !text.is_empty()).map(String::from)
         };
-        let seen = text("resourceVersion").map(|it| it.parse()).transpose();
-        let seen = seen.map_err(|_| {
-            KubeFailure::bad("metadata.resourceVersion is a number that this server has told")
+        let resource_version = text("resourceVersion").map(|text| text.parse()).transpose();
+        let resource_version = resource_version.map_err(|_| {
+            KubeError::bad_request("metadata.resourceVersion is a number that this server has told")
         })?;
         let (uid, generate_name) = (text("uid"), text("generateName"));
         let mut warnings = dropped_fields(&body["metadata"]);
@@ -164,15 +166,18 @@ impl SentObject {
         let durations = written_durations(&body["spec"]);
         let claims_execution = body["status"]["executed"] == true;
 
-        let fields = |of: &'static [&'static str]| of.iter().copied();
-        let known_metadata = fields(&KNOWN_METADATA).chain(FILLED_IN).chain(NOT_KEPT);
-        let mut unknown = take_unknown(&mut body, "", fields(&KNOWN));
-        unknown.extend(take_unknown(&mut body, "/metadata", known_metadata));
-        unknown.extend(take_unknown(&mut body, "/spec", fields(&KNOWN_SPEC)));
+        let fields = |names: &'static [&'static str]| names.iter().copied();
+        let metadata_fields = fields(&METADATA_FIELDS)
+            .chain(SERVER_METADATA)
+            .chain(DROPPED_METADATA);
+        let mut unknown = take_unknown(&mut body, "", fields(&TOP_LEVEL_FIELDS));
+        unknown.extend(take_unknown(&mut body, "/metadata", metadata_fields));
+        unknown.extend(take_unknown(&mut body, "/spec", fields(&SPEC_FIELDS)));
         match validation {
             Validation::Strict if !unknown.is_empty() => {
-                return Err(KubeFailure::bad(format!(
-                    "{KIND} in version \"v1\" cannot be handled as a {KIND}: strict decoding error: {}",
+                return Err(KubeError::bad_request(format!(
+                    "{KIND} in version \"v1\" cannot be handled as a {KIND}: strict decoding \
+                     error: {}",
                     unknown.join(", ")
                 )));
             }
@@ -182,29 +187,34 @@ impl SentObject {
 
         let metadata = body.pointer_mut("/metadata").and_then(Value::as_object_mut);
         let Some(metadata) = metadata else {
-            return Err(KubeFailure::bad("the body is no object with metadata"));
+            return Err(KubeError::bad_request(
+                "the body is no object with metadata",
+            ));
         };
-        metadata.retain(|field, _| KNOWN_METADATA.contains(&field.as_str()));
-        for (field, of_path) in [("namespace", Some(namespace)), ("name", name)] {
-            let Some(of_path) = of_path else { continue };
-            if metadata.entry(field).or_insert(of_path.into()) != of_path {
-                return Err(KubeFailure::bad(format!(
-                    "the {field} of the provided object does not match the {field} sent on the request"
+        metadata.retain(|field, _| METADATA_FIELDS.contains(&field.as_str()));
+        for (field, path_value) in [("namespace", Some(namespace)), ("name", name)] {
+            let Some(path_value) = path_value else {
+                continue;
+            };
+            if metadata.entry(field).or_insert(path_value.into()) != path_value {
+                return Err(KubeError::bad_request(format!(
+                    "the {field} of the provided object does not match the {field} sent on the \
+                     request"
                 )));
             }
         }
         let Some(task) = metadata.get("name").and_then(Value::as_str) else {
-            let why = "Required value: name is required";
-            return Err(KubeFailure::invalid("", "metadata.name", why));
+            let message = "Required value: name is required";
+            return Err(KubeError::invalid("", "metadata.name", message));
         };
         let task = task.to_owned();
         let resource = serde_json::from_value::<Resource>(body);
         let resource =
-            resource.map_err(|error| KubeFailure::invalid(&task, "body", &error.to_string()))?;
+            resource.map_err(|error| KubeError::invalid(&task, "body", &error.to_string()))?;
         check_labels(&resource)?;
         Ok(Self {
             resource,
-            seen: seen.map(Version::new),
+            resource_version: resource_version.map(Version::new),
             uid,
             generate_name,
             durations,
@@ -232,18 +242,18 @@ impl SentObject {
         }
     }
 
-    pub(super) fn spec(&self) -> Result<TaskSpec, KubeFailure> {
+    pub(super) fn spec(&self) -> Result<TaskSpec, KubeError> {
         let name = &self.resource.metadata.name;
         let spec = self.resource.spec();
-        spec.map_err(|problem| KubeFailure::invalid(name, "spec", &problem.message))
+        spec.map_err(|error| KubeError::invalid(name, "spec", &error.message))
     }
 }
 
 fn dropped_fields(metadata: &Value) -> Vec<String> {
-    let is_given = |field: &&str| !metadata[*field].is_null() && metadata[*field] != json!([]);
-    let given = NOT_KEPT.into_iter().filter(is_given);
-    let mut warnings: Vec<_> = given
-        .map(|it| format!("metadata.{it} is not kept"))
+    let is_present = |field: &&str| !metadata[*field].is_null() && metadata[*field] != json!([]);
+    let present = DROPPED_METADATA.into_iter().filter(is_present);
+    let mut warnings: Vec<_> = present
+        .map(|field| format!("metadata.{field} is not kept"))
         .collect();
     if !metadata["annotations"][kube_fields::ANNOTATION].is_null() {
         let reserved = kube_fields::ANNOTATION;
@@ -271,51 +281,52 @@ fn written_durations(spec: &Value) -> BTreeMap<String, String> {
     DURATIONS.into_iter().filter_map(written).collect()
 }
 
-/// Takes out fields that nobody knows, and those that say nothing. Returns what to say of them.
+/// Removes unknown and null fields from the object at `path`, and returns a message for each
+/// unknown one.
 fn take_unknown<'a>(
     body: &mut Value,
     path: &str,
-    known: impl Iterator<Item = &'a str>,
+    allowed: impl Iterator<Item = &'a str>,
 ) -> Vec<String> {
-    let (mut unknown, known) = (Vec::new(), known.collect::<Vec<_>>());
+    let (mut unknown, allowed) = (Vec::new(), allowed.collect::<Vec<_>>());
     let prefix = path.replace('/', "");
     let dot = if prefix.is_empty() { "" } else { "." };
     let fields = body.pointer_mut(path).and_then(Value::as_object_mut);
     if let Some(fields) = fields {
         fields.retain(|name, value| {
-            let is_known = known.contains(&name.as_str());
-            if !is_known {
+            let is_allowed = allowed.contains(&name.as_str());
+            if !is_allowed {
                 unknown.push(format!("unknown field \"{prefix}{dot}{name}\""));
             }
-            is_known && !value.is_null()
+            is_allowed && !value.is_null()
         });
     }
     unknown
 }
 
-/// As Kubernetes checks them: selectors must be able to name every label.
-fn check_labels(resource: &Resource) -> Result<(), KubeFailure> {
+/// Validates labels as Kubernetes does, so that a selector can address each of them.
+fn check_labels(resource: &Resource) -> Result<(), KubeError> {
     let is_word = |text: &str| {
         let is_edge = |c: Option<char>| c.is_none_or(|c| c.is_ascii_alphanumeric());
-        let mut all = text.chars();
+        let mut chars = text.chars();
         text.len() <= 63
             && is_edge(text.chars().next())
             && is_edge(text.chars().next_back())
-            && all.all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c))
+            && chars.all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c))
     };
     for (label, value) in &resource.metadata.labels {
         let (_, last) = label.rsplit_once('/').unwrap_or(("", label));
-        for (text, is_good) in [
+        for (text, is_valid) in [
             (label, is_word(last) && !last.is_empty()),
             (value, is_word(value)),
         ] {
-            if !is_good {
-                let why = format!(
+            if !is_valid {
+                let message = format!(
                     "Invalid value: {text:?}: it must have 63 characters at most, letters, \
                      digits, '-', '_' or '.', and begin and end with a letter or digit"
                 );
                 let name = &resource.metadata.name;
-                return Err(KubeFailure::invalid(name, "metadata.labels", &why));
+                return Err(KubeError::invalid(name, "metadata.labels", &message));
             }
         }
     }
@@ -327,30 +338,30 @@ mod tests {
     use super::*;
     use crate::resource::API_VERSION;
 
-    fn read(body: Value, validation: Validation) -> Result<SentObject, KubeFailure> {
-        SentObject::read(body, "shop", None, validation)
+    fn read(body: Value, validation: Validation) -> Result<RequestObject, KubeError> {
+        RequestObject::parse(body, "shop", None, validation)
     }
 
-    fn task(more: Value) -> Value {
+    fn task(overrides: Value) -> Value {
         let mut body = json!({
             "apiVersion": API_VERSION,
             "kind": KIND,
             "metadata": { "name": "a", "uid": "x", "managedFields": [] },
             "status": { "anything": 1 },
         });
-        json_patch::merge(&mut body, &more);
+        json_patch::merge(&mut body, &overrides);
         body
     }
 
     #[test]
-    fn unknown_fields_are_refused_told_or_ignored() {
+    fn unknown_fields_follow_validation_mode() {
         let body = task(json!({ "spec": { "tll": "1h" }, "speck": 1, "metadata": { "x": 1 } }));
-        let refused = read(body.clone(), Validation::Strict).err().unwrap();
-        let expected = KubeFailure::bad(
-            "Once in version \"v1\" cannot be handled as a Once: strict decoding error: unknown field \
-             \"speck\", unknown field \"metadata.x\", unknown field \"spec.tll\"",
+        let error = read(body.clone(), Validation::Strict).err().unwrap();
+        let expected = KubeError::bad_request(
+            "Once in version \"v1\" cannot be handled as a Once: strict decoding error: unknown \
+             field \"speck\", unknown field \"metadata.x\", unknown field \"spec.tll\"",
         );
-        assert_eq!(refused, expected);
+        assert_eq!(error, expected);
         let warned = read(body.clone(), Validation::Warn).ok().unwrap();
         assert_eq!(warned.warnings.len(), 3);
         let ignored = read(body, Validation::Ignore).ok().unwrap();
@@ -358,8 +369,8 @@ mod tests {
     }
 
     #[test]
-    fn bodies_that_are_no_task_are_refused() {
-        for (body, why) in [
+    fn invalid_bodies_are_rejected() {
+        for (body, expected) in [
             (json!(1), "no object"),
             (json!({ "metadata": "a" }), "no object"),
             (
@@ -382,9 +393,9 @@ mod tests {
             (task(json!({ "spec": { "ttl": "soon" } })), "soon"),
             (task(json!({ "spec": 7 })), "invalid"),
         ] {
-            let refused = read(body.clone(), Validation::Strict).err();
-            let refused = format!("{:?}", refused.unwrap_or_else(|| panic!("{body}")));
-            assert!(refused.contains(why), "{why}: {refused}");
+            let error = read(body.clone(), Validation::Strict).err();
+            let error = format!("{:?}", error.unwrap_or_else(|| panic!("{body}")));
+            assert!(error.contains(expected), "{expected}: {error}");
         }
     }
 

@@ -1,4 +1,5 @@
-//! Query parameters. One without an effect causes a warning, and refuses a deletion.
+//! Kubernetes query parameters. A parameter that has no effect causes a warning, or an error in a
+//! deletion.
 
 use std::collections::BTreeMap;
 
@@ -8,17 +9,17 @@ use hyper::{Method, Uri};
 use raft_once::Version;
 use url::form_urlencoded;
 
-use super::error::KubeFailure;
+use super::error::KubeError;
 use super::feed::WatchStart;
 use super::selector::{NAME, NAMESPACE, Selector};
 
-/// The most tasks of one answer.
+/// The maximum page size.
 const LIMIT_MAX: u64 = 1_000;
 
 /// The parameters that select the tasks of a list.
 pub(super) const SELECTION: [&str; 4] = ["continue", "fieldSelector", "labelSelector", "limit"];
 
-/// What happens to fields of a body that nobody knows.
+/// How unknown fields in a body are handled (`fieldValidation`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Validation {
     Strict,
@@ -36,8 +37,8 @@ impl QueryOptions {
 
     /// Iterates over the parameters that have a value.
     pub(super) fn iter(&self) -> impl Iterator<Item = (&str, &str)> {
-        let given = self.0.iter().filter(|(_, value)| !value.is_empty());
-        given.map(|(name, value)| (name.as_str(), value.as_str()))
+        let present = self.0.iter().filter(|(_, value)| !value.is_empty());
+        present.map(|(name, value)| (name.as_str(), value.as_str()))
     }
 
     pub(super) fn flag(&self, name: &str) -> Option<bool> {
@@ -48,39 +49,40 @@ impl QueryOptions {
         self.flag(name) == Some(true)
     }
 
-    pub(super) fn number(&self, name: &str) -> Result<Option<u64>, KubeFailure> {
+    pub(super) fn number(&self, name: &str) -> Result<Option<u64>, KubeError> {
         let number = self.get(name).map(str::parse).transpose();
-        number.map_err(|_| KubeFailure::bad(format!("{name} is a number, 0 or greater")))
+        number.map_err(|_| KubeError::bad_request(format!("{name} is a number, 0 or greater")))
     }
 
-    /// The version that the client has seen. 0 and nothing mean: any.
-    pub(super) fn seen(&self) -> Result<Option<Version>, KubeFailure> {
-        let seen = self.number("resourceVersion")?;
-        Ok(seen.filter(|seen| *seen > 0).map(Version::new))
+    /// Returns the client's `resourceVersion`, or `None` if it is absent or 0, which both mean any
+    /// version.
+    pub(super) fn resource_version(&self) -> Result<Option<Version>, KubeError> {
+        let version = self.number("resourceVersion")?;
+        Ok(version.filter(|version| *version > 0).map(Version::new))
     }
 
-    pub(super) fn selector(&self) -> Result<Selector, KubeFailure> {
+    pub(super) fn selector(&self) -> Result<Selector, KubeError> {
         self.selector_over(&[NAME, NAMESPACE])
     }
 
     /// Parses both selectors for a resource whose selectable fields are `supported`.
-    pub(super) fn selector_over(&self, supported: &[&str]) -> Result<Selector, KubeFailure> {
+    pub(super) fn selector_over(&self, supported: &[&str]) -> Result<Selector, KubeError> {
         let fields = self.get("fieldSelector").unwrap_or_default();
         let labels = self.get("labelSelector").unwrap_or_default();
-        Selector::parse(fields, labels, supported).map_err(KubeFailure::bad)
+        Selector::parse(fields, labels, supported).map_err(KubeError::bad_request)
     }
 
-    pub(super) fn is_dry_run(&self) -> Result<bool, KubeFailure> {
+    pub(super) fn is_dry_run(&self) -> Result<bool, KubeError> {
         is_dry_run(self.get("dryRun"))
     }
 
-    /// How many tasks are wanted. Without a limit: all.
-    pub(super) fn limit(&self) -> Result<usize, KubeFailure> {
+    /// Returns the page size, which is unbounded without a `limit`.
+    pub(super) fn limit(&self) -> Result<usize, KubeError> {
         let limit = self.number("limit")?.filter(|limit| *limit > 0);
         Ok(limit.map_or(usize::MAX, |limit| limit.min(LIMIT_MAX) as usize))
     }
 
-    pub(super) fn validation(&self) -> Result<Validation, KubeFailure> {
+    pub(super) fn validation(&self) -> Result<Validation, KubeError> {
         let value = self.one_of("fieldValidation", &["Ignore", "Strict", "Warn"])?;
         Ok(match value {
             Some("Strict") => Validation::Strict,
@@ -94,26 +96,26 @@ impl QueryOptions {
         &self,
         name: &'static str,
         supported: &[&str],
-    ) -> Result<Option<&str>, KubeFailure> {
+    ) -> Result<Option<&str>, KubeError> {
         match self.get(name) {
             Some(other) if !supported.contains(&other) => {
                 let supported = supported.join("\", \"");
-                let why =
+                let message =
                     format!("Unsupported value: {other:?}: supported values: \"{supported}\"");
-                Err(KubeFailure::invalid("", name, &why))
+                Err(KubeError::invalid("", name, &message))
             }
             value => Ok(value),
         }
     }
 
     /// Returns whether a list must be of exactly the requested version.
-    pub(super) fn is_exact_version(&self) -> Result<bool, KubeFailure> {
-        let forbidden = |field, why| Err(KubeFailure::invalid("", field, why));
+    pub(super) fn is_exact_version(&self) -> Result<bool, KubeError> {
+        let forbidden = |field, message| Err(KubeError::invalid("", field, message));
         if self.flag("sendInitialEvents").is_some() {
             return forbidden("sendInitialEvents", "Forbidden: it needs watch=true");
         }
         match self.one_of("resourceVersionMatch", &["Exact", "NotOlderThan"])? {
-            Some("Exact") if self.seen()?.is_some() => Ok(true),
+            Some("Exact") if self.resource_version()?.is_some() => Ok(true),
             Some("NotOlderThan") if self.get("resourceVersion").is_some() => Ok(false),
             Some(_) => forbidden(
                 "resourceVersionMatch",
@@ -123,13 +125,15 @@ impl QueryOptions {
         }
     }
 
-    pub(super) fn watch_start(&self) -> Result<WatchStart, KubeFailure> {
+    pub(super) fn watch_start(&self) -> Result<WatchStart, KubeError> {
         self.one_of("resourceVersionMatch", &["NotOlderThan"])?;
-        Ok(match (self.flag("sendInitialEvents"), self.seen()?) {
-            (Some(true), _) | (None, None) => WatchStart::Existing,
-            (_, Some(seen)) => WatchStart::After(seen),
-            (Some(false), None) => WatchStart::Now,
-        })
+        Ok(
+            match (self.flag("sendInitialEvents"), self.resource_version()?) {
+                (Some(true), _) | (None, None) => WatchStart::Existing,
+                (_, Some(version)) => WatchStart::After(version),
+                (Some(false), None) => WatchStart::Now,
+            },
+        )
     }
 }
 
@@ -159,7 +163,7 @@ pub(super) fn unused(method: &Method, uri: &Uri) -> Vec<String> {
         _ => &[&READ, &SELECTION, &LIST],
     };
     // The client enforces its `timeout` itself.
-    let is_used = |name: &str| name == "timeout" || used.iter().any(|it| it.contains(&name));
+    let is_used = |name: &str| name == "timeout" || used.iter().any(|names| names.contains(&name));
     let pairs = form_urlencoded::parse(uri.query().unwrap_or_default().as_bytes());
     let unused = pairs.filter(|(name, _)| !is_used(name));
     let warning = |(name, _)| format!("the parameter {name:?} has no effect on this request");
@@ -167,32 +171,31 @@ pub(super) fn unused(method: &Method, uri: &Uri) -> Vec<String> {
 }
 
 /// Validates the values of `dryRun`, and returns whether there are any.
-pub(super) fn is_dry_run<'a>(
-    values: impl IntoIterator<Item = &'a str>,
-) -> Result<bool, KubeFailure> {
+pub(super) fn is_dry_run<'a>(values: impl IntoIterator<Item = &'a str>) -> Result<bool, KubeError> {
     let mut values = values.into_iter().peekable();
     let is_requested = values.peek().is_some();
     match values.find(|value| *value != "All") {
         Some(other) => {
-            let why = format!("Unsupported value: {other:?}: supported values: \"All\"");
-            Err(KubeFailure::invalid("", "dryRun", &why))
+            let message = format!("Unsupported value: {other:?}: supported values: \"All\"");
+            Err(KubeError::invalid("", "dryRun", &message))
         }
         None => Ok(is_requested),
     }
 }
 
 impl<S: Sync> FromRequestParts<S> for QueryOptions {
-    type Rejection = KubeFailure;
+    type Rejection = KubeError;
 
-    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, KubeFailure> {
+    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, KubeError> {
         let query = parts.uri.query().unwrap_or_default();
         let pairs = form_urlencoded::parse(query.as_bytes()).into_owned();
         let mut options = BTreeMap::new();
         for (name, value) in pairs {
             // Keeping either value would drop the other, which may be a selector or a dry run.
             if options.get(&name).is_some_and(|first| *first != value) {
-                let why = format!("the parameter {name:?} is given twice, with different values");
-                return Err(KubeFailure::bad(why));
+                let message =
+                    format!("the parameter {name:?} is given twice, with different values");
+                return Err(KubeError::bad_request(message));
             }
             options.insert(name, value);
         }

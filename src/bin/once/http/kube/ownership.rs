@@ -9,7 +9,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use serde_json::{Value, json};
 
-use super::error::KubeFailure;
+use super::error::KubeError;
 use crate::output::console;
 use crate::resource::API_VERSION;
 use crate::resource::kube_fields::{self, FieldManager, FieldOperation};
@@ -75,7 +75,7 @@ impl Ownership {
         live: &mut Value,
         config: &Value,
         force: bool,
-    ) -> Result<(), KubeFailure> {
+    ) -> Result<(), KubeError> {
         let current = fields_of(live);
         let applied = fields_of(config);
         self.retain(|path| current.contains_key(path));
@@ -84,14 +84,16 @@ impl Ownership {
             self.check_conflicts(manager, &current, &changed)?;
         }
         let owned: BTreeSet<_> = applied.keys().cloned().collect();
-        let is_same =
-            |it: &FieldManager| it.is(manager, FieldOperation::Apply) && it.fields == owned;
+        let is_same = |entry: &FieldManager| {
+            entry.is(manager, FieldOperation::Apply) && entry.fields == owned
+        };
         // Repeating an apply must not change the time, and with it the resource version.
         if !(changed.is_empty() && self.0.iter().any(is_same)) {
             let previous = self.take(manager, FieldOperation::Apply);
             self.retain(|path| !changed.contains(path));
             self.insert(manager, FieldOperation::Apply, owned);
-            let is_unowned = |path: &&String| !self.0.iter().any(|it| it.fields.contains(*path));
+            let is_unowned =
+                |path: &&String| !self.0.iter().any(|entry| entry.fields.contains(*path));
             for path in previous.iter().filter(is_unowned) {
                 set(live, path, Value::Null);
             }
@@ -115,18 +117,18 @@ impl Ownership {
         manager: &str,
         current: &FieldValues,
         changed: &BTreeSet<String>,
-    ) -> Result<(), KubeFailure> {
-        // kubectl takes over what it has applied on the client, unless that was changed since.
+    ) -> Result<(), KubeError> {
+        // kubectl takes over the fields of its client-side apply, unless they have changed since.
         let last = current.get(LAST_APPLIED).filter(|_| manager == "kubectl");
         let last = last.and_then(|text| serde_json::from_str(text.as_str()?).ok());
         let last = fields_of(&last.unwrap_or_default());
         let is_own = |path: &String| {
             last.get(path)
-                .is_some_and(|it| current.get(path) == Some(it))
+                .is_some_and(|value| current.get(path) == Some(value))
         };
         let mut conflicts = BTreeMap::new();
         let others = self.0.iter();
-        for other in others.filter(|it| !it.is(manager, FieldOperation::Apply)) {
+        for other in others.filter(|entry| !entry.is(manager, FieldOperation::Apply)) {
             let paths = other.fields.intersection(changed);
             let paths: Vec<_> = paths.filter(|path| !is_own(path)).cloned().collect();
             let owner = match other.operation {
@@ -140,7 +142,7 @@ impl Ownership {
         if conflicts.is_empty() {
             return Ok(());
         }
-        Err(KubeFailure::apply_conflicts(&conflicts))
+        Err(KubeError::apply_conflicts(&conflicts))
     }
 
     fn retain(&mut self, keep: impl Fn(&String) -> bool) {
@@ -151,7 +153,7 @@ impl Ownership {
     }
 
     fn take(&mut self, name: &str, operation: FieldOperation) -> BTreeSet<String> {
-        let entries = self.0.extract_if(.., |it| it.is(name, operation));
+        let entries = self.0.extract_if(.., |entry| entry.is(name, operation));
         entries.flat_map(|entry| entry.fields).collect()
     }
 
@@ -160,11 +162,12 @@ impl Ownership {
             self.0.push(FieldManager {
                 name: name.into(),
                 operation,
-                time: Some(console::time(SystemTime::now())),
+                time: Some(console::format_time(SystemTime::now())),
                 fields,
             });
         }
-        let order = |it: &FieldManager| (it.operation, it.time.clone(), it.name.clone());
+        let order =
+            |entry: &FieldManager| (entry.operation, entry.time.clone(), entry.name.clone());
         self.0.sort_by_key(order);
     }
 }
@@ -179,7 +182,9 @@ fn changed_paths(before: &FieldValues, after: &FieldValues) -> BTreeSet<String> 
 fn canonical_time(text: &str) -> Option<String> {
     let time = text.parse::<jiff::Timestamp>().ok()?;
     let seconds = time.as_second().try_into().ok()?;
-    Some(console::time(UNIX_EPOCH + Duration::from_secs(seconds)))
+    Some(console::format_time(
+        UNIX_EPOCH + Duration::from_secs(seconds),
+    ))
 }
 
 /// Renders `metadata.managedFields`.
@@ -201,14 +206,15 @@ pub(super) fn render(managers: &[FieldManager]) -> Value {
     managers.iter().map(entry).collect()
 }
 
-/// Parses `metadata.managedFields`, which kubectl, Helm and Flux rewrite when they move an object to
-/// server-side apply. `[{}]` clears it. Returns `None` if an entry is malformed.
+/// Parses `metadata.managedFields`, which kubectl, Helm and Flux rewrite when they move an object
+/// to server-side apply. `[{}]` clears it. Returns `None` if an entry is malformed.
 pub(super) fn parse(entries: &[Value]) -> Option<Vec<FieldManager>> {
     let entry = |entry: &Value| {
         let mut fields = BTreeSet::new();
         for map in MAPS {
-            let set = map_keys(map).fold(&entry["fieldsV1"], |it, key| &it[format!("f:{key}")]);
-            let members = set.as_object().into_iter().flat_map(|it| it.keys());
+            let set =
+                map_keys(map).fold(&entry["fieldsV1"], |value, key| &value[format!("f:{key}")]);
+            let members = set.as_object().into_iter().flat_map(|object| object.keys());
             let members = members.filter_map(|key| key.strip_prefix("f:"));
             fields.extend(members.map(|key| format!("{map}{key}")));
         }
@@ -219,6 +225,6 @@ pub(super) fn parse(entries: &[Value]) -> Option<Vec<FieldManager>> {
             fields,
         })
     };
-    let entries = entries.iter().filter(|it| **it != json!({}));
+    let entries = entries.iter().filter(|value| **value != json!({}));
     entries.map(entry).collect()
 }

@@ -1,11 +1,11 @@
-//! The bodies of writes: objects in JSON or YAML, and the three kinds of patch.
+//! Parses the bodies of writes: objects in JSON or YAML, and the three kinds of patch.
 
 use hyper::HeaderMap;
 use hyper::header::CONTENT_TYPE;
 use json_patch::PatchOperation;
 use serde_json::Value;
 
-use super::error::KubeFailure;
+use super::error::KubeError;
 
 const OPERATIONS_MAX: usize = 1_000;
 
@@ -23,20 +23,21 @@ pub(super) enum KubePatch {
 }
 
 impl KubePatch {
-    pub(super) fn parse(headers: &HeaderMap, body: &[u8]) -> Result<Self, KubeFailure> {
+    pub(super) fn parse(headers: &HeaderMap, body: &[u8]) -> Result<Self, KubeError> {
         match media_type(headers) {
             "application/merge-patch+json" => parse_json(body).map(Self::Merge),
             "application/apply-patch+yaml" => parse_yaml(body).map(Self::Apply),
             "application/json-patch+json" => {
-                let operations: Vec<_> = serde_json::from_slice(body)
-                    .map_err(|error| KubeFailure::bad(format!("invalid JSON patch: {error}")))?;
+                let operations: Vec<_> = serde_json::from_slice(body).map_err(|error| {
+                    KubeError::bad_request(format!("invalid JSON patch: {error}"))
+                })?;
                 if operations.len() > OPERATIONS_MAX {
-                    let why = format!("a JSON patch has at most {OPERATIONS_MAX} operations");
-                    return Err(KubeFailure::bad(why));
+                    let message = format!("a JSON patch has at most {OPERATIONS_MAX} operations");
+                    return Err(KubeError::bad_request(message));
                 }
                 Ok(Self::Json(operations))
             }
-            _ => Err(KubeFailure::unknown_media_type()),
+            _ => Err(KubeError::unknown_media_type()),
         }
     }
 }
@@ -45,14 +46,14 @@ pub(super) fn apply_operations(
     object: &mut Value,
     operations: &[PatchOperation],
     name: &str,
-) -> Result<(), KubeFailure> {
+) -> Result<(), KubeError> {
     for (index, operation) in operations.iter().enumerate() {
-        let invalid = |why: &str| {
-            let why = format!(
-                "operation {index} at {:?}: {why}",
+        let invalid = |message: &str| {
+            let message = format!(
+                "operation {index} at {:?}: {message}",
                 operation.path().as_str()
             );
-            KubeFailure::invalid(name, "patch", &why)
+            KubeError::invalid(name, "patch", &message)
         };
         let patched = json_patch::patch(object, std::slice::from_ref(operation));
         patched.map_err(|error| invalid(&error.kind.to_string()))?;
@@ -79,7 +80,7 @@ fn size(value: &Value, depth: usize) -> Option<usize> {
 }
 
 /// Parses the body of a POST or PUT.
-pub(super) fn parse_object(headers: &HeaderMap, body: &[u8]) -> Result<Value, KubeFailure> {
+pub(super) fn parse_object(headers: &HeaderMap, body: &[u8]) -> Result<Value, KubeError> {
     match media_type(headers) {
         "application/yaml" => parse_yaml(body),
         _ => parse_json(body),
@@ -87,21 +88,24 @@ pub(super) fn parse_object(headers: &HeaderMap, body: &[u8]) -> Result<Value, Ku
 }
 
 fn media_type(headers: &HeaderMap) -> &str {
-    let value = headers.get(CONTENT_TYPE).and_then(|it| it.to_str().ok());
+    let value = headers
+        .get(CONTENT_TYPE)
+        .and_then(|value| value.to_str().ok());
     let without_parameters = value.and_then(|value| value.split(';').next());
     without_parameters.unwrap_or_default().trim()
 }
 
-fn parse_json(body: &[u8]) -> Result<Value, KubeFailure> {
+fn parse_json(body: &[u8]) -> Result<Value, KubeError> {
     let parsed = serde_json::from_slice(body);
-    parsed.map_err(|error| KubeFailure::bad(format!("the body is no JSON: {error}")))
+    parsed.map_err(|error| KubeError::bad_request(format!("the body is no JSON: {error}")))
 }
 
-/// Most clients send JSON, whose escapes of surrogate pairs are not YAML.
-fn parse_yaml(body: &[u8]) -> Result<Value, KubeFailure> {
+/// Parses YAML. JSON is tried first, because most clients send it and its surrogate pair escapes
+/// are not valid YAML.
+fn parse_yaml(body: &[u8]) -> Result<Value, KubeError> {
     parse_json(body).or_else(|_| {
         serde_saphyr::from_slice(body).map_err(|error| {
-            KubeFailure::bad(format!("the body is no YAML: {}", error.without_snippet()))
+            KubeError::bad_request(format!("the body is no YAML: {}", error.without_snippet()))
         })
     })
 }

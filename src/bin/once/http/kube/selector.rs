@@ -27,7 +27,11 @@ enum Rule {
 
 impl Rule {
     fn holds(&self, value: Option<&str>) -> bool {
-        let is_in = || self.values().iter().any(|one| Some(one.as_str()) == value);
+        let is_in = || {
+            self.values()
+                .iter()
+                .any(|candidate| Some(candidate.as_str()) == value)
+        };
         match self {
             Self::OneOf(_) => is_in(),
             Self::NoneOf(_) => !is_in(),
@@ -57,11 +61,11 @@ impl Selector {
         }
         for term in label_terms(labels) {
             let (name, rule) = label_rule(term)?;
-            let is_mark = |c: char| c.is_ascii_alphanumeric() || "-_./".contains(c);
+            let is_name_char = |c: char| c.is_ascii_alphanumeric() || "-_./".contains(c);
             // An operator inside a value is a further requirement with a typo before it.
             let has_operator = |value: &String| value.contains(['(', ')', ',', '=', '!', '<', '>']);
             if name.is_empty()
-                || !name.chars().all(is_mark)
+                || !name.chars().all(is_name_char)
                 || rule.values().iter().any(has_operator)
             {
                 return Err(unparsable(term));
@@ -155,28 +159,31 @@ fn label_terms(text: &str) -> impl Iterator<Item = &str> {
 }
 
 fn label_rule(text: &str) -> Result<(&str, Rule), String> {
-    let one = |value: &str| vec![value.trim().to_owned()];
+    let single_value = |value: &str| vec![value.trim().to_owned()];
     if let Some(name) = text.strip_prefix('!') {
         return Ok((name.trim(), Rule::Missing));
     }
     if let Some((name, value)) = text.split_once("!=") {
-        return Ok((name.trim(), Rule::NoneOf(one(value))));
+        return Ok((name.trim(), Rule::NoneOf(single_value(value))));
     }
     if let Some((name, value)) = text.split_once("==").or_else(|| text.split_once('=')) {
-        return Ok((name.trim(), Rule::OneOf(one(value))));
+        return Ok((name.trim(), Rule::OneOf(single_value(value))));
     }
-    let Some((name, rest)) = text.split_once(char::is_whitespace) else {
+    let Some((name, remainder)) = text.split_once(char::is_whitespace) else {
         return Ok((text, Rule::Exists));
     };
     let list = |values: &str| {
         let list = values.trim().strip_prefix('(')?.strip_suffix(')')?;
         let list = Some(list).filter(|list| !list.trim().is_empty())?;
-        Some(list.split(',').flat_map(one).collect())
+        Some(list.split(',').flat_map(single_value).collect())
     };
-    let rest = rest.trim();
-    let rule = match (rest.strip_prefix("in"), rest.strip_prefix("notin")) {
-        (Some(rest), _) => list(rest).map(Rule::OneOf),
-        (_, Some(rest)) => list(rest).map(Rule::NoneOf),
+    let remainder = remainder.trim();
+    let rule = match (
+        remainder.strip_prefix("in"),
+        remainder.strip_prefix("notin"),
+    ) {
+        (Some(remainder), _) => list(remainder).map(Rule::OneOf),
+        (_, Some(remainder)) => list(remainder).map(Rule::NoneOf),
         _ => None,
     };
     Ok((name, rule.ok_or_else(|| unparsable(text))?))
@@ -191,7 +198,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn selectors_match_as_those_of_kubernetes() {
+    fn label_selectors_match_as_in_kubernetes() {
         let labels = BTreeMap::from([("app".to_owned(), "web".to_owned())]);
         for (text, holds) in [
             ("app", true),

@@ -1,4 +1,4 @@
-//! The forms of a response: whole objects, only their metadata, or the table of `kubectl get`.
+//! The response formats: whole objects, metadata only, or the table of `kubectl get`.
 
 use std::time::{Duration, SystemTime};
 
@@ -6,17 +6,17 @@ use hyper::header::{ACCEPT, HeaderMap};
 use raft_once::task::Status;
 use serde_json::{Value, json};
 
-use super::error::KubeFailure;
+use super::error::KubeError;
 use super::object::object;
 use super::options::QueryOptions;
-use crate::error::words;
+use crate::error::describe_outcome;
 use crate::resource::{API_VERSION, KIND};
 
 const META_VERSION: &str = "meta.k8s.io/v1";
 
-/// In which form a client wants tasks.
+/// The representation that a client requested in its `Accept` header.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Form {
+pub(super) enum ResponseFormat {
     Objects,
     /// The garbage collector and the quota controller decode nothing else.
     Metadata,
@@ -31,8 +31,11 @@ pub(super) enum RowObject {
     Object,
 }
 
-impl Form {
-    pub(super) fn of(headers: &HeaderMap, options: &QueryOptions) -> Result<Self, KubeFailure> {
+impl ResponseFormat {
+    pub(super) fn negotiate(
+        headers: &HeaderMap,
+        options: &QueryOptions,
+    ) -> Result<Self, KubeError> {
         let included = match options.one_of("includeObject", &["Metadata", "None", "Object"])? {
             Some("None") => RowObject::None,
             Some("Object") => RowObject::Object,
@@ -46,8 +49,8 @@ impl Form {
         })
     }
 
-    /// One task.
-    pub(super) fn one(self, row: TableRow) -> Value {
+    /// Renders a single task.
+    pub(super) fn render_one(self, row: TableRow) -> Value {
         match self {
             Self::Objects => row.1,
             Self::Metadata => partial(&row.1["metadata"]),
@@ -58,14 +61,14 @@ impl Form {
         }
     }
 
-    /// A list of tasks, with the metadata of the list.
-    pub(super) fn list(self, metadata: Value, rows: Vec<TableRow>) -> Value {
+    /// Renders a list of tasks with the list's `metadata`.
+    pub(super) fn render_list(self, metadata: Value, rows: Vec<TableRow>) -> Value {
         let (kind, version) = match self {
             Self::Table(included) => return table(metadata, rows, included),
             Self::Metadata => ("PartialObjectMetadataList", META_VERSION),
             Self::Objects => ("OnceList", API_VERSION),
         };
-        let items: Value = rows.into_iter().map(|row| self.one(row)).collect();
+        let items: Value = rows.into_iter().map(|row| self.render_one(row)).collect();
         json!({ "kind": kind, "apiVersion": version, "metadata": metadata, "items": items })
     }
 
@@ -106,7 +109,7 @@ fn table(metadata: Value, rows: Vec<TableRow>, included: RowObject) -> Value {
 }
 
 fn columns() -> Value {
-    // Those with a priority appear with `-o wide`.
+    // Columns with priority 1 appear only with `-o wide`.
     let columns = [
         ("Name", "name", 0, "The name of the task."),
         ("Phase", "", 0, "Pending, or Executed since its start."),
@@ -138,32 +141,32 @@ fn cells(status: &Status) -> Vec<Value> {
         "Pending"
     };
     let age = SystemTime::now().duration_since(status.created_at);
-    let outcome = status.outcome.as_ref().map(words);
+    let outcome = status.outcome.as_ref().map(describe_outcome);
     vec![
         status.name.clone().into(),
         phase.into(),
         status.executed().to_string().into(),
         status.executor.clone().unwrap_or_default().into(),
-        age_in_words(age.unwrap_or_default()).into(),
+        format_age(age.unwrap_or_default()).into(),
         outcome.unwrap_or_default().into(),
     ]
 }
 
-/// As `kubectl` writes ages: one or two units, fewer when it is long ago.
-fn age_in_words(age: Duration) -> String {
-    let all = age.as_secs();
-    let (minutes, hours, days) = (all / 60, all / 3_600, all / 86_400);
-    let two = |large: u64, unit: &str, small: u64, small_unit: &str| match small {
+/// Formats an age as `kubectl` does, with one or two units and less precision for older ages.
+fn format_age(age: Duration) -> String {
+    let seconds = age.as_secs();
+    let (minutes, hours, days) = (seconds / 60, seconds / 3_600, seconds / 86_400);
+    let two_units = |large: u64, unit: &str, small: u64, small_unit: &str| match small {
         0 => format!("{large}{unit}"),
         _ => format!("{large}{unit}{small}{small_unit}"),
     };
     match () {
-        () if all < 120 => format!("{all}s"),
-        () if minutes < 10 => two(minutes, "m", all % 60, "s"),
+        () if seconds < 120 => format!("{seconds}s"),
+        () if minutes < 10 => two_units(minutes, "m", seconds % 60, "s"),
         () if hours < 3 => format!("{minutes}m"),
-        () if hours < 8 => two(hours, "h", minutes % 60, "m"),
+        () if hours < 8 => two_units(hours, "h", minutes % 60, "m"),
         () if hours < 48 => format!("{hours}h"),
-        () if days < 8 => two(days, "d", hours % 24, "h"),
+        () if days < 8 => two_units(days, "d", hours % 24, "h"),
         () => format!("{days}d"),
     }
 }
@@ -184,7 +187,7 @@ mod tests {
             (50 * 3_600, "2d2h"),
             (30 * 86_400 + 3_600, "30d"),
         ] {
-            assert_eq!(age_in_words(Duration::from_secs(seconds)), text);
+            assert_eq!(format_age(Duration::from_secs(seconds)), text);
         }
     }
 }

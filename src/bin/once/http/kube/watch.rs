@@ -17,26 +17,26 @@ use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at, timeout_at
 
 use super::KubeApi;
 use super::cache::{CacheChange, expiry_ms};
-use super::error::KubeFailure;
+use super::error::KubeError;
 use super::feed::{ChangeBatch, WatchStart};
 use super::namespaces::Namespaces;
 use super::object::object;
 use super::options::QueryOptions;
 use super::selector::Selector;
-use super::table::{Form, row};
+use super::table::{ResponseFormat, row};
 use super::watch_limit::WatchPermit;
-use crate::http::{LongAnswer, WATCH_S_MAX};
+use crate::http::{StreamingResponse, WATCH_S_MAX};
 
 const BOOKMARK_INTERVAL: Duration = Duration::from_secs(30);
 
 struct KubeWatch {
     selector: Selector,
-    form: Form,
+    format: ResponseFormat,
     /// The namespaces whose events the client gets.
     names: BTreeMap<GroupId, String>,
     /// Set if the watch covers all namespaces.
     namespaces: Option<Arc<Namespaces>>,
-    /// Groups that were no namespaces of Kubernetes when their events were due.
+    /// Groups that were not Kubernetes namespaces when their events were due.
     skipped: BTreeSet<GroupId>,
     pending: VecDeque<CacheChange>,
     /// With `pending` sent, the client knows everything up to this version.
@@ -48,7 +48,7 @@ struct KubeWatch {
     marks_initial_end: bool,
     has_bookmarks: bool,
     ticks: Interval,
-    _held: (WatchPermit, Option<Arc<()>>),
+    _guards: (WatchPermit, Option<Arc<()>>),
 }
 
 /// Starts a watch of one namespace, or of all.
@@ -56,32 +56,34 @@ pub(super) async fn start(
     api: &KubeApi,
     namespace: Option<String>,
     options: &QueryOptions,
-    form: Form,
-) -> Result<Response, KubeFailure> {
+    format: ResponseFormat,
+) -> Result<Response, KubeError> {
     let selector = options.selector()?;
-    let seen = options.seen()?;
+    let client_version = options.resource_version()?;
     let start = options.watch_start()?;
     // As in Kubernetes, 0 means no limit.
-    let seconds = options.number("timeoutSeconds")?.filter(|it| *it > 0);
-    let seconds = seconds.map_or(WATCH_S_MAX, |it| it.min(WATCH_S_MAX));
+    let seconds = options
+        .number("timeoutSeconds")?
+        .filter(|seconds| *seconds > 0);
+    let seconds = seconds.map_or(WATCH_S_MAX, |seconds| seconds.min(WATCH_S_MAX));
     let namespaces = namespace.is_none().then(|| api.namespaces().cloned());
     let namespaces = namespaces.transpose()?;
     let permit = api.watch_limit.acquire(&api.who)?;
 
-    api.feed.catch_up(seen).await?;
+    api.feed.catch_up(client_version).await?;
     let scope = namespace.as_deref().map(GroupId::of_tasks);
     let subscription = api.feed.subscribe(scope, start).await?;
     let mut ticks = interval_at(Instant::now() + BOOKMARK_INTERVAL, BOOKMARK_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut watch = KubeWatch {
         selector,
-        form,
+        format,
         names: scope.zip(namespace).into_iter().collect(),
         namespaces,
         skipped: BTreeSet::new(),
         pending: VecDeque::new(),
-        version: seen.unwrap_or_default(),
-        batches: subscription.later,
+        version: client_version.unwrap_or_default(),
+        batches: subscription.updates,
         hidden_until_ms: match start {
             WatchStart::Existing => api.network.clock().now_ms(),
             WatchStart::After(_) | WatchStart::Now => 0,
@@ -89,14 +91,14 @@ pub(super) async fn start(
         marks_initial_end: options.is_set("sendInitialEvents"),
         has_bookmarks: options.is_set("allowWatchBookmarks"),
         ticks,
-        _held: (permit, subscription.interest),
+        _guards: (permit, subscription.interest),
     };
     watch.resolve(subscription.groups.iter().copied()).await?;
-    watch.enqueue(&subscription.first).await?;
+    watch.enqueue(&subscription.initial).await?;
     // A namespace that was deleted meanwhile has no name under which to report its tasks.
     let is_emptied = |group| !subscription.groups.contains(group);
     if watch.skipped.iter().any(is_emptied) {
-        return Err(KubeFailure::too_old());
+        return Err(KubeError::too_old());
     }
     Ok(respond(
         watch,
@@ -107,21 +109,21 @@ pub(super) async fn start(
 fn respond(started: KubeWatch, deadline: Instant) -> Response {
     let lines = unfold(Some(started), move |state| async move {
         let mut watch = state?;
-        let (event, rest) = match timeout_at(deadline, watch.next()).await.ok()? {
+        let (event, next_state) = match timeout_at(deadline, watch.next()).await.ok()? {
             Ok(event) => (event?, Some(watch)),
-            Err(failure) => (json!({ "type": "ERROR", "object": failure.status() }), None),
+            Err(error) => (json!({ "type": "ERROR", "object": error.status() }), None),
         };
-        Some((Ok::<_, Infallible>(format!("{event}\n")), rest))
+        Some((Ok::<_, Infallible>(format!("{event}\n")), next_state))
     });
     let headers = [(CONTENT_TYPE, "application/json")];
     let mut response = (headers, Body::from_stream(lines)).into_response();
-    response.extensions_mut().insert(LongAnswer);
+    response.extensions_mut().insert(StreamingResponse);
     response
 }
 
 impl KubeWatch {
     /// Returns the next event, or `None` if the client should resume with a new watch.
-    async fn next(&mut self) -> Result<Option<Value>, KubeFailure> {
+    async fn next(&mut self) -> Result<Option<Value>, KubeError> {
         loop {
             while let Some(change) = self.pending.pop_front() {
                 if let Some(event) = self.event(&change) {
@@ -147,8 +149,8 @@ impl KubeWatch {
         }
     }
 
-    async fn enqueue(&mut self, batch: &ChangeBatch) -> Result<(), KubeFailure> {
-        self.resolve(batch.changes.iter().map(|it| it.group))
+    async fn enqueue(&mut self, batch: &ChangeBatch) -> Result<(), KubeError> {
+        self.resolve(batch.changes.iter().map(|change| change.group))
             .await?;
         let changes = batch.changes.iter();
         let in_scope = changes.filter(|change| self.names.contains_key(&change.group));
@@ -157,11 +159,11 @@ impl KubeWatch {
         Ok(())
     }
 
-    /// Learns the names of these groups, if the watch covers all namespaces.
+    /// Resolves the names of these groups, if the watch covers all namespaces.
     async fn resolve(
         &mut self,
         groups: impl IntoIterator<Item = GroupId>,
-    ) -> Result<(), KubeFailure> {
+    ) -> Result<(), KubeError> {
         let Some(namespaces) = &self.namespaces else {
             return Ok(());
         };
@@ -173,7 +175,7 @@ impl KubeWatch {
         let names = namespaces.resolve(&unnamed).await?;
         // The namespace was created after its tasks, whose events the client has missed.
         if names.keys().any(|group| self.skipped.contains(group)) {
-            return Err(KubeFailure::expired("a namespace with tasks was created"));
+            return Err(KubeError::expired("a namespace with tasks was created"));
         }
         unnamed.retain(|group| !names.contains_key(group));
         self.skipped.extend(unnamed);
@@ -201,7 +203,7 @@ impl KubeWatch {
                 return Some(self.deleted(namespace, status, change.version));
             }
         };
-        Some(json!({ "type": kind, "object": self.form.one(row(namespace, selected)) }))
+        Some(json!({ "type": kind, "object": self.format.render_one(row(namespace, selected)) }))
     }
 
     fn deleted(&self, namespace: &str, last: &Status, version: Version) -> Value {
@@ -209,7 +211,7 @@ impl KubeWatch {
         object["metadata"]["resourceVersion"] = version.to_string().into();
         // A row with only the name is how `kubectl get -w` shows the deletion.
         let cells = vec![last.name.clone().into()];
-        json!({ "type": "DELETED", "object": self.form.one((cells, object)) })
+        json!({ "type": "DELETED", "object": self.format.render_one((cells, object)) })
     }
 
     fn bookmark(&self, annotations: Option<Value>) -> Value {
@@ -217,7 +219,7 @@ impl KubeWatch {
         if let Some(annotations) = annotations {
             metadata["annotations"] = annotations;
         }
-        json!({ "type": "BOOKMARK", "object": self.form.bookmark(metadata) })
+        json!({ "type": "BOOKMARK", "object": self.format.bookmark(metadata) })
     }
 }
 

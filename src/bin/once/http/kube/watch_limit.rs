@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 use nix::sys::resource::{Resource, getrlimit};
 use raft_once::internal::sync::lock;
 
-use super::error::KubeFailure;
+use super::error::KubeError;
 
 const WATCHES_MAX: usize = 2_048;
 
@@ -22,11 +22,14 @@ pub(super) struct WatchPermit {
 }
 
 impl WatchLimit {
-    /// `has_users`: an API server names the users. Otherwise all clients act as the voter.
+    /// Creates the limits. `has_users` is set if an API server identifies users; otherwise all
+    /// clients share the voter's identity.
     pub(super) fn new(has_users: bool) -> Self {
-        // The voter stops if its storage cannot open a file, so watches get a quarter of them.
+        // The voter stops if its storage cannot open a file, so watches get only a quarter of the
+        // descriptors.
         let files = getrlimit(Resource::RLIMIT_NOFILE).map_or(u64::MAX, |(soft, _)| soft);
-        let total_max = usize::try_from(files / 4).map_or(WATCHES_MAX, |it| it.min(WATCHES_MAX));
+        let total_max =
+            usize::try_from(files / 4).map_or(WATCHES_MAX, |limit| limit.min(WATCHES_MAX));
         Self {
             total_max,
             user_max: if has_users { total_max / 4 } else { total_max },
@@ -34,14 +37,14 @@ impl WatchLimit {
         }
     }
 
-    pub(super) fn acquire(self: &Arc<Self>, user: &str) -> Result<WatchPermit, KubeFailure> {
+    pub(super) fn acquire(self: &Arc<Self>, user: &str) -> Result<WatchPermit, KubeError> {
         let mut by_user = lock(&self.by_user);
         if by_user.values().sum::<usize>() >= self.total_max {
-            return Err(KubeFailure::too_many_watches(self.total_max, "in all"));
+            return Err(KubeError::too_many_watches(self.total_max, "in all"));
         }
         let count = by_user.entry(user.into()).or_default();
         if *count >= self.user_max {
-            return Err(KubeFailure::too_many_watches(self.user_max, "per user"));
+            return Err(KubeError::too_many_watches(self.user_max, "per user"));
         }
         *count += 1;
         Ok(WatchPermit {

@@ -1,5 +1,5 @@
-//! Creates and changes a task: POST, PUT and PATCH. Each write is conditional on the version that it
-//! was computed from, and is computed again if the task has changed meanwhile.
+//! Creates and changes a task: POST, PUT and PATCH. Each write is conditional on the version that
+//! it was computed from, and is computed again if the task has changed meanwhile.
 
 use std::time::SystemTime;
 
@@ -10,17 +10,17 @@ use hyper::header::USER_AGENT;
 use hyper::http::request::Parts;
 use hyper::{HeaderMap, StatusCode};
 use raft_once::internal::state_machine::task::TaskSpec;
-use raft_once::internal::task::steps::Steps;
+use raft_once::internal::task::steps::TaskClient;
 use raft_once::task::{State, Status, TaskError};
 use rand::seq::IndexedRandom;
 use serde_json::{Value, json};
 
-use super::error::KubeFailure;
-use super::object::{SentObject, draft, object, uid};
+use super::error::KubeError;
+use super::object::{RequestObject, draft, object, uid};
 use super::options::{QueryOptions, Validation};
 use super::ownership::{FieldValues, Ownership, fields_of};
 use super::patch::{KubePatch, apply_operations, parse_object};
-use super::{KubeApi, OfUser, TRIES_MAX, read_task, tasks, warn};
+use super::{CONFLICT_RETRIES_MAX, KubeApi, UserApi, read_task, tasks, warn};
 use crate::http::front_proxy::ForwardedFor;
 use crate::http::response;
 use crate::resource::kube_fields::KubeFields;
@@ -33,7 +33,7 @@ const SUFFIX_ALPHABET: &[u8] = b"bcdfghjklmnpqrstvwxz2456789";
 const SUFFIX_LENGTH: usize = 5;
 const PREFIX_BYTES_MAX: usize = 58;
 
-type KubeResult = Result<Response, KubeFailure>;
+type KubeResult = Result<Response, KubeError>;
 
 /// The options that all writes share.
 pub(super) struct WriteOptions {
@@ -48,18 +48,20 @@ pub(super) struct WriteOptions {
 }
 
 impl<S: Sync> FromRequestParts<S> for WriteOptions {
-    type Rejection = KubeFailure;
+    type Rejection = KubeError;
 
-    async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, KubeFailure> {
+    async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, KubeError> {
         let query = QueryOptions::from_request_parts(parts, state).await?;
         let manager = query.get("fieldManager");
-        if manager.is_some_and(|it| it.len() > MANAGER_BYTES_MAX || it.contains(char::is_control)) {
-            let why = "Invalid value: it has at most 128 bytes and no control characters";
-            return Err(KubeFailure::invalid("", "fieldManager", why));
+        if manager
+            .is_some_and(|name| name.len() > MANAGER_BYTES_MAX || name.contains(char::is_control))
+        {
+            let message = "Invalid value: it has at most 128 bytes and no control characters";
+            return Err(KubeError::invalid("", "fieldManager", message));
         }
         let agent = parts.headers.get(USER_AGENT);
-        let agent = agent.and_then(|it| it.to_str().ok()?.split('/').next());
-        let agent = agent.filter(|it| !it.is_empty()).unwrap_or("unknown");
+        let agent = agent.and_then(|value| value.to_str().ok()?.split('/').next());
+        let agent = agent.filter(|name| !name.is_empty()).unwrap_or("unknown");
         Ok(Self {
             manager: manager.map(Into::into),
             user_agent: agent.chars().take(MANAGER_BYTES_MAX).collect(),
@@ -72,7 +74,7 @@ impl<S: Sync> FromRequestParts<S> for WriteOptions {
 }
 
 pub(super) async fn create(
-    OfUser(api): OfUser,
+    UserApi(api): UserApi,
     Path(namespace): Path<String>,
     options: WriteOptions,
     headers: HeaderMap,
@@ -83,23 +85,24 @@ pub(super) async fn create(
     let metadata = &body["metadata"];
     let is_unnamed = metadata["name"].as_str().is_none_or(str::is_empty);
     let prefix = metadata["generateName"].as_str().filter(|_| is_unnamed);
-    let prefix = prefix.filter(|it| !it.is_empty()).map(String::from);
+    let prefix = prefix.filter(|prefix| !prefix.is_empty()).map(String::from);
     let mut name = String::new();
-    for _ in 0..prefix.as_ref().map_or(1, |_| TRIES_MAX) {
+    for _ in 0..prefix.as_ref().map_or(1, |_| CONFLICT_RETRIES_MAX) {
         if let Some(prefix) = &prefix {
             body["metadata"]["name"] = generate_name(prefix).into();
         }
-        let sent = SentObject::read(body.clone(), &namespace, None, write.options.validation)?;
-        name.clone_from(&sent.resource.metadata.name);
-        if let Some(response) = write.create(sent, None).await? {
+        let request =
+            RequestObject::parse(body.clone(), &namespace, None, write.options.validation)?;
+        name.clone_from(&request.resource.metadata.name);
+        if let Some(response) = write.create(request, None).await? {
             return Ok(response);
         }
     }
-    Err(KubeFailure::exists(&name))
+    Err(KubeError::already_exists(&name))
 }
 
 pub(super) async fn replace(
-    OfUser(api): OfUser,
+    UserApi(api): UserApi,
     Path((namespace, name)): Path<(String, String)>,
     options: WriteOptions,
     headers: HeaderMap,
@@ -111,7 +114,7 @@ pub(super) async fn replace(
 }
 
 pub(super) async fn patch(
-    OfUser(api): OfUser,
+    UserApi(api): UserApi,
     Path((namespace, name)): Path<(String, String)>,
     options: WriteOptions,
     headers: HeaderMap,
@@ -121,8 +124,8 @@ pub(super) async fn patch(
     match KubePatch::parse(&headers, &body)? {
         KubePatch::Apply(config) => write.apply(&name, &config).await,
         _ if write.options.force.is_some() => {
-            let why = "Forbidden: may not be specified for non-apply patch";
-            Err(KubeFailure::invalid(&name, "force", why))
+            let message = "Forbidden: may not be specified for non-apply patch";
+            Err(KubeError::invalid(&name, "force", message))
         }
         KubePatch::Merge(patch) => {
             let merge = |mut live| {
@@ -143,7 +146,7 @@ fn generate_name(prefix: &str) -> String {
     let suffix = (0..SUFFIX_LENGTH).filter_map(|_| SUFFIX_ALPHABET.choose(&mut rand::rng()));
     prefix
         .chars()
-        .chain(suffix.map(|it| char::from(*it)))
+        .chain(suffix.map(|byte| char::from(*byte)))
         .collect()
 }
 
@@ -165,32 +168,36 @@ impl<'a> TaskWrite<'a> {
     async fn edit(
         &self,
         name: &str,
-        change: impl Fn(Value) -> Result<Value, KubeFailure>,
+        change: impl Fn(Value) -> Result<Value, KubeError>,
     ) -> KubeResult {
-        for _ in 0..TRIES_MAX {
+        for _ in 0..CONFLICT_RETRIES_MAX {
             let current = read_task(self.api, self.namespace, name).await?;
-            let current = current.ok_or_else(|| KubeFailure::missing(name))?;
-            let sent = self.read(change(object(self.namespace, &current))?, name)?;
-            if let Some(response) = self.update(current, sent, None).await? {
+            let current = current.ok_or_else(|| KubeError::not_found(name))?;
+            let request = self.read(change(object(self.namespace, &current))?, name)?;
+            if let Some(response) = self.update(current, request, None).await? {
                 return Ok(response);
             }
         }
-        Err(KubeFailure::conflict(name))
+        Err(KubeError::conflict(name))
     }
 
     async fn apply(&self, name: &str, config: &Value) -> KubeResult {
         let Some(manager) = &self.options.manager else {
-            let why = "Required value: is required for apply patch";
-            return Err(KubeFailure::invalid(name, "fieldManager", why));
+            let message = "Required value: is required for apply patch";
+            return Err(KubeError::invalid(name, "fieldManager", message));
         };
         if !config["metadata"]["managedFields"].is_null() {
-            return Err(KubeFailure::bad("metadata.managedFields must be nil"));
+            return Err(KubeError::bad_request("metadata.managedFields must be nil"));
         }
         let force = self.options.force.unwrap_or_default();
-        for _ in 0..TRIES_MAX {
+        for _ in 0..CONFLICT_RETRIES_MAX {
             let current = read_task(self.api, self.namespace, name).await?;
-            let live = current.as_ref().map(|it| object(self.namespace, it));
-            let managers = current.as_ref().map(|it| KubeFields::of(&it.metadata));
+            let live = current
+                .as_ref()
+                .map(|status| object(self.namespace, status));
+            let managers = current
+                .as_ref()
+                .map(|status| KubeFields::of(&status.metadata));
             let mut ownership = Ownership(managers.unwrap_or_default().managers);
             let mut merged = json!({ "metadata": {} });
             if let Some(live) = live {
@@ -203,39 +210,39 @@ impl<'a> TaskWrite<'a> {
             // The rest of the configuration is validated like that of any other write.
             let mut desired = config.clone();
             overlay(&mut desired, merged);
-            let sent = self.read(desired, name)?;
+            let request = self.read(desired, name)?;
             let written = match current {
-                Some(current) => self.update(current, sent, Some(ownership)).await?,
-                // The client means an object that has gone.
-                None if sent.uid.is_some() => return Err(KubeFailure::conflict(name)),
-                None => self.create(sent, Some(ownership)).await?,
+                Some(current) => self.update(current, request, Some(ownership)).await?,
+                // The UID refers to an object that has been deleted.
+                None if request.uid.is_some() => return Err(KubeError::conflict(name)),
+                None => self.create(request, Some(ownership)).await?,
             };
             if let Some(response) = written {
                 return Ok(response);
             }
         }
-        Err(KubeFailure::conflict(name))
+        Err(KubeError::conflict(name))
     }
 
-    fn read(&self, body: Value, name: &str) -> Result<SentObject, KubeFailure> {
-        SentObject::read(body, self.namespace, Some(name), self.options.validation)
+    fn read(&self, body: Value, name: &str) -> Result<RequestObject, KubeError> {
+        RequestObject::parse(body, self.namespace, Some(name), self.options.validation)
     }
 
     /// Returns `None` if the task exists.
     async fn create(
         &self,
-        mut sent: SentObject,
+        mut request: RequestObject,
         applied: Option<Ownership>,
-    ) -> Result<Option<Response>, KubeFailure> {
-        let name = sent.resource.metadata.name.clone();
+    ) -> Result<Option<Response>, KubeError> {
+        let name = request.resource.metadata.name.clone();
         if self.options.is_forwarded {
             let namespaces = self.api.namespaces()?;
             namespaces.admit(self.namespace, &name).await?;
         }
-        let spec = sent.spec()?;
+        let spec = request.spec()?;
         let blank = draft(&name, spec, &self.api.who);
-        let desired = self.desired(blank, &FieldValues::new(), &mut sent, applied)?;
-        sent.warn_of_creation();
+        let desired = self.desired(blank, &FieldValues::new(), &mut request, applied)?;
+        request.warn_of_creation();
         let created = if self.options.is_dry_run {
             if read_task(self.api, self.namespace, &name).await?.is_some() {
                 return Ok(None);
@@ -244,46 +251,46 @@ impl<'a> TaskWrite<'a> {
             json_patch::merge(&mut object["metadata"], &json!({ "resourceVersion": null }));
             object
         } else {
-            let task = Steps::new(tasks(self.api, self.namespace), name.clone(), spec);
+            let task = TaskClient::new(tasks(self.api, self.namespace), name.clone(), spec);
             match task_steps::create(&task, spec, desired.metadata).await {
                 Ok(created) => object(self.namespace, &created),
                 Err(TaskError::Exists(_)) => return Ok(None),
-                Err(error) => return Err(KubeFailure::task(error, &name)),
+                Err(error) => return Err(KubeError::from_task_error(error, &name)),
             }
         };
         let response = response::json(StatusCode::CREATED, &created);
-        Ok(Some(warn(response, &sent.warnings)))
+        Ok(Some(warn(response, &request.warnings)))
     }
 
     /// Returns `None` if the task has changed since it was read.
     async fn update(
         &self,
         current: Status,
-        mut sent: SentObject,
+        mut request: RequestObject,
         applied: Option<Ownership>,
-    ) -> Result<Option<Response>, KubeFailure> {
+    ) -> Result<Option<Response>, KubeError> {
         let name = &current.name;
-        let failed = |error| KubeFailure::task(error, name);
-        self.check_preconditions(&current, &sent)?;
-        if sent.spec()?.policy != current.policy {
-            let why = "Forbidden: field is immutable, except for ttl; deleting the task would \
+        let failed = |error| KubeError::from_task_error(error, name);
+        self.check_preconditions(&current, &request)?;
+        if request.spec()?.policy != current.policy {
+            let message = "Forbidden: field is immutable, except for ttl; deleting the task would \
                        let it run again, so keep its policy, retries and backoff in the manifest";
-            return Err(KubeFailure::invalid(name, "spec", why));
+            return Err(KubeError::invalid(name, "spec", message));
         }
         let before = fields_of(&object(self.namespace, &current));
-        let mut desired = self.desired(current.clone(), &before, &mut sent, applied)?;
+        let mut desired = self.desired(current.clone(), &before, &mut request, applied)?;
         if desired.ttl != current.ttl {
             let is_possible = task_steps::can_change_ttl(&self.api.network).await;
             if !is_possible.map_err(failed)? {
-                let why = format!("Forbidden: field is immutable: {TTL_NEEDS_UPGRADE}");
-                return Err(KubeFailure::invalid(name, "spec", &why));
+                let message = format!("Forbidden: field is immutable: {TTL_NEEDS_UPGRADE}");
+                return Err(KubeError::invalid(name, "spec", &message));
             }
             let warning = task_steps::expiry_warning(&desired, SystemTime::now());
-            sent.warnings.extend(warning);
+            request.warnings.extend(warning);
         }
         if desired != current && !self.options.is_dry_run {
             let tasks = tasks(self.api, self.namespace);
-            let task = Steps::new(tasks, name.clone(), TaskSpec::default());
+            let task = TaskClient::new(tasks, name.clone(), TaskSpec::default());
             match task_steps::update(&task, &current, &desired).await {
                 Ok(Some(updated)) => desired.version = updated.version,
                 Ok(None) | Err(TaskError::Missing) => return Ok(None),
@@ -291,18 +298,25 @@ impl<'a> TaskWrite<'a> {
             }
         }
         let response = super::ok(&object(self.namespace, &desired));
-        Ok(Some(warn(response, &sent.warnings)))
+        Ok(Some(warn(response, &request.warnings)))
     }
 
-    fn check_preconditions(&self, current: &Status, sent: &SentObject) -> Result<(), KubeFailure> {
+    fn check_preconditions(
+        &self,
+        current: &Status,
+        request: &RequestObject,
+    ) -> Result<(), KubeError> {
         let uid = uid(self.namespace, &current.name, current.generation);
         // A watch reports abandonment under a later version than the task's own.
         let is_claimed = matches!(current.state, State::Running | State::Abandoned);
-        let is_current = |seen| seen == current.version || (is_claimed && seen > current.version);
-        if sent.uid.as_ref().is_none_or(|it| *it == uid) && sent.seen.is_none_or(is_current) {
+        let is_current =
+            |version| version == current.version || (is_claimed && version > current.version);
+        if request.uid.as_ref().is_none_or(|expected| *expected == uid)
+            && request.resource_version.is_none_or(is_current)
+        {
             return Ok(());
         }
-        Err(KubeFailure::conflict(&current.name))
+        Err(KubeError::conflict(&current.name))
     }
 
     /// Returns `current` with the TTL and metadata that it is to have. `applied` is the ownership
@@ -311,52 +325,54 @@ impl<'a> TaskWrite<'a> {
         &self,
         current: Status,
         before: &FieldValues,
-        sent: &mut SentObject,
+        request: &mut RequestObject,
         applied: Option<Ownership>,
-    ) -> Result<Status, KubeFailure> {
+    ) -> Result<Status, KubeError> {
         let stored = KubeFields::of(&current.metadata);
-        let ttl = task_steps::ttl_of(sent.spec()?);
+        let ttl = task_steps::ttl_of(request.spec()?);
         let mut fields = KubeFields {
             spec_changes: stored
                 .spec_changes
                 .saturating_add((ttl != current.ttl).into()),
-            generate_name: sent.generate_name.clone(),
-            durations: sent.durations.clone(),
+            generate_name: request.generate_name.clone(),
+            durations: request.durations.clone(),
             managers: Vec::new(),
         };
         let mut desired = current;
         desired.ttl = ttl;
-        desired.metadata = sent.resource.metadata.kept();
-        let invalid = |why| KubeFailure::invalid(&sent.resource.metadata.name, "metadata", why);
+        desired.metadata = request.resource.metadata.to_task_metadata();
+        let invalid =
+            |message| KubeError::invalid(&request.resource.metadata.name, "metadata", message);
         desired.metadata.check().map_err(invalid)?;
         let is_apply = applied.is_some();
         let ownership = applied.unwrap_or_else(|| {
             fields.store(&mut desired.metadata);
             let after = fields_of(&object(self.namespace, &desired));
-            let mut updated = Ownership(sent.managers.clone().unwrap_or(stored.managers));
+            let mut updated = Ownership(request.managers.clone().unwrap_or(stored.managers));
             let manager = self.options.manager.as_ref();
             updated.update(manager.unwrap_or(&self.options.user_agent), before, &after);
             updated
         });
         fields.managers = ownership.0;
         if !fields.store(&mut desired.metadata) {
-            let why = "the labels, annotations and managedFields of a task exceed 8,192 bytes";
+            let message = "the labels, annotations and managedFields of a task exceed 8,192 bytes";
             if is_apply {
-                return Err(invalid(why));
+                return Err(invalid(message));
             }
-            sent.warnings
-                .push(format!("managedFields is dropped: {why}"));
+            request
+                .warnings
+                .push(format!("managedFields is dropped: {message}"));
         }
         Ok(desired)
     }
 }
 
-/// Replaces the settable fields of `config` with those of `merged`. What has the wrong type stays,
-/// so that validation reports it.
+/// Replaces the settable fields of `config` with those of `merged`. A field of the wrong type is
+/// left in place, so that validation reports it.
 fn overlay(config: &mut Value, mut merged: Value) {
     let replace = |target: &mut Value, key: &str, value: Value| {
-        let is_wrong = !(target[key].is_null() || target[key].is_object());
-        if let (Some(fields), false) = (target.as_object_mut(), is_wrong) {
+        let has_wrong_type = !(target[key].is_null() || target[key].is_object());
+        if let (Some(fields), false) = (target.as_object_mut(), has_wrong_type) {
             fields.insert(key.into(), value);
         }
     };

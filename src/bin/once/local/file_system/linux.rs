@@ -7,8 +7,8 @@ use std::path::Path;
 
 use nix::sys::statfs::statfs;
 
-/// File systems whose locks or syncs other machines share, or may not: the magic numbers of
-/// statfs(2).
+/// The statfs(2) magic numbers of file systems that other machines may share, and whose locks or
+/// fsync may be unreliable.
 const REMOTE: [(i64, &str); 17] = [
     (0x6969, "NFS"),
     (0x517b, "SMB"),
@@ -29,10 +29,10 @@ const REMOTE: [(i64, &str); 17] = [
     (0xbacb_acbc, "a shared folder of VMware"),
 ];
 
-/// The magic number of FUSE. Local disks have it, too.
+/// The magic number of FUSE, which can be local or remote.
 const FUSE: i64 = 0x6573_5546;
 
-/// Those of FUSE whose files other machines share.
+/// FUSE drivers whose files are shared with other machines.
 const REMOTE_FUSE: [&str; 15] = [
     "virtiofs",
     "blobfuse",
@@ -51,12 +51,12 @@ const REMOTE_FUSE: [&str; 15] = [
     "vmhgfs-fuse",
 ];
 
-/// The disk of a container that was started without root.
+/// The root file system of a rootless container.
 const CONTAINER_FUSE: &str = "fuse-overlayfs";
 
 const OF_CONTAINER: &str = "of a container";
 
-/// File systems that end with a container or a machine.
+/// File systems whose contents are lost with the container or on reboot.
 const SHORT_LIVED: [(i64, &str); 3] = [
     (0x794c_7630, OF_CONTAINER),
     (0x0102_1994, "in memory"),
@@ -64,54 +64,56 @@ const SHORT_LIVED: [(i64, &str); 3] = [
 ];
 
 /// Returns the name of the directory's file system if other machines may share it.
-pub(in crate::local) fn network_type(folder: &Path) -> io::Result<Option<String>> {
-    let kind = kind_of(folder)?;
+pub(in crate::local) fn network_type(dir: &Path) -> io::Result<Option<String>> {
+    let kind = magic_number(dir)?;
     if kind == FUSE {
-        return Ok(fuse_of(folder).and_then(remote));
+        return Ok(fuse_mount(dir).and_then(remote_driver));
     }
-    let known = REMOTE.iter().find(|(magic, _)| *magic == kind);
-    Ok(known.map(|(_, name)| (*name).into()))
+    let entry = REMOTE.iter().find(|(magic, _)| *magic == kind);
+    Ok(entry.map(|(_, name)| (*name).into()))
 }
 
 /// Describes the directory's file system if it ends with a container or a reboot.
-pub(in crate::local) fn short_lived(folder: &Path) -> io::Result<Option<&'static str>> {
-    let kind = kind_of(folder)?;
-    if kind == FUSE && fuse_of(folder).is_some_and(|(driver, _)| driver == CONTAINER_FUSE) {
+pub(in crate::local) fn short_lived(dir: &Path) -> io::Result<Option<&'static str>> {
+    let kind = magic_number(dir)?;
+    if kind == FUSE && fuse_mount(dir).is_some_and(|(driver, _)| driver == CONTAINER_FUSE) {
         return Ok(Some(OF_CONTAINER));
     }
-    let known = SHORT_LIVED.iter().find(|(magic, _)| *magic == kind);
-    Ok(known.map(|(_, what)| *what))
+    let entry = SHORT_LIVED.iter().find(|(magic, _)| *magic == kind);
+    Ok(entry.map(|(_, description)| *description))
 }
 
-fn kind_of(folder: &Path) -> io::Result<i64> {
-    // The kernel's numbers have 32 bits, and a sign on some machines.
-    Ok(i64::from(statfs(folder)?.filesystem_type().0 as u32))
+fn magic_number(dir: &Path) -> io::Result<i64> {
+    // Magic numbers have 32 bits, but the field is signed on some platforms.
+    Ok(i64::from(statfs(dir)?.filesystem_type().0 as u32))
 }
 
-/// A mount of FUSE: its kind and its source.
+/// The driver name and the source of a FUSE mount.
 type FuseMount = (String, String);
 
-fn fuse_of(folder: &Path) -> Option<FuseMount> {
-    let opened = File::open(folder).ok()?;
-    let about = fs::read_to_string(format!("/proc/self/fdinfo/{}", opened.as_raw_fd())).ok()?;
-    let mount = about.lines().find_map(|line| line.strip_prefix("mnt_id:"));
+fn fuse_mount(dir: &Path) -> Option<FuseMount> {
+    let opened = File::open(dir).ok()?;
+    let fd_info = fs::read_to_string(format!("/proc/self/fdinfo/{}", opened.as_raw_fd())).ok()?;
+    let mount = fd_info
+        .lines()
+        .find_map(|line| line.strip_prefix("mnt_id:"));
     let mounts = fs::read_to_string("/proc/self/mountinfo").ok()?;
-    mount_at(&mounts, mount?.trim())
+    find_mount(&mounts, mount?.trim())
 }
 
-/// The mount with this number.
-fn mount_at(mounts: &str, number: &str) -> Option<FuseMount> {
+/// Finds the mount with this ID in the contents of `/proc/self/mountinfo`.
+fn find_mount(mounts: &str, mount_id: &str) -> Option<FuseMount> {
     let mut mounts = mounts.lines();
-    let mount = mounts.find(|mount| mount.split(' ').next() == Some(number))?;
-    let mut about = mount.split_once(" - ")?.1.split(' ');
-    let (kind, source) = (about.next()?, about.next()?);
+    let mount = mounts.find(|mount| mount.split(' ').next() == Some(mount_id))?;
+    let mut fields = mount.split_once(" - ")?.1.split(' ');
+    let (kind, source) = (fields.next()?, fields.next()?);
     let kind = kind.strip_prefix("fuse.").unwrap_or(kind);
     Some((kind.into(), source.into()))
 }
 
-/// Its kind, if other machines share its files.
-fn remote((kind, source): FuseMount) -> Option<String> {
-    // WebDAV has no name of its own, but a URL.
+/// Returns the driver name if the mount is shared with other machines.
+fn remote_driver((kind, source): FuseMount) -> Option<String> {
+    // WebDAV has no driver name, but its source is a URL.
     let is_remote = REMOTE_FUSE.contains(&&*kind) || source.contains("://");
     is_remote.then_some(kind)
 }
@@ -121,7 +123,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_fuse_that_other_machines_share_is_refused() {
+    fn only_shared_fuse_mounts_are_remote() {
         let mounts = "\
             21 1 8:1 / / rw - ext4 /dev/sda1 rw\n\
             22 21 0:40 / /a rw shared:1 - fuse.sshfs me@host:/a rw\n\
@@ -130,10 +132,11 @@ mod tests {
             25 21 8:2 / /d rw - fuseblk /dev/sda2 rw\n\
             26 21 0:43 / /e rw - fuse.gocryptfs /f rw\n\
             27 21 0:44 / / rw - fuse.fuse-overlayfs fuse-overlayfs rw\n";
-        let found = ["22", "23", "24", "25", "26", "27"].map(|number| mount_at(mounts, number));
-        assert_eq!(found[5].as_ref().unwrap().0, CONTAINER_FUSE);
-        let found = found.map(|mount| mount.and_then(remote));
-        let found = found.each_ref().map(Option::as_deref);
+        let parsed =
+            ["22", "23", "24", "25", "26", "27"].map(|mount_id| find_mount(mounts, mount_id));
+        assert_eq!(parsed[5].as_ref().unwrap().0, CONTAINER_FUSE);
+        let drivers = parsed.map(|mount| mount.and_then(remote_driver));
+        let drivers = drivers.each_ref().map(Option::as_deref);
         let expected = [
             Some("sshfs"),
             Some("virtiofs"),
@@ -142,6 +145,6 @@ mod tests {
             None,
             None,
         ];
-        assert_eq!(found, expected);
+        assert_eq!(drivers, expected);
     }
 }

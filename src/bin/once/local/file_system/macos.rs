@@ -7,14 +7,14 @@ use nix::libc::MNT_LOCAL;
 use nix::sys::statfs::statfs;
 
 /// Returns the name of the directory's file system if other machines may share it.
-pub(in crate::local) fn network_type(folder: &Path) -> io::Result<Option<String>> {
-    if rustix::fs::statfs(folder)?.f_flags & MNT_LOCAL as u32 != 0 {
+pub(in crate::local) fn network_type(dir: &Path) -> io::Result<Option<String>> {
+    if rustix::fs::statfs(dir)?.f_flags & MNT_LOCAL as u32 != 0 {
         return Ok(None);
     }
-    Ok(Some(statfs(folder)?.filesystem_type_name().into()))
+    Ok(Some(statfs(dir)?.filesystem_type_name().into()))
 }
 
 /// Describes the directory's file system if it ends with a container or a reboot.
-pub(in crate::local) fn short_lived(folder: &Path) -> io::Result<Option<&'static str>> {
-    Ok((statfs(folder)?.filesystem_type_name() == "tmpfs").then_some("in memory"))
+pub(in crate::local) fn short_lived(dir: &Path) -> io::Result<Option<&'static str>> {
+    Ok((statfs(dir)?.filesystem_type_name() == "tmpfs").then_some("in memory"))
 }

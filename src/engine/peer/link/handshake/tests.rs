@@ -3,30 +3,29 @@ use crate::engine::peer::Secret;
 
 fn keys() -> AdmissionKeys {
     let secret = Secret::try_from("correct horse battery").unwrap();
-    AdmissionKeys::of_secret(&secret, "orders")
+    AdmissionKeys::from_secret(&secret, "orders")
 }
 
-/// What the holder of a ticket has.
 fn ticket_keys() -> AdmissionKeys {
     let secret = Secret::try_from("correct horse battery").unwrap();
     let scope = TicketScope::run().encode();
-    AdmissionKeys::of_ticket(secret.ticket_key("orders", &scope), scope)
+    AdmissionKeys::from_ticket(secret.ticket_key("orders", &scope), scope)
 }
 
-fn binding() -> Binding {
-    Binding {
+fn binding() -> ChannelBinding {
+    ChannelBinding {
         exported: [1; 32],
         dialer: [2; 32],
         acceptor: [3; 32],
     }
 }
 
-fn voter() -> About {
-    About {
+fn voter() -> PeerInfo {
+    PeerInfo {
         network: Some(NetworkId([4; 16])),
-        start: 5,
+        incarnation: 5,
         level: 1,
-        voter: Some(AboutVoter {
+        voter: Some(VoterInfo {
             id: NodeId::from_u64(6),
             name: "b".into(),
             addr: "10.0.0.2:7400".into(),
@@ -35,24 +34,24 @@ fn voter() -> About {
     }
 }
 
-fn observer() -> About {
-    About {
+fn observer() -> PeerInfo {
+    PeerInfo {
         voter: None,
         ..voter()
     }
 }
 
-fn hello(about: About) -> Hello {
-    Hello::new(&keys(), &binding(), about).unwrap()
+fn hello(info: PeerInfo) -> Hello {
+    Hello::new(&keys(), &binding(), info).unwrap()
 }
 
 fn admit(bytes: &[u8]) -> Result<Hello, Refusal> {
-    Hello::admit(bytes, &keys(), &binding()).map(|(hello, _)| hello)
+    Hello::authenticate(bytes, &keys(), &binding()).map(|(hello, _)| hello)
 }
 
-/// A fixture kept for ever: nodes of other versions must understand the first 35 bytes.
+/// Golden bytes: every release must understand the first 35 bytes.
 #[test]
-fn the_bytes_of_a_hello_never_change() {
+fn hello_encoding_is_stable() {
     let bytes = hello(voter()).to_bytes();
     assert_eq!((bytes[0], &bytes[33..36]), (1, &[0, 0, HELLO_VERSION][..]));
     assert_eq!(
@@ -62,66 +61,66 @@ fn the_bytes_of_a_hello_never_change() {
 }
 
 #[test]
-fn a_hello_round_trips_and_the_longest_fits() {
-    for about in [voter(), observer()] {
-        let read = admit(&hello(about.clone()).to_bytes()).unwrap();
-        assert_eq!(read.about, about);
+fn hello_round_trips_and_longest_fits_limit() {
+    for info in [voter(), observer()] {
+        let decoded = admit(&hello(info.clone()).to_bytes()).unwrap();
+        assert_eq!(decoded.info, info);
     }
     let mut long = voter();
     let voter = long.voter.as_mut().unwrap();
     voter.name = "n".repeat(64);
     voter.addr = format!("{}:65535", "h".repeat(253));
-    (voter.synced, long.start, long.level) = (u64::MAX, u64::MAX, u32::MAX);
+    (voter.synced, long.incarnation, long.level) = (u64::MAX, u64::MAX, u32::MAX);
     assert!(hello(long.clone()).to_bytes().len() <= HELLO_BYTES_MAX);
     let welcome = Welcome::new(&keys(), AdmissionKind::Voter, &binding(), long).unwrap();
-    assert!(answer_to_bytes(&Ok(welcome)).len() <= HELLO_BYTES_MAX);
+    assert!(encode_response(&Ok(welcome)).len() <= HELLO_BYTES_MAX);
 }
 
 #[test]
-fn an_unproven_peer_hears_wrong_secret_whatever_it_sends() {
-    let good = hello(voter()).to_bytes();
-    let heard = |bytes: &[u8]| admit(bytes).unwrap_err();
-    let mut unproven = good.clone();
-    unproven[1] ^= 1;
-    assert_eq!(heard(&unproven), Refusal::WrongSecret);
-    // Another version, a malformed body, a cut frame, an unknown kind.
-    unproven[35] = 9;
-    assert_eq!(heard(&unproven), Refusal::WrongSecret);
-    unproven.truncate(40);
-    assert_eq!(heard(&unproven), Refusal::WrongSecret);
-    for cut in 0..35 {
-        assert_eq!(heard(&good[..cut]), Refusal::WrongSecret);
+fn unauthenticated_peer_always_gets_wrong_secret() {
+    let valid = hello(voter()).to_bytes();
+    let refusal_for = |bytes: &[u8]| admit(bytes).unwrap_err();
+    let mut forged = valid.clone();
+    forged[1] ^= 1;
+    assert_eq!(refusal_for(&forged), Refusal::WrongSecret);
+    // An unknown version, a malformed body, a truncated frame and an unknown kind.
+    forged[35] = 9;
+    assert_eq!(refusal_for(&forged), Refusal::WrongSecret);
+    forged.truncate(40);
+    assert_eq!(refusal_for(&forged), Refusal::WrongSecret);
+    for len in 0..35 {
+        assert_eq!(refusal_for(&valid[..len]), Refusal::WrongSecret);
     }
-    let mut kind = good;
+    let mut kind = valid;
     kind[0] = 3;
-    assert_eq!(heard(&kind), Refusal::WrongSecret);
+    assert_eq!(refusal_for(&kind), Refusal::WrongSecret);
 }
 
 #[test]
-fn a_hello_is_good_for_one_connection() {
-    let other = Binding {
+fn hello_is_bound_to_its_connection() {
+    let other = ChannelBinding {
         exported: [9; 32],
         ..binding()
     };
-    let error = Hello::admit(&hello(voter()).to_bytes(), &keys(), &other).unwrap_err();
+    let error = Hello::authenticate(&hello(voter()).to_bytes(), &keys(), &other).unwrap_err();
     assert_eq!(error, Refusal::WrongSecret);
 }
 
 #[test]
-fn a_proven_peer_hears_what_is_wrong() {
+fn authenticated_peer_gets_specific_refusal() {
     let mut version = hello(voter()).to_bytes();
     version[35] = 9;
     let expected = Refusal::UnknownVersion {
         found: 9,
-        known: HELLO_VERSION,
+        supported: HELLO_VERSION,
     };
     assert_eq!(admit(&version).unwrap_err(), expected);
     let mut trailing = hello(voter()).to_bytes();
     trailing.push(0);
     assert!(matches!(admit(&trailing), Err(Refusal::Malformed(_))));
-    // The proof of an observer, and the words of a voter.
+    // An observer's proof with a voter's body.
     let mut disguised = hello(observer());
-    disguised.about = voter();
+    disguised.info = voter();
     assert!(matches!(
         admit(&disguised.to_bytes()),
         Err(Refusal::Malformed(_))
@@ -129,14 +128,14 @@ fn a_proven_peer_hears_what_is_wrong() {
 }
 
 #[test]
-fn a_reflected_proof_does_not_prove_the_acceptor() {
+fn reflected_proof_does_not_authenticate_acceptor() {
     let hello = hello(voter());
     let mut welcome = Welcome::new(&keys(), AdmissionKind::Voter, &binding(), voter()).unwrap();
     assert_eq!(
         welcome.check(&keys(), AdmissionKind::Voter, &binding()),
         Ok(())
     );
-    // Nor does a welcome for an observer prove a voter.
+    // A welcome is valid only for the kind of hello that it responds to.
     let other_kind = welcome.check(&keys(), AdmissionKind::Observer, &binding());
     assert_eq!(other_kind, Err(Refusal::WrongSecret));
     welcome.proof = hello.proof;
@@ -145,13 +144,13 @@ fn a_reflected_proof_does_not_prove_the_acceptor() {
 }
 
 #[test]
-fn a_ticket_admits_observers_alone() {
+fn ticket_admits_only_observers() {
     let hello = Hello::new(&ticket_keys(), &binding(), observer()).unwrap();
     let admitted = admit(&hello.to_bytes()).unwrap();
     assert_eq!(admitted.kind, AdmissionKind::Observer);
     assert_eq!(admitted.scope(), Ok(Some(TicketScope::run())));
     assert!(Hello::new(&ticket_keys(), &binding(), voter()).is_none());
-    let (_, keys) = Hello::admit(&hello.to_bytes(), &keys(), &binding()).unwrap();
+    let (_, keys) = Hello::authenticate(&hello.to_bytes(), &keys(), &binding()).unwrap();
     let welcome = Welcome::new(&keys, AdmissionKind::Observer, &binding(), voter()).unwrap();
     assert_eq!(
         welcome.check(&ticket_keys(), AdmissionKind::Observer, &binding()),
@@ -163,9 +162,9 @@ fn a_ticket_admits_observers_alone() {
     assert!(matches!(refused, Err(Refusal::Malformed(_))));
 }
 
-/// The attack: the holder of a ticket says that it may do more.
+/// Privilege escalation: a ticket holder claims a wider scope.
 #[test]
-fn changed_scope_is_a_wrong_secret() {
+fn tampered_scope_gets_wrong_secret() {
     let mut hello = Hello::new(&ticket_keys(), &binding(), observer()).unwrap();
     for scope in [TicketScope::admin().encode(), Vec::new()] {
         hello.scope = scope;
@@ -174,16 +173,19 @@ fn changed_scope_is_a_wrong_secret() {
 }
 
 #[test]
-fn answers_round_trip_and_a_refusal_outlives_the_version_of_the_bodies() {
+fn responses_round_trip_and_refusal_encoding_is_stable() {
     let welcome = Welcome::new(&keys(), AdmissionKind::Voter, &binding(), voter()).unwrap();
-    let read = answer_from_bytes(&answer_to_bytes(&Ok(welcome)))
+    let decoded = decode_response(&encode_response(&Ok(welcome)))
         .unwrap()
         .unwrap();
-    assert_eq!(read.about, voter());
-    let refusal = Refusal::UnknownVersion { found: 1, known: 2 };
-    let bytes = answer_to_bytes(&Err(refusal.clone()));
-    // A fixture kept for ever.
+    assert_eq!(decoded.info, voter());
+    let refusal = Refusal::UnknownVersion {
+        found: 1,
+        supported: 2,
+    };
+    let bytes = encode_response(&Err(refusal.clone()));
+    // Golden bytes.
     assert_eq!(bytes, [1, 1, 1, 1, 2]);
-    assert!(matches!(answer_from_bytes(&bytes), Ok(Err(heard)) if heard == refusal));
-    assert!(answer_from_bytes(&[2]).is_err() && answer_from_bytes(&[]).is_err());
+    assert!(matches!(decode_response(&bytes), Ok(Err(decoded)) if decoded == refusal));
+    assert!(decode_response(&[2]).is_err() && decode_response(&[]).is_err());
 }

@@ -1,4 +1,4 @@
-//! First starts among random faults: machines, disks and links fail, and one network begins.
+//! Randomized bootstrap: under crashes, disk loss and partitions, at most one cluster ever forms.
 
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
@@ -6,23 +6,23 @@ use rand::{RngExt, SeedableRng};
 
 use super::*;
 
-/// A place where a voter runs. Two may claim one name.
+/// A host that runs a voter. Two hosts may claim the same name.
 struct Machine {
     name: &'static str,
     addr: SocketAddr,
     disk: Disk,
-    running: Option<Running>,
+    running: Option<RunningVoter>,
 }
 
-/// Voters whose machines, disks and links fail, and what became of their networks.
+/// The simulated machines, and the clusters that they have formed.
 struct World {
     net: SimNet,
-    random: StdRng,
+    rng: StdRng,
     machines: Vec<Machine>,
-    /// Every identity that ever was on a disk that is gone.
+    /// The identities of all disks that have been wiped.
     lost: Vec<Identity>,
-    /// Networks that a majority of their members took part in at some time.
-    lived: BTreeMap<NetworkId, Vec<NodeId>>,
+    /// Every cluster that a quorum of its founders has ever joined.
+    formed: BTreeMap<NetworkId, Vec<NodeId>>,
     log: Vec<String>,
 }
 
@@ -32,7 +32,7 @@ impl World {
         net.set_delay(Duration::ZERO, Duration::from_millis(40));
         let machine = |(n, name): (usize, &&'static str)| Machine {
             name,
-            // The first machine of a name is where the others look for it.
+            // Only the first machine with a name gets the address that the others dial.
             addr: if names[..n].contains(name) {
                 SocketAddr::from(([127, 0, 0, 2], n as u16))
             } else {
@@ -43,10 +43,10 @@ impl World {
         };
         Self {
             net,
-            random: StdRng::seed_from_u64(seed),
+            rng: StdRng::seed_from_u64(seed),
             machines: names.iter().enumerate().map(machine).collect(),
             lost: Vec::new(),
-            lived: BTreeMap::new(),
+            formed: BTreeMap::new(),
             log: Vec::new(),
         }
     }
@@ -55,9 +55,9 @@ impl World {
         let machine = &mut self.machines[n];
         if machine.running.is_none() {
             self.log.push(format!("start {n} {names}"));
-            let place = (machine.name, machine.addr);
-            let links = start(voter_config(&self.net, place, &machine.disk, names));
-            machine.running = Some(Running::new(links));
+            let name_and_addr = (machine.name, machine.addr);
+            let links = start(voter_config(&self.net, name_and_addr, &machine.disk, names));
+            machine.running = Some(RunningVoter::new(links));
         }
     }
 
@@ -76,20 +76,22 @@ impl World {
             .collect()
     }
 
-    /// The disk is lost, unless voters have agreed to begin, and a majority of their disks would
-    /// be gone, or claimed by other machines.
-    fn remake(&mut self, n: usize) {
+    /// Wipes the machine's disk, unless an accepted proposal would be left without a quorum of
+    /// disks that still exist and are the only ones with their name.
+    fn wipe_disk(&mut self, n: usize) {
         let Some(identity) = self.machines[n].disk.identity() else {
             return;
         };
-        let there = self.identities();
-        let is_sure = |member: &&Member| {
-            let named = there.iter().filter(|one| one.name == member.name);
-            named.map(|one| one.id).eq([member.id]) && member.id != identity.id
+        let identities = self.identities();
+        let survives = |member: &&Member| {
+            let named = identities
+                .iter()
+                .filter(|candidate| candidate.name == member.name);
+            named.map(|candidate| candidate.id).eq([member.id]) && member.id != identity.id
         };
-        for proposal in there.iter().flat_map(|one| &one.proposals) {
-            let left = proposal.members.iter().filter(is_sure).count();
-            if left <= proposal.members.len() / 2 {
+        for proposal in identities.iter().flat_map(|candidate| &candidate.proposals) {
+            let survivors = proposal.members.iter().filter(survives).count();
+            if survivors <= proposal.members.len() / 2 {
                 return;
             }
         }
@@ -99,97 +101,105 @@ impl World {
         self.machines[n].disk = Disk::default();
     }
 
-    /// What may never happen, and what a majority does by itself.
-    fn check(&mut self) {
+    /// Records each cluster that a quorum of its founders has joined, including on lost disks.
+    fn record_formed(&mut self) {
         let all: Vec<_> = self
             .identities()
             .into_iter()
             .chain(self.lost.clone())
             .collect();
-        for one in &all {
-            let Some(network) = one.network else { continue };
-            let members: Vec<_> = one.proposals[0]
+        for identity in &all {
+            let Some(network) = identity.network else {
+                continue;
+            };
+            let members: Vec<_> = identity.proposals[0]
                 .members
                 .iter()
                 .map(|member| member.id)
                 .collect();
-            let takes_part = |id: &&NodeId| {
+            let has_joined = |id: &&NodeId| {
                 all.iter()
-                    .any(|one| one.id == **id && one.network == Some(network))
+                    .any(|candidate| candidate.id == **id && candidate.network == Some(network))
             };
-            if members.iter().filter(takes_part).count() > members.len() / 2 {
-                self.lived.insert(network, members);
+            if members.iter().filter(has_joined).count() > members.len() / 2 {
+                self.formed.insert(network, members);
             }
         }
     }
 
     fn assert_one_network(&mut self) {
-        self.check();
-        assert!(self.lived.len() <= 1, "{:?} {:#?}", self.lived, self.log);
+        self.record_formed();
+        assert!(self.formed.len() <= 1, "{:?} {:#?}", self.formed, self.log);
     }
 
-    /// A random fault, or the end of one.
-    fn disturb(&mut self, names: &str) {
-        let n = self.random.random_range(0..self.machines.len());
-        let other = self.random.random_range(0..self.machines.len());
-        let (one, two) = (self.machines[n].addr, self.machines[other].addr);
-        match self.random.random_range(0..12) {
+    /// Injects or heals a random fault.
+    fn inject_fault(&mut self, names: &str) {
+        let n = self.rng.random_range(0..self.machines.len());
+        let other = self.rng.random_range(0..self.machines.len());
+        let (from, to) = (self.machines[n].addr, self.machines[other].addr);
+        match self.rng.random_range(0..12) {
             0..5 => self.start(n, names),
             5..7 => self.kill(n),
-            7 => self.remake(n),
-            8 | 9 if n != other => self.net.cut(one, two),
-            8 | 9 => self.net.isolate(one),
+            7 => self.wipe_disk(n),
+            8 | 9 if n != other => self.net.cut(from, to),
+            8 | 9 => self.net.isolate(from),
             10 => self
                 .net
-                .set_loss(*[0, 0, 50, 300].choose(&mut self.random).unwrap()),
+                .set_loss(*[0, 0, 50, 300].choose(&mut self.rng).unwrap()),
             _ => self.net.heal_all(),
         }
     }
 
     async fn pass_time(&mut self) {
-        let ms = *[0, 1, 10, 30, 100, 1_000].choose(&mut self.random).unwrap();
-        sleep(Duration::from_millis(self.random.random_range(0..=ms))).await;
+        let ms = *[0, 1, 10, 30, 100, 1_000].choose(&mut self.rng).unwrap();
+        sleep(Duration::from_millis(self.rng.random_range(0..=ms))).await;
     }
 
-    /// Everything works again. A majority takes part in one network in the end, and who does not
-    /// is a guest. Only where two machines claim one name, a person may have to say which one is
-    /// meant.
-    async fn settles(&mut self, names: &str) {
+    /// Heals all faults and waits until a quorum has joined one cluster and the remaining voters
+    /// report being unjoined. Only if two machines claim one name may the bootstrap stay blocked
+    /// for an operator.
+    async fn assert_converges(&mut self, names: &str) {
         self.net.heal_all();
         self.net.set_loss(0);
         self.log.push("settle".into());
         for n in 0..self.machines.len() {
             self.start(n, names);
         }
-        let began = tokio::time::Instant::now();
+        let started_at = tokio::time::Instant::now();
         loop {
             self.assert_one_network();
             let identities = self.identities();
-            let networks: Vec<_> = identities.iter().filter_map(|one| one.network).collect();
-            let waits = |machine: &Machine| {
+            let networks: Vec<_> = identities
+                .iter()
+                .filter_map(|candidate| candidate.network)
+                .collect();
+            let is_bootstrapping = |machine: &Machine| {
                 let running = machine.running.as_ref().unwrap();
-                let waiting = running.waiting.borrow().clone();
-                let is_guest = matches!(waiting, Waiting::Guest { .. } | Waiting::Guests { .. });
+                let waiting = running.wait_rx.borrow().clone();
+                let is_unjoined = matches!(
+                    waiting,
+                    WaitReason::Unjoined { .. } | WaitReason::QuorumUnjoined { .. }
+                );
                 let has_network = machine.disk.identity().unwrap().network.is_some();
-                // A second machine may see nobody who knows the network.
-                !is_guest && !has_network && machine.addr == addr_of(machine.name)
+                // A duplicate machine may never reach a member of the cluster.
+                !is_unjoined && !has_network && machine.addr == addr_of(machine.name)
             };
-            let majority = identities.len().min(names.len()) / 2 + 1;
-            if networks.len() >= majority && !self.machines.iter().any(waits) {
+            let quorum = identities.len().min(names.len()) / 2 + 1;
+            if networks.len() >= quorum && !self.machines.iter().any(is_bootstrapping) {
                 return;
             }
-            let is_bound =
-                |machine: &Machine| match &*machine.running.as_ref().unwrap().waiting.borrow() {
-                    Waiting::For(voters) => voters
-                        .iter()
-                        .any(|(_, why)| *why == Missing::Disagrees(Disagreement::Bound)),
+            let is_blocked =
+                |machine: &Machine| match &*machine.running.as_ref().unwrap().wait_rx.borrow() {
+                    WaitReason::MissingVoters(voters) => voters.iter().any(|(_, reason)| {
+                        *reason == MissingReason::Rejected(ProposalRejection::AlreadyPromised)
+                    }),
                     _ => false,
                 };
-            if self.machines.len() > names.len() && self.machines.iter().any(is_bound) {
+            if self.machines.len() > names.len() && self.machines.iter().any(is_blocked) {
                 return;
             }
             assert!(
-                began.elapsed() < Duration::from_secs(60),
+                started_at.elapsed() < Duration::from_secs(60),
                 "{identities:#?} {:#?}",
                 self.log
             );
@@ -198,23 +208,23 @@ impl World {
     }
 }
 
-/// Returns a digest of all that was said.
+/// Runs one random schedule and returns a digest of all delivered messages.
 async fn random_schedule(seed: u64, names: &[&'static str], list: &str) -> u64 {
     let mut world = World::new(seed, names);
-    let steps = world.random.random_range(5..60);
+    let steps = world.rng.random_range(5..60);
     for _ in 0..steps {
-        world.disturb(list);
+        world.inject_fault(list);
         world.pass_time().await;
         world.assert_one_network();
     }
-    world.settles(list).await;
+    world.assert_converges(list).await;
     for n in 0..world.machines.len() {
         world.kill(n);
     }
     world.net.history()
 }
 
-fn on_seeds<F: Future<Output = u64>>(
+fn run_seeds<F: Future<Output = u64>>(
     seeds: std::ops::Range<u64>,
     run: impl Fn(u64) -> F,
 ) -> Vec<u64> {
@@ -230,29 +240,29 @@ fn on_seeds<F: Future<Output = u64>>(
 }
 
 #[test]
-fn crashes_cuts_and_lost_disks_lead_to_one_network() {
-    on_seeds(0..100, |seed| {
+fn crashes_partitions_and_disk_loss_yield_one_network() {
+    run_seeds(0..100, |seed| {
         random_schedule(seed, &["a", "b", "c"], "abc")
     });
 }
 
 #[test]
-fn five_voters_begin_one_network_too() {
+fn five_voters_yield_one_network() {
     let names = ["a", "b", "c", "d", "e"];
-    on_seeds(0..30, |seed| random_schedule(seed, &names, "abcde"));
+    run_seeds(0..30, |seed| random_schedule(seed, &names, "abcde"));
 }
 
-/// Schedule 16: an orchestrator starts a voter elsewhere while its old machine lives on.
+/// An orchestrator starts a voter elsewhere while its old machine is still running.
 #[test]
-fn two_machines_under_one_name_lead_to_one_network() {
+fn two_machines_with_one_name_yield_one_network() {
     for machines in [&["a", "b", "c", "a"][..], &["a", "b", "c", "a", "b"]] {
-        on_seeds(0..50, |seed| random_schedule(seed, machines, "abc"));
+        run_seeds(0..50, |seed| random_schedule(seed, machines, "abc"));
     }
 }
 
-/// Else a failure could not be looked at again.
+/// Failures are reproducible only if runs are deterministic.
 #[test]
-fn one_seed_gives_one_history() {
-    let histories = || on_seeds(0..5, |seed| random_schedule(seed, &["a", "b", "c"], "abc"));
+fn same_seed_gives_same_history() {
+    let histories = || run_seeds(0..5, |seed| random_schedule(seed, &["a", "b", "c"], "abc"));
     assert_eq!(histories(), histories());
 }

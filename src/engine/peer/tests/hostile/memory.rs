@@ -1,22 +1,22 @@
-//! The memory of a whole process under attack, against the sum of the limits.
+//! Checks that a flooded process's resident memory stays within the configured limits.
 
 #![cfg(target_os = "linux")]
 
 use super::*;
 use crate::engine::peer::limits::{
-    OBSERVER_SHARE_BYTES, OBSERVER_STREAMS_MAX, OBSERVERS_BYTES_MAX,
+    OBSERVER_POOL_BYTES_MAX, OBSERVER_SHARE_BYTES, OBSERVER_STREAMS_MAX,
 };
 
-/// Set in the process that is measured.
-const ALONE: &str = "RAFT_ONCE_TEST_ALONE";
+/// Set in the child process that is measured.
+const CHILD_ENV: &str = "RAFT_ONCE_TEST_ALONE";
 
 const TEST: &str =
     "engine::peer::tests::hostile::memory::a_flood_of_bytes_costs_no_more_than_the_limits";
 
-/// What each of their streams tries to send, in bytes.
-const TRIED_BYTES: usize = 12 << 20;
+/// The bytes that the attacker tries to send on each stream.
+const ATTEMPTED_BYTES: usize = 12 << 20;
 
-/// Both ends are in this process: what waits in their buffers, and what the allocator keeps.
+/// Allows for allocator overhead and for the buffers of both ends, which share this process.
 const SLACK_BYTES: usize = 40 << 20;
 
 fn resident_bytes() -> usize {
@@ -27,7 +27,7 @@ fn resident_bytes() -> usize {
 
 #[test]
 fn a_flood_of_bytes_costs_no_more_than_the_limits() {
-    if std::env::var_os(ALONE).is_some() {
+    if std::env::var_os(CHILD_ENV).is_some() {
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(2)
             .enable_all()
@@ -36,7 +36,7 @@ fn a_flood_of_bytes_costs_no_more_than_the_limits() {
     }
     let output = std::process::Command::new(std::env::current_exe().unwrap())
         .args([TEST, "--exact", "--nocapture", "--test-threads=1"])
-        .env(ALONE, "1")
+        .env(CHILD_ENV, "1")
         .output()
         .unwrap();
     let out = String::from_utf8_lossy(&output.stdout);
@@ -45,29 +45,29 @@ fn a_flood_of_bytes_costs_no_more_than_the_limits() {
     assert!(out.contains("1 passed"), "it did not run alone:\n{out}");
 }
 
-/// Sends frames that never end, on every stream that it has, until each is refused.
-async fn pour(raw: &Raw) {
+/// Sends an incomplete frame on every available stream until each is refused.
+async fn send_endless_frames(raw: &RawPeer) {
     let chunk = vec![1; 64 * 1024];
-    let pouring = (0..OBSERVER_STREAMS_MAX).map(|_| async {
-        let length = u32::try_from(TRIED_BYTES + 1).unwrap().to_le_bytes();
+    let sends = (0..OBSERVER_STREAMS_MAX).map(|_| async {
+        let length = u32::try_from(ATTEMPTED_BYTES + 1).unwrap().to_le_bytes();
         let mut stream = raw.send(&length).await.ok()?;
-        for _ in 0..TRIED_BYTES / chunk.len() {
-            stream.more(&chunk).await.ok()?;
+        for _ in 0..ATTEMPTED_BYTES / chunk.len() {
+            stream.write(&chunk).await.ok()?;
         }
         Some(stream)
     });
-    let taken = within("all is sent or refused", futures::future::join_all(pouring)).await;
-    assert_eq!(taken.into_iter().flatten().count(), 0);
+    let accepted = within("all is sent or refused", futures::future::join_all(sends)).await;
+    assert_eq!(accepted.into_iter().flatten().count(), 0);
 }
 
 async fn flood() {
     let victim = Victim::new().await;
-    victim.works().await;
+    victim.assert_works().await;
     let before = resident_bytes();
     let limit = before + OBSERVER_SHARE_BYTES + SLACK_BYTES;
-    // Others have taken what there is to share, or a slow machine could not pour enough.
-    let shared = victim.links.of_observers.clone();
-    let held = shared.take(OBSERVERS_BYTES_MAX).unwrap();
+    // Exhaust the shared pool first, because a slow machine could not send enough to fill it.
+    let pool = victim.links.observer_pool.clone();
+    let held = pool.try_acquire(OBSERVER_POOL_BYTES_MAX).unwrap();
     let attacker = victim.observer([1; 32]).await;
     let mut peak = 0;
     let watch = async {
@@ -77,7 +77,7 @@ async fn flood() {
         }
     };
     tokio::select! {
-        () = pour(&attacker) => {}
+        () = send_endless_frames(&attacker) => {}
         () = watch => {}
     }
     assert!(
@@ -86,5 +86,5 @@ async fn flood() {
     );
     println!("resident: {before} before, {peak} at most, {limit} allowed");
     drop((attacker, held));
-    victim.survived().await;
+    victim.assert_survived().await;
 }

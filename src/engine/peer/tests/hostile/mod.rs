@@ -1,5 +1,5 @@
-//! What arrives at the port of a node must not hurt it: real nodes on 127.0.0.1 and peers that
-//! keep to no rule. After each attack the node works and nothing of the attacker is left.
+//! Real nodes on 127.0.0.1 against peers that violate the protocol. After each attack the node must
+//! still work and hold no resources for the attacker.
 
 mod admission;
 mod floods;
@@ -9,33 +9,33 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::super::auth::proof::{AdmissionKeys, Binding};
+use super::super::auth::proof::{AdmissionKeys, ChannelBinding};
 use super::super::limits::OBSERVER_BYTES_MAX;
-use super::super::link::handshake::{About, AboutVoter, Hello, Welcome, answer_from_bytes};
+use super::super::link::handshake::{Hello, PeerInfo, VoterInfo, Welcome, decode_response};
 use super::super::link::kind;
 use super::super::link::stream::SYNCED_BYTES;
 use super::super::refusal::Refusal;
-use super::super::{Access, Config, Contact, Links, Secret, TicketScope, VoterSetup, start};
+use super::super::{Access, Config, Contact, Links, Secret, TicketScope, VoterConfig, start};
 use super::{NETWORK, disk_in, echo, key_of, secret, ticket_access};
 use crate::clock::Clock;
-use crate::engine::transport::tests::hostile::raw::Raw;
+use crate::engine::transport::tests::hostile::raw::RawPeer;
 use crate::engine::transport::{IrohTransport, LinkConfig, PeerKey, Transport};
 use crate::id::{NetworkId, NodeId};
 use crate::limits::Limits;
 
-/// How long anything may take. Nothing here asserts on speed: this only ends a hanging test.
-const DEADLINE: Duration = Duration::from_secs(60);
+/// Ends a hanging test. No test here asserts on speed.
+const TEST_TIMEOUT: Duration = Duration::from_secs(60);
 
-async fn within<T>(awaited: &str, work: impl Future<Output = T>) -> T {
-    match tokio::time::timeout(DEADLINE, work).await {
-        Ok(done) => done,
-        Err(_) => panic!("in vain awaited: {awaited}"),
+async fn within<T>(description: &str, future: impl Future<Output = T>) -> T {
+    match tokio::time::timeout(TEST_TIMEOUT, future).await {
+        Ok(output) => output,
+        Err(_) => panic!("in vain awaited: {description}"),
     }
 }
 
-async fn until(awaited: &str, mut reached: impl FnMut() -> bool) {
-    within(awaited, async {
-        while !reached() {
+async fn wait_until(description: &str, mut condition: impl FnMut() -> bool) {
+    within(description, async {
+        while !condition() {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     })
@@ -52,27 +52,27 @@ fn voter_seed(name: &str) -> [u8; 32] {
     secret().voter_key_seed(NETWORK, name)
 }
 
-/// A node that is attacked.
+/// The node under attack.
 struct Victim {
     links: Arc<Links>,
-    /// Tasks that it has while nobody is linked.
-    tasks: usize,
+    /// Its number of tasks while no peer is linked.
+    idle_tasks: usize,
 }
 
 impl Victim {
-    /// The voter `a` of a network whose other voters do not exist.
+    /// Starts voter `a` of a cluster that has no other voters.
     async fn new() -> Self {
-        Self::knowing(&[]).await
+        Self::with_voters(&[]).await
     }
 
-    /// The same, with these voters in its list.
-    async fn knowing(others: &[(&str, SocketAddr)]) -> Self {
+    /// Starts voter `a` with these other voters in its list.
+    async fn with_voters(others: &[(&str, SocketAddr)]) -> Self {
         let config = config(voter_seed("a"), "a", 1, others).await;
         let links = start(config);
         links.serve(echo());
         tokio::task::yield_now().await;
-        let tasks = links.tasks.len();
-        Self { links, tasks }
+        let idle_tasks = links.tasks.len();
+        Self { links, idle_tasks }
     }
 
     fn transport(&self) -> &dyn Transport {
@@ -87,27 +87,27 @@ impl Victim {
         self.transport().local_addr()
     }
 
-    async fn dial(&self, seed: [u8; 32]) -> Raw {
-        within("a connection", Raw::dial(seed, self.key(), self.addr())).await
+    async fn dial(&self, seed: [u8; 32]) -> RawPeer {
+        within("a connection", RawPeer::dial(seed, self.key(), self.addr())).await
     }
 
-    fn binding(&self, raw: &Raw) -> Binding {
-        Binding {
+    fn binding(&self, raw: &RawPeer) -> ChannelBinding {
+        ChannelBinding {
             exported: raw.binding(),
             dialer: raw.key().0,
             acceptor: self.key().0,
         }
     }
 
-    /// The hello of an observer.
-    fn hello(&self, raw: &Raw) -> Hello {
-        Hello::new(&observer_keys(), &self.binding(raw), about(None)).unwrap()
+    /// Builds a valid observer hello.
+    fn hello(&self, raw: &RawPeer) -> Hello {
+        Hello::new(&observer_keys(), &self.binding(raw), peer_info(None)).unwrap()
     }
 
-    /// A peer that was admitted as an observer and from then on keeps to no rule.
-    async fn observer(&self, seed: [u8; 32]) -> Raw {
+    /// Connects a raw peer and has it admitted as an observer.
+    async fn observer(&self, seed: [u8; 32]) -> RawPeer {
         let raw = self.dial(seed).await;
-        let welcome = welcome(&raw, &self.hello(&raw).to_bytes()).await;
+        let welcome = send_hello(&raw, &self.hello(&raw).to_bytes()).await;
         let welcome = welcome.expect("an observer is welcome");
         let kind = super::super::auth::proof::AdmissionKind::Observer;
         welcome
@@ -116,48 +116,51 @@ impl Victim {
         raw
     }
 
-    fn unadmitted(&self) -> [usize; 2] {
-        self.links.places.each_ref().map(|places| places.len())
+    fn pending_handshakes(&self) -> [usize; 2] {
+        self.links
+            .admission_slots
+            .each_ref()
+            .map(|slots| slots.len())
     }
 
-    /// Nothing of any peer is left.
-    async fn is_alone(&self) {
-        until("no connection, budget or task is left", || {
-            self.unadmitted() == [0, 0]
+    /// Waits until no peer holds any resource.
+    async fn wait_for_idle(&self) {
+        wait_until("no connection, budget or task is left", || {
+            self.pending_handshakes() == [0, 0]
                 && self.links.peers().is_empty()
-                && self.links.of_observers.used() == 0
-                && self.links.tasks.len() <= self.tasks
+                && self.links.observer_pool.used() == 0
+                && self.links.tasks.len() <= self.idle_tasks
         })
         .await;
     }
 
-    /// An honest observer joins and is answered.
-    async fn works(&self) {
-        let honest = self.honest().await;
-        self.serves(&honest).await;
+    /// Asserts that an honest observer can join and gets a response.
+    async fn assert_works(&self) {
+        let honest = self.start_honest_observer().await;
+        self.assert_serves(&honest).await;
         honest.close("done").await;
     }
 
-    async fn honest(&self) -> Arc<Links> {
+    async fn start_honest_observer(&self) -> Arc<Links> {
         let mut config = config(rand::random(), "", 0, &[("a", self.addr())]).await;
         (config.voter, config.access) = (None, ticket_access(TicketScope::run()));
         start(config)
     }
 
-    async fn serves(&self, honest: &Links) {
-        let me = self.links.me();
-        until("an honest node is linked", || {
-            honest.linked_voters() == [me]
+    async fn assert_serves(&self, honest: &Links) {
+        let victim_id = self.links.local_id();
+        wait_until("an honest node is linked", || {
+            honest.linked_voters() == [victim_id]
         })
         .await;
-        let answer = within("an answer", honest.call(me, b"x".to_vec())).await;
-        assert!(answer.unwrap().ends_with(b" x"));
+        let response = within("an answer", honest.call(victim_id, b"x".to_vec())).await;
+        assert!(response.unwrap().ends_with(b" x"));
     }
 
-    /// It works, and ends as it began.
-    async fn survived(self) {
-        self.works().await;
-        self.is_alone().await;
+    /// Asserts that the node still works and has released everything, then closes it.
+    async fn assert_survived(self) {
+        self.assert_works().await;
+        self.wait_for_idle().await;
         self.links.close("done").await;
     }
 }
@@ -174,7 +177,7 @@ async fn config(seed: [u8; 32], name: &str, id: u64, others: &[(&str, SocketAddr
         network: NETWORK.into(),
         network_id: None,
         access: Access::Secret(secret(), None),
-        voter: Some(VoterSetup {
+        voter: Some(VoterConfig {
             identity: disk.identity().unwrap(),
             addr: transport.local_addr().to_string(),
             store: Arc::new(disk),
@@ -183,30 +186,30 @@ async fn config(seed: [u8; 32], name: &str, id: u64, others: &[(&str, SocketAddr
         transport,
         level: 1,
         limits: Limits::default(),
-        counts: Arc::default(),
+        metrics: Arc::default(),
         clock: Clock::default(),
-        random: rand::random(),
+        rng_seed: rand::random(),
     }
 }
 
-/// What a holder of a ticket knows.
+/// Returns the keys of a ticket holder.
 fn observer_keys() -> AdmissionKeys {
     let access = ticket_access(TicketScope::run());
     access.admission_keys(NETWORK).remove(0)
 }
 
-/// What a holder of the secret knows.
+/// Returns the keys of a holder of the secret.
 fn voter_keys() -> AdmissionKeys {
-    AdmissionKeys::of_secret(&secret(), NETWORK)
+    AdmissionKeys::from_secret(&secret(), NETWORK)
 }
 
-/// What an observer says about itself, or a voter of this name.
-fn about(name: Option<&str>) -> About {
-    About {
+/// Returns the handshake information of the named voter, or of an observer.
+fn peer_info(name: Option<&str>) -> PeerInfo {
+    PeerInfo {
         network: Some(NetworkId([7; 16])),
-        start: rand::random(),
+        incarnation: rand::random(),
         level: 1,
-        voter: name.map(|name| AboutVoter {
+        voter: name.map(|name| VoterInfo {
             id: NodeId::from_u64(99),
             name: name.into(),
             addr: "127.0.0.1:9".into(),
@@ -215,47 +218,47 @@ fn about(name: Option<&str>) -> About {
     }
 }
 
-async fn welcome(raw: &Raw, hello: &[u8]) -> Result<Welcome, Refusal> {
-    let answer = within("an answer", raw.request(hello)).await.unwrap();
-    answer_from_bytes(&answer).unwrap()
+async fn send_hello(raw: &RawPeer, hello: &[u8]) -> Result<Welcome, Refusal> {
+    let response = within("an answer", raw.request(hello)).await.unwrap();
+    decode_response(&response).unwrap()
 }
 
-/// A frame as it is on the wire between two nodes that are linked.
-fn on_the_wire(frame: &[u8], kind: u8) -> Vec<u8> {
+/// Appends the trailer that frames carry on a link.
+fn with_trailer(frame: &[u8], kind: u8) -> Vec<u8> {
     [frame, &[0; SYNCED_BYTES], &[kind]].concat()
 }
 
-/// Sends one request to a node and returns its answer.
-async fn ask(raw: &Raw, frame: &[u8]) -> Result<Vec<u8>, String> {
-    let reply = within("a reply", raw.request(&on_the_wire(frame, kind::REQUEST))).await?;
+/// Sends one request and returns the response.
+async fn send_request(raw: &RawPeer, frame: &[u8]) -> Result<Vec<u8>, String> {
+    let reply = within("a reply", raw.request(&with_trailer(frame, kind::REQUEST))).await?;
     Ok(reply[..reply.len() - SYNCED_BYTES].to_vec())
 }
 
-async fn is_closed(raw: &Raw) {
+async fn assert_closed_by_peer(raw: &RawPeer) {
     let closed = within("the end of a connection", raw.closed()).await;
     assert!(closed.contains("closed by peer"), "{closed}");
 }
 
-/// Raft has a thread of its own.
+/// Raft runs on its own thread and runtime.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_may_be_asked_from_another_runtime() {
+async fn links_can_be_used_from_another_runtime() {
     let victim = Victim::new().await;
-    let honest = victim.honest().await;
-    victim.serves(&honest).await;
-    let (links, me) = (honest.clone(), victim.links.me());
-    let elsewhere = std::thread::spawn(move || {
+    let honest = victim.start_honest_observer().await;
+    victim.assert_serves(&honest).await;
+    let (links, victim_id) = (honest.clone(), victim.links.local_id());
+    let thread = std::thread::spawn(move || {
         let runtime = tokio::runtime::Builder::new_current_thread().build();
         runtime.unwrap().block_on(async {
-            let answer = links.call(me, b"x".to_vec()).await.unwrap();
-            let mut stream = links.open(me).await.unwrap();
+            let response = links.call(victim_id, b"x".to_vec()).await.unwrap();
+            let mut stream = links.open(victim_id).await.unwrap();
             stream.send(vec![7; 2 << 20]).await.unwrap();
-            (answer, stream.recv().await.unwrap().unwrap().len())
+            (response, stream.recv().await.unwrap().unwrap().len())
         })
     });
-    let elsewhere = tokio::task::spawn_blocking(|| elsewhere.join());
-    let (answer, bytes) = within("an answer", elsewhere).await.unwrap().unwrap();
-    assert!(answer.ends_with(b" x"));
+    let thread = tokio::task::spawn_blocking(|| thread.join());
+    let (response, bytes) = within("an answer", thread).await.unwrap().unwrap();
+    assert!(response.ends_with(b" x"));
     assert_eq!(bytes, 2 << 20);
     honest.close("done").await;
-    victim.survived().await;
+    victim.assert_survived().await;
 }

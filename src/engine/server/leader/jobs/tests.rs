@@ -1,22 +1,22 @@
-//! What a leader answers to operators and workers of jobs.
+//! Tests the leader's responses to job operators and workers.
 
 use tokio::time::sleep;
 
 use super::*;
-use crate::engine::protocol::Ask;
-use crate::engine::state_machine::job::{Action, Call, FirstSpec, JobSpec, Tick};
+use crate::engine::protocol::RequestBody;
+use crate::engine::state_machine::job::{Action, BaseSpec, Call, JobSpec, Tick};
 use crate::engine::state_machine::task::{Failure, Policy};
 use crate::limits::JobRules;
-use crate::node::tests::tuned::{START_MS, Tuned};
+use crate::node::tests::tuned::{START_MS, TunedCluster};
 
-const PAUSE_MS: u64 = 30_000;
+const BACKOFF_MS: u64 = 30_000;
 
 fn group() -> GroupId {
     GroupId::of_jobs("shop")
 }
 
 fn slot() -> Slot {
-    Slot::Tick(Tick::of_utc(START_MS + 1_000).unwrap())
+    Slot::Tick(Tick::from_unix_ms(START_MS + 1_000).unwrap())
 }
 
 fn call() -> Action {
@@ -29,10 +29,10 @@ fn call() -> Action {
 }
 
 fn spec(action: Action) -> Arc<JobSpec> {
-    let spec = FirstSpec {
+    let spec = BaseSpec {
         schedule: "* * * * * *".into(),
         zone: "UTC".into(),
-        after: Tick::of_utc(START_MS).unwrap(),
+        after: Tick::from_unix_ms(START_MS).unwrap(),
         policy: Policy::at_least_once(),
         is_recurring: true,
         timeout_ms: 60_000,
@@ -42,13 +42,13 @@ fn spec(action: Action) -> Arc<JobSpec> {
     Arc::new(spec.into())
 }
 
-/// The sender has seen all that there is.
+/// Builds a command from a sender that has seen the latest version.
 fn command(job: JobId, id: u8, step: JobStep) -> Command {
     let op = Op::JobStep(job::JobCommand {
         job,
         id: ClaimId([id; 16]),
         by: "host".into(),
-        seen: Version::new(1_000),
+        read_version: Version::new(1_000),
         at_ms: 0,
         step,
     });
@@ -63,110 +63,121 @@ fn claim(job: JobId, attempt: u8) -> Command {
     command(job, attempt, step)
 }
 
-async fn done(voters: &Tuned, command: Command) -> Result<Option<JobId>, JobRefusal> {
-    let answer = voters.commit('a', command).await;
-    let Response::Committed { reply, .. } = answer else {
-        panic!("{answer:?}");
+async fn commit(voters: &TunedCluster, command: Command) -> Result<Option<JobId>, JobRefusal> {
+    let response = voters.commit('a', command).await;
+    let Response::Committed { reply, .. } = response else {
+        panic!("{response:?}");
     };
-    let JobReply { refused, job } = *reply.job.unwrap();
+    let JobReply {
+        refusal: refused,
+        job,
+    } = *reply.job.unwrap();
     refused.map_or(Ok(job.map(|job| job.id)), Err)
 }
 
-/// A job whose first attempt has just been claimed.
-async fn running(voters: &Tuned) -> JobId {
+/// Creates a job and claims its first attempt.
+async fn running_job(voters: &TunedCluster) -> JobId {
     let create = command(JobId::NONE, 9, JobStep::Create(spec(call())));
-    let job = done(voters, create).await.unwrap().unwrap();
-    done(voters, claim(job, 1)).await.unwrap();
+    let job = commit(voters, create).await.unwrap().unwrap();
+    commit(voters, claim(job, 1)).await.unwrap();
     job
 }
 
-/// The same, but the attempt has failed and asks for a long pause.
-async fn waiting(voters: &Tuned) -> JobId {
-    let job = running(voters).await;
+/// Creates a job whose first attempt has failed and requested a long backoff.
+async fn waiting_job(voters: &TunedCluster) -> JobId {
+    let job = running_job(voters).await;
     let fail = JobStep::Fail {
         slot: slot(),
         failure: Failure::Exit(1),
-        retry: Retry::After { pause_ms: PAUSE_MS },
+        retry: Retry::After {
+            delay_ms: BACKOFF_MS,
+        },
     };
-    done(voters, command(job, 1, fail)).await.unwrap();
+    commit(voters, command(job, 1, fail)).await.unwrap();
     job
 }
 
-async fn look(voters: &Tuned, job: JobId) -> JobSeen {
-    let (group, query) = (group(), JobsQuery::Look { job });
-    match voters.ask('a', Ask::Jobs { group, query }).await {
-        Response::Jobs(JobsAnswer::Seen { seen, .. }) => *seen.unwrap(),
+async fn get(voters: &TunedCluster, job: JobId) -> ObservedJob {
+    let (group, query) = (group(), JobsQuery::Get { job });
+    match voters
+        .request('a', RequestBody::Jobs { group, query })
+        .await
+    {
+        Response::Jobs(JobsResponse::Job { observed, .. }) => *observed.unwrap(),
         other => panic!("{other:?}"),
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn worker_is_silent_since_its_last_claim_and_then_loses_its_attempt() {
-    let voters = Tuned::voters("a").await;
-    let job = running(&voters).await;
-    let silent_seconds = async || look(&voters, job).await.silent_ms[0].1 / 1_000;
+async fn repeated_claim_counts_as_heartbeat_and_attempt_expires_without_one() {
+    let voters = TunedCluster::voters("a").await;
+    let job = running_job(&voters).await;
+    let age_secs = async || get(&voters, job).await.heartbeat_ages_ms[0].1 / 1_000;
     sleep(Duration::from_secs(10)).await;
-    assert_eq!(silent_seconds().await, 10);
-    done(&voters, claim(job, 1)).await.unwrap();
-    assert_eq!(silent_seconds().await, 0, "it has repeated its claim");
-    sleep(SILENT).await;
-    let end = look(&voters, job).await.job.executions[0].end.clone();
-    assert_eq!(end.map(|end| end.how), Some(ExecutionResult::Expired));
+    assert_eq!(age_secs().await, 10);
+    commit(&voters, claim(job, 1)).await.unwrap();
+    assert_eq!(age_secs().await, 0, "it has repeated its claim");
+    sleep(LIVENESS_TIMEOUT).await;
+    let end = get(&voters, job).await.job.executions[0].end.clone();
+    assert_eq!(end.map(|end| end.result), Some(ExecutionResult::Expired));
 }
 
 #[tokio::test(start_paused = true)]
-async fn retry_waits_for_the_pause_that_the_failure_asked_for() {
-    let voters = Tuned::voters("a").await;
-    let job = waiting(&voters).await;
+async fn retry_waits_for_backoff_requested_by_failure() {
+    let voters = TunedCluster::voters("a").await;
+    let job = waiting_job(&voters).await;
     sleep(Duration::from_secs(10)).await;
-    let wait_ms = PAUSE_MS - 10_000;
-    let not_yet = Response::Jobs(JobsAnswer::NotYet { wait_ms });
-    assert_eq!(voters.commit('a', claim(job, 2)).await, not_yet);
+    let wait_ms = BACKOFF_MS - 10_000;
+    let retry_after = Response::Jobs(JobsResponse::RetryAfter { wait_ms });
+    assert_eq!(voters.commit('a', claim(job, 2)).await, retry_after);
     sleep(Duration::from_millis(wait_ms)).await;
-    assert_eq!(done(&voters, claim(job, 2)).await, Ok(Some(job)));
+    assert_eq!(commit(&voters, claim(job, 2)).await, Ok(Some(job)));
 }
 
 /// Another leader may have granted this very claim.
 #[tokio::test(start_paused = true)]
-async fn leader_that_is_cut_off_tells_no_worker_to_wait() {
-    let voters = Tuned::voters("abc").await;
-    let job = waiting(&voters).await;
+async fn partitioned_leader_sends_no_retry_after() {
+    let voters = TunedCluster::voters("abc").await;
+    let job = waiting_job(&voters).await;
     let (leader, _) = voters.roles().await;
     voters.isolate(leader);
-    let answer = voters.commit(leader, claim(job, 2)).await;
-    let is_open = matches!(answer, Response::Unclear | Response::Elsewhere { .. });
-    assert!(is_open, "{answer:?}");
+    let response = voters.commit(leader, claim(job, 2)).await;
+    let is_inconclusive = matches!(
+        response,
+        Response::Indeterminate | Response::Redirect { .. }
+    );
+    assert!(is_inconclusive, "{response:?}");
 }
 
-/// The answer of an earlier leader was lost, and the operator asks again.
+/// A previous leader's response was lost, and the operator retries.
 #[tokio::test(start_paused = true)]
-async fn leader_that_allows_no_commands_refuses_only_what_is_not_done_yet() {
+async fn leader_that_forbids_commands_accepts_retries_of_applied_ones() {
     let rules = JobRules::new().all_commands();
-    let mut voters = Tuned::with("a", |_, node| node.job_rules(rules.clone())).await;
+    let mut voters = TunedCluster::with("a", |_, node| node.job_rules(rules.clone())).await;
     let runs = |program: &str| spec(Action::Command(vec![program.into()]));
     let create = |id| command(JobId::NONE, id, JobStep::Create(runs("old")));
-    let job = done(&voters, create(1)).await.unwrap().unwrap();
+    let job = commit(&voters, create(1)).await.unwrap().unwrap();
     let change = |id, program| command(job, id, JobStep::Change(runs(program)));
-    done(&voters, change(2, "new")).await.unwrap();
-    voters.restart_alone().await;
+    commit(&voters, change(2, "new")).await.unwrap();
+    voters.restart_sole_voter().await;
     for repeated in [create(1), change(2, "new")] {
-        assert_eq!(done(&voters, repeated).await, Ok(Some(job)));
+        assert_eq!(commit(&voters, repeated).await, Ok(Some(job)));
     }
     for new in [create(3), change(4, "other")] {
         let refused = Err(JobRefusal::CommandsNotAllowed);
-        assert_eq!(done(&voters, new).await, refused);
+        assert_eq!(commit(&voters, new).await, refused);
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn steps_that_an_older_release_cannot_read_wait_for_the_end_of_the_upgrade() {
-    let voters = Tuned::not_finalized().await;
-    let job = running(&voters).await;
+async fn new_steps_are_rejected_until_upgrade_is_finalized() {
+    let voters = TunedCluster::not_finalized().await;
+    let job = running_job(&voters).await;
     let steps = [
         JobStep::CreateWith(spec(call()), call().into()),
         JobStep::ChangeWith(spec(call()), None),
         JobStep::SetOnFailure(None),
-        JobStep::TellFailure { slot: slot() },
+        JobStep::ClaimFailureReport { slot: slot() },
         JobStep::Notify(job::NotifyCommand {
             kind: job::FailureKind::Failed,
             queued: Version::ZERO,
@@ -174,22 +185,22 @@ async fn steps_that_an_older_release_cannot_read_wait_for_the_end_of_the_upgrade
         }),
     ];
     for step in steps.clone() {
-        let answer = done(&voters, command(job, 5, step)).await;
-        assert_eq!(answer, Err(JobRefusal::NotFinalized));
+        let response = commit(&voters, command(job, 5, step)).await;
+        assert_eq!(response, Err(JobRefusal::NotFinalized));
     }
     voters.node('a').finalize_upgrade().await.unwrap();
     for step in steps {
-        let answer = done(&voters, command(job, 5, step)).await;
-        assert_ne!(answer, Err(JobRefusal::NotFinalized));
+        let response = commit(&voters, command(job, 5, step)).await;
+        assert_ne!(response, Err(JobRefusal::NotFinalized));
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn worker_that_is_not_to_tell_of_a_failure_leaves_nothing_in_the_log() {
-    let voters = Tuned::voters("a").await;
-    let job = waiting(&voters).await;
+async fn rejected_failure_report_is_not_logged() {
+    let voters = TunedCluster::voters("a").await;
+    let job = waiting_job(&voters).await;
     let before = voters.committed('a').await;
-    let tell = command(job, 5, JobStep::TellFailure { slot: slot() });
-    assert_eq!(done(&voters, tell).await, Err(JobRefusal::Ended));
+    let report = command(job, 5, JobStep::ClaimFailureReport { slot: slot() });
+    assert_eq!(commit(&voters, report).await, Err(JobRefusal::Ended));
     assert_eq!(voters.committed('a').await, before);
 }

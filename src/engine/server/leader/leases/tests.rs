@@ -1,10 +1,10 @@
-//! What a leader answers to sessions.
+//! Tests the leader's responses to lease sessions.
 
 use super::*;
-use crate::engine::protocol::Ask;
+use crate::engine::protocol::RequestBody;
 use crate::engine::state_machine::task::ClaimId;
 use crate::id::NodeId;
-use crate::node::tests::tuned::Tuned;
+use crate::node::tests::tuned::TunedCluster;
 
 const TTL_MS: u64 = 5_000;
 
@@ -20,60 +20,65 @@ fn session(node: u64) -> SessionId {
     }
 }
 
-/// The session has seen all that there is.
+/// Builds an acquisition by a session that has seen the latest version.
 fn acquire(node: u64) -> Command {
     let step = LeaseStep::Acquire(Acquire {
         name: "printer".into(),
         claim: ClaimId([1; 16]),
         holder: "host".into(),
         ttl_ms: TTL_MS,
-        seen: Version::new(1_000),
+        read_version: Version::new(1_000),
     });
     let session = session(node);
     let op = Op::Lease(lease::LeaseCommand { session, step });
     Command { group: group(), op }
 }
 
-async fn acquires(voters: &Tuned, node: u64) -> bool {
+async fn try_acquire(voters: &TunedCluster, node: u64) -> bool {
     match voters.commit('a', acquire(node)).await {
-        Response::Leases(LeasesAnswer::Asked { standing, .. }) => {
-            matches!(standing, LeaseStanding::Acquired(_))
+        Response::Leases(LeasesResponse::Acquire { state, .. }) => {
+            matches!(state, LeaseState::Acquired(_))
         }
         other => panic!("{other:?}"),
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn silent_session_loses_its_lease_and_acquires_nothing_more() {
-    let voters = Tuned::voters("a").await;
-    assert!(acquires(&voters, 1).await);
-    assert!(!acquires(&voters, 2).await);
+async fn expired_session_loses_its_lease_and_cannot_acquire_again() {
+    let voters = TunedCluster::voters("a").await;
+    assert!(try_acquire(&voters, 1).await);
+    assert!(!try_acquire(&voters, 2).await);
     sleep(Duration::from_millis(2 * TTL_MS)).await;
-    let ended = Response::Leases(LeasesAnswer::Renewed(false));
+    let ended = Response::Leases(LeasesResponse::Renewed(false));
     assert_eq!(voters.commit('a', acquire(1)).await, ended);
-    assert!(acquires(&voters, 2).await);
+    assert!(try_acquire(&voters, 2).await);
 }
 
-/// An earlier leader may have ended it, and this one has never called it silent.
+/// A previous leader may have ended the session without this leader ever marking it expired.
 #[tokio::test(start_paused = true)]
 async fn session_without_leases_is_not_renewed() {
-    let voters = Tuned::voters("a").await;
-    assert!(acquires(&voters, 1).await);
+    let voters = TunedCluster::voters("a").await;
+    assert!(try_acquire(&voters, 1).await);
     for (node, holds) in [(1, true), (2, false)] {
         let (group, query) = (group(), LeasesQuery::Renew(session(node)));
-        let answer = voters.ask('a', Ask::Leases { group, query }).await;
-        assert_eq!(answer, Response::Leases(LeasesAnswer::Renewed(holds)));
+        let response = voters
+            .request('a', RequestBody::Leases { group, query })
+            .await;
+        assert_eq!(response, Response::Leases(LeasesResponse::Renewed(holds)));
     }
 }
 
-/// The holder would count its time anew, while another leader gives the lease away.
+/// The holder would restart its TTL while another leader grants the lease to a different session.
 #[tokio::test(start_paused = true)]
-async fn leader_that_is_cut_off_tells_nobody_that_it_holds_a_lease() {
-    let voters = Tuned::voters("abc").await;
-    assert!(acquires(&voters, 1).await);
+async fn partitioned_leader_confirms_no_lease() {
+    let voters = TunedCluster::voters("abc").await;
+    assert!(try_acquire(&voters, 1).await);
     let (leader, _) = voters.roles().await;
     voters.isolate(leader);
-    let answer = voters.commit(leader, acquire(1)).await;
-    let is_open = matches!(answer, Response::Unclear | Response::Elsewhere { .. });
-    assert!(is_open, "{answer:?}");
+    let response = voters.commit(leader, acquire(1)).await;
+    let is_inconclusive = matches!(
+        response,
+        Response::Indeterminate | Response::Redirect { .. }
+    );
+    assert!(is_inconclusive, "{response:?}");
 }

@@ -1,4 +1,4 @@
-//! Who is called silent, and who is not yet.
+//! Tests when executors, workers and sessions time out.
 
 use super::*;
 use crate::id::NodeId;
@@ -8,8 +8,8 @@ const OTHER: GroupId = GroupId::from_bytes([4; 32]);
 const TTL_MS: u64 = 1_000;
 const NONE: [u64; 0] = [];
 
-fn holding(name: &str, changed: u64) -> Holding {
-    Holding {
+fn attempt(name: &str, changed: u64) -> AttemptRef {
+    AttemptRef {
         group: GROUP,
         name: name.into(),
         changed: Version::new(changed),
@@ -17,8 +17,8 @@ fn holding(name: &str, changed: u64) -> Holding {
     }
 }
 
-fn silent_ms(heard: &Heard, term: u64, holding: Holding) -> u64 {
-    heard.silent_for(term, holding).0.as_millis() as u64
+fn age_ms(tracker: &LivenessTracker, term: u64, attempt: AttemptRef) -> u64 {
+    tracker.raw_heartbeat_age(term, attempt).0.as_millis() as u64
 }
 
 fn session(n: u64) -> SessionId {
@@ -29,206 +29,210 @@ fn session(n: u64) -> SessionId {
     }
 }
 
-fn silent(heard: &Heard, term: u64) -> Vec<u64> {
-    let all = [1, 2].map(|n| (GROUP, session(n), TTL_MS)).to_vec();
-    let silent = heard.silent_sessions(term, all).into_iter();
-    silent.map(|(_, session)| session.node.as_u64()).collect()
+fn expired(tracker: &LivenessTracker, term: u64) -> Vec<u64> {
+    let sessions = [1, 2].map(|n| (GROUP, session(n), TTL_MS)).to_vec();
+    let expired = tracker.expired_sessions(term, sessions).into_iter();
+    expired.map(|(_, session)| session.node.as_u64()).collect()
 }
 
-async fn pass(ms: u64) {
+async fn advance(ms: u64) {
     tokio::time::sleep(Duration::from_millis(ms)).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn silence_begins_with_the_first_look_and_anew_with_each_change_and_term() {
-    let heard = Heard::default();
-    let silent_ms = |term, changed| silent_ms(&heard, term, holding("t", changed));
-    assert_eq!(silent_ms(1, 1), 0);
-    pass(700).await;
-    assert_eq!(silent_ms(1, 1), 700);
-    heard.renew(1, holding("t", 1), None);
-    pass(300).await;
-    assert_eq!(silent_ms(1, 1), 300);
-    assert_eq!(silent_ms(2, 1), 0, "another term");
-    pass(100).await;
-    assert_eq!(silent_ms(2, 2), 0, "the task has changed");
-    pass(50).await;
-    assert_eq!(silent_ms(2, 2), 50);
-    assert_eq!(silent_ms(1, 2), 0, "its term is over");
-    let mut ended = holding("t", 3);
+async fn timeout_starts_at_first_check_and_restarts_with_each_change_and_term() {
+    let tracker = LivenessTracker::default();
+    let age_ms = |term, changed| age_ms(&tracker, term, attempt("t", changed));
+    assert_eq!(age_ms(1, 1), 0);
+    advance(700).await;
+    assert_eq!(age_ms(1, 1), 700);
+    tracker.record_heartbeat(1, attempt("t", 1), None);
+    advance(300).await;
+    assert_eq!(age_ms(1, 1), 300);
+    assert_eq!(age_ms(2, 1), 0, "another term");
+    advance(100).await;
+    assert_eq!(age_ms(2, 2), 0, "the task has changed");
+    advance(50).await;
+    assert_eq!(age_ms(2, 2), 50);
+    assert_eq!(age_ms(1, 2), 0, "its term is over");
+    let mut ended = attempt("t", 3);
     ended.is_open = false;
-    heard.renew(2, ended, None);
-    assert!(lock(&heard.0).executors.is_empty());
+    tracker.record_heartbeat(2, ended, None);
+    assert!(lock(&tracker.0).executors.is_empty());
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_new_leader_counts_from_its_beginning() {
-    let heard = Heard::default();
-    let silent_ms = |name, changed| silent_ms(&heard, 2, holding(name, changed));
-    heard.lead(2, Version::new(7));
-    pass(700).await;
-    heard.lead(2, Version::new(9));
-    assert_eq!(silent_ms("old", 7), 700);
-    assert_eq!(silent_ms("new", 8), 0, "it may have just begun");
-    heard.renew(2, holding("alive", 7), None);
-    assert_eq!(silent_ms("alive", 7), 0);
+async fn new_leader_counts_from_its_election() {
+    let tracker = LivenessTracker::default();
+    let age_ms = |name, changed| age_ms(&tracker, 2, attempt(name, changed));
+    tracker.on_elected(2, Version::new(7));
+    advance(700).await;
+    tracker.on_elected(2, Version::new(9));
+    assert_eq!(age_ms("old", 7), 700);
+    assert_eq!(age_ms("new", 8), 0, "it may have just begun");
+    tracker.record_heartbeat(2, attempt("alive", 7), None);
+    assert_eq!(age_ms("alive", 7), 0);
 }
 
 #[tokio::test(start_paused = true)]
-async fn stale_executors_make_room_and_live_ones_stay() {
-    let heard = Heard::default();
-    let renew = |n: usize| heard.renew(1, holding(&n.to_string(), 1), None);
-    let silent_ms = |n: usize| silent_ms(&heard, 1, holding(&n.to_string(), 1));
-    let count = || lock(&heard.0).executors.len();
+async fn stale_executors_are_evicted_and_live_ones_stay() {
+    let tracker = LivenessTracker::default();
+    let renew = |n: usize| tracker.record_heartbeat(1, attempt(&n.to_string(), 1), None);
+    let age_ms = |n: usize| age_ms(&tracker, 1, attempt(&n.to_string(), 1));
+    let count = || lock(&tracker.0).executors.len();
     (0..EXECUTORS_MAX).for_each(renew);
-    pass(5_000).await;
+    advance(5_000).await;
     renew(EXECUTORS_MAX);
     assert_eq!(count(), EXECUTORS_MAX, "no room for one more");
-    pass(STALE.as_millis() as u64 - 1_000).await;
+    advance(EXECUTOR_TTL.as_millis() as u64 - 1_000).await;
     renew(7);
-    pass(1_000).await;
-    assert_eq!(silent_ms(EXECUTORS_MAX), 0);
-    pass(100).await;
-    assert_eq!(silent_ms(EXECUTORS_MAX), 100, "there is room now");
-    assert_eq!(silent_ms(7), 1_100, "a live executor stays");
+    advance(1_000).await;
+    assert_eq!(age_ms(EXECUTORS_MAX), 0);
+    advance(100).await;
+    assert_eq!(age_ms(EXECUTORS_MAX), 100, "there is room now");
+    assert_eq!(age_ms(7), 1_100, "a live executor stays");
     assert_eq!(count(), 2);
 }
 
 #[tokio::test(start_paused = true)]
-async fn time_counts_from_the_end_of_the_last_gap() {
-    let heard = Heard::default();
-    let since_gap = || lock(&heard.0).since_gap();
-    assert_eq!(since_gap(), Duration::ZERO);
+async fn time_with_quorum_restarts_after_outage() {
+    let tracker = LivenessTracker::default();
+    let time_with_quorum = || lock(&tracker.0).time_with_quorum();
+    assert_eq!(time_with_quorum(), Duration::ZERO);
     for _ in 0..10 {
-        heard.note_majority(Instant::now());
-        pass(4_000).await;
+        tracker.record_quorum_ack(Instant::now());
+        advance(4_000).await;
     }
-    assert_eq!(since_gap(), Duration::from_secs(40));
-    pass(1_000).await;
-    assert_eq!(since_gap(), Duration::ZERO, "a gap");
-    heard.note_majority(Instant::now());
-    pass(3_000).await;
-    assert_eq!(since_gap(), Duration::from_secs(3));
+    assert_eq!(time_with_quorum(), Duration::from_secs(40));
+    advance(1_000).await;
+    assert_eq!(time_with_quorum(), Duration::ZERO, "a gap");
+    tracker.record_quorum_ack(Instant::now());
+    advance(3_000).await;
+    assert_eq!(time_with_quorum(), Duration::from_secs(3));
 }
 
-/// Lets time pass while a majority answers.
-async fn pass_reached(heard: &Heard, ms: u64) {
+/// Advances time while a quorum keeps acknowledging the leader.
+async fn advance_with_quorum(tracker: &LivenessTracker, ms: u64) {
     for _ in 0..ms / 1_000 {
-        heard.note_majority(Instant::now());
-        pass(1_000).await;
+        tracker.record_quorum_ack(Instant::now());
+        advance(1_000).await;
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn time_without_a_majority_is_no_silence_of_an_executor() {
-    let heard = Heard::default();
-    let silence = || heard.silence(1, holding("t", 1)).0.as_secs();
-    heard.renew(1, holding("t", 1), None);
-    pass_reached(&heard, 3_000).await;
-    assert_eq!(silence(), 3);
-    pass(30_000).await;
-    assert_eq!(silence(), 0, "nobody could reach this leader");
-    pass_reached(&heard, 2_000).await;
-    assert_eq!(silence(), 2);
+async fn outage_does_not_count_toward_heartbeat_age() {
+    let tracker = LivenessTracker::default();
+    let age_secs = || tracker.heartbeat_age(1, attempt("t", 1)).0.as_secs();
+    tracker.record_heartbeat(1, attempt("t", 1), None);
+    advance_with_quorum(&tracker, 3_000).await;
+    assert_eq!(age_secs(), 3);
+    advance(30_000).await;
+    assert_eq!(age_secs(), 0, "nobody could reach this leader");
+    advance_with_quorum(&tracker, 2_000).await;
+    assert_eq!(age_secs(), 2);
 }
 
 #[tokio::test(start_paused = true)]
-async fn absence_of_workers_is_known_once_all_had_time_to_tell() {
-    let heard = Heard::default();
-    let workers = |term, group| heard.workers(term, group, 0);
+async fn absence_of_workers_is_known_after_discovery_timeout() {
+    let tracker = LivenessTracker::default();
+    let workers = |term, group| tracker.workers(term, group, 0);
     assert!(workers(1, GROUP).can_run(None), "nobody knows yet");
-    pass_reached(&heard, ALL_TOLD.as_millis() as u64).await;
+    advance_with_quorum(&tracker, WORKER_DISCOVERY_TIMEOUT.as_millis() as u64).await;
     assert!(!workers(1, GROUP).can_run(None));
-    heard.attend(1, GROUP, "a".into(), vec!["/bin/true".into()]);
-    heard.attend(1, GROUP, "b".into(), vec![]);
-    let here = workers(1, GROUP);
-    assert_eq!(here.count, 2);
-    assert!(here.can_run(None) && here.can_run(Some("/bin/true")));
-    assert!(!here.can_run(Some("/bin/false")));
+    tracker.record_worker(1, GROUP, "a".into(), vec!["/bin/true".into()]);
+    tracker.record_worker(1, GROUP, "b".into(), vec![]);
+    let summary = workers(1, GROUP);
+    assert_eq!(summary.count, 2);
+    assert!(summary.can_run(None) && summary.can_run(Some("/bin/true")));
+    assert!(!summary.can_run(Some("/bin/false")));
     assert!(!workers(1, OTHER).can_run(None));
-    pass_reached(&heard, SILENT_MS).await;
+    advance_with_quorum(&tracker, LIVENESS_TIMEOUT_MS).await;
     assert!(!workers(1, GROUP).can_run(None), "both are silent");
-    pass(GAP_MIN.as_millis() as u64).await;
+    advance(OUTAGE_MIN.as_millis() as u64).await;
     assert!(workers(1, GROUP).can_run(None), "nobody could tell");
     assert!(workers(2, GROUP).can_run(None), "another leader");
 }
 
 #[tokio::test(start_paused = true)]
-async fn number_of_workers_is_bounded_and_silent_ones_make_room() {
-    let heard = Heard::default();
+async fn workers_are_bounded_and_unresponsive_ones_are_evicted() {
+    let tracker = LivenessTracker::default();
     for n in 0..WORKERS_MAX + 9 {
-        heard.attend(1, GROUP, n.to_string(), vec![]);
+        tracker.record_worker(1, GROUP, n.to_string(), vec![]);
     }
-    assert_eq!(heard.workers(1, GROUP, 0).count as usize, WORKERS_MAX);
-    pass(SILENT_MS).await;
-    heard.attend(1, GROUP, "late".into(), vec![]);
-    assert_eq!(lock(&heard.0).workers.len(), 1);
+    assert_eq!(tracker.workers(1, GROUP, 0).count as usize, WORKERS_MAX);
+    advance(LIVENESS_TIMEOUT_MS).await;
+    tracker.record_worker(1, GROUP, "late".into(), vec![]);
+    assert_eq!(lock(&tracker.0).workers.len(), 1);
 }
 
 #[tokio::test(start_paused = true)]
-async fn silent_session_stays_silent_until_the_next_term() {
-    let heard = Heard::default();
-    let renew = |term, n| heard.renew_session(term, GROUP, session(n));
-    assert_eq!(silent(&heard, 1), NONE);
-    pass(TTL_MS - 1).await;
+async fn expired_session_stays_expired_until_next_term() {
+    let tracker = LivenessTracker::default();
+    let renew = |term, n| tracker.renew_session(term, GROUP, session(n));
+    assert_eq!(expired(&tracker, 1), NONE);
+    advance(TTL_MS - 1).await;
     assert!(renew(1, 2));
-    assert_eq!(silent(&heard, 1), NONE);
-    pass(1).await;
-    assert_eq!(silent(&heard, 1), [1]);
+    assert_eq!(expired(&tracker, 1), NONE);
+    advance(1).await;
+    assert_eq!(expired(&tracker, 1), [1]);
     assert!(!renew(1, 1), "it may be too late");
-    assert_eq!(silent(&heard, 1), [1]);
-    assert!(heard.silent_sessions(1, Vec::new()).is_empty(), "ended");
+    assert_eq!(expired(&tracker, 1), [1]);
+    assert!(tracker.expired_sessions(1, Vec::new()).is_empty(), "ended");
     assert!(!renew(1, 1), "and stays so");
     assert!(renew(2, 1));
-    assert_eq!(silent(&heard, 2), NONE, "a new leader gives all their time");
-    assert_eq!(silent(&heard, 1), NONE, "its term is over");
-    pass(TTL_MS).await;
-    assert_eq!(silent(&heard, 2), [1, 2]);
+    assert_eq!(
+        expired(&tracker, 2),
+        NONE,
+        "a new leader gives all their time"
+    );
+    assert_eq!(expired(&tracker, 1), NONE, "its term is over");
+    advance(TTL_MS).await;
+    assert_eq!(expired(&tracker, 2), [1, 2]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn session_without_room_is_never_called_silent_too_early() {
-    let heard = Heard::default();
+async fn untracked_session_never_expires_early() {
+    let tracker = LivenessTracker::default();
     for n in 0..SESSIONS_MAX as u64 {
-        heard.renew_session(1, GROUP, session(n + 10));
+        tracker.renew_session(1, GROUP, session(n + 10));
     }
-    assert!(heard.renew_session(1, GROUP, session(1)));
-    let count = || lock(&heard.0).sessions.len();
+    assert!(tracker.renew_session(1, GROUP, session(1)));
+    let count = || lock(&tracker.0).sessions.len();
     assert_eq!(count(), SESSIONS_MAX);
-    pass(2 * TTL_MS).await;
-    assert_eq!(silent(&heard, 1), NONE);
+    advance(2 * TTL_MS).await;
+    assert_eq!(expired(&tracker, 1), NONE);
     assert_eq!(count(), 2, "those that are gone make room");
 }
 
 #[tokio::test(start_paused = true)]
-async fn leader_that_learns_of_a_later_term_calls_nobody_silent() {
-    let heard = Heard::default();
-    assert_eq!(silent(&heard, 1), NONE);
-    pass(TTL_MS).await;
-    heard.begin(2);
-    assert_eq!(silent(&heard, 1), NONE);
+async fn deposed_leader_expires_no_session() {
+    let tracker = LivenessTracker::default();
+    assert_eq!(expired(&tracker, 1), NONE);
+    advance(TTL_MS).await;
+    tracker.observe_term(2);
+    assert_eq!(expired(&tracker, 1), NONE);
 }
 
 #[tokio::test(start_paused = true)]
-async fn ended_session_is_forgotten_when_no_lease_can_have_lasted_so_long() {
-    let heard = Heard::default();
-    silent(&heard, 1);
-    pass(TTL_MS).await;
-    assert_eq!(silent(&heard, 1), [1, 2]);
-    for (ms, known) in [(TTL_MS_MAX - 1, 2), (1, 0)] {
-        pass(ms).await;
-        heard.silent_sessions(1, Vec::new());
-        assert_eq!(lock(&heard.0).sessions.len(), known);
+async fn ended_session_is_forgotten_after_maximum_ttl() {
+    let tracker = LivenessTracker::default();
+    expired(&tracker, 1);
+    advance(TTL_MS).await;
+    assert_eq!(expired(&tracker, 1), [1, 2]);
+    for (ms, tracked) in [(TTL_MS_MAX - 1, 2), (1, 0)] {
+        advance(ms).await;
+        tracker.expired_sessions(1, Vec::new());
+        assert_eq!(lock(&tracker.0).sessions.len(), tracked);
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn number_of_sessions_is_bounded_with_those_that_have_ended() {
-    let heard = Heard::default();
-    silent(&heard, 1);
-    pass(TTL_MS).await;
-    assert_eq!(silent(&heard, 1), [1, 2]);
+async fn session_limit_includes_ended_sessions() {
+    let tracker = LivenessTracker::default();
+    expired(&tracker, 1);
+    advance(TTL_MS).await;
+    assert_eq!(expired(&tracker, 1), [1, 2]);
     let others = (0..=SESSIONS_MAX as u64).map(|n| (GROUP, session(n + 10), TTL_MS));
-    heard.silent_sessions(1, others.collect());
-    assert_eq!(lock(&heard.0).sessions.len(), SESSIONS_MAX);
+    tracker.expired_sessions(1, others.collect());
+    assert_eq!(lock(&tracker.0).sessions.len(), SESSIONS_MAX);
 }

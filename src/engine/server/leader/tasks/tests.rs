@@ -1,4 +1,4 @@
-//! What a leader does with tasks, beside writing their steps.
+//! Tests the leader's task rules: backoff, liveness and expiry.
 
 use std::collections::BTreeMap;
 use std::future::ready;
@@ -7,31 +7,31 @@ use std::sync::Mutex;
 use tokio::time::sleep;
 
 use super::*;
-use crate::engine::protocol::Ask;
+use crate::engine::protocol::RequestBody;
 use crate::engine::state_machine::KeyRange;
 use crate::engine::state_machine::task::{Outcome, TaskSpec};
-use crate::node::tests::tuned::Tuned;
+use crate::node::tests::tuned::TunedCluster;
 use crate::sync::lock;
 
 const TTL_MS: u64 = 1_000;
 
-/// A leader whose time, silence and lag a test sets. Its pauses never end.
+/// A backend whose time, heartbeat age and apply lag the test controls. Its backoff never ends.
 #[derive(Default)]
-struct Staged(Mutex<Stage>);
+struct FakeBackend(Mutex<FakeState>);
 
 #[derive(Default)]
-struct Stage {
+struct FakeState {
     rows: BTreeMap<Vec<u8>, Vec<u8>>,
     applied: u64,
-    /// Committed by an earlier leader.
+    /// A command that a previous leader committed and this one has not applied.
     unapplied: Option<Command>,
     confirmations: u32,
     now_ms: u64,
-    doubt_ms: u64,
-    silent: Duration,
+    uncertainty_ms: u64,
+    heartbeat_age: Duration,
 }
 
-impl Stage {
+impl FakeState {
     fn catch_up(&mut self) {
         if let Some(command) = self.unapplied.take() {
             self.apply(&command);
@@ -45,10 +45,10 @@ impl Stage {
     }
 }
 
-impl Rows for &Staged {
-    type Error = StorageFailed;
+impl Rows for &FakeBackend {
+    type Error = StorageError;
 
-    fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, StorageFailed> {
+    fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, StorageError> {
         Ok(lock(&self.0).rows.get(key).cloned())
     }
 
@@ -56,55 +56,55 @@ impl Rows for &Staged {
         &self,
         range: &KeyRange,
         visit: &mut dyn FnMut(&[u8], &[u8]) -> bool,
-    ) -> Result<(), StorageFailed> {
+    ) -> Result<(), StorageError> {
         Ok(lock(&self.0).rows.scan(range, visit)?)
     }
 }
 
-impl TaskBackend for Staged {
-    fn me(&self) -> NodeId {
+impl TaskBackend for FakeBackend {
+    fn local_id(&self) -> NodeId {
         NodeId::from_u64(1)
     }
 
-    fn rows(&self) -> Result<impl Rows<Error = StorageFailed>, Failed> {
+    fn rows(&self) -> Result<impl Rows<Error = StorageError>, LeaderError> {
         Ok(self)
     }
 
-    fn confirm(&self) -> impl Future<Output = Result<Version, Failed>> + Send {
-        let mut stage = lock(&self.0);
-        stage.catch_up();
-        stage.confirmations += 1;
-        ready(Ok(Version::new(stage.applied)))
+    fn read_barrier(&self) -> impl Future<Output = Result<Version, LeaderError>> + Send {
+        let mut state = lock(&self.0);
+        state.catch_up();
+        state.confirmations += 1;
+        ready(Ok(Version::new(state.applied)))
     }
 
-    fn write(&self, command: Command) -> impl Future<Output = Result<Reply, Failed>> + Send {
+    fn write(&self, command: Command) -> impl Future<Output = Result<Reply, LeaderError>> + Send {
         ready(Ok(lock(&self.0).apply(&command)))
     }
 
-    fn now_ms(&self) -> Result<u64, Failed> {
+    fn now_ms(&self) -> Result<u64, LeaderError> {
         Ok(lock(&self.0).now_ms)
     }
 
-    fn latest_ms(&self) -> Result<u64, Failed> {
-        let stage = lock(&self.0);
-        Ok(stage.now_ms + stage.doubt_ms)
+    fn latest_ms(&self) -> Result<u64, LeaderError> {
+        let state = lock(&self.0);
+        Ok(state.now_ms + state.uncertainty_ms)
     }
 
-    fn silence(&self, _: GroupId, _: &str, _: &TaskRow) -> (Duration, Option<Process>) {
-        (lock(&self.0).silent, None)
+    fn heartbeat_age(&self, _: GroupId, _: &str, _: &TaskRow) -> (Duration, Option<Process>) {
+        (lock(&self.0).heartbeat_age, None)
     }
 
-    fn backoff(&self, _: GroupId, _: &str, _: &TaskRow) -> Result<Option<Duration>, Failed> {
+    fn backoff(&self, _: GroupId, _: &str, _: &TaskRow) -> Result<Option<Duration>, LeaderError> {
         Ok(Some(Duration::from_secs(1)))
     }
 
-    fn renew(&self, _: GroupId, _: &str, _: &TaskRow, _: Option<Process>) {
-        lock(&self.0).silent = Duration::ZERO;
+    fn record_heartbeat(&self, _: GroupId, _: &str, _: &TaskRow, _: Option<Process>) {
+        lock(&self.0).heartbeat_age = Duration::ZERO;
     }
 }
 
-impl Staged {
-    /// Its task runs under claim 1, since version 1.
+impl FakeBackend {
+    /// Returns a backend whose task has been running under claim 1 since version 1.
     async fn running() -> Self {
         let this = Self::default();
         this.commit(claim(1, 0)).await;
@@ -115,11 +115,11 @@ impl Staged {
         TaskLeader(self).commit(group(), step).await.unwrap()
     }
 
-    /// The phase that is stored after somebody has looked.
-    async fn look(&self) -> Option<TaskPhase> {
+    /// Queries the task and returns the phase that is stored afterward.
+    async fn phase_after_get(&self) -> Option<TaskPhase> {
         let task: TaskName = "t".into();
-        let look = TasksQuery::Look { task: task.clone() };
-        TaskLeader(self).answer(group(), look).await.unwrap();
+        let query = TasksQuery::Get { task: task.clone() };
+        TaskLeader(self).handle_query(group(), query).await.unwrap();
         let stored = task::get(&self, group(), &task).unwrap();
         stored.map(|task| task.phase())
     }
@@ -134,7 +134,7 @@ fn step(id: u8, seen: u64, step: TaskStep) -> task::TaskCommand {
         task: "t".into(),
         id: ClaimId([id; 16]),
         by: "host".into(),
-        seen: Version::new(seen),
+        read_version: Version::new(seen),
         at_ms: 0,
         step,
     }
@@ -145,7 +145,7 @@ fn claim(id: u8, seen: u64) -> task::TaskCommand {
     step(id, seen, TaskStep::Claim(TaskSpec { policy, ttl_ms }))
 }
 
-fn logged(step: task::TaskCommand) -> Command {
+fn to_command(step: task::TaskCommand) -> Command {
     let op = Op::Task(step);
     Command { group: group(), op }
 }
@@ -155,73 +155,80 @@ fn failure() -> task::TaskCommand {
 }
 
 #[tokio::test]
-async fn leader_catches_up_with_what_a_claim_has_seen_and_keeps_the_pause() {
-    let leader = Staged::running().await;
-    lock(&leader.0).unapplied = Some(logged(failure()));
-    let not_yet = Response::Tasks(TasksAnswer::NotYet { wait_ms: 1_000 });
-    assert_eq!(leader.commit(claim(2, 2)).await, not_yet);
+async fn leader_catches_up_to_version_of_claim_and_enforces_backoff() {
+    let leader = FakeBackend::running().await;
+    lock(&leader.0).unapplied = Some(to_command(failure()));
+    let retry_after = Response::Tasks(TasksResponse::RetryAfter { wait_ms: 1_000 });
+    assert_eq!(leader.commit(claim(2, 2)).await, retry_after);
 }
 
 #[tokio::test]
 async fn claim_that_has_seen_nothing_newer_costs_no_round_trip_before_its_write() {
-    let leader = Staged::running().await;
+    let leader = FakeBackend::running().await;
     leader.commit(claim(2, 0)).await;
     leader.commit(claim(3, 1)).await;
     assert_eq!(lock(&leader.0).confirmations, 0);
 }
 
 #[tokio::test]
-async fn claim_that_an_earlier_leader_has_granted_is_not_told_to_wait() {
-    let leader = Staged::running().await;
+async fn claim_granted_by_previous_leader_gets_no_backoff() {
+    let leader = FakeBackend::running().await;
     leader.commit(failure()).await;
-    lock(&leader.0).unapplied = Some(logged(claim(2, 2)));
-    let answer = leader.commit(claim(2, 2)).await;
-    assert!(matches!(answer, Response::Committed { .. }), "{answer:?}");
+    lock(&leader.0).unapplied = Some(to_command(claim(2, 2)));
+    let response = leader.commit(claim(2, 2)).await;
+    assert!(
+        matches!(response, Response::Committed { .. }),
+        "{response:?}"
+    );
 }
 
 #[tokio::test]
-async fn repeated_claim_is_a_sign_of_life_and_that_of_a_rival_is_none() {
-    let leader = Staged::running().await;
-    let silent = SILENT / 2;
-    lock(&leader.0).silent = silent;
+async fn repeated_claim_counts_as_heartbeat_but_rival_claim_does_not() {
+    let leader = FakeBackend::running().await;
+    let heartbeat_age = LIVENESS_TIMEOUT / 2;
+    lock(&leader.0).heartbeat_age = heartbeat_age;
     leader.commit(claim(2, 1)).await;
-    assert_eq!(lock(&leader.0).silent, silent);
+    assert_eq!(lock(&leader.0).heartbeat_age, heartbeat_age);
     leader.commit(claim(1, 0)).await;
-    assert_eq!(lock(&leader.0).silent, Duration::ZERO);
+    assert_eq!(lock(&leader.0).heartbeat_age, Duration::ZERO);
 }
 
 #[tokio::test]
-async fn attempt_expires_only_when_its_executor_is_silent() {
-    let leader = Staged::running().await;
-    assert_eq!(leader.look().await, Some(TaskPhase::Running));
-    lock(&leader.0).silent = SILENT;
-    assert_eq!(leader.look().await, Some(TaskPhase::Waiting));
+async fn attempt_expires_only_after_liveness_timeout() {
+    let leader = FakeBackend::running().await;
+    assert_eq!(leader.phase_after_get().await, Some(TaskPhase::Running));
+    lock(&leader.0).heartbeat_age = LIVENESS_TIMEOUT;
+    assert_eq!(leader.phase_after_get().await, Some(TaskPhase::Waiting));
 }
 
 #[tokio::test]
-async fn time_to_live_begins_by_the_later_of_two_clocks() {
-    const DOUBT_MS: u64 = 3_600_000;
-    let leader = Staged::running().await;
-    lock(&leader.0).doubt_ms = DOUBT_MS;
+async fn ttl_starts_at_upper_bound_of_cluster_time() {
+    const UNCERTAINTY_MS: u64 = 3_600_000;
+    let leader = FakeBackend::running().await;
+    lock(&leader.0).uncertainty_ms = UNCERTAINTY_MS;
     let success = step(1, 0, TaskStep::Finish(Outcome::SUCCESS));
     leader.commit(success).await;
-    lock(&leader.0).now_ms = DOUBT_MS + TTL_MS - 1;
-    assert_eq!(leader.look().await, Some(TaskPhase::Succeeded));
+    lock(&leader.0).now_ms = UNCERTAINTY_MS + TTL_MS - 1;
+    assert_eq!(leader.phase_after_get().await, Some(TaskPhase::Succeeded));
     lock(&leader.0).now_ms += 1;
-    assert_eq!(leader.look().await, None);
+    assert_eq!(leader.phase_after_get().await, None);
 }
 
 #[tokio::test(start_paused = true)]
 async fn executor_that_reports_keeps_its_task() {
-    let voters = Tuned::voters("a").await;
-    voters.commit('a', logged(claim(1, 0))).await;
+    let voters = TunedCluster::voters("a").await;
+    voters.commit('a', to_command(claim(1, 0))).await;
     let (group, claim) = (group(), ClaimId([1; 16]));
-    let ask = async |query| voters.ask('a', Ask::Tasks { group, query }).await;
+    let send_query = async |query| {
+        voters
+            .request('a', RequestBody::Tasks { group, query })
+            .await
+    };
     for _ in 0..4 {
-        sleep(SILENT / 2).await;
-        ask(TasksQuery::Look { task: "t".into() }).await;
+        sleep(LIVENESS_TIMEOUT / 2).await;
+        send_query(TasksQuery::Get { task: "t".into() }).await;
         let task = "t".into();
-        let answer = ask(TasksQuery::Renew { task, claim }).await;
-        assert_eq!(answer, Response::Tasks(TasksAnswer::Renewed(true)));
+        let response = send_query(TasksQuery::Renew { task, claim }).await;
+        assert_eq!(response, Response::Tasks(TasksResponse::Renewed(true)));
     }
 }

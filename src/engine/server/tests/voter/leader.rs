@@ -1,10 +1,10 @@
-//! What a leader logs and answers.
+//! Tests what a leader logs and how it responds.
 
 use super::*;
-use crate::engine::protocol::MembersAsk;
+use crate::engine::protocol::MembersRequest;
 use crate::engine::protocol::members::Levels;
 use crate::engine::raft::Payload;
-use crate::engine::server::leader::cluster_clock::WRONG_MS;
+use crate::engine::server::leader::cluster_clock::SKEW_MS_MAX;
 use crate::engine::server::leader::{Leader, members};
 use crate::engine::state_machine::task::{ClaimId, Outcome, TaskCommand, TaskStep};
 
@@ -12,9 +12,12 @@ fn leader_of(voter: &Voter) -> &Leader {
     &voter.server.voter.get().unwrap().leader
 }
 
-/// The names of the members, each with what is wrong with it.
-async fn listed(leader: &Voter) -> Vec<(String, Option<String>)> {
-    let Response::Members(members) = leader.ask(Ask::Members(MembersAsk::List)).await else {
+/// Returns each member's name and error.
+async fn list_members(leader: &Voter) -> Vec<(String, Option<String>)> {
+    let Response::Members(members) = leader
+        .request(RequestBody::Members(MembersRequest::List))
+        .await
+    else {
         panic!("the leader lists no members");
     };
     let members = members.into_iter();
@@ -22,25 +25,31 @@ async fn listed(leader: &Voter) -> Vec<(String, Option<String>)> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn write_takes_the_short_way_that_fits_the_voter() {
+async fn write_uses_fast_path_for_role_of_voter() {
     let [leader, follower, _third] = Voter::network(&new_net()).await;
-    let (command, deadline) = (set(place(1), 1).encode(), Instant::now() + LONG);
-    for (voter, ways) in [(&leader, [true, false]), (&follower, [false, true])] {
-        let here = voter.server.write_here(Payload(command.clone())).await;
-        let there = voter.server.write_at_leader(&command, deadline).await;
-        assert_eq!([here.is_some(), there.is_some()], ways);
+    let (command, deadline) = (set(slot_key(1), 1).encode(), Instant::now() + TEST_TIMEOUT);
+    for (voter, expected) in [(&leader, [true, false]), (&follower, [false, true])] {
+        let local = voter
+            .server
+            .try_write_locally(Payload(command.clone()))
+            .await;
+        let forwarded = voter.server.try_forward_write(&command, deadline).await;
+        assert_eq!([local.is_some(), forwarded.is_some()], expected);
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn short_way_is_closed_while_the_disk_of_the_leader_is_behind() {
+async fn fast_path_is_disabled_under_backpressure() {
     let [leader] = Voter::network(&new_net()).await;
     let write = |key, bytes| {
-        let command = Payload(set(place(key), bytes).encode());
-        timeout(ATTEMPT / 10, leader.server.write_here(command))
+        let command = Payload(set(slot_key(key), bytes).encode());
+        timeout(
+            ATTEMPT_TIMEOUT / 10,
+            leader.server.try_write_locally(command),
+        )
     };
     leader.disk.hold_syncs();
-    // The first one goes to the disk, and the others wait for it.
+    // The first write reaches the disk, and the others queue behind it.
     for (key, bytes) in [(1, 1), (2, 600_000), (3, 600_000)] {
         assert!(write(key, bytes).await.is_err());
     }
@@ -48,15 +57,17 @@ async fn short_way_is_closed_while_the_disk_of_the_leader_is_behind() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_was_committed_is_in_the_read_index_and_in_memory() {
+async fn committed_write_is_covered_by_read_index_and_in_memory() {
     let [leader] = Voter::network(&new_net()).await;
-    let written = leader.ask(Ask::Commit(set(place(1), 1).encode())).await;
-    let Response::Committed { reply, .. } = written else {
-        panic!("{written:?}");
+    let response = leader
+        .request(RequestBody::Commit(set(slot_key(1), 1).encode()))
+        .await;
+    let Response::Committed { reply, .. } = response else {
+        panic!("{response:?}");
     };
-    let standing = leader.server.standing_in_memory(&place(1)).unwrap();
-    assert_eq!(standing.unwrap().record, reply.record);
-    let index = leader.ask(Ask::ReadIndex).await;
+    let state = leader.server.key_state_in_memory(&slot_key(1)).unwrap();
+    assert_eq!(state.unwrap().record, reply.record);
+    let index = leader.request(RequestBody::ReadIndex).await;
     assert_eq!(index, Response::ReadIndex(reply.version));
 }
 
@@ -69,7 +80,7 @@ async fn new_step_is_logged_in_its_old_form_until_the_level_is_raised() {
             task: "t".into(),
             id: ClaimId([1; 16]),
             by: "host".into(),
-            seen: Version::ZERO,
+            read_version: Version::ZERO,
             at_ms: 0,
             step,
         }),
@@ -81,7 +92,9 @@ async fn new_step_is_logged_in_its_old_form_until_the_level_is_raised() {
         Command::decode(&entries.unwrap()[0].payload).unwrap()
     };
     assert_eq!(logged().await, command(TaskStep::Finish(Outcome::SUCCESS)));
-    voter.ask(Ask::Members(MembersAsk::RaiseLevel)).await;
+    voter
+        .request(RequestBody::Members(MembersRequest::RaiseLevel))
+        .await;
     assert_eq!(logged().await, release);
 }
 
@@ -94,22 +107,27 @@ async fn step_without_an_old_form_is_refused_until_the_level_is_raised() {
             task: "t".into(),
             id: ClaimId([1; 16]),
             by: "host".into(),
-            seen: Version::ZERO,
+            read_version: Version::ZERO,
             at_ms: 0,
             step: TaskStep::Update(None, Default::default()),
         }),
     };
-    let refused = voter.ask(Ask::Commit(update.encode())).await;
+    let refused = voter.request(RequestBody::Commit(update.encode())).await;
     assert!(matches!(refused, Response::Refused { .. }), "{refused:?}");
-    voter.ask(Ask::Members(MembersAsk::RaiseLevel)).await;
-    let taken = voter.ask(Ask::Commit(update.encode())).await;
-    assert!(matches!(taken, Response::Committed { .. }), "{taken:?}");
+    voter
+        .request(RequestBody::Members(MembersRequest::RaiseLevel))
+        .await;
+    let accepted = voter.request(RequestBody::Commit(update.encode())).await;
+    assert!(
+        matches!(accepted, Response::Committed { .. }),
+        "{accepted:?}"
+    );
 }
 
 #[tokio::test(start_paused = true)]
-async fn level_that_is_reached_is_not_logged_again() {
+async fn raising_to_current_level_logs_nothing() {
     let [leader] = Voter::network(&new_net()).await;
-    let raise = || leader.ask(Ask::Members(MembersAsk::RaiseLevel));
+    let raise = || leader.request(RequestBody::Members(MembersRequest::RaiseLevel));
     let raised = raise().await;
     let last = leader.log.last();
     assert_eq!(raise().await, raised);
@@ -117,78 +135,84 @@ async fn level_that_is_reached_is_not_logged_again() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn new_network_asks_for_its_level_again_only_while_a_voter_is_missing() {
-    let (voter, leader) = Voter::led_by_played(&new_net(), LEVEL).await;
-    let levels = |of_c| {
-        let members = vec![("b".into(), Some(LEVEL)), ("c".into(), of_c)];
+async fn initial_level_raise_is_retried_only_while_a_voter_is_missing() {
+    let (voter, leader) = Voter::with_fake_leader(&new_net(), LEVEL).await;
+    let levels = |level_of_c| {
+        let members = vec![("b".into(), Some(LEVEL)), ("c".into(), level_of_c)];
         Response::Levels(Levels {
-            network: FIRST,
+            network: INITIAL,
             members,
         })
     };
-    for (answer, asks_again) in [
-        (levels(Some(FIRST)), false),
+    for (response, retries) in [
+        (levels(Some(INITIAL)), false),
         (Response::refused("an older release"), false),
         (levels(None), true),
     ] {
-        leader.answers(answer);
-        members::begin_level(voter.server.clone()).await;
-        assert_eq!(leader.asked().len() > 1, asks_again);
+        leader.respond_with(response);
+        members::raise_initial_level(voter.server.clone()).await;
+        assert_eq!(leader.take_requests().len() > 1, retries);
     }
 }
 
-/// The clock of the last leader may have been behind, and that of this one may be ahead.
+/// The previous leader's clock may have been behind, and this leader's may be ahead.
 #[tokio::test(start_paused = true)]
-async fn pause_runs_by_the_clock_only_beyond_the_errors_of_two_clocks() {
+async fn backoff_counts_wall_time_only_beyond_twice_the_maximum_skew() {
     let [voter] = Voter::network(&new_net()).await;
     let leader = leader_of(&voter);
-    until("it knows the time", || leader.now_ms().is_ok()).await;
-    let rest = |ago_ms: u64| {
+    wait_until("it knows the time", || leader.now_ms().is_ok()).await;
+    let remaining = |ago_ms: u64| {
         let ended_ms = leader.now_ms().unwrap() - ago_ms;
-        let rest = leader.rest_of_pause(Duration::from_secs(10), Duration::ZERO, ended_ms);
-        rest.unwrap().map(|rest| rest.as_secs())
+        let remaining = leader.remaining_backoff(Duration::from_secs(10), Duration::ZERO, ended_ms);
+        remaining.unwrap().map(|remaining| remaining.as_secs())
     };
-    let rests = [0, 4_000, 10_000].map(|ms| rest(2 * WRONG_MS + ms));
-    assert_eq!(rests, [Some(10), Some(6), None]);
+    let remaining_secs = [0, 4_000, 10_000].map(|ms| remaining(2 * SKEW_MS_MAX + ms));
+    assert_eq!(remaining_secs, [Some(10), Some(6), None]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn leader_makes_way_for_a_leader_of_a_later_term() {
+async fn leader_transfers_leadership_before_restart() {
     let [old, b, c] = Voter::network(&new_net()).await;
     let term = leader_of(&old).term();
-    assert!(old.server.clone().make_way().await);
-    let new = [b, c].into_iter().find(|voter| voter.raft.leads()).unwrap();
+    assert!(old.server.clone().prepare_rebind().await);
+    let new = [b, c]
+        .into_iter()
+        .find(|voter| voter.raft.is_leader())
+        .unwrap();
     assert!(leader_of(&new).term() > term);
 }
 
 #[tokio::test(start_paused = true)]
-async fn leader_without_a_successor_makes_way_only_if_it_is_the_only_voter() {
-    let [alone] = Voter::network(&new_net()).await;
-    assert!(alone.server.clone().make_way().await);
+async fn leader_without_successor_yields_only_if_it_is_the_only_voter() {
+    let [single] = Voter::network(&new_net()).await;
+    assert!(single.server.clone().prepare_rebind().await);
     let [leader, b, c] = Voter::network(&new_net()).await;
     for voter in [b, c] {
         voter.server.links.close("it stops").await;
     }
-    until("both are gone", || leader.server.links.peers().is_empty()).await;
-    assert!(!leader.server.clone().make_way().await);
+    wait_until("both are gone", || leader.server.links.peers().is_empty()).await;
+    assert!(!leader.server.clone().prepare_rebind().await);
 }
 
 #[tokio::test(start_paused = true)]
-async fn killed_voter_is_listed_as_silent_while_it_is_still_linked() {
+async fn killed_voter_is_listed_as_unresponsive_while_still_connected() {
     let net = new_net();
     let [leader, _b, _c] = Voter::network(&net).await;
     net.kill(addr_of('c'));
-    let errors = listed(&leader).await.into_iter().map(|(_, error)| error);
-    let silent = Some("it does not answer".into());
-    assert_eq!(errors.collect::<Vec<_>>(), [None, None, silent]);
+    let errors = list_members(&leader)
+        .await
+        .into_iter()
+        .map(|(_, error)| error);
+    let unresponsive = Some("it does not answer".into());
+    assert_eq!(errors.collect::<Vec<_>>(), [None, None, unresponsive]);
 }
 
-/// It has been removed, and does not know it yet.
+/// The former member has been removed but does not know it yet.
 #[tokio::test(start_paused = true)]
-async fn former_member_is_not_listed_as_a_guest() {
+async fn former_member_is_not_listed_as_unjoined_voter() {
     let net = new_net();
     let [leader] = Voter::network(&net).await;
     let _former = voter_links(&net, 'b', "ab", LEVEL);
-    leader.until_linked('b').await;
-    assert_eq!(listed(&leader).await, [("a".into(), None)]);
+    leader.wait_for_link('b').await;
+    assert_eq!(list_members(&leader).await, [("a".into(), None)]);
 }

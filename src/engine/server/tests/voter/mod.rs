@@ -1,5 +1,5 @@
-//! Servers on a simulated network, in paused time. They have no client, which would hide a wrong
-//! answer by asking again.
+//! Fixtures for servers on a simulated network in paused time. There is no client, whose retries
+//! would hide a wrong response.
 
 mod disk_reads;
 mod leader;
@@ -16,16 +16,18 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::super::{ATTEMPT, LeaderContact, Server};
+use super::super::{ATTEMPT_TIMEOUT, LeaderContact, Server};
 use crate::clock::Clock;
 use crate::engine::peer::{
     self, Access, Contact, FrameStream, Handler, Identity, Links, Member, MembershipPosition, Peer,
-    Secret, TicketScope, VoterSetup, VoterStore,
+    Secret, TicketScope, VoterConfig, VoterStore,
 };
-use crate::engine::protocol::{Ask, Request, Response};
-use crate::engine::raft::{AppliedChange, Blocking, Observer, Parts, Raft, StreamKind, Timing};
-use crate::engine::state_machine::level::{FIRST, LEVEL};
-use crate::engine::state_machine::{self, Command, Op, Place, Proposal};
+use crate::engine::protocol::{Request, RequestBody, Response};
+use crate::engine::raft::{
+    AppliedChange, ApplyListener, BlockingPool, Raft, RaftParts, StreamKind, Timing,
+};
+use crate::engine::state_machine::level::{INITIAL, LEVEL};
+use crate::engine::state_machine::{self, Command, Op, Proposal, WatchKey};
 use crate::engine::storage::{
     Disk, Log, LogConfig, LogPosition, LogWriter, SimDisk, StateConfig, VoterState,
 };
@@ -37,10 +39,10 @@ use crate::sync::lock;
 
 const NETWORK: &str = "test";
 
-/// Longer than anything takes that happens at all.
-const LONG: Duration = Duration::from_secs(30);
+/// Longer than any operation that completes at all.
+const TEST_TIMEOUT: Duration = Duration::from_secs(30);
 
-const ELSEWHERE: Response = Response::Elsewhere { leader: None };
+const REDIRECT: Response = Response::Redirect { leader: None };
 
 fn new_net() -> SimNet {
     crate::engine::raft::seed_elections(1);
@@ -51,7 +53,7 @@ fn secret() -> Secret {
     Secret::try_from("a secret of the tests").unwrap()
 }
 
-/// Voters are called by a letter.
+/// Returns the node ID of a voter. Voters are named by one letter.
 fn id_of(name: char) -> NodeId {
     NodeId::from_u64(name.into())
 }
@@ -73,7 +75,7 @@ fn member(name: char) -> Member {
     }
 }
 
-/// That of a node without a vote, which has the secret.
+/// Returns the configuration of an observer that has the cluster secret.
 fn config(net: &SimNet, seed: [u8; 32], addr: SocketAddr, listed: &str) -> peer::Config {
     let contact = |name| {
         let Member {
@@ -90,22 +92,22 @@ fn config(net: &SimNet, seed: [u8; 32], addr: SocketAddr, listed: &str) -> peer:
         transport: Arc::new(net.bind(seed, addr).unwrap()),
         level: LEVEL,
         limits: Limits::default(),
-        counts: Arc::default(),
+        metrics: Arc::default(),
         clock: Clock::default(),
-        random: net.random(),
+        rng_seed: net.random(),
     }
 }
 
-/// The links of a voter whose first start is over.
+/// Starts the connections of a voter that has already bootstrapped.
 fn voter_links(net: &SimNet, name: char, listed: &str, level: u32) -> Arc<Links> {
     let identity = Identity {
         network: Some(NetworkId([7; 16])),
         ..Identity::with_id(NETWORK, &name.to_string(), id_of(name))
     };
-    let voter = VoterSetup {
+    let voter = VoterConfig {
         identity,
         addr: addr_of(name).to_string(),
-        store: Arc::new(Forgetful),
+        store: Arc::new(NoopStore),
     };
     peer::start(peer::Config {
         voter: Some(voter),
@@ -114,7 +116,7 @@ fn voter_links(net: &SimNet, name: char, listed: &str, level: u32) -> Arc<Links>
     })
 }
 
-/// An observer with a ticket, linked to voter `a`.
+/// Starts an observer with a ticket and waits until it is connected to voter `a`.
 async fn observer(net: &SimNet, scope: TicketScope, level: u32) -> Arc<Links> {
     let key = secret().ticket_key(NETWORK, &scope.encode());
     let addr = SocketAddr::from(([127, 0, 0, 1], 0));
@@ -123,21 +125,21 @@ async fn observer(net: &SimNet, scope: TicketScope, level: u32) -> Arc<Links> {
         level,
         ..config(net, net.random(), addr, "a")
     });
-    until("the observer is linked", || links.is_linked(id_of('a'))).await;
+    wait_until("the observer is linked", || links.is_linked(id_of('a'))).await;
     links
 }
 
-/// A stream to voter `a`.
+/// Opens a stream to voter `a`.
 async fn open(from: &Links, kind: StreamKind) -> FrameStream {
     let mut stream = from.open(id_of('a')).await.unwrap();
     stream.send(kind.encode()).await.unwrap();
     stream
 }
 
-/// No voter starts twice here.
-struct Forgetful;
+/// A store that persists nothing, because no voter restarts in these tests.
+struct NoopStore;
 
-impl VoterStore for Forgetful {
+impl VoterStore for NoopStore {
     fn synced(&self) -> u64 {
         0
     }
@@ -146,7 +148,7 @@ impl VoterStore for Forgetful {
         0
     }
 
-    fn note_peer(&self, _: NodeId, _: u64) {}
+    fn record_peer_synced(&self, _: NodeId, _: u64) {}
 
     fn save_identity(&self, _: &Identity) -> io::Result<()> {
         Ok(())
@@ -165,37 +167,37 @@ struct Voter {
 }
 
 impl Voter {
-    /// It has no members yet.
+    /// Starts a voter without a membership.
     async fn start(net: &SimNet, name: char, listed: &str) -> Self {
-        Self::start_on(net, name, listed, Blocking::inline()).await
+        Self::start_on(net, name, listed, BlockingPool::inline()).await
     }
 
     /// Starts a voter whose server reads the disk on the threads of `blocking`.
-    async fn start_on(net: &SimNet, name: char, listed: &str, blocking: Blocking) -> Self {
+    async fn start_on(net: &SimNet, name: char, listed: &str, blocking: BlockingPool) -> Self {
         let links = voter_links(net, name, listed, LEVEL);
         let disk = SimDisk::new(1);
         let files: Arc<dyn Disk> = Arc::new(disk.clone());
         let log = Log::open(files.clone(), LogConfig::default(), LogWriter::Task).unwrap();
         let state = VoterState::open(&files, StateConfig::default(), None).unwrap();
-        let began = Instant::now();
+        let started_at = Instant::now();
         let server = Server::new(
             links.clone(),
             state.clone(),
             blocking,
             Limits::default().disk_queue_bytes_max(1 << 20),
             Arc::default(),
-            Clock::new(move || 1_000_000_000 + began.elapsed().as_millis() as u64),
+            Clock::new(move || 1_000_000_000 + started_at.elapsed().as_millis() as u64),
             JobRules::default(),
         );
         links.serve(&server);
-        let parts = Parts {
-            me: id_of(name),
+        let parts = RaftParts {
+            local_id: id_of(name),
             timing: Timing::default(),
             log: log.clone(),
             state,
             links,
-            observer: Arc::downgrade(&server) as Weak<dyn Observer>,
-            blocking: Blocking::inline(),
+            listener: Arc::downgrade(&server) as Weak<dyn ApplyListener>,
+            blocking: BlockingPool::inline(),
         };
         let raft = Raft::start(parts).await.unwrap();
         server.join(raft.clone());
@@ -207,44 +209,46 @@ impl Voter {
         }
     }
 
-    /// The voters of a network of the first level. The first of them leads.
+    /// Starts a cluster at feature level 1. The first voter is the leader.
     async fn network<const N: usize>(net: &SimNet) -> [Self; N] {
         let (names, mut voters) = (&"abc"[..N], Vec::new());
         for name in names.chars() {
             voters.push(Self::start(net, name, names).await);
         }
         let is_linked = |voter: &Self| voter.server.links.peers().len() == N - 1;
-        until("all are linked", || voters.iter().all(is_linked)).await;
+        wait_until("all are linked", || voters.iter().all(is_linked)).await;
         let members = names.chars().map(member).collect();
         voters[0].raft.initialize(members).await.unwrap();
-        let follows = |voter: &Self| voter.server.touch.borrow().leader == Some(id_of('a'));
-        until("a leads", || voters.iter().all(follows)).await;
+        let knows_leader =
+            |voter: &Self| voter.server.leader_contact.borrow().leader == Some(id_of('a'));
+        wait_until("a leads", || voters.iter().all(knows_leader)).await;
         voters.try_into().ok().unwrap()
     }
 
-    /// Voter `a`, which takes `b` for its leader. No entries arrive: it has applied index 0.
-    async fn led_by_played(net: &SimNet, level: u32) -> (Self, Arc<Played>) {
-        let leader = Played::start(net, 'b', level);
+    /// Starts voter `a` with the fake voter `b` as its leader. No entries arrive, so its applied
+    /// index is 0.
+    async fn with_fake_leader(net: &SimNet, level: u32) -> (Self, Arc<FakeVoter>) {
+        let leader = FakeVoter::start(net, 'b', level);
         let voter = Self::start(net, 'a', "ab").await;
-        voter.until_linked('b').await;
+        voter.wait_for_link('b').await;
         voter.set_connected(true);
         (voter, leader)
     }
 
-    async fn until_linked(&self, name: char) {
-        until("linked", || self.server.links.is_linked(id_of(name))).await;
+    async fn wait_for_link(&self, name: char) {
+        wait_until("linked", || self.server.links.is_linked(id_of(name))).await;
     }
 
-    /// It hears its leader either way.
+    /// Sets whether the voter reaches a quorum. It reaches its leader in either case.
     fn set_connected(&self, is_connected: bool) {
-        self.server.touch.send_replace(LeaderContact {
+        self.server.leader_contact.send_replace(LeaderContact {
             leader: Some(id_of('b')),
             is_connected,
             members_at: 1,
         });
     }
 
-    /// Changes the state, and tells nobody.
+    /// Applies a command without notifying the server.
     fn store(&self, command: &Command) {
         let state = &self.server.state;
         let index = state.applied().unwrap().at.map_or(1, |at| at.index + 1);
@@ -253,7 +257,7 @@ impl Voter {
         rows.commit(LogPosition { term: 1, index }, None).unwrap();
     }
 
-    /// As if the command came in the log.
+    /// Applies a command as if it had arrived through the log.
     fn apply(&self, command: &Command) {
         self.store(command);
         let decided = match &command.op {
@@ -266,86 +270,92 @@ impl Voter {
             decided,
             leases: Vec::new(),
         };
-        Observer::applied(&*self.server, &[change]);
+        ApplyListener::on_applied(&*self.server, &[change]);
     }
 
-    /// As if its result came with the state of the leader.
-    fn receive_state(&self, command: &Command) {
+    /// Applies a command as if its result had arrived in a snapshot.
+    fn install_snapshot(&self, command: &Command) {
         self.store(command);
-        self.server.replaced();
+        self.server.on_snapshot_installed();
     }
 
-    async fn ask(&self, ask: Ask) -> Response {
-        self.server.ask(ask, Instant::now() + LONG).await
+    async fn request(&self, request: RequestBody) -> Response {
+        self.server
+            .handle(request, Instant::now() + TEST_TIMEOUT)
+            .await
     }
 
-    /// The answer to a request of another voter.
-    async fn asked_by(&self, name: char, ask: Ask, hops_left: u8) -> Response {
+    /// Handles a request as if the voter `name` had sent it.
+    async fn request_from(&self, name: char, body: RequestBody, hops_left: u8) -> Response {
         let from = Peer {
             id: id_of(name),
-            start: 0,
+            incarnation: 0,
             network: None,
             level: LEVEL,
             voter: Some(member(name)),
             scope: None,
         };
-        let request = Request::new(ask, hops_left, Instant::now() + LONG);
-        self.server.answer_request(&from, request).await
+        let request = Request::new(body, hops_left, Instant::now() + TEST_TIMEOUT);
+        self.server.handle_peer_request(&from, request).await
     }
 }
 
-/// A voter that the test plays.
-struct Played {
+/// A scripted voter.
+struct FakeVoter {
     links: Arc<Links>,
-    /// What it answers to each message, and after how long.
-    answer: Mutex<(Response, Duration)>,
-    asked: Mutex<Vec<Request>>,
+    /// The response to every request, and its delay.
+    response: Mutex<(Response, Duration)>,
+    requests: Mutex<Vec<Request>>,
     streams: Mutex<Vec<FrameStream>>,
 }
 
-impl Played {
-    /// It dials nobody.
+impl FakeVoter {
+    /// Starts a fake voter, which only accepts connections.
     fn start(net: &SimNet, name: char, level: u32) -> Arc<Self> {
         let this = Arc::new(Self {
             links: voter_links(net, name, &name.to_string(), level),
-            answer: Mutex::new((ELSEWHERE, Duration::ZERO)),
-            asked: Mutex::default(),
+            response: Mutex::new((REDIRECT, Duration::ZERO)),
+            requests: Mutex::default(),
             streams: Mutex::default(),
         });
         this.links.serve(&this);
         this
     }
 
-    fn answers(&self, answer: Response) {
-        self.answers_after(Duration::ZERO, answer);
+    fn respond_with(&self, response: Response) {
+        self.respond_after(Duration::ZERO, response);
     }
 
-    fn answers_after(&self, time: Duration, answer: Response) {
-        *lock(&self.answer) = (answer, time);
+    fn respond_after(&self, delay: Duration, response: Response) {
+        *lock(&self.response) = (response, delay);
     }
 
-    /// The messages since the last call.
-    fn asked(&self) -> Vec<Request> {
-        std::mem::take(&mut *lock(&self.asked))
+    /// Returns the requests received since the last call.
+    fn take_requests(&self) -> Vec<Request> {
+        std::mem::take(&mut *lock(&self.requests))
     }
 
-    /// The next stream of requests.
+    /// Waits for the next request stream.
     async fn accept(&self) -> FrameStream {
-        until("a stream is opened", || !lock(&self.streams).is_empty()).await;
+        wait_until("a stream is opened", || !lock(&self.streams).is_empty()).await;
         let mut stream = lock(&self.streams).remove(0);
         assert_eq!(stream.recv().await, Ok(Some(StreamKind::Requests.encode())));
         stream
     }
 }
 
-impl Handler for Played {
-    fn answer(self: Arc<Self>, _: Arc<Peer>, frame: Vec<u8>) -> BoxFuture<'static, Vec<u8>> {
-        lock(&self.asked).extend(Request::decode(&frame));
-        let (answer, after) = lock(&self.answer).clone();
-        sleep(after).map(move |()| answer.encode()).boxed()
+impl Handler for FakeVoter {
+    fn handle_request(
+        self: Arc<Self>,
+        _: Arc<Peer>,
+        frame: Vec<u8>,
+    ) -> BoxFuture<'static, Vec<u8>> {
+        lock(&self.requests).extend(Request::decode(&frame));
+        let (response, delay) = lock(&self.response).clone();
+        sleep(delay).map(move |()| response.encode()).boxed()
     }
 
-    fn stream(self: Arc<Self>, _: Arc<Peer>, stream: FrameStream) -> BoxFuture<'static, ()> {
+    fn handle_stream(self: Arc<Self>, _: Arc<Peer>, stream: FrameStream) -> BoxFuture<'static, ()> {
         lock(&self.streams).push(stream);
         async {}.boxed()
     }
@@ -358,20 +368,20 @@ impl Handler for Played {
         false
     }
 
-    fn ticket_used(self: Arc<Self>, _: &TicketScope) {}
+    fn on_ticket_used(self: Arc<Self>, _: &TicketScope) {}
 }
 
 fn read_index(index: u64) -> Response {
     Response::ReadIndex(Version::new(index))
 }
 
-/// A slot of a map.
-fn place(key: u8) -> Place {
-    Place::new(GroupId::of_map("map", "u8"), vec![key])
+/// Returns the watch key of a map slot.
+fn slot_key(key: u8) -> WatchKey {
+    WatchKey::new(GroupId::of_map("map", "u8"), vec![key])
 }
 
-/// Writes a value of so many bytes.
-fn set(Place { group, slot }: Place, bytes: usize) -> Command {
+/// Builds a command that writes a value of `bytes` bytes.
+fn set(WatchKey { group, slot }: WatchKey, bytes: usize) -> Command {
     let value = vec![7; bytes];
     let proposal = Proposal {
         id: ProposalId::new([1; 16], id_of('a'), [1; 16], &value),
@@ -386,12 +396,12 @@ fn set(Place { group, slot }: Place, bytes: usize) -> Command {
     Command { group, op }
 }
 
-async fn until(awaited: &str, mut reached: impl FnMut() -> bool) {
-    let reached = async {
-        while !reached() {
+async fn wait_until(description: &str, mut condition: impl FnMut() -> bool) {
+    let polling = async {
+        while !condition() {
             sleep(Duration::from_millis(5)).await;
         }
     };
-    let reached = timeout(LONG, reached).await;
-    assert!(reached.is_ok(), "in vain awaited: {awaited}");
+    let result = timeout(TEST_TIMEOUT, polling).await;
+    assert!(result.is_ok(), "in vain awaited: {description}");
 }

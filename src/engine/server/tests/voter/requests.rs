@@ -1,4 +1,4 @@
-//! The way of a request to another voter.
+//! Tests forwarding and batching of requests to another voter.
 
 use tokio::task::JoinHandle;
 
@@ -6,136 +6,150 @@ use super::*;
 use crate::codec::AtMost;
 use crate::engine::peer::transfer_time;
 use crate::engine::protocol::{AsOf, HOPS_MAX, StateQuery};
-use crate::engine::server::request_stream::{ANSWERED_AT_ONCE, NumberedFrames};
+use crate::engine::server::request_stream::{IN_FLIGHT_MAX, NumberedFrames};
 use crate::engine::state_machine::Reply;
 
 fn committed() -> Response {
-    let (reply, leader) = (Reply::at(Version::new(9)), id_of('b'));
+    let (reply, leader) = (Reply::empty(Version::new(9)), id_of('b'));
     Response::Committed { reply, leader }
 }
 
-fn hops_left(asked: &Played) -> Vec<u8> {
-    let requests = asked.asked().into_iter();
+fn hops_left(receiver: &FakeVoter) -> Vec<u8> {
+    let requests = receiver.take_requests().into_iter();
     requests.map(|request| request.hops_left).collect()
 }
 
-/// Sends a command of so many bytes to voter `b`.
+/// Sends a command of `bytes` bytes to voter `b`.
 fn send(voter: &Voter, bytes: usize) -> JoinHandle<Response> {
-    let ask = Ask::Commit(vec![0; bytes].into());
-    let request = Request::new(ask, 0, Instant::now() + LONG);
+    let body = RequestBody::Commit(vec![0; bytes].into());
+    let request = Request::new(body, 0, Instant::now() + TEST_TIMEOUT);
     let requests = voter.server.requests.clone();
-    tokio::spawn(async move { requests.ask(id_of('b'), &request).await })
+    tokio::spawn(async move { requests.send(id_of('b'), &request).await })
 }
 
-async fn answered(sent: JoinHandle<Response>) -> Response {
-    timeout(LONG, sent).await.expect("an answer").unwrap()
+async fn wait_for_response(request: JoinHandle<Response>) -> Response {
+    timeout(TEST_TIMEOUT, request)
+        .await
+        .expect("an answer")
+        .unwrap()
 }
 
-/// The numbers of all requests that arrive without further answers.
-async fn arrived(stream: &mut FrameStream) -> Vec<u64> {
-    let mut numbers = Vec::new();
-    while let Ok(frame) = timeout(ATTEMPT, stream.recv()).await {
+/// Returns the IDs of all requests that arrive while no response is sent.
+async fn receive_ids(stream: &mut FrameStream) -> Vec<u64> {
+    let mut ids = Vec::new();
+    while let Ok(frame) = timeout(ATTEMPT_TIMEOUT, stream.recv()).await {
         let NumberedFrames(requests) = NumberedFrames::decode(&frame.unwrap().unwrap()).unwrap();
-        numbers.extend(requests.iter().map(|(number, _)| *number));
+        ids.extend(requests.iter().map(|(id, _)| *id));
     }
-    numbers
+    ids
 }
 
-async fn answer(stream: &mut FrameStream, number: u64) {
-    let answers = NumberedFrames(AtMost::new(vec![(number, committed().encode())]));
-    stream.send(answers.encode()).await.unwrap();
+async fn respond(stream: &mut FrameStream, id: u64) {
+    let responses = NumberedFrames(AtMost::new(vec![(id, committed().encode())]));
+    stream.send(responses.encode()).await.unwrap();
 }
 
-/// The leader has yet to send it to its followers, too.
+/// The third transfer is the leader's replication to its followers.
 #[tokio::test(start_paused = true)]
 async fn large_write_has_time_for_three_slow_links_and_uses_up_one_hop() {
-    let (voter, leader) = Voter::led_by_played(&new_net(), LEVEL).await;
-    let command = set(place(1), 500_000).encode();
-    leader.answers_after(ATTEMPT + 3 * transfer_time(command.len()), committed());
-    let own = voter
+    let (voter, leader) = Voter::with_fake_leader(&new_net(), LEVEL).await;
+    let command = set(slot_key(1), 500_000).encode();
+    leader.respond_after(
+        ATTEMPT_TIMEOUT + 3 * transfer_time(command.len()),
+        committed(),
+    );
+    let direct = voter
         .server
-        .write_at_leader(&command, Instant::now() + LONG);
-    assert_eq!(own.await, Some(committed()));
-    let forwarded = voter.asked_by('c', Ask::Commit(command), 1).await;
+        .try_forward_write(&command, Instant::now() + TEST_TIMEOUT);
+    assert_eq!(direct.await, Some(committed()));
+    let forwarded = voter
+        .request_from('c', RequestBody::Commit(command), 1)
+        .await;
     assert_eq!(forwarded, committed());
     assert_eq!(hops_left(&leader), [HOPS_MAX - 1, 0]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn follower_names_the_leader_when_no_hop_is_left() {
+async fn follower_redirects_to_leader_when_no_hop_is_left() {
     let [_leader, follower, _third] = Voter::network(&new_net()).await;
     let leader = Some(id_of('a'));
-    let answer = follower.asked_by('c', Ask::ReadIndex, 0).await;
-    assert_eq!(answer, Response::Elsewhere { leader });
+    let response = follower.request_from('c', RequestBody::ReadIndex, 0).await;
+    assert_eq!(response, Response::Redirect { leader });
 }
 
 #[tokio::test(start_paused = true)]
-async fn voter_without_a_leader_asks_each_voter_but_the_asker() {
+async fn leaderless_voter_forwards_to_each_voter_except_sender() {
     let net = new_net();
-    let [b, c, d] = ['b', 'c', 'd'].map(|name| Played::start(&net, name, LEVEL));
+    let [b, c, d] = ['b', 'c', 'd'].map(|name| FakeVoter::start(&net, name, LEVEL));
     let voter = Voter::start(&net, 'a', "abcd").await;
-    until("all are linked", || voter.server.links.peers().len() == 3).await;
-    d.answers(read_index(9));
-    assert_eq!(voter.asked_by('b', Ask::ReadIndex, 2).await, read_index(9));
+    wait_until("all are linked", || voter.server.links.peers().len() == 3).await;
+    d.respond_with(read_index(9));
     assert_eq!(
-        [b, c, d].map(|it| hops_left(&it)),
+        voter.request_from('b', RequestBody::ReadIndex, 2).await,
+        read_index(9)
+    );
+    assert_eq!(
+        [b, c, d].map(|fake| hops_left(&fake)),
         [vec![], vec![1], vec![1]]
     );
 }
 
-/// The asker would come again at once.
+/// Otherwise the client would retry immediately.
 #[tokio::test(start_paused = true)]
-async fn voter_without_a_leader_waits_for_one_before_it_answers() {
+async fn leaderless_voter_waits_for_election_before_redirecting() {
     let voter = Voter::start(&new_net(), 'a', "abc").await;
     assert!(
-        timeout(ATTEMPT / 2, voter.ask(Ask::ReadIndex))
+        timeout(ATTEMPT_TIMEOUT / 2, voter.request(RequestBody::ReadIndex))
             .await
             .is_err()
     );
-    assert_eq!(voter.ask(Ask::ReadIndex).await, ELSEWHERE);
+    assert_eq!(voter.request(RequestBody::ReadIndex).await, REDIRECT);
 }
 
 #[tokio::test(start_paused = true)]
-async fn voter_reads_only_when_it_has_applied_all_that_the_leader_names() {
-    let (voter, leader) = Voter::led_by_played(&new_net(), LEVEL).await;
-    for (index, expected) in [(1, ELSEWHERE), (0, Response::Count(0))] {
-        leader.answers(read_index(index));
-        let (as_of, query) = (AsOf::Now, StateQuery::Count(place(1).group));
-        assert_eq!(voter.ask(Ask::Read { as_of, query }).await, expected);
-        let waited = timeout(LONG, voter.server.until_up_to_date()).await;
+async fn voter_reads_only_after_applying_read_index() {
+    let (voter, leader) = Voter::with_fake_leader(&new_net(), LEVEL).await;
+    for (index, expected) in [(1, REDIRECT), (0, Response::Count(0))] {
+        leader.respond_with(read_index(index));
+        let (as_of, query) = (AsOf::Now, StateQuery::Count(slot_key(1).group));
+        assert_eq!(
+            voter.request(RequestBody::Read { as_of, query }).await,
+            expected
+        );
+        let waited = timeout(TEST_TIMEOUT, voter.server.wait_until_caught_up()).await;
         assert_eq!(waited.is_ok(), index == 0);
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn large_commands_and_those_to_old_voters_are_messages_of_their_own() {
-    for (level, bytes) in [(LEVEL, 100_000), (FIRST, 10)] {
-        let (voter, leader) = Voter::led_by_played(&new_net(), level).await;
-        leader.answers(committed());
-        assert_eq!(answered(send(&voter, bytes)).await, committed());
+async fn large_commands_and_commands_to_old_voters_are_not_batched() {
+    for (level, bytes) in [(LEVEL, 100_000), (INITIAL, 10)] {
+        let (voter, leader) = Voter::with_fake_leader(&new_net(), level).await;
+        leader.respond_with(committed());
+        assert_eq!(wait_for_response(send(&voter, bytes)).await, committed());
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn request_on_a_broken_stream_is_unclear_and_the_next_one_gets_a_new_stream() {
-    let (voter, leader) = Voter::led_by_played(&new_net(), LEVEL).await;
+async fn request_on_broken_stream_is_indeterminate_and_next_one_reopens_stream() {
+    let (voter, leader) = Voter::with_fake_leader(&new_net(), LEVEL).await;
     let lost = send(&voter, 10);
     drop(leader.accept().await);
-    assert_eq!(answered(lost).await, Response::Unclear);
+    assert_eq!(wait_for_response(lost).await, Response::Indeterminate);
     let next = send(&voter, 10);
     let mut stream = leader.accept().await;
-    let number = arrived(&mut stream).await[0];
-    answer(&mut stream, number).await;
-    assert_eq!(answered(next).await, committed());
+    let id = receive_ids(&mut stream).await[0];
+    respond(&mut stream, id).await;
+    assert_eq!(wait_for_response(next).await, committed());
 }
 
 #[tokio::test(start_paused = true)]
-async fn each_answer_makes_room_for_one_request_that_waits() {
-    let (voter, leader) = Voter::led_by_played(&new_net(), LEVEL).await;
-    let _sent: Vec<_> = (0..ANSWERED_AT_ONCE + 2).map(|_| send(&voter, 1)).collect();
+async fn each_response_releases_one_queued_request() {
+    let (voter, leader) = Voter::with_fake_leader(&new_net(), LEVEL).await;
+    let _sent: Vec<_> = (0..IN_FLIGHT_MAX + 2).map(|_| send(&voter, 1)).collect();
     let mut stream = leader.accept().await;
-    let numbers = arrived(&mut stream).await;
-    assert_eq!(numbers.len(), ANSWERED_AT_ONCE);
-    answer(&mut stream, numbers[0]).await;
-    assert_eq!(arrived(&mut stream).await.len(), 1);
+    let ids = receive_ids(&mut stream).await;
+    assert_eq!(ids.len(), IN_FLIGHT_MAX);
+    respond(&mut stream, ids[0]).await;
+    assert_eq!(receive_ids(&mut stream).await.len(), 1);
 }

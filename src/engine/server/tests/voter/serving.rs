@@ -1,16 +1,16 @@
-//! Who stays linked to a voter, who gets a backup, and when a voter believes that it was removed.
+//! Tests disconnection of peers, access to backups, and the handling of removal notices.
 
 use super::*;
 use crate::engine::server::{BackupPiece, tickets};
 use crate::engine::state_machine::level::Raise;
 
-/// The first piece of a backup, if voter `a` sends any.
+/// Requests a backup from voter `a` and returns its first piece, if any.
 async fn first_piece(to: &Links) -> Option<BackupPiece> {
     let frame = open(to, StreamKind::Backup).await.recv().await.ok()??;
     Some(BackupPiece::decode(&frame).unwrap())
 }
 
-/// The term and the index of the members that this voter knows.
+/// Returns the term and index of the voter's latest membership.
 fn position(term: u64, index: u64) -> MembershipPosition {
     MembershipPosition { term, index }
 }
@@ -21,24 +21,24 @@ fn members_at(voter: &Voter) -> Option<(u64, u64)> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn old_voter_is_unlinked_however_the_new_level_arrives() {
-    for arrive in [Voter::apply, Voter::receive_state] {
-        let (voter, old) = Voter::led_by_played(&new_net(), FIRST).await;
+async fn old_voter_is_disconnected_when_level_rises_by_log_or_snapshot() {
+    for deliver in [Voter::apply, Voter::install_snapshot] {
+        let (voter, old) = Voter::with_fake_leader(&new_net(), INITIAL).await;
         let (group, op) = (GroupId::NETWORK, Op::Level(Raise(LEVEL)));
-        arrive(&voter, &Command { group, op });
-        until("it is out", || !old.links.is_linked(id_of('a'))).await;
+        deliver(&voter, &Command { group, op });
+        wait_until("it is out", || !old.links.is_linked(id_of('a'))).await;
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn holder_of_a_ticket_is_unlinked_however_its_revocation_arrives() {
-    for arrive in [Voter::apply, Voter::receive_state] {
+async fn ticket_holder_is_disconnected_when_revoked_by_log_or_snapshot() {
+    for deliver in [Voter::apply, Voter::install_snapshot] {
         let net = new_net();
         let voter = Voter::start(&net, 'a', "a").await;
         let web = observer(&net, TicketScope::run().name("web"), LEVEL).await;
-        let revoked = Place::new(tickets::group(), tickets::revoked("web"));
-        arrive(&voter, &set(revoked, 1));
-        until("it is out", || !web.is_linked(id_of('a'))).await;
+        let revoked = WatchKey::new(tickets::group(), tickets::revoked_slot("web"));
+        deliver(&voter, &set(revoked, 1));
+        wait_until("it is out", || !web.is_linked(id_of('a'))).await;
     }
 }
 
@@ -47,31 +47,31 @@ async fn ticket_is_recorded_when_its_holder_links() {
     let net = new_net();
     let [voter] = Voter::network(&net).await;
     let _web = observer(&net, TicketScope::run().name("web"), LEVEL).await;
-    let used = Place::new(tickets::group(), tickets::used("web"));
-    let record = || voter.server.standing(&used).unwrap().record;
-    until("it is recorded", || record().is_some()).await;
+    let used = WatchKey::new(tickets::group(), tickets::used_slot("web"));
+    let record = || voter.server.key_state_blocking(&used).unwrap().record;
+    wait_until("it is recorded", || record().is_some()).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn only_an_admin_of_all_namespaces_gets_a_backup() {
     let net = new_net();
     let [_voter] = Voter::network(&net).await;
-    for (scope, gets_it) in [
+    for (scope, is_allowed) in [
         (TicketScope::admin(), true),
         (TicketScope::admin().namespace("shop"), false),
         (TicketScope::run(), false),
     ] {
         let holder = observer(&net, scope, LEVEL).await;
         let piece = first_piece(&holder).await;
-        assert_eq!(piece.is_some(), gets_it, "{piece:?}");
+        assert_eq!(piece.is_some(), is_allowed, "{piece:?}");
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn full_disk_is_named_to_the_receivers_of_a_backup_that_understand_it() {
+async fn full_disk_is_reported_only_to_backup_clients_that_support_it() {
     let net = new_net();
     let [voter] = Voter::network(&net).await;
-    let old = observer(&net, TicketScope::admin(), FIRST).await;
+    let old = observer(&net, TicketScope::admin(), INITIAL).await;
     let new = observer(&net, TicketScope::admin(), LEVEL).await;
     voter.disk.set_free_bytes(0);
     assert_eq!(first_piece(&old).await, None);
@@ -83,22 +83,26 @@ async fn full_disk_is_named_to_the_receivers_of_a_backup_that_understand_it() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn voter_does_not_make_way_during_a_backup() {
+async fn voter_does_not_yield_during_backup() {
     let net = new_net();
-    let (voter, leader) = Voter::led_by_played(&net, LEVEL).await;
+    let (voter, leader) = Voter::with_fake_leader(&net, LEVEL).await;
     let operator = observer(&net, TicketScope::admin(), LEVEL).await;
-    assert!(voter.server.clone().make_way().await);
+    assert!(voter.server.clone().prepare_rebind().await);
     // The backup waits for this entry.
-    leader.answers(read_index(9));
+    leader.respond_with(read_index(9));
     let _backup = open(&operator, StreamKind::Backup).await;
-    until("the backup has begun", || !leader.asked().is_empty()).await;
-    assert!(!voter.server.clone().make_way().await);
+    wait_until("the backup has begun", || {
+        !leader.take_requests().is_empty()
+    })
+    .await;
+    assert!(!voter.server.clone().prepare_rebind().await);
 }
 
 #[tokio::test(start_paused = true)]
-async fn voter_stays_if_it_knows_later_members_or_another_entry_at_that_index() {
+async fn removal_is_ignored_given_newer_membership_or_diverged_log() {
     let voter = Voter::start(&new_net(), 'a', "a").await;
-    // It logs its new address: members of a later term than the first ones.
+    // The voter commits its new address, which creates a membership in a later term than the
+    // initial one.
     let addr = addr_of('z').to_string();
     let moved = Member {
         addr,
@@ -110,7 +114,7 @@ async fn voter_stays_if_it_knows_later_members_or_another_entry_at_that_index() 
         let is_applied = |(term, index)| term > 0 && applied() >= Some(LogPosition { term, index });
         members_at(&voter).is_some_and(is_applied)
     };
-    until("it has applied its new address", has_moved).await;
+    wait_until("it has applied its new address", has_moved).await;
     let (term, index) = members_at(&voter).unwrap();
     assert!(
         voter
@@ -126,11 +130,11 @@ async fn voter_stays_if_it_knows_later_members_or_another_entry_at_that_index() 
 }
 
 #[tokio::test(start_paused = true)]
-async fn voter_does_not_stay_because_it_has_logged_the_very_entry_that_is_named() {
+async fn removal_is_not_ignored_just_because_its_entry_is_logged() {
     let voter = Voter::start(&new_net(), 'a', "abc").await;
     let members = "abc".chars().map(member).collect();
     voter.raft.initialize(members).await.unwrap();
-    until("it is logged", || members_at(&voter).is_some()).await;
+    wait_until("it is logged", || members_at(&voter).is_some()).await;
     let (term, index) = members_at(&voter).unwrap();
     assert!(!voter.server.is_member_since(position(term, index)));
 }

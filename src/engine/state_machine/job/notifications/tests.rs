@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::*;
 use crate::engine::state_machine::job::{
-    self, Call, FirstSpec, JobOptions, JobSpec, JobStep, SkippedTicks, Tick, Why,
+    self, BaseSpec, Call, JobOptions, JobSpec, JobStep, SkipReason, SkippedTicks, Tick,
 };
 use crate::engine::state_machine::task::{Policy, history};
 use crate::engine::state_machine::{self, Command, Op, level};
@@ -58,7 +58,7 @@ impl Namespace {
             job,
             id,
             by: "host".into(),
-            seen: Version::new(self.version - 1),
+            read_version: Version::new(self.version - 1),
             at_ms: self.now_ms,
             step,
         };
@@ -68,7 +68,7 @@ impl Namespace {
             Version::new(self.version),
             &command,
         );
-        reply.unwrap().refused
+        reply.unwrap().refusal
     }
 
     fn create(&mut self, name: &str, url: &str) -> JobId {
@@ -76,7 +76,7 @@ impl Namespace {
             self.apply(JobId::NONE, self.new_id(), creation(name, url)),
             None
         );
-        JobId::of(Version::new(self.version))
+        JobId::from_version(Version::new(self.version))
     }
 
     fn fail(&mut self, job: JobId) -> Slot {
@@ -98,20 +98,20 @@ impl Namespace {
             first: tick(self.second),
             last: tick(self.second),
             ticks: 1,
-            why: Why::Overlap,
+            reason: SkipReason::Overlap,
         });
         assert_eq!(self.apply(job, self.new_id(), skip), None);
     }
 
     fn queue(&self) -> Vec<NotificationRow> {
         let (mut from, to) = (Some(*JobId::ALL.start()), *JobId::ALL.end());
-        let mut all = Vec::new();
+        let mut queue = Vec::new();
         while let Some(first) = from {
             let (page, next) = notifications(&self.rows, group(), first, to).unwrap();
-            all.extend(page.into_iter().map(|queued| queued.row));
+            queue.extend(page.into_iter().map(|queued| queued.row));
             from = next;
         }
-        all
+        queue
     }
 
     fn step(&mut self, row: &NotificationRow, claim: u8, step: NotifyStep) -> Option<JobRefusal> {
@@ -130,8 +130,8 @@ impl Namespace {
 
     fn settle(&mut self, row: &NotificationRow, claim: u8, result: DeliveryResult) {
         let pause_ms = PAUSE_MS;
-        let refused = self.step(row, claim, NotifyStep::Settle { result, pause_ms });
-        assert_eq!(refused, None);
+        let refusal = self.step(row, claim, NotifyStep::Settle { result, pause_ms });
+        assert_eq!(refusal, None);
     }
 
     fn deliver(&mut self, row: &NotificationRow) {
@@ -142,7 +142,7 @@ impl Namespace {
 }
 
 fn creation(name: &str, url: &str) -> JobStep {
-    let base = FirstSpec {
+    let base = BaseSpec {
         schedule: "* * * * * *".into(),
         zone: "UTC".into(),
         after: tick(0),
@@ -162,7 +162,14 @@ fn creation(name: &str, url: &str) -> JobStep {
         headers: Vec::new(),
         body: String::new(),
     });
-    JobStep::CreateWith(JobSpec { base, more }.into(), webhook.into())
+    JobStep::CreateWith(
+        JobSpec {
+            base,
+            extension: more,
+        }
+        .into(),
+        webhook.into(),
+    )
 }
 
 /// Returns a namespace with one job that has failed, and its notification.
@@ -180,7 +187,7 @@ fn retry(after_ms: u64) -> DeliveryResult {
 }
 
 #[test]
-fn only_a_delivery_starts_the_quiet_period() {
+fn only_delivery_starts_quiet_period() {
     let (mut namespace, first) = failed();
     assert!(namespace.claim(&first, 1, 1));
     let error = "HTTP 500".into();
@@ -197,7 +204,7 @@ fn only_a_delivery_starts_the_quiet_period() {
     namespace.deliver(&second);
     namespace.fail(first.job);
     assert_eq!(namespace.queue(), []);
-    namespace.now_ms += TOLD_PAUSE_MS;
+    namespace.now_ms += REPORT_INTERVAL_MS;
     namespace.fail(first.job);
     assert_eq!(namespace.queue().len(), 1);
 }
@@ -220,7 +227,7 @@ fn missed_tick_does_not_suppress_a_failure() {
 }
 
 #[test]
-fn claim_of_a_dead_worker_expires_and_its_late_commands_change_nothing() {
+fn dead_workers_claim_expires_and_its_late_commands_are_ignored() {
     let (mut namespace, row) = failed();
     assert!(namespace.claim(&row, 1, 1));
     assert!(namespace.claim(&row, 1, 1), "the response was lost");
@@ -265,20 +272,20 @@ fn destination_gets_one_request_at_a_time_and_does_not_delay_others() {
 }
 
 #[test]
-fn worker_of_an_older_release_neither_duplicates_nor_loses_a_notification() {
-    let tell = |namespace: &mut Namespace, row: &NotificationRow| {
-        let step = JobStep::TellFailure { slot: row.slot };
+fn old_release_worker_neither_duplicates_nor_loses_notification() {
+    let claim_report = |namespace: &mut Namespace, row: &NotificationRow| {
+        let step = JobStep::ClaimFailureReport { slot: row.slot };
         namespace.apply(row.job, id(7), step).is_none()
     };
     let (mut old_first, row) = failed();
-    assert!(tell(&mut old_first, &row));
+    assert!(claim_report(&mut old_first, &row));
     assert!(!old_first.claim(&row, 1, 1));
 
     let (mut new_first, _) = failed();
     assert!(new_first.claim(&row, 1, 1));
-    assert!(!tell(&mut new_first, &row));
+    assert!(!claim_report(&mut new_first, &row));
     new_first.settle(&row, 1, DeliveryResult::Delivered);
-    assert!(!tell(&mut new_first, &row));
+    assert!(!claim_report(&mut new_first, &row));
 }
 
 #[test]
@@ -289,7 +296,7 @@ fn nothing_is_queued_below_level_3_and_the_failure_can_still_be_sent_directly() 
     namespace.raise(QUEUE_LEVEL);
     assert_eq!(namespace.queue(), []);
     assert_eq!(
-        namespace.apply(job, id(7), JobStep::TellFailure { slot }),
+        namespace.apply(job, id(7), JobStep::ClaimFailureReport { slot }),
         None
     );
 }
@@ -303,9 +310,9 @@ fn pages_list_each_notification_once() {
         namespace.miss(job);
         namespace.fail(job);
     }
-    let all = namespace.queue();
-    assert_eq!(all.len(), 1_201);
-    assert!(all.is_sorted_by(|one, next| (one.job, one.kind) < (next.job, next.kind)));
+    let queue = namespace.queue();
+    assert_eq!(queue.len(), 1_201);
+    assert!(queue.is_sorted_by(|a, b| (a.job, a.kind) < (b.job, b.kind)));
 }
 
 #[test]
@@ -317,8 +324,8 @@ fn deleted_job_leaves_only_its_name_in_the_history() {
     namespace.deliver(&namespace.queue()[0]);
     namespace.fail(job);
     assert_eq!(namespace.apply(job, id(7), JobStep::Delete), None);
-    let is_left = |key: &Vec<u8>| [JOB_NOTIFICATION, JOB_QUIET].contains(&key[0]);
-    assert!(!namespace.rows.keys().any(is_left));
+    let is_notification_row = |key: &Vec<u8>| [JOB_NOTIFICATION, JOB_QUIET].contains(&key[0]);
+    assert!(!namespace.rows.keys().any(is_notification_row));
     let entries = history(&namespace.rows, group()).unwrap();
     let names: Vec<_> = entries.iter().map(|entry| &*entry.task).collect();
     assert_eq!(names, ["backup", "backup"]);
@@ -331,11 +338,11 @@ fn url_in_a_file_needs_level_3() {
             job: JobId::NONE,
             id: id(1),
             by: "host".into(),
-            seen: Version::ZERO,
+            read_version: Version::ZERO,
             at_ms: NOW_MS,
             step: creation("a", url),
         });
-        level::of(&Command { group: group(), op })
+        level::required_for(&Command { group: group(), op })
     };
     assert_eq!(["http://chat/", "file:slack"].map(level_of), [2, 3]);
 }

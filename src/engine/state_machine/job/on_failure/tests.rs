@@ -1,30 +1,30 @@
-//! Who may tell of a failure, and when.
+//! On-failure actions, report deduplication and stored output.
 
 use std::collections::BTreeMap;
 
 use super::*;
 use crate::engine::state_machine::job::{
-    FirstSpec, JobReply, JobStep, Tick, apply, on_failure as action_of, outputs, table,
+    BaseSpec, JobReply, JobStep, Tick, apply, on_failure as action_of, outputs, table,
 };
 use crate::engine::state_machine::task::{Outcome, Policy};
 
 const NOW_MS: u64 = 1_704_067_200_000;
 
-struct Story {
+struct Fixture {
     rows: BTreeMap<Vec<u8>, Vec<u8>>,
-    at: u64,
+    version: u64,
     now_ms: u64,
 }
 
-impl Story {
-    /// A job with the number 1, that does this when it fails.
+impl Fixture {
+    /// Creates job 1 with this on-failure action.
     fn new(action: Option<&Action>) -> Self {
-        let mut story = Self {
+        let mut fixture = Self {
             rows: BTreeMap::new(),
-            at: 0,
+            version: 0,
             now_ms: NOW_MS,
         };
-        let spec = FirstSpec {
+        let spec = BaseSpec {
             schedule: "* * * * * *".into(),
             zone: "UTC".into(),
             after: tick(0),
@@ -39,24 +39,24 @@ impl Story {
             Some(action) => JobStep::CreateWith(spec, action.clone().into()),
             None => JobStep::Create(spec),
         };
-        assert_eq!(story.ask(1, step).refused, None);
-        story
+        assert_eq!(fixture.submit(1, step).refusal, None);
+        fixture
     }
 
     fn group() -> GroupId {
         GroupId::of_jobs("tests")
     }
 
-    fn ask(&mut self, id: u8, step: JobStep) -> JobReply {
-        self.at += 1;
+    fn submit(&mut self, id: u8, step: JobStep) -> JobReply {
+        self.version += 1;
         let command = JobCommand {
             job: match step {
                 JobStep::SetOnFailure(_) => ALL_JOBS,
-                _ => JobId::of(Version::new(1)),
+                _ => JobId::from_version(Version::new(1)),
             },
             id: ClaimId([id; 16]),
             by: "host".into(),
-            seen: Version::new(self.at - 1),
+            read_version: Version::new(self.version - 1),
             at_ms: self.now_ms,
             step,
         };
@@ -64,7 +64,7 @@ impl Story {
         apply(
             &mut self.rows,
             Self::group(),
-            Version::new(self.at),
+            Version::new(self.version),
             &command,
         )
         .unwrap()
@@ -73,19 +73,19 @@ impl Story {
     fn run(&mut self, id: u8, second: u8, outcome: Outcome) {
         let slot = slot(second);
         assert_eq!(
-            self.ask(id, JobStep::Claim { slot, attempt: 1 }).refused,
+            self.submit(id, JobStep::Claim { slot, attempt: 1 }).refusal,
             None
         );
         assert_eq!(
-            self.ask(id, JobStep::Finish { slot, outcome }).refused,
+            self.submit(id, JobStep::Finish { slot, outcome }).refusal,
             None
         );
     }
 
-    fn tell(&mut self, id: u8, second: u8) -> bool {
+    fn claim_report(&mut self, id: u8, second: u8) -> bool {
         let slot = slot(second);
-        self.ask(id, JobStep::TellFailure { slot })
-            .refused
+        self.submit(id, JobStep::ClaimFailureReport { slot })
+            .refusal
             .is_none()
     }
 
@@ -107,70 +107,73 @@ fn command(program: &str) -> Action {
 }
 
 #[test]
-fn one_worker_tells_of_a_failure_once_and_of_the_next_after_a_pause() {
-    let mut story = Story::new(None);
-    story.run(2, 1, Outcome::SUCCESS);
-    assert!(!story.tell(10, 1), "it has succeeded");
-    story.run(3, 2, Outcome::failed("x"));
-    assert!(story.tell(11, 2));
-    assert!(story.tell(11, 2), "the answer was lost");
-    assert!(!story.tell(12, 2), "another worker");
-    story.run(4, 3, Outcome::failed("x"));
-    assert!(!story.tell(13, 3), "too soon");
-    story.now_ms += TOLD_PAUSE_MS;
-    assert!(!story.tell(14, 2), "told already");
-    assert!(!story.tell(14, 3), "an old one, which a new worker finds");
-    story.run(5, 4, Outcome::failed("x"));
-    assert!(story.tell(15, 4));
+fn failure_is_reported_once_and_rate_limited() {
+    let mut fixture = Fixture::new(None);
+    fixture.run(2, 1, Outcome::SUCCESS);
+    assert!(!fixture.claim_report(10, 1), "it has succeeded");
+    fixture.run(3, 2, Outcome::failed("x"));
+    assert!(fixture.claim_report(11, 2));
+    assert!(fixture.claim_report(11, 2), "the answer was lost");
+    assert!(!fixture.claim_report(12, 2), "another worker");
+    fixture.run(4, 3, Outcome::failed("x"));
+    assert!(!fixture.claim_report(13, 3), "too soon");
+    fixture.now_ms += REPORT_INTERVAL_MS;
+    assert!(!fixture.claim_report(14, 2), "told already");
+    assert!(
+        !fixture.claim_report(14, 3),
+        "an old one, which a new worker finds"
+    );
+    fixture.run(5, 4, Outcome::failed("x"));
+    assert!(fixture.claim_report(15, 4));
 }
 
 #[test]
-fn job_changes_what_is_done_when_it_fails_and_all_others_have_another() {
-    let mut story = Story::new(Some(&command("one")));
-    let id = JobId::of(Version::new(1));
-    assert_eq!(story.action(id), Some(command("one")));
-    let spec = table::get(&story.rows, Story::group(), id)
+fn job_action_and_default_action_change_independently() {
+    let mut fixture = Fixture::new(Some(&command("one")));
+    let id = JobId::from_version(Version::new(1));
+    assert_eq!(fixture.action(id), Some(command("one")));
+    let spec = table::get(&fixture.rows, Fixture::group(), id)
         .unwrap()
         .unwrap()
         .spec
         .clone();
-    let change = |to: Option<&str>| {
-        let action = to.map(|program| command(program).into());
+    let change = |program: Option<&str>| {
+        let action = program.map(|program| command(program).into());
         JobStep::ChangeWith(spec.clone(), action)
     };
-    story.ask(2, change(Some("two")));
-    assert_eq!(story.action(id), Some(command("two")));
-    story.ask(3, change(None));
-    assert_eq!(story.action(id), None);
+    fixture.submit(2, change(Some("two")));
+    assert_eq!(fixture.action(id), Some(command("two")));
+    fixture.submit(3, change(None));
+    assert_eq!(fixture.action(id), None);
     let set = |program: &str| JobStep::SetOnFailure(Some(command(program).into()));
-    assert_eq!(story.ask(4, set("all")).refused, None);
-    assert_eq!(story.ask(5, set("others")).refused, None);
-    // The first one comes once more, and too late.
-    story.at -= 2;
-    let late = story.ask(4, set("all"));
-    assert_eq!(late.refused, Some(JobRefusal::Changed));
-    assert_eq!(story.action(ALL_JOBS), Some(command("others")));
-    story.at += 1;
-    story.ask(6, change(Some("two")));
-    story.ask(7, JobStep::Delete);
-    assert_eq!(story.action(id), None);
+    assert_eq!(fixture.submit(4, set("all")).refusal, None);
+    assert_eq!(fixture.submit(5, set("others")).refusal, None);
+    // A late duplicate of the first command.
+    fixture.version -= 2;
+    let late = fixture.submit(4, set("all"));
+    assert_eq!(late.refusal, Some(JobRefusal::Changed));
+    assert_eq!(fixture.action(ALL_JOBS), Some(command("others")));
+    fixture.version += 1;
+    fixture.submit(6, change(Some("two")));
+    fixture.submit(7, JobStep::Delete);
+    assert_eq!(fixture.action(id), None);
 }
 
 #[test]
-fn output_of_the_last_successes_is_kept_and_goes_with_the_job() {
-    let mut story = Story::new(None);
+fn recent_output_is_stored_and_deleted_with_job() {
+    let mut fixture = Fixture::new(None);
     for second in 1..60 {
         let slot = slot(second);
-        story.ask(second, JobStep::Claim { slot, attempt: 1 });
+        fixture.submit(second, JobStep::Claim { slot, attempt: 1 });
         let (code, output) = (0, format!("{second} files"));
-        story.ask(second, JobStep::Succeed { slot, code, output });
+        fixture.submit(second, JobStep::Succeed { slot, code, output });
     }
-    let id = JobId::of(Version::new(1));
-    let kept = outputs(&story.rows, Story::group(), id).unwrap();
-    assert_eq!(kept.len(), 59);
-    assert_eq!(kept[58].text, "59 files");
-    let before = story.rows.len();
-    story.ask(100, JobStep::Delete);
-    assert!(story.rows.len() < before - 59);
-    assert_eq!(outputs(&story.rows, Story::group(), id).unwrap(), []);
+    let id = JobId::from_version(Version::new(1));
+    let stored = outputs(&fixture.rows, Fixture::group(), id).unwrap();
+    assert_eq!(stored.len(), 59);
+    assert_eq!(stored[58].text, "59 files");
+    let before = fixture.rows.len();
+    fixture.submit(100, JobStep::Delete);
+    assert!(fixture.rows.len() < before - 59);
+    assert_eq!(outputs(&fixture.rows, Fixture::group(), id).unwrap(), []);
 }

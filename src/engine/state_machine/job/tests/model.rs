@@ -1,4 +1,4 @@
-//! What single steps make of a job, and what must hold of all rows after each of them.
+//! Tests of individual job steps, with a fixture that checks all row invariants after each command.
 
 use std::collections::BTreeMap;
 
@@ -23,7 +23,7 @@ pub(super) fn id(n: u64) -> ClaimId {
 }
 
 pub(super) fn spec(policy: Policy, is_recurring: bool) -> JobSpec {
-    FirstSpec {
+    BaseSpec {
         schedule: "* * * * * *".into(),
         zone: "UTC".into(),
         after: tick(0),
@@ -50,7 +50,7 @@ pub(super) fn at_least_once(retries_max: u32) -> Policy {
 }
 
 pub(super) fn tick(n: u64) -> Tick {
-    Tick::of_utc(START_MS + n * 1_000).unwrap()
+    Tick::from_unix_ms(START_MS + n * 1_000).unwrap()
 }
 
 pub(super) fn slot(n: u64) -> Slot {
@@ -62,7 +62,7 @@ pub(super) fn miss(n: u64) -> JobStep {
         first: tick(n),
         last: tick(n),
         ticks: 1,
-        why: Why::Late,
+        reason: SkipReason::Late,
     })
 }
 
@@ -74,20 +74,20 @@ pub(super) fn outcome(success: bool) -> Outcome {
     }
 }
 
-/// A state, and commands on it one after another.
+/// A namespace to which commands are applied in sequence.
 #[derive(Default)]
-pub(super) struct Story {
+pub(super) struct JobFixture {
     pub(super) state: State,
     pub(super) version: u64,
     pub(super) job: JobId,
 }
 
-impl Story {
-    pub(super) fn with(spec: JobSpec) -> Self {
-        let mut story = Self::default();
-        let made = story.ask(1_000, JobStep::Create(spec.into()));
-        story.job = made.job.unwrap().id;
-        story
+impl JobFixture {
+    pub(super) fn with_job(spec: JobSpec) -> Self {
+        let mut fixture = Self::default();
+        let created = fixture.submit(1_000, JobStep::Create(spec.into()));
+        fixture.job = created.job.unwrap().id;
+        fixture
     }
 
     pub(super) fn command(&self, n: u64, step: JobStep) -> JobCommand {
@@ -95,31 +95,31 @@ impl Story {
             job: self.job,
             id: id(n),
             by: format!("node-{n}"),
-            seen: Version::new(self.version),
+            read_version: Version::new(self.version),
             at_ms: START_MS,
             step,
         }
     }
 
-    pub(super) fn put(&mut self, command: &JobCommand) -> JobReply {
+    pub(super) fn apply(&mut self, command: &JobCommand) -> JobReply {
         self.version += 1;
         let version = Version::new(self.version);
-        let answer = apply(&mut self.state, namespace(), version, command).unwrap();
+        let reply = apply(&mut self.state, namespace(), version, command).unwrap();
         check_state(&self.state, version);
-        answer
+        reply
     }
 
-    pub(super) fn ask(&mut self, n: u64, step: JobStep) -> JobReply {
-        self.put(&self.command(n, step))
+    pub(super) fn submit(&mut self, n: u64, step: JobStep) -> JobReply {
+        self.apply(&self.command(n, step))
     }
 
     pub(super) fn claim(&mut self, n: u64, slot: Slot, attempt: u32) -> Option<JobRefusal> {
-        self.ask(n, JobStep::Claim { slot, attempt }).refused
+        self.submit(n, JobStep::Claim { slot, attempt }).refusal
     }
 
     pub(super) fn finish(&mut self, n: u64, slot: Slot, success: bool) -> Option<JobRefusal> {
         let outcome = outcome(success);
-        self.ask(n, JobStep::Finish { slot, outcome }).refused
+        self.submit(n, JobStep::Finish { slot, outcome }).refusal
     }
 
     pub(super) fn job(&self) -> Arc<JobRow> {
@@ -133,357 +133,387 @@ impl Story {
 }
 
 #[test]
-fn of_two_claims_of_a_tick_one_starts_and_a_retry_gets_the_same_answer() {
-    let mut story = Story::with(spec(Policy::AtMostOnce, true));
-    let claim = story.command(
+fn only_one_claim_of_tick_wins_and_retry_gets_same_reply() {
+    let mut fixture = JobFixture::with_job(spec(Policy::AtMostOnce, true));
+    let claim = fixture.command(
         1,
         JobStep::Claim {
             slot: slot(5),
             attempt: 1,
         },
     );
-    let first = story.put(&claim);
-    assert_eq!(first.refused, None);
-    assert_eq!(story.claim(2, slot(5), 1), Some(JobRefusal::Running));
-    assert_eq!(story.put(&claim), first);
+    let first = fixture.apply(&claim);
+    assert_eq!(first.refusal, None);
+    assert_eq!(fixture.claim(2, slot(5), 1), Some(JobRefusal::Running));
+    assert_eq!(fixture.apply(&claim), first);
     assert_eq!(
-        story.claim(2, slot(4), 1),
+        fixture.claim(2, slot(4), 1),
         Some(JobRefusal::Ended),
         "an earlier one"
     );
-    assert_eq!(story.finish(2, slot(5), true), Some(JobRefusal::Superseded));
-    assert_eq!(story.finish(1, slot(5), false), None);
     assert_eq!(
-        story.finish(1, slot(5), true),
+        fixture.finish(2, slot(5), true),
+        Some(JobRefusal::Superseded)
+    );
+    assert_eq!(fixture.finish(1, slot(5), false), None);
+    assert_eq!(
+        fixture.finish(1, slot(5), true),
         None,
         "what was recorded stays"
     );
-    assert_eq!(story.phase(slot(5)), ExecutionPhase::Failed);
+    assert_eq!(fixture.phase(slot(5)), ExecutionPhase::Failed);
     for attempt in 0..3 {
-        assert_eq!(story.claim(3, slot(5), attempt), Some(JobRefusal::Ended));
+        assert_eq!(fixture.claim(3, slot(5), attempt), Some(JobRefusal::Ended));
     }
-    assert_eq!(story.put(&claim).refused, Some(JobRefusal::Ended), "late");
+    assert_eq!(
+        fixture.apply(&claim).refusal,
+        Some(JobRefusal::Ended),
+        "late"
+    );
 }
 
 #[test]
-fn a_worker_that_died_holds_up_no_later_tick_and_may_still_say_how_it_ended() {
-    let mut story = Story::with(spec(Policy::AtMostOnce, true));
-    assert_eq!(story.claim(1, slot(1), 1), None);
+fn unresponsive_worker_blocks_no_later_tick_and_may_report_late() {
+    let mut fixture = JobFixture::with_job(spec(Policy::AtMostOnce, true));
+    assert_eq!(fixture.claim(1, slot(1), 1), None);
     assert_eq!(
-        story.ask(1, JobStep::Expire { slot: slot(1) }).refused,
+        fixture.submit(1, JobStep::Expire { slot: slot(1) }).refusal,
         Some(JobRefusal::Running)
     );
-    assert_eq!(story.claim(2, slot(2), 1), None);
-    assert_eq!(story.phase(slot(1)), ExecutionPhase::Running);
-    assert_eq!(story.finish(1, slot(1), true), None);
-    assert_eq!(story.phase(slot(1)), ExecutionPhase::Succeeded);
+    assert_eq!(fixture.claim(2, slot(2), 1), None);
+    assert_eq!(fixture.phase(slot(1)), ExecutionPhase::Running);
+    assert_eq!(fixture.finish(1, slot(1), true), None);
+    assert_eq!(fixture.phase(slot(1)), ExecutionPhase::Succeeded);
 }
 
 #[test]
-fn a_job_that_does_not_recur_has_one_tick_whatever_comes_of_it() {
+fn one_time_job_has_one_tick_regardless_of_outcome() {
     for success in [true, false] {
-        let mut story = Story::with(spec(Policy::AtMostOnce, false));
-        assert_eq!(story.claim(1, slot(1), 1), None);
-        assert!(story.job().is_over);
-        story.finish(1, slot(1), success);
-        assert_eq!(story.claim(2, slot(2), 1), Some(JobRefusal::Ended));
+        let mut fixture = JobFixture::with_job(spec(Policy::AtMostOnce, false));
+        assert_eq!(fixture.claim(1, slot(1), 1), None);
+        assert!(fixture.job().is_exhausted);
+        fixture.finish(1, slot(1), success);
+        assert_eq!(fixture.claim(2, slot(2), 1), Some(JobRefusal::Ended));
     }
-    let mut story = Story::with(spec(at_least_once(1), false));
-    story.claim(1, slot(1), 1);
-    story.finish(1, slot(1), false);
-    assert_eq!(story.claim(2, slot(1), 2), None, "it is tried again");
-    let mut story = Story::with(spec(Policy::AtMostOnce, false));
-    assert_eq!(story.ask(1, miss(1)).refused, None);
-    assert_eq!(story.claim(2, slot(2), 1), Some(JobRefusal::Ended));
+    let mut fixture = JobFixture::with_job(spec(at_least_once(1), false));
+    fixture.claim(1, slot(1), 1);
+    fixture.finish(1, slot(1), false);
+    assert_eq!(fixture.claim(2, slot(1), 2), None, "it is tried again");
+    let mut fixture = JobFixture::with_job(spec(Policy::AtMostOnce, false));
+    assert_eq!(fixture.submit(1, miss(1)).refusal, None);
+    assert_eq!(fixture.claim(2, slot(2), 1), Some(JobRefusal::Ended));
 }
 
 #[test]
-fn what_is_run_at_least_once_is_tried_again_and_is_one_tick_at_a_time() {
-    let mut story = Story::with(spec(at_least_once(2), true));
-    assert_eq!(story.claim(1, slot(1), 1), None);
-    assert_eq!(story.claim(2, slot(2), 1), Some(JobRefusal::Running));
-    assert_eq!(story.ask(2, miss(2)).refused, Some(JobRefusal::Running));
-    assert_eq!(story.finish(1, slot(1), false), None);
-    assert_eq!(story.phase(slot(1)), ExecutionPhase::Waiting);
+fn at_least_once_job_retries_and_runs_one_tick_at_a_time() {
+    let mut fixture = JobFixture::with_job(spec(at_least_once(2), true));
+    assert_eq!(fixture.claim(1, slot(1), 1), None);
+    assert_eq!(fixture.claim(2, slot(2), 1), Some(JobRefusal::Running));
     assert_eq!(
-        story.claim(1, slot(1), 2),
+        fixture.submit(2, miss(2)).refusal,
+        Some(JobRefusal::Running)
+    );
+    assert_eq!(fixture.finish(1, slot(1), false), None);
+    assert_eq!(fixture.phase(slot(1)), ExecutionPhase::Waiting);
+    assert_eq!(
+        fixture.claim(1, slot(1), 2),
         Some(JobRefusal::Superseded),
         "it has started once"
     );
     assert_eq!(
-        story.claim(2, slot(1), 3),
+        fixture.claim(2, slot(1), 3),
         Some(JobRefusal::Ended),
         "not the next"
     );
-    assert_eq!(story.claim(2, slot(1), 2), None);
+    assert_eq!(fixture.claim(2, slot(1), 2), None);
     assert_eq!(
-        story.ask(2, JobStep::Expire { slot: slot(1) }).refused,
+        fixture.submit(2, JobStep::Expire { slot: slot(1) }).refusal,
         None
     );
     assert_eq!(
-        story.finish(2, slot(1), true),
+        fixture.finish(2, slot(1), true),
         None,
         "late, and nobody has gone on"
     );
-    assert_eq!(story.phase(slot(1)), ExecutionPhase::Succeeded);
-    assert_eq!(story.claim(3, slot(2), 1), None);
+    assert_eq!(fixture.phase(slot(1)), ExecutionPhase::Succeeded);
+    assert_eq!(fixture.claim(3, slot(2), 1), None);
     for (claim, attempt) in [(3, 2), (4, 3)] {
-        story.finish(claim, slot(2), false);
-        assert_eq!(story.claim(claim + 1, slot(2), attempt), None);
+        fixture.finish(claim, slot(2), false);
+        assert_eq!(fixture.claim(claim + 1, slot(2), attempt), None);
     }
-    story.ask(5, JobStep::Expire { slot: slot(2) });
-    assert_eq!(story.phase(slot(2)), ExecutionPhase::Failed, "the last one");
+    fixture.submit(5, JobStep::Expire { slot: slot(2) });
     assert_eq!(
-        story.finish(5, slot(2), true),
+        fixture.phase(slot(2)),
+        ExecutionPhase::Failed,
+        "the last one"
+    );
+    assert_eq!(
+        fixture.finish(5, slot(2), true),
         Some(JobRefusal::Ended),
         "others were told"
     );
-    assert_eq!(story.claim(6, slot(3), 1), None);
+    assert_eq!(fixture.claim(6, slot(3), 1), None);
 }
 
 #[test]
-fn nothing_is_started_of_a_paused_job_and_it_goes_on_with_later_ticks() {
-    let mut story = Story::with(spec(Policy::AtMostOnce, true));
-    let pause = story.command(90, JobStep::Pause);
-    assert_eq!(story.put(&pause).refused, None);
-    assert_eq!(story.put(&pause).refused, None, "again");
-    assert_eq!(story.claim(1, slot(1), 1), Some(JobRefusal::Paused));
-    assert_eq!(story.ask(1, miss(1)).refused, Some(JobRefusal::Paused));
+fn paused_job_starts_nothing_and_resumes_with_later_ticks() {
+    let mut fixture = JobFixture::with_job(spec(Policy::AtMostOnce, true));
+    let pause = fixture.command(90, JobStep::Pause);
+    assert_eq!(fixture.apply(&pause).refusal, None);
+    assert_eq!(fixture.apply(&pause).refusal, None, "again");
+    assert_eq!(fixture.claim(1, slot(1), 1), Some(JobRefusal::Paused));
+    assert_eq!(fixture.submit(1, miss(1)).refusal, Some(JobRefusal::Paused));
     assert_eq!(
-        story
-            .ask(91, JobStep::ResumeFrom { after: tick(5) })
-            .refused,
+        fixture
+            .submit(91, JobStep::ResumeFrom { after: tick(5) })
+            .refusal,
         None
     );
     assert_eq!(
-        story.put(&pause).refused,
+        fixture.apply(&pause).refusal,
         None,
         "it was done, and is not done again"
     );
-    assert!(!story.job().is_paused);
-    assert_eq!(story.claim(1, slot(5), 1), Some(JobRefusal::Ended));
-    assert_eq!(story.claim(1, slot(6), 1), None);
-    story.ask(92, JobStep::ResumeFrom { after: tick(50) });
-    assert_eq!(story.claim(2, slot(7), 1), None, "it was not paused");
+    assert!(!fixture.job().is_paused);
+    assert_eq!(fixture.claim(1, slot(5), 1), Some(JobRefusal::Ended));
+    assert_eq!(fixture.claim(1, slot(6), 1), None);
+    fixture.submit(92, JobStep::ResumeFrom { after: tick(50) });
+    assert_eq!(fixture.claim(2, slot(7), 1), None, "it was not paused");
 }
 
 #[test]
-fn a_paused_job_tries_no_tick_again_but_what_was_asked_for() {
-    let mut story = Story::with(spec(at_least_once(1), true));
-    story.claim(1, slot(1), 1);
-    story.finish(1, slot(1), false);
-    story.ask(90, JobStep::Pause);
-    assert_eq!(story.claim(2, slot(1), 2), Some(JobRefusal::Paused));
-    let mut story = Story::with(spec(at_least_once(1), true));
-    story.ask(90, JobStep::Pause);
-    story.ask(91, JobStep::RunNow);
-    let now = Slot::Now(Version::new(story.version));
-    story.claim(1, now, 1);
-    story.finish(1, now, false);
-    assert_eq!(story.claim(2, now, 2), None);
+fn paused_job_retries_manual_runs_but_not_ticks() {
+    let mut fixture = JobFixture::with_job(spec(at_least_once(1), true));
+    fixture.claim(1, slot(1), 1);
+    fixture.finish(1, slot(1), false);
+    fixture.submit(90, JobStep::Pause);
+    assert_eq!(fixture.claim(2, slot(1), 2), Some(JobRefusal::Paused));
+    let mut fixture = JobFixture::with_job(spec(at_least_once(1), true));
+    fixture.submit(90, JobStep::Pause);
+    fixture.submit(91, JobStep::RunNow);
+    let now = Slot::Now(Version::new(fixture.version));
+    fixture.claim(1, now, 1);
+    fixture.finish(1, now, false);
+    assert_eq!(fixture.claim(2, now, 2), None);
 }
 
 #[test]
-fn a_tick_begins_with_its_first_attempt() {
-    let mut story = Story::with(spec(at_least_once(3), true));
+fn first_claim_of_tick_must_be_attempt_one() {
+    let mut fixture = JobFixture::with_job(spec(at_least_once(3), true));
     for attempt in [0, 2] {
-        assert_eq!(story.claim(1, slot(1), attempt), Some(JobRefusal::Ended));
+        assert_eq!(fixture.claim(1, slot(1), attempt), Some(JobRefusal::Ended));
     }
-    assert_eq!(story.claim(1, slot(1), 1), None);
+    assert_eq!(fixture.claim(1, slot(1), 1), None);
 }
 
 #[test]
-fn what_is_asked_for_is_run_once_and_belongs_to_no_tick() {
-    let mut story = Story::with(spec(Policy::AtMostOnce, false));
-    story.ask(90, JobStep::Pause);
-    let ask = story.command(91, JobStep::RunNow);
-    story.put(&ask);
-    let now = Slot::Now(Version::new(story.version));
-    assert_eq!(story.put(&ask).refused, None, "the same");
+fn manual_run_executes_once_and_consumes_no_tick() {
+    let mut fixture = JobFixture::with_job(spec(Policy::AtMostOnce, false));
+    fixture.submit(90, JobStep::Pause);
+    let run_now = fixture.command(91, JobStep::RunNow);
+    fixture.apply(&run_now);
+    let now = Slot::Now(Version::new(fixture.version));
+    assert_eq!(fixture.apply(&run_now).refusal, None, "the same");
     assert_eq!(
-        story.ask(92, JobStep::RunNow).refused,
+        fixture.submit(92, JobStep::RunNow).refusal,
         Some(JobRefusal::Running)
     );
     assert_eq!(
-        story.claim(1, Slot::Now(Version::new(1)), 1),
+        fixture.claim(1, Slot::Now(Version::new(1)), 1),
         Some(JobRefusal::Ended)
     );
-    assert_eq!(story.claim(1, now, 1), None);
-    assert_eq!(story.claim(2, now, 1), Some(JobRefusal::Running));
-    assert_eq!(story.put(&ask).refused, None, "it is so");
-    story.finish(1, now, true);
-    assert_eq!(story.claim(2, now, 1), Some(JobRefusal::Ended));
-    story.ask(93, JobStep::ResumeFrom { after: tick(0) });
+    assert_eq!(fixture.claim(1, now, 1), None);
+    assert_eq!(fixture.claim(2, now, 1), Some(JobRefusal::Running));
+    assert_eq!(fixture.apply(&run_now).refusal, None, "it is so");
+    fixture.finish(1, now, true);
+    assert_eq!(fixture.claim(2, now, 1), Some(JobRefusal::Ended));
+    fixture.submit(93, JobStep::ResumeFrom { after: tick(0) });
     assert_eq!(
-        story.claim(3, slot(1), 1),
+        fixture.claim(3, slot(1), 1),
         None,
         "its own tick is still there"
     );
 }
 
 #[test]
-fn what_was_asked_for_once_is_not_asked_for_again_whatever_others_did_since() {
-    let mut story = Story::with(spec(Policy::AtMostOnce, true));
-    let ask = story.command(91, JobStep::RunNow);
-    story.put(&ask);
-    let now = Slot::Now(Version::new(story.version));
-    assert_eq!(story.claim(1, now, 1), None);
-    story.ask(92, JobStep::Pause);
-    // Its sender has looked again.
-    let again = story.command(91, JobStep::RunNow);
-    assert_eq!(story.put(&again).refused, None);
-    assert_eq!(story.job().asked.map(|asked| asked.is_taken), Some(true));
+fn duplicate_run_now_is_ignored_after_other_operations() {
+    let mut fixture = JobFixture::with_job(spec(Policy::AtMostOnce, true));
+    let run_now = fixture.command(91, JobStep::RunNow);
+    fixture.apply(&run_now);
+    let now = Slot::Now(Version::new(fixture.version));
+    assert_eq!(fixture.claim(1, now, 1), None);
+    fixture.submit(92, JobStep::Pause);
+    // The sender retries with a fresh version.
+    let retry = fixture.command(91, JobStep::RunNow);
+    assert_eq!(fixture.apply(&retry).refusal, None);
+    assert_eq!(
+        fixture.job().manual_run.map(|run| run.is_claimed),
+        Some(true)
+    );
     for n in 93..93 + OPERATIONS_MAX as u64 {
-        story.ask(n, JobStep::Pause);
+        fixture.submit(n, JobStep::Pause);
     }
     assert_eq!(
-        story.put(&ask).refused,
+        fixture.apply(&run_now).refusal,
         Some(JobRefusal::Changed),
         "forgotten"
     );
 }
 
 #[test]
-fn a_job_is_made_by_a_clock_that_is_near_the_leaders() {
+fn creation_is_refused_beyond_clock_skew_limit() {
     let at_ms = START_MS;
     let hour = 60 * 60 * 1_000;
-    for (after_ms, refused) in [
+    for (after_ms, refusal) in [
         (at_ms, None),
         (at_ms + 14 * hour, None),
         (at_ms - 12 * hour, None),
         (at_ms + AHEAD_MS_MAX, None),
         (at_ms - BEHIND_MS_MAX, None),
-        (at_ms + 15 * hour, Some(JobRefusal::Early)),
-        (at_ms - 13 * hour, Some(JobRefusal::Early)),
-        (0, Some(JobRefusal::Early)),
+        (at_ms + 15 * hour, Some(JobRefusal::ClockSkew)),
+        (at_ms - 13 * hour, Some(JobRefusal::ClockSkew)),
+        (0, Some(JobRefusal::ClockSkew)),
     ] {
         let mut spec = spec(Policy::AtMostOnce, true);
-        spec.base.after = Tick::of_utc(after_ms).unwrap();
-        let made = Story::default().ask(1, JobStep::Create(spec.into()));
-        assert_eq!(made.refused, refused, "{after_ms}");
+        spec.base.after = Tick::from_unix_ms(after_ms).unwrap();
+        let created = JobFixture::default().submit(1, JobStep::Create(spec.into()));
+        assert_eq!(created.refusal, refusal, "{after_ms}");
     }
 }
 
 #[test]
-fn a_creation_is_once_and_an_id_never_comes_back() {
-    let mut story = Story::default();
-    let create = story.command(1, JobStep::Create(spec(Policy::AtMostOnce, true).into()));
-    let first = story.put(&create).job.unwrap();
-    assert_eq!(story.put(&create).job.unwrap(), first, "again");
-    story.job = first.id;
-    let delete = story.command(2, JobStep::Delete);
-    assert_eq!(story.put(&delete).refused, None);
-    assert_eq!(story.put(&delete).refused, None, "it is so");
+fn creation_is_idempotent_and_ids_are_never_reused() {
+    let mut fixture = JobFixture::default();
+    let create = fixture.command(1, JobStep::Create(spec(Policy::AtMostOnce, true).into()));
+    let first = fixture.apply(&create).job.unwrap();
+    assert_eq!(fixture.apply(&create).job.unwrap(), first, "again");
+    fixture.job = first.id;
+    let delete = fixture.command(2, JobStep::Delete);
+    assert_eq!(fixture.apply(&delete).refusal, None);
+    assert_eq!(fixture.apply(&delete).refusal, None, "it is so");
     assert_eq!(
-        story.put(&create).refused,
+        fixture.apply(&create).refusal,
         Some(JobRefusal::Changed),
         "late"
     );
-    assert_eq!(story.finish(3, slot(1), true), Some(JobRefusal::Missing));
-    let second = story.ask(4, JobStep::Create(spec(Policy::AtMostOnce, true).into()));
+    assert_eq!(fixture.finish(3, slot(1), true), Some(JobRefusal::Missing));
+    let second = fixture.submit(4, JobStep::Create(spec(Policy::AtMostOnce, true).into()));
     assert!(second.job.unwrap().id > first.id);
 }
 
 #[test]
-fn a_worker_whose_clock_is_years_ahead_takes_no_ticks() {
-    let mut story = Story::with(spec(Policy::AtMostOnce, true));
+fn worker_with_clock_far_ahead_claims_no_ticks() {
+    let mut fixture = JobFixture::with_job(spec(Policy::AtMostOnce, true));
     let day = 24 * 60 * 60;
-    assert_eq!(story.claim(1, slot(day), 1), Some(JobRefusal::Early));
-    assert_eq!(story.ask(1, miss(day)).refused, Some(JobRefusal::Early));
-    story.ask(2, JobStep::Pause);
+    assert_eq!(fixture.claim(1, slot(day), 1), Some(JobRefusal::ClockSkew));
     assert_eq!(
-        story
-            .ask(3, JobStep::ResumeFrom { after: tick(day) })
-            .refused,
-        Some(JobRefusal::Early)
+        fixture.submit(1, miss(day)).refusal,
+        Some(JobRefusal::ClockSkew)
     );
-    story.ask(4, JobStep::ResumeFrom { after: tick(0) });
+    fixture.submit(2, JobStep::Pause);
     assert_eq!(
-        story.claim(1, slot(14 * 60 * 60), 1),
+        fixture
+            .submit(3, JobStep::ResumeFrom { after: tick(day) })
+            .refusal,
+        Some(JobRefusal::ClockSkew)
+    );
+    fixture.submit(4, JobStep::ResumeFrom { after: tick(0) });
+    assert_eq!(
+        fixture.claim(1, slot(14 * 60 * 60), 1),
         None,
         "the zone that is furthest ahead"
     );
 }
 
 #[test]
-fn the_history_of_a_job_is_bounded_and_keeps_what_is_open_for_longer() {
-    let mut story = Story::with(spec(Policy::AtMostOnce, true));
-    story.claim(500, slot(1), 1);
+fn history_is_bounded_and_evicts_ended_executions_first() {
+    let mut fixture = JobFixture::with_job(spec(Policy::AtMostOnce, true));
+    fixture.claim(500, slot(1), 1);
     for n in 2..40 {
-        story.claim(n, slot(n), 1);
+        fixture.claim(n, slot(n), 1);
         let outcome = Outcome::Failed(Failure::Error("x".repeat(256)));
-        story.ask(
+        fixture.submit(
             n,
             JobStep::Finish {
                 slot: slot(n),
                 outcome,
             },
         );
-        assert!(story.job().executions.len() <= 5);
-        assert_eq!(story.phase(slot(1)), ExecutionPhase::Running);
+        assert!(fixture.job().executions.len() <= 5);
+        assert_eq!(fixture.phase(slot(1)), ExecutionPhase::Running);
     }
-    let mut story = Story::with(spec(Policy::AtMostOnce, true));
+    let mut fixture = JobFixture::with_job(spec(Policy::AtMostOnce, true));
     for n in 1..60 {
-        story.claim(n, slot(n), 1);
+        fixture.claim(n, slot(n), 1);
     }
-    let count = story.job().executions.len();
+    let count = fixture.job().executions.len();
     assert!(count > 8 && count <= HISTORY_MAX, "{count}");
     assert_eq!(
-        story.finish(1, slot(1), true),
+        fixture.finish(1, slot(1), true),
         Some(JobRefusal::Missing),
         "it was forgotten"
     );
     assert_eq!(
-        story.claim(99, slot(1), 1),
+        fixture.claim(99, slot(1), 1),
         Some(JobRefusal::Ended),
         "and does not come back"
     );
 }
 
-/// What must hold of all rows after any command.
+/// Asserts the invariants that hold for all rows after any command.
 pub(super) fn check_state(state: &State, version: Version) {
-    let mut again = State::new();
+    let mut rebuilt = State::new();
     for (key, value) in state {
         if key[0] == JOB {
             let job: JobRow = rows::unpack(value).unwrap();
             assert_eq!(check_job(&job, version), Ok(()), "{job:?}");
-            table::put(&mut again, namespace(), None, &job).unwrap();
+            table::put(&mut rebuilt, namespace(), None, &job).unwrap();
         }
     }
     let totals = table::totals(state, namespace()).unwrap();
-    let counted = table::totals(&again, namespace()).unwrap();
+    let counted = table::totals(&rebuilt, namespace()).unwrap();
     assert_eq!((totals.jobs, totals.bytes), (counted.jobs, counted.bytes));
     assert!(totals.jobs <= JOBS_MAX && totals.bytes <= JOBS_BYTES_MAX);
     assert!(totals.removed <= version);
-    // The other tables are made of the jobs.
-    let made = |state: &State| {
-        let mut made = state.clone();
-        made.retain(|key, _| ![JOB_TOTALS, JOB_PAST, TASK_HISTORY].contains(&key[0]));
-        made
+    // The indexes must equal those rebuilt from the jobs alone.
+    let derived_rows = |state: &State| {
+        let mut derived = state.clone();
+        derived.retain(|key, _| ![JOB_TOTALS, JOB_PAST, TASK_HISTORY].contains(&key[0]));
+        derived
     };
-    assert_eq!(made(state), made(&again));
+    assert_eq!(derived_rows(state), derived_rows(&rebuilt));
 }
 
-/// Why a log up to `version` cannot have made this job.
+/// Checks that a log up to `version` could have produced this job.
 fn check_job(job: &JobRow, version: Version) -> Result<(), &'static str> {
-    let made = job.id.as_u64();
-    if made > job.operated.as_u64() || job.operated > job.changed || job.changed > version {
+    let created_at = job.id.as_u64();
+    if created_at > job.operator_version.as_u64()
+        || job.operator_version > job.changed
+        || job.changed > version
+    {
         return Err("a job is beyond what is applied");
     }
     if job.operations.is_empty() || job.operations.len() > OPERATIONS_MAX {
         return Err("a job knows more or less than the last that was done to it");
     }
-    if !job.last.is_sound() || job.last < job.spec.after {
+    if !job.last_tick.is_valid() || job.last_tick < job.spec.after {
         return Err("a job has taken no tick that there is");
     }
-    if job.asked.is_some_and(|asked| asked.version > job.operated) {
+    if job
+        .manual_run
+        .is_some_and(|run| run.version > job.operator_version)
+    {
         return Err("a job was asked for beyond what is applied");
     }
     let history = codec::encode(0, &job.executions);
     if job.executions.len() > HISTORY_MAX || history.len() > HISTORY_BYTES_MAX {
         return Err("a job has more history than is kept");
     }
-    if job.spec.runs_alone() && job.open().any(|open| Some(open) != job.executions.last()) {
+    if job.spec.is_exclusive()
+        && job
+            .active_executions()
+            .any(|active| Some(active) != job.executions.last())
+    {
         return Err("a job runs twice at a time");
     }
     let mut executions = job.executions.iter();
@@ -499,8 +529,10 @@ fn check_execution(job: &JobRow, execution: &ExecutionRow) -> Result<(), &'stati
         return Err("an execution was started too often");
     }
     match execution.slot {
-        Slot::Tick(tick) if !tick.is_sound() => Err("an execution is of no tick"),
-        Slot::Now(asked) if asked >= execution.version => Err("an execution was not asked for"),
+        Slot::Tick(tick) if !tick.is_valid() => Err("an execution is of no tick"),
+        Slot::Now(requested_at) if requested_at >= execution.version => {
+            Err("an execution was not asked for")
+        }
         _ => Ok(()),
     }
 }

@@ -1,27 +1,27 @@
-//! The tasks of a namespace against a naive model.
+//! Model-based test: random task histories against a naive reference model.
 
 use super::super::fixture::*;
 use super::super::*;
-use crate::engine::state_machine::generate::Chance;
+use crate::engine::state_machine::generate::Lcg;
 
-/// One task, as plainly as it can be told.
+/// A reference model of one task.
 #[derive(Default)]
 struct Model {
-    /// Whether it is there, and its policy then.
-    there: Option<Policy>,
-    /// In this generation: claims, and how each ended.
+    /// The task's policy, or `None` if it does not exist.
+    policy: Option<Policy>,
+    /// The claims of this generation, each with its result.
     claims: Vec<(ClaimId, Option<&'static str>)>,
     ended_at_ms: u64,
-    /// All claims that were ever started, with what they were told.
+    /// Every attempt ever started, as generation, claim and attempt number.
     started: Vec<(u64, ClaimId, u32)>,
     generation: u64,
-    /// The claim that has made this generation, if it was one.
-    made: Option<ClaimId>,
+    /// The claim that created this generation, if a claim did.
+    creator: Option<ClaimId>,
 }
 
 impl Model {
-    fn may_follow(&self) -> bool {
-        let retries = match self.there {
+    fn can_start_attempt(&self) -> bool {
+        let retries = match self.policy {
             Some(Policy::AtLeastOnce { retries_max, .. }) => retries_max as usize,
             _ => 0,
         };
@@ -32,18 +32,19 @@ impl Model {
         }
     }
 
-    fn forget_if_over(&mut self, now_ms: u64) {
-        let ended = self.claims.last().is_some_and(|last| last.1.is_some()) && !self.may_follow();
+    fn remove_if_expired(&mut self, now_ms: u64) {
+        let ended =
+            self.claims.last().is_some_and(|last| last.1.is_some()) && !self.can_start_attempt();
         if ended && now_ms >= self.ended_at_ms + 100 {
-            self.there = None;
+            self.policy = None;
             self.claims.clear();
         }
     }
 
-    /// Does what is asked for if it may be done.
+    /// Applies the command and returns whether it was accepted.
     #[expect(clippy::too_many_lines, reason = "one case after the other")]
-    fn act(&mut self, command: &TaskCommand, fresh: bool, version: u64) -> bool {
-        self.forget_if_over(command.at_ms);
+    fn apply(&mut self, command: &TaskCommand, is_up_to_date: bool, version: u64) -> bool {
+        self.remove_if_expired(command.at_ms);
         let last = self.claims.last().copied();
         let is_last = last.is_some_and(|(claim, _)| claim == command.id);
         match &command.step {
@@ -51,12 +52,12 @@ impl Model {
                 if is_last && last.is_some_and(|(_, end)| end.is_none()) {
                     return true;
                 }
-                if !fresh || is_last || !self.may_follow() {
+                if !is_up_to_date || is_last || !self.can_start_attempt() {
                     return false;
                 }
-                if self.there.is_none() {
-                    (self.there, self.generation) = (Some(spec.policy), version);
-                    self.made = Some(command.id);
+                if self.policy.is_none() {
+                    (self.policy, self.generation) = (Some(spec.policy), version);
+                    self.creator = Some(command.id);
                 }
                 self.claims.push((command.id, None));
                 let number = self.claims.len() as u32;
@@ -64,79 +65,79 @@ impl Model {
                 true
             }
             TaskStep::Finish(outcome) if is_last => {
-                let how = if outcome.is_success() {
+                let result = if outcome.is_success() {
                     "well"
                 } else {
                     "failed"
                 };
-                let may = match last.and_then(|(_, end)| end) {
+                let is_allowed = match last.and_then(|(_, end)| end) {
                     None => true,
                     Some("well" | "failed") => return true,
-                    Some("expired") => self.may_follow(),
+                    Some("expired") => self.can_start_attempt(),
                     Some(_) => false,
                 };
-                if may {
-                    self.end(how, command.at_ms);
+                if is_allowed {
+                    self.end(result, command.at_ms);
                 }
-                may
+                is_allowed
             }
             TaskStep::Expire if is_last => {
-                let runs = last.is_some_and(|(_, end)| end.is_none());
-                if runs && self.there == Some(Policy::AtMostOnce) {
+                let is_running = last.is_some_and(|(_, end)| end.is_none());
+                if is_running && self.policy == Some(Policy::AtMostOnce) {
                     return false;
                 }
-                if runs {
+                if is_running {
                     self.end("expired", command.at_ms);
                 }
                 true
             }
             TaskStep::Release(_) => {
-                let runs = last.is_some_and(|(_, end)| end.is_none());
-                if is_last && runs {
+                let is_running = last.is_some_and(|(_, end)| end.is_none());
+                if is_last && is_running {
                     self.claims.pop();
-                    // It has started nothing, so another one may follow.
+                    // The released claim started nothing, so it does not count as an attempt.
                     self.started.pop();
                     match self.claims.last_mut() {
-                        // The last failure is not known any more.
+                        // The previous attempt's result was overwritten.
                         Some(before) => *before = (command.id, Some("expired")),
-                        None if self.made == Some(command.id) => self.there = None,
+                        None if self.creator == Some(command.id) => self.policy = None,
                         None => {}
                     }
                 }
                 true
             }
             TaskStep::Resolve(_) => {
-                let runs = last.is_some_and(|(_, end)| end.is_none());
-                if runs && fresh {
+                let is_running = last.is_some_and(|(_, end)| end.is_none());
+                if is_running && is_up_to_date {
                     self.end("resolved", command.at_ms);
                 }
-                runs && fresh
+                is_running && is_up_to_date
             }
             TaskStep::Reset => {
-                let may = self.there.is_some() && fresh;
-                if may {
+                let is_allowed = self.policy.is_some() && is_up_to_date;
+                if is_allowed {
                     self.claims.clear();
                     self.generation = version;
-                    self.made = None;
+                    self.creator = None;
                 }
-                may
+                is_allowed
             }
             TaskStep::Delete => {
-                let may = self.there.is_none() || fresh;
-                if may {
-                    self.there = None;
+                let is_allowed = self.policy.is_none() || is_up_to_date;
+                if is_allowed {
+                    self.policy = None;
                     self.claims.clear();
                 }
-                may
+                is_allowed
             }
-            TaskStep::Judge => true,
+            TaskStep::RemoveIfExpired => true,
             _ => false,
         }
     }
 
-    fn end(&mut self, how: &'static str, now_ms: u64) {
+    fn end(&mut self, result: &'static str, now_ms: u64) {
         if let Some(last) = self.claims.last_mut() {
-            last.1 = Some(how);
+            last.1 = Some(result);
         }
         self.ended_at_ms = now_ms;
     }
@@ -144,19 +145,19 @@ impl Model {
 
 #[test]
 #[expect(clippy::too_many_lines, reason = "one case after the other")]
-fn any_history_agrees_with_the_naive_model() {
+fn random_histories_match_reference_model() {
     for seed in 0_u64..400 {
-        let mut rng = Chance::new(seed);
-        let (mut story, mut model) = (Story::default(), Model::default());
+        let mut rng = Lcg::new(seed);
+        let (mut fixture, mut model) = (TaskFixture::default(), Model::default());
         let at_most_once = seed % 2 == 0;
         let policy = if at_most_once {
             Policy::AtMostOnce
         } else {
             policy(rng.below(4) as u32)
         };
-        let (mut ids, mut others) = (0, 0);
+        let (mut last_id, mut operator_ids) = (0, 0);
         for _ in 0..60 {
-            story.now_ms += rng.of(&[0, 1, 60, 200]);
+            fixture.now_ms += rng.choose(&[0, 1, 60, 200]);
             let spec = TaskSpec {
                 policy,
                 ttl_ms: Some(100),
@@ -169,67 +170,69 @@ fn any_history_agrees_with_the_naive_model() {
                 9 if rng.tenths(3) => TaskStep::Reset,
                 10 if rng.tenths(3) => TaskStep::Delete,
                 11 if rng.tenths(3) => TaskStep::Resolve(outcome(true)),
-                _ => TaskStep::Judge,
+                _ => TaskStep::RemoveIfExpired,
             };
-            // Mostly of the newest claim, and what is new has a new id.
+            // Most steps use the newest claim's ID, and most new requests get a new ID.
             let is_new = !matches!(
                 step,
                 TaskStep::Finish(_) | TaskStep::Expire | TaskStep::Release(_)
             ) && rng.tenths(8);
-            ids += u8::from(is_new);
-            let back = rng.of(&[0, 0, 0, 1, 2]);
+            last_id += u8::from(is_new);
+            let back = rng.choose(&[0, 0, 0, 1, 2]);
             let n = if is_new {
-                ids
+                last_id
             } else {
-                ids.saturating_sub(back)
+                last_id.saturating_sub(back)
             };
-            let mut command = story.command(n, step);
-            // A resolution or a new generation is not asked for by the same id twice: a model of
-            // that is the code itself.
+            let mut command = fixture.command(n, step);
+            // Never reuse an ID for a resolve or reset, because modeling that would duplicate the
+            // implementation.
             if matches!(command.step, TaskStep::Resolve(_) | TaskStep::Reset) {
-                others += 1;
-                command.id = ClaimId([others, 0xff].repeat(8).try_into().unwrap());
+                operator_ids += 1;
+                command.id = ClaimId([operator_ids, 0xff].repeat(8).try_into().unwrap());
             }
-            let was_forgotten = {
-                let before = story.task();
-                before.is_some_and(|task| task.is_over(story.now_ms))
+            let has_expired = {
+                let before = fixture.task();
+                before.is_some_and(|task| task.is_expired(fixture.now_ms))
             };
-            let fresh = rng.tenths(8);
-            if !fresh {
-                command.seen = Version::ZERO;
+            let is_up_to_date = rng.tenths(8);
+            if !is_up_to_date {
+                command.read_version = Version::ZERO;
             }
-            // What was removed since it was seen has changed, too.
-            let removed = removed(&story.state) > Version::ZERO;
-            let there = story.task().is_some() && !was_forgotten;
-            let fresh = if there {
-                fresh
+            // A removal since the sender's read also counts as a change.
+            let removed = removed(&fixture.state) > Version::ZERO;
+            let exists = fixture.task().is_some() && !has_expired;
+            let is_up_to_date = if exists {
+                is_up_to_date
             } else {
-                !was_forgotten && (fresh || !removed)
+                !has_expired && (is_up_to_date || !removed)
             };
-            let answer = story.put(&command);
-            let done = model.act(&command, fresh, story.version);
+            let reply = fixture.apply(&command);
+            let accepted = model.apply(&command, is_up_to_date, fixture.version);
             assert_eq!(
-                answer.refused.is_none(),
-                done,
-                "seed {seed}: {command:?} {answer:?}"
+                reply.refusal.is_none(),
+                accepted,
+                "seed {seed}: {command:?} {reply:?}"
             );
-            assert_eq!(answer.task.is_some(), model.there.is_some(), "seed {seed}");
-            let claimed = answer.task.as_ref().and_then(|task| task.attempt.as_ref());
+            assert_eq!(reply.task.is_some(), model.policy.is_some(), "seed {seed}");
+            let claimed = reply.task.as_ref().and_then(|task| task.attempt.as_ref());
             let number = claimed.map_or(0, |last| last.number as usize);
             assert_eq!(number, model.claims.len(), "seed {seed}: {command:?}");
-            // The same once more changes nothing, and says the same.
-            let before = story.state.clone();
-            let again = story.put(&command);
-            if answer.refused.is_none() {
-                assert_eq!(again, answer, "seed {seed}: {command:?}");
+            // A duplicate changes nothing and gets the same reply.
+            let before = fixture.state.clone();
+            let duplicate_reply = fixture.apply(&command);
+            if reply.refusal.is_none() {
+                assert_eq!(duplicate_reply, reply, "seed {seed}: {command:?}");
             }
-            assert_eq!(story.state, before, "seed {seed}: {command:?}");
+            assert_eq!(fixture.state, before, "seed {seed}: {command:?}");
         }
-        for (at, (generation, _, number)) in model.started.iter().enumerate() {
-            let of_same = model.started[..at].iter().filter(|(g, ..)| g == generation);
-            let of_same: Vec<_> = of_same.collect();
-            assert!(!at_most_once || of_same.is_empty(), "seed {seed}");
-            assert!(of_same.iter().all(|(.., before)| before < number));
+        for (index, (generation, _, number)) in model.started.iter().enumerate() {
+            let earlier_attempts = model.started[..index]
+                .iter()
+                .filter(|(g, ..)| g == generation);
+            let earlier_attempts: Vec<_> = earlier_attempts.collect();
+            assert!(!at_most_once || earlier_attempts.is_empty(), "seed {seed}");
+            assert!(earlier_attempts.iter().all(|(.., before)| before < number));
         }
     }
 }

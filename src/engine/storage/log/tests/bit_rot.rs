@@ -1,4 +1,4 @@
-//! What lay on the disk, synced, and changed by itself: bits, or the whole disk.
+//! Faults in fsynced data: bit rot, ignored fsyncs and rolled-back disks.
 
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
@@ -14,16 +14,16 @@ struct Sample {
 }
 
 async fn sample(seed: u64) -> Sample {
-    let mut chance = StdRng::seed_from_u64(seed);
+    let mut rng = StdRng::seed_from_u64(seed);
     let disk = SimDisk::new(seed);
     let log = open(&disk).unwrap();
     let mut entries = Vec::new();
     let mut last_write = 0;
-    for _ in 0..chance.random_range(1..60) {
-        last_write = chance.random_range(1..4);
+    for _ in 0..rng.random_range(1..60) {
+        last_write = rng.random_range(1..4);
         let next = entries.len() as u64;
         let batch: Vec<_> = (next..next + last_write as u64)
-            .map(|index| entry(1, index, chance.random::<[u8; 40]>()))
+            .map(|index| entry(1, index, rng.random::<[u8; 40]>()))
             .collect();
         entries.extend_from_slice(&batch);
         append(&log, batch).await.unwrap();
@@ -36,30 +36,30 @@ async fn sample(seed: u64) -> Sample {
 }
 
 #[tokio::test]
-async fn a_flipped_bit_is_refused_or_no_matter_and_never_another_entry() {
+async fn bit_flip_never_yields_wrong_entry() {
     let mut outcomes = BTreeMap::new();
     for seed in 0..40 {
         let sample = sample(seed).await;
-        let mut chance = StdRng::seed_from_u64(seed);
+        let mut rng = StdRng::seed_from_u64(seed);
         for _ in 0..30 {
             let disk = sample.disk.copy();
             let files = disk.files();
-            let name = &files[chance.random_range(0..files.len())];
+            let name = &files[rng.random_range(0..files.len())];
             let bytes = disk.bytes(name);
-            // Half of them in the records, since the head is mostly zeros.
-            let start = [0, HEAD_BYTES][chance.random_range(0..2)].min(bytes.len() - 1);
-            let bit = chance.random_range(start * 8..bytes.len() * 8);
+            // Aim half of the flips at the records, because the head is mostly padding.
+            let start = [0, HEAD_BYTES][rng.random_range(0..2)].min(bytes.len() - 1);
+            let bit = rng.random_range(start * 8..bytes.len() * 8);
             disk.flip_bit(name, bit);
             let outcome = match open(&disk) {
                 Err(OpenError::Corrupt { .. }) => "refused",
                 Err(error) => panic!("seed {seed}, bit {bit} of {name}: {error}"),
                 Ok(log) => {
-                    let found = all(&log);
+                    let recovered = read_all(&log);
                     assert!(
-                        found == sample.entries[..found.len()],
+                        recovered == sample.entries[..recovered.len()],
                         "seed {seed}, bit {bit}"
                     );
-                    match sample.entries.len() - found.len() {
+                    match sample.entries.len() - recovered.len() {
                         0 => "no matter",
                         lost if lost <= sample.last_write => "cut off",
                         lost => panic!("seed {seed}, bit {bit} of {name}: {lost} entries lost"),
@@ -74,18 +74,18 @@ async fn a_flipped_bit_is_refused_or_no_matter_and_never_another_entry() {
     assert!(outcomes["cut off"] > 5);
 }
 
-/// Syncs that report success and do nothing. What was acknowledged may be gone, but what is there
-/// is the log of some moment.
+/// If fsync reports success without persisting, acknowledged entries may be lost, but what remains
+/// must be a prefix of the log.
 #[tokio::test]
-async fn a_sync_that_lies_costs_whole_records_or_is_refused() {
+async fn ignored_fsync_loses_only_suffix_or_is_rejected() {
     let mut outcomes = BTreeMap::new();
     for seed in 0..100 {
         let Sample {
             disk, mut entries, ..
         } = sample(seed).await;
         let log = open(&disk).unwrap();
-        let kept = entries.len();
-        disk.lie_about_syncs();
+        let durable = entries.len();
+        disk.ignore_syncs();
         for _ in 0..seed % 40 {
             let next = entry(1, entries.len() as u64, [7; 60]);
             entries.push(next.clone());
@@ -93,12 +93,12 @@ async fn a_sync_that_lies_costs_whole_records_or_is_refused() {
         }
         let outcome = match open(&disk.cut_power()) {
             Ok(log) => {
-                let found = all(&log);
+                let recovered = read_all(&log);
                 assert!(
-                    kept <= found.len() && found == entries[..found.len()],
+                    durable <= recovered.len() && recovered == entries[..recovered.len()],
                     "seed {seed}"
                 );
-                found.len() == entries.len()
+                recovered.len() == entries.len()
             }
             Err(OpenError::Corrupt { .. }) => continue,
             Err(error) => panic!("seed {seed}: {error}"),
@@ -110,7 +110,7 @@ async fn a_sync_that_lies_costs_whole_records_or_is_refused() {
 }
 
 #[tokio::test]
-async fn a_disk_that_was_put_back_tells_by_the_number_of_its_records() {
+async fn rolled_back_disk_has_lower_sequence() {
     let disk = SimDisk::new(1);
     let log = open(&disk).unwrap();
     let mut copies = Vec::new();
@@ -122,21 +122,21 @@ async fn a_disk_that_was_put_back_tells_by_the_number_of_its_records() {
             log.purge(at(1, index));
         }
     }
-    let mut before = None;
+    let mut previous = None;
     for copy in &copies {
-        let synced = open(copy).unwrap().synced();
-        assert!(Some(synced) > before && synced < log.synced());
-        before = Some(synced);
+        let synced = open(copy).unwrap().synced_sequence();
+        assert!(Some(synced) > previous && synced < log.synced_sequence());
+        previous = Some(synced);
     }
 }
 
 #[test]
-fn segments_that_make_no_sense_are_refused_or_can_be_read_and_go_on() {
-    let mut chance = StdRng::seed_from_u64(1);
+fn fuzzed_segments_are_rejected_or_usable() {
+    let mut rng = StdRng::seed_from_u64(1);
     let mut opened = 0;
     for _ in 0..1_500 {
-        let script: Vec<u8> = (0..chance.random_range(0..300))
-            .map(|_| chance.random())
+        let script: Vec<u8> = (0..rng.random_range(0..300))
+            .map(|_| rng.random())
             .collect();
         opened += usize::from(super::super::fuzzing::log_recovery(&script));
     }

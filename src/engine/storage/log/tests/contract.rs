@@ -1,57 +1,66 @@
-//! What each kind of log does: on a thread and on a task; on files, in memory, and simulated.
+//! Behavior common to all backends: a writer thread or task, on a real, in-memory or simulated
+//! disk.
 
 use std::sync::Mutex;
 
 use super::*;
-use crate::engine::storage::{DiskFolder, MemoryDisk};
+use crate::engine::storage::{DataDir, MemoryDisk};
 
-/// Runs `test` with each kind of log. It may close the log and open it again.
-async fn each_kind<F: Future>(test: impl Fn(Box<dyn Fn() -> Log>) -> F) {
+/// Runs `test` once per backend, passing a function that opens or reopens the log.
+async fn for_each_backend<F: Future>(test: impl Fn(Box<dyn Fn() -> Log>) -> F) {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().to_owned();
     let (memory, sim) = (Arc::new(MemoryDisk::default()), SimDisk::new(1));
     let other_sim = SimDisk::new(2);
-    let opens: [Box<dyn Fn() -> Log>; 4] = [
+    let openers: [Box<dyn Fn() -> Log>; 4] = [
         Box::new(move || {
-            let disk = Arc::new(DiskFolder::open(&path).unwrap());
-            Log::open(disk, tiny(), LogWriter::Thread).unwrap()
+            let disk = Arc::new(DataDir::open(&path).unwrap());
+            Log::open(disk, tiny_config(), LogWriter::Thread).unwrap()
         }),
-        Box::new(move || Log::open(memory.clone(), tiny(), LogWriter::Thread).unwrap()),
+        Box::new(move || Log::open(memory.clone(), tiny_config(), LogWriter::Thread).unwrap()),
         Box::new(move || {
-            Log::open(Arc::new(other_sim.clone()), tiny(), LogWriter::Thread).unwrap()
+            Log::open(
+                Arc::new(other_sim.clone()),
+                tiny_config(),
+                LogWriter::Thread,
+            )
+            .unwrap()
         }),
         Box::new(move || open(&sim).unwrap()),
     ];
-    for open in opens {
+    for open in openers {
         test(open).await;
     }
 }
 
 #[tokio::test]
-async fn everything_is_there_after_a_close_and_a_reopen() {
-    each_kind(async |open| {
+async fn contents_survive_close_and_reopen() {
+    for_each_backend(async |open| {
         let log = open();
-        assert_eq!((log.last(), log.vote(), log.synced()), (None, None, 0));
-        assert_eq!(all(&log), []);
+        assert_eq!(
+            (log.last(), log.vote(), log.synced_sequence()),
+            (None, None, 0)
+        );
+        assert_eq!(read_all(&log), []);
         let entries: Vec<_> = (0..100)
             .map(|n| entry(1, n, n.to_string().repeat(50)))
             .collect();
         for entries in entries.chunks(7) {
             append(&log, entries.to_vec()).await.unwrap();
         }
-        answer_of(|done| log.save_vote(vote(3), done))
+        wait_for_callback(|callback| log.save_vote(vote(3), callback))
             .await
             .unwrap();
-        assert_eq!(log.synced(), 101);
-        // These have no sync of their own.
+        assert_eq!(log.synced_sequence(), 101);
+        // None of these triggers an fsync.
         log.save_committed(at(1, 98));
         log.purge(at(1, 9));
-        log.note_peer(NodeId::from_u64(5), 77);
+        log.record_peer_sequence(NodeId::from_u64(5), 77);
         log.truncate_from(99);
         log.close().await;
 
         let log = open();
-        assert_eq!(all(&log), entries[10..99]);
+        assert_eq!(read_all(&log), entries[10..99]);
         assert_eq!(
             (log.purged(), log.last()),
             (Some(at(1, 9)), Some(at(1, 98)))
@@ -61,22 +70,22 @@ async fn everything_is_there_after_a_close_and_a_reopen() {
             (Some(vote(3)), Some(at(1, 98)))
         );
         assert_eq!(log.peers(), BTreeMap::from([(NodeId::from_u64(5), 77)]));
-        assert_eq!(log.synced(), 105);
+        assert_eq!(log.synced_sequence(), 105);
         log.close().await;
     })
     .await;
 }
 
 #[tokio::test]
-async fn entries_can_be_read_before_they_are_written_and_in_parts() {
-    each_kind(async |open| {
+async fn ranges_are_readable_before_and_after_write() {
+    for_each_backend(async |open| {
         let log = open();
         let entries: Vec<_> = (0..60).map(|n| entry(1, n, [n as u8; 56])).collect();
         log.append(entries[..30].to_vec(), |result| result.unwrap());
         log.append(entries[30..].to_vec(), |result| result.unwrap());
         for round in 0..2 {
             assert_eq!(log.last(), Some(at(1, 59)));
-            assert_eq!(all(&log), entries);
+            assert_eq!(read_all(&log), entries);
             assert_eq!(log.read(10, 20, usize::MAX).unwrap(), entries[10..20]);
             // With its header an entry takes 100 bytes.
             assert_eq!(log.read(10, 20, 399).unwrap(), entries[10..13]);
@@ -93,22 +102,22 @@ async fn entries_can_be_read_before_they_are_written_and_in_parts() {
 }
 
 #[tokio::test]
-async fn callbacks_run_in_the_order_of_the_calls() {
-    each_kind(async |open| {
+async fn callbacks_run_in_call_order() {
+    for_each_backend(async |open| {
         let log = open();
         let order = Arc::new(Mutex::new(Vec::new()));
         for number in 0..500 {
             let order = order.clone();
-            let done = move |result: Result<(), StorageFailed>| {
+            let callback = move |result: Result<(), StorageError>| {
                 result.unwrap();
                 order.lock().unwrap().push(number);
             };
             match number % 5 {
-                0 => log.save_vote(vote(number), done),
-                1 => log.flush(done),
+                0 => log.save_vote(vote(number), callback),
+                1 => log.flush(callback),
                 _ => log.append(
                     vec![entry(1, log.last().map_or(0, |at| at.index + 1), "")],
-                    done,
+                    callback,
                 ),
             }
         }
@@ -121,8 +130,8 @@ async fn callbacks_run_in_the_order_of_the_calls() {
 }
 
 #[tokio::test]
-async fn a_truncated_entry_is_replaced() {
-    each_kind(async |open| {
+async fn truncated_entry_is_replaced() {
+    for_each_backend(async |open| {
         let log = open();
         let first: Vec<_> = (0..9).map(|n| entry(1, n, "first")).collect();
         append(&log, first.clone()).await.unwrap();
@@ -131,15 +140,19 @@ async fn a_truncated_entry_is_replaced() {
         let second = entry(2, 4, "second");
         append(&log, vec![second.clone()]).await.unwrap();
         let expected = [&first[..4], &[second]].concat();
-        assert_eq!(all(&log), expected);
-        assert_eq!(log.synced(), 11);
+        assert_eq!(read_all(&log), expected);
+        assert_eq!(log.synced_sequence(), 11);
         log.truncate_from(7);
         log.close().await;
         let log = open();
-        assert_eq!(all(&log), expected);
-        assert_eq!(log.synced(), 11, "a truncation of nothing is not written");
+        assert_eq!(read_all(&log), expected);
+        assert_eq!(
+            log.synced_sequence(),
+            11,
+            "a truncation of nothing is not written"
+        );
         log.truncate_from(0);
-        assert_eq!((log.last(), all(&log)), (None, vec![]));
+        assert_eq!((log.last(), read_all(&log)), (None, vec![]));
         append(&log, vec![entry(3, 0, "")]).await.unwrap();
         log.close().await;
         assert_eq!(open().last(), Some(at(3, 0)));
@@ -147,10 +160,10 @@ async fn a_truncated_entry_is_replaced() {
     .await;
 }
 
-/// As after a snapshot from the leader.
+/// This happens when a snapshot from the leader is installed.
 #[tokio::test]
-async fn a_purge_behind_the_end_moves_the_log_there() {
-    each_kind(async |open| {
+async fn purge_past_end_advances_log() {
+    for_each_backend(async |open| {
         let log = open();
         append(&log, (0..5).map(|n| entry(1, n, "")).collect())
             .await
@@ -169,10 +182,10 @@ async fn a_purge_behind_the_end_moves_the_log_there() {
 }
 
 #[tokio::test]
-async fn what_would_leave_a_hole_or_is_too_large_is_refused_and_harms_nobody() {
-    each_kind(async |open| {
+async fn gaps_and_oversized_entries_are_rejected_without_poisoning() {
+    for_each_backend(async |open| {
         let log = open();
-        let gap = |index, next| Err(StorageFailed::Gap { index, next });
+        let gap = |index, next| Err(StorageError::Gap { index, next });
         assert_eq!(append(&log, vec![entry(1, 1, "")]).await, gap(1, 0));
         append(&log, vec![entry(1, 0, "")]).await.unwrap();
         assert_eq!(append(&log, vec![entry(1, 0, "")]).await, gap(0, 1));
@@ -180,8 +193,8 @@ async fn what_would_leave_a_hole_or_is_too_large_is_refused_and_harms_nobody() {
         assert_eq!(append(&log, entries).await, gap(3, 2));
         let largest = vec![7; ENTRY_BYTES_MAX];
         let too_large = [&largest[..], &[7]].concat();
-        let refused = append(&log, vec![entry(1, 1, ""), entry(1, 2, too_large)]).await;
-        assert!(matches!(refused, Err(StorageFailed::TooLarge { .. })));
+        let result = append(&log, vec![entry(1, 1, ""), entry(1, 2, too_large)]).await;
+        assert!(matches!(result, Err(StorageError::TooLarge { .. })));
         let entries = vec![entry(1, 1, &largest), entry(1, 2, &largest)];
         append(&log, entries.clone()).await.unwrap();
         log.close().await;
@@ -193,72 +206,79 @@ async fn what_would_leave_a_hole_or_is_too_large_is_refused_and_harms_nobody() {
 }
 
 #[tokio::test]
-async fn after_a_close_everything_says_closed() {
-    each_kind(async |open| {
+async fn operations_fail_after_close() {
+    for_each_backend(async |open| {
         let log = open();
         append(&log, vec![entry(1, 0, "")]).await.unwrap();
         let clone = log.clone();
         tokio::join!(log.close(), clone.close());
         log.close().await;
-        let closed = Err(StorageFailed::Closed);
+        let closed = Err(StorageError::Closed);
         assert_eq!(append(&log, vec![entry(1, 1, "")]).await, closed);
         assert_eq!(flush(&log).await, closed);
-        assert_eq!(log.read(0, 1, 1), Err(StorageFailed::Closed));
-        let failed = tokio::time::timeout(std::time::Duration::from_millis(10), clone.failed());
-        assert!(failed.await.is_err(), "a close is no failure");
-        // At once: a close releases everything before it returns, also with handles left.
+        assert_eq!(log.read(0, 1, 1), Err(StorageError::Closed));
+        let failure = tokio::time::timeout(
+            std::time::Duration::from_millis(10),
+            clone.wait_for_failure(),
+        );
+        assert!(failure.await.is_err(), "a close is no failure");
+        // Reopening succeeds immediately, because `close` releases everything even if handles
+        // remain.
         assert_eq!(open().last(), Some(at(1, 0)));
     })
     .await;
 }
 
 #[tokio::test]
-async fn a_callback_may_write() {
-    each_kind(async |open| {
+async fn callback_may_append() {
+    for_each_backend(async |open| {
         let log = open();
-        let again = log.clone();
-        let (answer, answered) = tokio::sync::oneshot::channel();
+        let handle = log.clone();
+        let (tx, rx) = tokio::sync::oneshot::channel();
         log.append(vec![entry(1, 0, "")], move |_| {
-            again.append(vec![entry(1, 1, "")], move |result| {
-                answer.send(result).unwrap();
+            handle.append(vec![entry(1, 1, "")], move |result| {
+                tx.send(result).unwrap();
             });
         });
-        assert_eq!(answered.await.unwrap(), Ok(()));
+        assert_eq!(rx.await.unwrap(), Ok(()));
         log.close().await;
     })
     .await;
 }
 
 #[tokio::test]
-async fn a_callback_that_panics_stops_the_log_and_takes_no_answer_along() {
-    each_kind(async |open| {
+async fn panicking_callback_poisons_log_and_others_still_run() {
+    for_each_backend(async |open| {
         let log = open();
         log.append(vec![entry(1, 0, "")], |_| panic!("on purpose"));
-        let answer = append(&log, vec![entry(1, 1, "")]).await;
-        // They may be two writes. Then the second one finds that the log has stopped.
-        assert!(matches!(answer, Ok(()) | Err(StorageFailed::Poisoned(_))));
-        assert!(matches!(log.failed().await, StorageFailed::Poisoned(_)));
+        let result = append(&log, vec![entry(1, 1, "")]).await;
+        // If the appends land in separate batches, the second finds the log poisoned.
+        assert!(matches!(result, Ok(()) | Err(StorageError::Poisoned(_))));
+        assert!(matches!(
+            log.wait_for_failure().await,
+            StorageError::Poisoned(_)
+        ));
         log.close().await;
     })
     .await;
 }
 
 #[tokio::test]
-async fn a_log_without_handles_still_writes_what_was_queued() {
-    each_kind(async |open| {
+async fn queued_records_are_written_after_last_handle_drops() {
+    for_each_backend(async |open| {
         let log = open();
-        let (answer, mut answered) = tokio::sync::mpsc::unbounded_channel();
+        let (tx, mut rx) = tokio::sync::mpsc::unbounded_channel();
         for index in 0..100 {
-            let answer = answer.clone();
+            let tx = tx.clone();
             log.append(vec![entry(1, index, "")], move |result| {
-                answer.send(result).unwrap();
+                tx.send(result).unwrap();
             });
         }
-        drop((log, answer));
+        drop((log, tx));
         for _ in 0..100 {
-            assert_eq!(answered.recv().await, Some(Ok(())));
+            assert_eq!(rx.recv().await, Some(Ok(())));
         }
-        assert_eq!(answered.recv().await, None);
+        assert_eq!(rx.recv().await, None);
     })
     .await;
 }

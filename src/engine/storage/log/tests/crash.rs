@@ -1,8 +1,8 @@
-//! Thousands of lives on disks that lose power, tear, fail and fill up, against a plain model of
-//! what must be there.
+//! Model-based crash testing: thousands of restarts on disks that lose power, tear writes, fail and
+//! fill up.
 //!
-//! `RAFT_ONCE_CRASH_SEEDS=n cargo test --lib log::tests::crash` runs `n` seeds in place of the
-//! usual 150. A failure tells its seed and life; a seed replays.
+//! `RAFT_ONCE_CRASH_SEEDS=n cargo test --lib log::tests::crash` runs `n` seeds instead of the
+//! default 150. A failure prints its seed and run, and each seed is deterministic.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
@@ -12,10 +12,10 @@ use rand::{RngExt, SeedableRng};
 use super::*;
 use crate::engine::storage::sim::Fault;
 
-const LIVES: u64 = 25;
+const RESTARTS: u64 = 25;
 const PEER: u64 = 5;
 
-/// What a log says, without a thought for how it does it.
+/// The reference model of a log's contents.
 #[derive(Clone, Debug, Default, PartialEq)]
 struct Model {
     vote: Option<Vote>,
@@ -26,7 +26,7 @@ struct Model {
 }
 
 impl Model {
-    fn of(log: &Log) -> Result<Self, StorageFailed> {
+    fn from_log(log: &Log) -> Result<Self, StorageError> {
         Ok(Self {
             vote: log.vote(),
             entries: log.read(0, u64::MAX, usize::MAX)?,
@@ -40,7 +40,7 @@ impl Model {
         self.entries.last().map(|entry| entry.at).or(self.purged)
     }
 
-    fn next(&self) -> u64 {
+    fn next_index(&self) -> u64 {
         self.last().map_or(0, |at| at.index + 1)
     }
 
@@ -49,217 +49,235 @@ impl Model {
         self.purged = Some(upto);
     }
 
-    /// `self` is what was found after a crash. Notes travel with other records, so an older one
-    /// than in `expected` may be found, but none older than in `promised`.
-    fn is(&self, expected: &Self, promised: &Self) -> bool {
-        let is_between = |found: Option<LogPosition>, least, most| least <= found && found <= most;
-        if !is_between(self.purged, promised.purged, expected.purged)
-            || !is_between(self.committed, promised.committed, expected.committed)
-            || !(promised.peer..=expected.peer).contains(&self.peer)
+    /// Returns whether `self`, recovered after a crash, matches `expected`. Lazy records may lag
+    /// behind `expected`, but not behind `durable`.
+    fn matches(&self, expected: &Self, durable: &Self) -> bool {
+        let is_between = |actual: Option<LogPosition>, min, max| min <= actual && actual <= max;
+        if !is_between(self.purged, durable.purged, expected.purged)
+            || !is_between(self.committed, durable.committed, expected.committed)
+            || !(durable.peer..=expected.peer).contains(&self.peer)
         {
             return false;
         }
-        let mut found = self.clone();
+        let mut recovered = self.clone();
         if let Some(upto) = expected.purged {
-            found.purge(upto);
+            recovered.purge(upto);
         }
-        (found.vote, &found.entries) == (expected.vote, &expected.entries)
-            && found.last() == expected.last()
+        (recovered.vote, &recovered.entries) == (expected.vote, &expected.entries)
+            && recovered.last() == expected.last()
     }
 }
 
-/// What happened, so that a test can tell that it did.
+/// Coverage counters, which prove that each scenario occurred.
 #[derive(Clone, Copy, Default, Debug)]
 struct Tally {
-    lives: usize,
+    runs: usize,
     opened: usize,
     acknowledged: usize,
-    /// Changes that nobody was told of: lost, or found.
+    /// Unacknowledged changes that a crash lost; `recovered` counts those that survived.
     lost: usize,
-    found: usize,
+    recovered: usize,
     stopped: usize,
 }
 
-/// One disk and what must be on it: many processes, one after the other.
-struct World {
-    told: String,
-    chance: StdRng,
+/// One disk and its expected contents, across a series of processes.
+struct Harness {
+    context: String,
+    rng: StdRng,
     disk: SimDisk,
-    /// The contents after each change since the log was opened; first those that it had then.
+    /// The contents when the log was opened, and after each change since.
     history: Vec<Model>,
-    /// How many of these changes are known to be durable.
-    promised: Arc<AtomicUsize>,
-    /// The greatest number of synced records that was ever told.
+    /// The number of changes in `history` that are acknowledged as durable.
+    durable: Arc<AtomicUsize>,
+    /// The highest fsynced sequence number observed.
     synced: u64,
-    /// An answer came before an earlier one. A panic in a callback would only stop the log.
-    has_disorder: Arc<AtomicBool>,
+    /// Set if callbacks ran out of order. An assertion inside a callback would only poison the log.
+    has_reordered_callbacks: Arc<AtomicBool>,
     tally: Tally,
 }
 
-impl World {
+impl Harness {
     fn new(seed: u64) -> Self {
-        let mut chance = StdRng::seed_from_u64(seed);
+        let mut rng = StdRng::seed_from_u64(seed);
         Self {
-            told: String::new(),
-            disk: SimDisk::new(chance.random()),
-            chance,
+            context: String::new(),
+            disk: SimDisk::new(rng.random()),
+            rng,
             history: vec![Model::default()],
-            promised: Arc::default(),
+            durable: Arc::default(),
             synced: 0,
-            has_disorder: Arc::default(),
+            has_reordered_callbacks: Arc::default(),
             tally: Tally::default(),
         }
     }
 
-    async fn life(&mut self) {
-        self.tally.lives += 1;
-        let is_armed = self.arm();
+    async fn run_process(&mut self) {
+        self.tally.runs += 1;
+        let is_armed = self.inject_faults();
         let config = LogConfig {
-            segment_bytes_max: self.chance.random_range(4_200..9_000),
-            recent_bytes_max: [0, 1_000, 100_000][self.chance.random_range(0..3)],
+            segment_bytes_max: self.rng.random_range(4_200..9_000),
+            cache_bytes_max: [0, 1_000, 100_000][self.rng.random_range(0..3)],
             ..LogConfig::default()
         };
         let log = match Log::open(Arc::new(self.disk.clone()), config, LogWriter::Task) {
             Ok(log) => log,
-            // What fails may fail while the log recovers from the failure before.
+            // An injected fault may also strike during recovery.
             Err(OpenError::Io { .. }) if is_armed => {
-                self.disk = self.end();
+                self.disk = self.crash();
                 return;
             }
-            Err(error) => panic!("{}: {error}", self.told),
+            Err(error) => panic!("{}: {error}", self.context),
         };
         self.tally.opened += 1;
-        self.compare(&log);
-        self.work(&log).await;
-        match self.chance.random_range(0..10) {
+        self.check_recovered(&log);
+        self.run_workload(&log).await;
+        match self.rng.random_range(0..10) {
             0 => log.close().await,
             1 => drop(log),
             _ => {}
         }
-        self.disk = self.end();
-        let has_disorder = self.has_disorder.load(Ordering::SeqCst);
-        assert!(!has_disorder, "{}: answers out of order", self.told);
+        self.disk = self.crash();
+        let has_reordered_callbacks = self.has_reordered_callbacks.load(Ordering::SeqCst);
+        assert!(
+            !has_reordered_callbacks,
+            "{}: answers out of order",
+            self.context
+        );
     }
 
-    fn end(&mut self) -> SimDisk {
-        if self.chance.random_bool(0.3) {
+    fn crash(&mut self) -> SimDisk {
+        if self.rng.random_bool(0.3) {
             self.disk.kill()
         } else {
             self.disk.cut_power()
         }
     }
 
-    fn arm(&mut self) -> bool {
-        let Self { disk, chance, .. } = self;
+    fn inject_faults(&mut self) -> bool {
+        let Self { disk, rng, .. } = self;
         let mut is_armed = false;
-        let mut sometimes = |chance: &mut StdRng, probability| {
-            let now = chance.random_bool(probability);
-            is_armed |= now;
-            now
+        let mut sometimes = |rng: &mut StdRng, probability| {
+            let is_injected = rng.random_bool(probability);
+            is_armed |= is_injected;
+            is_injected
         };
-        if sometimes(chance, 0.6) {
-            disk.fail_after_changes(chance.random_range(0..100));
+        if sometimes(rng, 0.6) {
+            disk.fail_after_changes(rng.random_range(0..100));
         }
-        if sometimes(chance, 0.1) {
-            disk.fail_after_syncs(chance.random_range(0..20));
+        if sometimes(rng, 0.1) {
+            disk.fail_after_syncs(rng.random_range(0..20));
         }
-        if sometimes(chance, 0.1) {
-            disk.fail_reads(chance.random_range(0..30), chance.random_range(1..4));
+        if sometimes(rng, 0.1) {
+            disk.fail_reads(rng.random_range(0..30), rng.random_range(1..4));
         }
-        if sometimes(chance, 0.2) {
-            disk.run_out_of_space(chance.random_range(0..60_000), chance.random_range(1..4));
+        if sometimes(rng, 0.2) {
+            disk.run_out_of_space(rng.random_range(0..60_000), rng.random_range(1..4));
         }
-        disk.set_sync_ms(0, chance.random_range(0..5));
+        disk.set_sync_ms(0, rng.random_range(0..5));
         is_armed
     }
 
-    /// A log that has just opened says all that was promised, and nothing that never was.
-    fn compare(&mut self, log: &Log) {
-        let told = &self.told;
-        assert!(log.synced() >= self.synced, "{told}: synced went back");
-        self.synced = log.synced();
-        let promised = self.promised.swap(0, Ordering::SeqCst);
-        let found = match Model::of(log) {
-            Ok(found) => found,
-            // A read failed. The next life looks again.
+    /// Checks that a recovered log has every acknowledged change, and nothing that was never
+    /// written.
+    fn check_recovered(&mut self, log: &Log) {
+        let context = &self.context;
+        assert!(
+            log.synced_sequence() >= self.synced,
+            "{context}: synced went back"
+        );
+        self.synced = log.synced_sequence();
+        let durable = self.durable.swap(0, Ordering::SeqCst);
+        let recovered = match Model::from_log(log) {
+            Ok(recovered) => recovered,
+            // A read failed, so the next run repeats the check.
             Err(_) => {
-                self.promised.store(promised, Ordering::SeqCst);
+                self.durable.store(durable, Ordering::SeqCst);
                 return;
             }
         };
-        let possible = &self.history[promised..];
-        let least = &possible[0];
-        let Some(more) = possible.iter().rposition(|state| found.is(state, least)) else {
-            panic!("{told}: found {found:?}\nwhich is none of {possible:?}");
+        let candidates = &self.history[durable..];
+        let oldest = &candidates[0];
+        let Some(surviving_changes) = candidates
+            .iter()
+            .rposition(|state| recovered.matches(state, oldest))
+        else {
+            panic!("{context}: found {recovered:?}\nwhich is none of {candidates:?}");
         };
-        self.tally.found += more;
-        self.tally.lost += possible.len() - 1 - more;
-        self.history = vec![found];
+        self.tally.recovered += surviving_changes;
+        self.tally.lost += candidates.len() - 1 - surviving_changes;
+        self.history = vec![recovered];
     }
 
-    async fn work(&mut self, log: &Log) {
+    async fn run_workload(&mut self, log: &Log) {
         if log.read(0, 1, 1).is_err() {
             return;
         }
-        for _ in 0..self.chance.random_range(0..30) {
-            self.change(log);
-            match self.chance.random_range(0..10) {
+        for _ in 0..self.rng.random_range(0..30) {
+            self.random_operation(log);
+            match self.rng.random_range(0..10) {
                 0 => drop(flush(log).await),
                 1 => tokio::time::sleep(std::time::Duration::from_millis(2)).await,
                 _ => {}
             }
-            self.synced = self.synced.max(log.synced());
-            if self.chance.random_bool(0.2)
-                && let Ok(now) = Model::of(log)
+            self.synced = self.synced.max(log.synced_sequence());
+            if self.rng.random_bool(0.2)
+                && let Ok(actual) = Model::from_log(log)
             {
-                assert_eq!(Some(&now), self.history.last(), "{}", self.told);
+                assert_eq!(Some(&actual), self.history.last(), "{}", self.context);
             }
         }
-        if self.chance.random_bool(0.8) {
-            // So that the next write has begun, and its sync has not.
+        if self.rng.random_bool(0.8) {
+            // Let the writer get between its next write and the fsync.
             tokio::task::yield_now().await;
         }
         if let Err(failure) = log.read(0, 1, 1) {
             self.tally.stopped += 1;
             let changes = self.disk.changes();
-            assert_eq!(log.failed().await, failure);
+            assert_eq!(log.wait_for_failure().await, failure);
             assert_eq!(flush(log).await, Err(failure.clone()));
             assert_eq!(append(log, vec![]).await, Err(failure));
-            assert_eq!(self.disk.changes(), changes, "{}: tried again", self.told);
+            assert_eq!(
+                self.disk.changes(),
+                changes,
+                "{}: tried again",
+                self.context
+            );
         }
-        self.tally.acknowledged += self.promised.load(Ordering::SeqCst);
+        self.tally.acknowledged += self.durable.load(Ordering::SeqCst);
     }
 
-    /// Does one random thing to the log.
-    fn change(&mut self, log: &Log) {
-        let chance = &mut self.chance;
+    /// Applies one random operation to the log and the model.
+    fn random_operation(&mut self, log: &Log) {
+        let rng = &mut self.rng;
         let mut model = self.history[self.history.len() - 1].clone();
         let term = model.vote.map_or(0, |vote| vote.term);
         let committed = model.committed.max(model.purged);
         let uncommitted = committed.map_or(0, |at| at.index + 1);
-        match chance.random_range(0..20) {
+        match rng.random_range(0..20) {
             0..12 => {
-                let next = model.next();
-                let entries: Vec<_> = (next..next + chance.random_range(1..5))
-                    .map(|index| entry(term, index, random_payload(chance)))
+                let next = model.next_index();
+                let entries: Vec<_> = (next..next + rng.random_range(1..5))
+                    .map(|index| entry(term, index, random_payload(rng)))
                     .collect();
-                // A crash may leave a part of them.
+                // A crash may preserve any prefix of them.
                 for entry in &entries {
                     model.entries.push(entry.clone());
                     self.history.push(model.clone());
                 }
-                log.append(entries, self.done());
+                log.append(entries, self.callback());
                 return;
             }
             12..14 => {
                 model.vote = Some(vote(term + 1));
                 self.history.push(model);
-                log.save_vote(vote(term + 1), self.done());
+                log.save_vote(vote(term + 1), self.callback());
                 return;
             }
             // Entries are only ever replaced by those of a later term.
-            14 if model.last().is_some_and(|at| at.term < term) && uncommitted < model.next() => {
-                let index = chance.random_range(uncommitted..model.next());
+            14 if model.last().is_some_and(|at| at.term < term)
+                && uncommitted < model.next_index() =>
+            {
+                let index = rng.random_range(uncommitted..model.next_index());
                 model.entries.retain(|entry| entry.at.index < index);
                 log.truncate_from(index);
             }
@@ -271,8 +289,8 @@ impl World {
                 }
             }
             17 => {
-                model.peer += chance.random_range(1..9);
-                log.note_peer(NodeId::from_u64(PEER), model.peer);
+                model.peer += rng.random_range(1..9);
+                log.record_peer_sequence(NodeId::from_u64(PEER), model.peer);
             }
             18 => {
                 if let Some(upto) = model.committed.filter(|at| model.purged < Some(*at)) {
@@ -282,7 +300,7 @@ impl World {
             }
             // A snapshot from the leader.
             _ => {
-                let upto = at(term, model.next() + chance.random_range(0..5));
+                let upto = at(term, model.next_index() + rng.random_range(0..5));
                 model.purge(upto);
                 model.committed = Some(upto);
                 log.purge(upto);
@@ -292,32 +310,33 @@ impl World {
         self.history.push(model);
     }
 
-    /// The callback for what was done last.
-    fn done(&self) -> impl FnOnce(Result<(), StorageFailed>) + Send + use<> {
+    /// Returns a callback that marks the latest change as durable.
+    fn callback(&self) -> impl FnOnce(Result<(), StorageError>) + Send + use<> {
         let change = self.history.len() - 1;
-        let (promised, has_disorder) = (self.promised.clone(), self.has_disorder.clone());
+        let (durable, has_reordered_callbacks) =
+            (self.durable.clone(), self.has_reordered_callbacks.clone());
         move |result| {
-            if result.is_ok() && promised.swap(change, Ordering::SeqCst) >= change {
-                has_disorder.store(true, Ordering::SeqCst);
+            if result.is_ok() && durable.swap(change, Ordering::SeqCst) >= change {
+                has_reordered_callbacks.store(true, Ordering::SeqCst);
             }
         }
     }
 }
 
-fn random_payload(chance: &mut StdRng) -> Vec<u8> {
-    let bytes_max = match chance.random_range(0..10) {
+fn random_payload(rng: &mut StdRng) -> Vec<u8> {
+    let bytes_max = match rng.random_range(0..10) {
         0 => 3_000,
         _ => 60,
     };
-    let mut payload = vec![0; chance.random_range(0..bytes_max)];
-    chance.fill(&mut payload[..]);
+    let mut payload = vec![0; rng.random_range(0..bytes_max)];
+    rng.fill(&mut payload[..]);
     payload
 }
 
 #[test]
-fn no_fault_loses_what_was_acknowledged_or_brings_back_what_was_truncated() {
+fn faults_never_lose_acknowledged_or_resurrect_truncated_entries() {
     let seeds = std::env::var("RAFT_ONCE_CRASH_SEEDS").map_or(150, |n| n.parse().unwrap());
-    let mut sum = Tally::default();
+    let mut total = Tally::default();
     let mut faults = BTreeMap::new();
     for seed in 0..seeds {
         let runtime = tokio::runtime::Builder::new_current_thread()
@@ -325,32 +344,32 @@ fn no_fault_loses_what_was_acknowledged_or_brings_back_what_was_truncated() {
             .start_paused(true)
             .build()
             .unwrap();
-        let mut world = World::new(seed);
-        for life in 0..LIVES {
-            world.told = format!("seed {seed}, life {life}");
-            runtime.block_on(world.life());
+        let mut harness = Harness::new(seed);
+        for run in 0..RESTARTS {
+            harness.context = format!("seed {seed}, life {run}");
+            runtime.block_on(harness.run_process());
         }
-        for (fault, times) in world.disk.faults() {
-            *faults.entry(fault).or_insert(0) += times as usize;
+        for (fault, count) in harness.disk.faults() {
+            *faults.entry(fault).or_insert(0) += count as usize;
         }
-        let tally = world.tally;
-        sum.lives += tally.lives;
-        sum.opened += tally.opened;
-        sum.acknowledged += tally.acknowledged;
-        sum.lost += tally.lost;
-        sum.found += tally.found;
-        sum.stopped += tally.stopped;
+        let tally = harness.tally;
+        total.runs += tally.runs;
+        total.opened += tally.opened;
+        total.acknowledged += tally.acknowledged;
+        total.lost += tally.lost;
+        total.recovered += tally.recovered;
+        total.stopped += tally.stopped;
     }
-    println!("{sum:?}\n{faults:?}");
-    // Per thousand lives: what is injected never is a fault of the test.
-    for (what, times, expected) in [
-        ("opened", sum.opened, 500),
-        ("acknowledged", sum.acknowledged, 4_000),
-        ("lost", sum.lost, 500),
-        ("found", sum.found, 20),
-        ("stopped", sum.stopped, 100),
+    println!("{total:?}\n{faults:?}");
+    // The minimums are per 1,000 runs. A scenario that never occurs is a bug in the test.
+    for (label, count, expected) in [
+        ("opened", total.opened, 500),
+        ("acknowledged", total.acknowledged, 4_000),
+        ("lost", total.lost, 500),
+        ("found", total.recovered, 20),
+        ("stopped", total.stopped, 100),
     ] {
-        assert!(times * 1_000 >= expected * sum.lives, "{what}: {times}");
+        assert!(count * 1_000 >= expected * total.runs, "{label}: {count}");
     }
     for (fault, expected) in [
         (Fault::PowerCut, 500),
@@ -363,9 +382,9 @@ fn no_fault_loses_what_was_acknowledged_or_brings_back_what_was_truncated() {
         (Fault::SyncFailed, 20),
         (Fault::ReadFailed, 20),
         (Fault::NoSpace, 20),
-        (Fault::WriteCut, 10),
+        (Fault::ShortWrite, 10),
     ] {
-        let times = faults.get(&fault).copied().unwrap_or(0);
-        assert!(times * 1_000 >= expected * sum.lives, "{fault:?}: {times}");
+        let count = faults.get(&fault).copied().unwrap_or(0);
+        assert!(count * 1_000 >= expected * total.runs, "{fault:?}: {count}");
     }
 }

@@ -1,19 +1,19 @@
-//! On files of a real file system, with a thread that writes.
+//! Tests on a real file system, with a writer thread.
 
 use std::path::Path;
 
 use super::*;
-use crate::engine::storage::DiskFolder;
+use crate::engine::storage::DataDir;
 
 fn open(dir: &Path, config: LogConfig) -> Log {
-    let disk = Arc::new(DiskFolder::open(dir).unwrap());
+    let disk = Arc::new(DataDir::open(dir).unwrap());
     Log::open(disk, config, LogWriter::Thread).unwrap()
 }
 
 #[tokio::test]
-async fn segments_go_when_their_entries_are_purged() {
+async fn purged_segments_are_deleted() {
     let dir = tempfile::tempdir().unwrap();
-    let log = open(dir.path(), tiny());
+    let log = open(dir.path(), tiny_config());
     let segments = || std::fs::read_dir(dir.path().join("log")).unwrap().count();
     for index in 0..100 {
         append(&log, vec![entry(1, index, [7; 56])]).await.unwrap();
@@ -23,20 +23,22 @@ async fn segments_go_when_their_entries_are_purged() {
     flush(&log).await.unwrap();
     log.close().await;
     assert!(segments() <= 2, "{}", segments());
-    let log = open(dir.path(), tiny());
-    assert_eq!(all(&log).len(), 5);
+    let log = open(dir.path(), tiny_config());
+    assert_eq!(read_all(&log).len(), 5);
     log.close().await;
 }
 
 #[tokio::test]
-async fn a_segment_file_of_an_absurd_length_is_refused_unread() {
+async fn oversized_segment_is_rejected_unread() {
     let dir = tempfile::tempdir().unwrap();
-    let log = open(dir.path(), tiny());
+    let log = open(dir.path(), tiny_config());
     append(&log, vec![entry(1, 0, "")]).await.unwrap();
     log.close().await;
-    let disk = Arc::new(DiskFolder::open(dir.path()).unwrap());
+    let disk = Arc::new(DataDir::open(dir.path()).unwrap());
     disk.open("log/00000001").unwrap().set_len(1 << 40).unwrap();
-    let error = Log::open(disk, tiny(), LogWriter::Thread).err().unwrap();
+    let error = Log::open(disk, tiny_config(), LogWriter::Thread)
+        .err()
+        .unwrap();
     assert!(
         error.to_string().contains("larger than any segment"),
         "{error}"
@@ -44,9 +46,9 @@ async fn a_segment_file_of_an_absurd_length_is_refused_unread() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn readers_follow_a_log_that_grows_and_is_purged() {
+async fn reads_are_consistent_during_appends_and_purges() {
     let dir = tempfile::tempdir().unwrap();
-    let log = open(dir.path(), tiny());
+    let log = open(dir.path(), tiny_config());
     let reader = log.clone();
     let reads = tokio::task::spawn_blocking(move || {
         let mut next = 0;

@@ -1,4 +1,4 @@
-//! How the log behaves, on every kind of disk.
+//! Shared fixtures for the log's tests.
 
 mod bit_rot;
 mod contract;
@@ -32,36 +32,36 @@ fn vote(term: u64) -> Vote {
     }
 }
 
-/// So small that a few writes fill a segment, and that most entries are read from the disk.
-fn tiny() -> LogConfig {
+/// Returns limits so small that a few writes fill a segment and most reads miss the cache.
+fn tiny_config() -> LogConfig {
     LogConfig {
         segment_bytes_max: 5_000,
-        recent_bytes_max: 300,
+        cache_bytes_max: 300,
         ..LogConfig::default()
     }
 }
 
 fn open(disk: &SimDisk) -> Result<Log, OpenError> {
-    Log::open(Arc::new(disk.clone()), tiny(), LogWriter::Task)
+    Log::open(Arc::new(disk.clone()), tiny_config(), LogWriter::Task)
 }
 
-/// Calls `ask` with a callback, and waits for its answer.
-async fn answer_of(
-    ask: impl FnOnce(Box<dyn FnOnce(Result<(), StorageFailed>) + Send>),
-) -> Result<(), StorageFailed> {
-    let (answer, answered) = tokio::sync::oneshot::channel();
-    ask(Box::new(move |result| answer.send(result).unwrap()));
-    answered.await.unwrap()
+/// Passes a callback to `operation` and waits for its result.
+async fn wait_for_callback(
+    operation: impl FnOnce(Box<dyn FnOnce(Result<(), StorageError>) + Send>),
+) -> Result<(), StorageError> {
+    let (tx, rx) = tokio::sync::oneshot::channel();
+    operation(Box::new(move |result| tx.send(result).unwrap()));
+    rx.await.unwrap()
 }
 
-async fn append(log: &Log, entries: Vec<LogEntry>) -> Result<(), StorageFailed> {
-    answer_of(|done| log.append(entries, done)).await
+async fn append(log: &Log, entries: Vec<LogEntry>) -> Result<(), StorageError> {
+    wait_for_callback(|callback| log.append(entries, callback)).await
 }
 
-async fn flush(log: &Log) -> Result<(), StorageFailed> {
-    answer_of(|done| log.flush(done)).await
+async fn flush(log: &Log) -> Result<(), StorageError> {
+    wait_for_callback(|callback| log.flush(callback)).await
 }
 
-fn all(log: &Log) -> Vec<LogEntry> {
+fn read_all(log: &Log) -> Vec<LogEntry> {
     log.read(0, u64::MAX, usize::MAX).unwrap()
 }

@@ -1,4 +1,4 @@
-//! What is in the files of a voter. See `codec/released.rs`.
+//! Golden tests for a voter's file formats. See `codec/released.rs`.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +11,7 @@ use crate::engine::storage::SmallFile;
 
 const SEGMENT: u64 = 0x0102_0304_0506_0708;
 
-fn of_records() -> Vec<Line> {
+fn record_lines() -> Vec<Line> {
     let committed = Vote {
         committed: true,
         ..vote(8)
@@ -34,7 +34,7 @@ fn of_records() -> Vec<Line> {
     records.map(line).into()
 }
 
-fn of_heads() -> Vec<Line> {
+fn head_lines() -> Vec<Line> {
     let full = HardState {
         vote: Some(vote(8)),
         purged: Some(at(3, 200)),
@@ -52,7 +52,7 @@ fn of_heads() -> Vec<Line> {
         let mut bytes = head.encode();
         assert_eq!(SegmentHead::decode(&bytes).unwrap().as_ref(), Some(&head));
         assert_eq!(bytes.len(), HEAD_BYTES);
-        // Zeros follow.
+        // Omit the zero padding.
         let length = bytes.iter().rposition(|byte| *byte != 0).unwrap() + 1;
         bytes.truncate(length);
         (format!("head of the {name} segment"), hex(&bytes))
@@ -61,12 +61,12 @@ fn of_heads() -> Vec<Line> {
 }
 
 #[test]
-fn files_of_all_releases_are_alike() {
+fn file_formats_match_released_bytes() {
     let disk = SimDisk::new(1);
     let file = SmallFile::new(Arc::new(disk.clone()), "identity");
     file.replace(b"contents").unwrap();
-    let mut lines = of_records();
-    lines.extend(of_heads());
+    let mut lines = record_lines();
+    lines.extend(head_lines());
     lines.push(("small file".into(), hex(&disk.bytes("identity"))));
     let text = include_str!("released.txt");
     check("src/engine/storage/log/tests/released.txt", text, &lines);

@@ -1,4 +1,4 @@
-//! The log of whole nodes in simulated time: a task on the caller's runtime.
+//! Tests in simulated time, with the writer as a task on the caller's runtime.
 
 use std::time::Duration;
 
@@ -7,16 +7,16 @@ use tokio::time::{Instant, sleep};
 use super::*;
 
 #[tokio::test(start_paused = true)]
-async fn a_sync_takes_its_time_and_a_seed_replays() {
+async fn fsync_latency_is_bounded_and_deterministic() {
     let run = async |seed| {
         let disk = SimDisk::new(seed);
         disk.set_sync_ms(1, 20);
         let log = open(&disk).unwrap();
         let mut times = Vec::new();
         for index in 0..50 {
-            let began = Instant::now();
+            let started_at = Instant::now();
             append(&log, vec![entry(1, index, "")]).await.unwrap();
-            times.push(began.elapsed().as_millis());
+            times.push(started_at.elapsed().as_millis());
         }
         times
     };
@@ -27,66 +27,66 @@ async fn a_sync_takes_its_time_and_a_seed_replays() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn while_a_sync_lasts_entries_pile_up_and_can_be_read() {
+async fn entries_queued_during_fsync_are_readable_and_batched() {
     let disk = SimDisk::new(1);
     let log = open(&disk).unwrap();
     disk.hold_syncs();
-    let (answer, mut answered) = tokio::sync::mpsc::unbounded_channel();
+    let (tx, mut rx) = tokio::sync::mpsc::unbounded_channel();
     for index in 0..5 {
-        let answer = answer.clone();
+        let tx = tx.clone();
         log.append(vec![entry(1, index, [7; 56])], move |result| {
-            answer.send((index, result)).unwrap();
+            tx.send((index, result)).unwrap();
         });
         sleep(Duration::from_secs(1)).await;
     }
-    assert!(answered.is_empty(), "answered before the sync");
-    assert_eq!((all(&log).len(), log.synced()), (5, 0));
+    assert!(rx.is_empty(), "answered before the sync");
+    assert_eq!((read_all(&log).len(), log.synced_sequence()), (5, 0));
     assert_eq!(log.queued_bytes(), 500);
     let changes = disk.changes();
     disk.release_syncs();
     for index in 0..5 {
-        assert_eq!(answered.recv().await, Some((index, Ok(()))));
+        assert_eq!(rx.recv().await, Some((index, Ok(()))));
     }
-    // One sync, and one write and one sync for all others.
+    // The held fsync, then one write and one fsync for all other entries.
     assert_eq!(disk.changes(), changes + 3);
-    assert_eq!((log.synced(), log.queued_bytes()), (5, 0));
+    assert_eq!((log.synced_sequence(), log.queued_bytes()), (5, 0));
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_power_cut_during_a_sync_takes_what_it_had_not_confirmed() {
-    let mut found = [0; 2];
+async fn power_cut_during_fsync_fails_pending_appends() {
+    let mut outcomes = [0; 2];
     for seed in 0..40 {
         let disk = SimDisk::new(seed);
         let log = open(&disk).unwrap();
         append(&log, vec![entry(1, 0, "")]).await.unwrap();
         disk.hold_syncs();
-        let (answer, answers) = std::sync::mpsc::channel();
-        let tell = || {
-            let answer = answer.clone();
-            move |result: Result<(), StorageFailed>| answer.send(result.is_err()).unwrap()
+        let (tx, rx) = std::sync::mpsc::channel();
+        let callback = || {
+            let tx = tx.clone();
+            move |result: Result<(), StorageError>| tx.send(result.is_err()).unwrap()
         };
-        log.append(vec![entry(1, 1, "")], tell());
+        log.append(vec![entry(1, 1, "")], callback());
         sleep(Duration::from_secs(1)).await;
-        log.append(vec![entry(1, 2, "")], tell());
-        let left = disk.cut_power();
+        log.append(vec![entry(1, 2, "")], callback());
+        let crashed_disk = disk.cut_power();
         assert!(flush(&log).await.is_err());
-        assert_eq!(answers.try_iter().collect::<Vec<_>>(), [true, true]);
-        let log = open(&left).unwrap();
-        // The first one had been written when the other one queued.
-        found[all(&log).len() - 1] += 1;
+        assert_eq!(rx.try_iter().collect::<Vec<_>>(), [true, true]);
+        let log = open(&crashed_disk).unwrap();
+        // The first append was written but not fsynced; the second was only queued.
+        outcomes[read_all(&log).len() - 1] += 1;
     }
-    assert!(found.iter().all(|&times| times > 0), "{found:?}");
+    assert!(outcomes.iter().all(|&count| count > 0), "{outcomes:?}");
 }
 
 #[tokio::test(start_paused = true)]
-async fn notes_have_no_sync_of_their_own() {
+async fn lazy_records_trigger_no_fsync() {
     let disk = SimDisk::new(1);
     let log = open(&disk).unwrap();
     append(&log, vec![entry(1, 0, "")]).await.unwrap();
     let changes = disk.changes();
     for round in 1..1_000 {
         log.save_committed(at(1, 0));
-        log.note_peer(NodeId::from_u64(1), round);
+        log.record_peer_sequence(NodeId::from_u64(1), round);
         sleep(Duration::from_secs(1)).await;
     }
     assert_eq!(disk.changes(), changes);
@@ -98,7 +98,7 @@ async fn notes_have_no_sync_of_their_own() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_failed_sync_or_a_full_disk_stops_the_log_for_good() {
+async fn failed_fsync_or_full_disk_poisons_log() {
     for seed in 0..20 {
         let disk = SimDisk::new(seed);
         let log = open(&disk).unwrap();
@@ -107,11 +107,11 @@ async fn a_failed_sync_or_a_full_disk_stops_the_log_for_good() {
             0 => disk.fail_after_syncs(0),
             _ => disk.run_out_of_space(10, 1),
         }
-        let waiting = log.clone();
-        let failed = tokio::spawn(async move { waiting.failed().await });
+        let handle = log.clone();
+        let waiter = tokio::spawn(async move { handle.wait_for_failure().await });
         let failure = append(&log, vec![entry(1, 1, "")]).await.unwrap_err();
         assert!(failure.to_string().contains("free space"), "{failure}");
-        assert_eq!(failed.await.unwrap(), failure);
+        assert_eq!(waiter.await.unwrap(), failure);
         let changes = disk.changes();
         assert_eq!(
             append(&log, vec![entry(1, 2, "")]).await,
@@ -120,16 +120,16 @@ async fn a_failed_sync_or_a_full_disk_stops_the_log_for_good() {
         assert_eq!(log.read(0, 1, 1), Err(failure));
         log.close().await;
         assert_eq!(disk.changes(), changes, "nothing is tried again");
-        // The next process finds what was written, and makes it durable.
+        // The next process recovers what was written and makes it durable.
         let disk = disk.kill();
-        let found = all(&open(&disk).unwrap());
-        assert_eq!(found.len(), if seed % 2 == 0 { 2 } else { 1 });
-        assert_eq!(all(&open(&disk.cut_power()).unwrap()), found);
+        let recovered = read_all(&open(&disk).unwrap());
+        assert_eq!(recovered.len(), if seed % 2 == 0 { 2 } else { 1 });
+        assert_eq!(read_all(&open(&disk.cut_power()).unwrap()), recovered);
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_failed_read_stops_what_is_queued() {
+async fn failed_read_fails_queued_writes() {
     let disk = SimDisk::new(1);
     let log = open(&disk).unwrap();
     append(&log, (0..9).map(|n| entry(1, n, [7; 56])).collect())
@@ -138,7 +138,7 @@ async fn a_failed_read_stops_what_is_queued() {
     disk.hold_syncs();
     log.append(vec![entry(1, 9, "")], |result| result.unwrap());
     sleep(Duration::from_secs(1)).await;
-    let queued = answer_of(|done| log.append(vec![entry(1, 10, "")], done));
+    let queued = wait_for_callback(|callback| log.append(vec![entry(1, 10, "")], callback));
     let fail = async {
         disk.fail_reads(0, 1);
         let failure = log.read(0, 1, 1).unwrap_err();
@@ -146,14 +146,14 @@ async fn a_failed_read_stops_what_is_queued() {
         disk.release_syncs();
         (failure, changes)
     };
-    let (answer, (failure, changes)) = tokio::join!(queued, fail);
-    assert_eq!(answer, Err(failure));
-    // Only the sync that was under way.
+    let (result, (failure, changes)) = tokio::join!(queued, fail);
+    assert_eq!(result, Err(failure));
+    // Only the fsync that was already in progress.
     assert_eq!(disk.changes(), changes + 1);
 }
 
 #[tokio::test(start_paused = true)]
-async fn after_a_failed_read_a_close_writes_nothing() {
+async fn close_after_failed_read_writes_nothing() {
     let disk = SimDisk::new(1);
     let log = open(&disk).unwrap();
     let entries = (0..9).map(|n| entry(1, n, [7; 56])).collect();
@@ -167,9 +167,9 @@ async fn after_a_failed_read_a_close_writes_nothing() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_last_handle_takes_the_writer_along_and_the_notes_are_written() {
+async fn dropping_last_handle_flushes_lazy_records_and_stops_writer() {
     let disk = Arc::new(SimDisk::new(1));
-    let log = Log::open(disk.clone(), tiny(), LogWriter::Task).unwrap();
+    let log = Log::open(disk.clone(), tiny_config(), LogWriter::Task).unwrap();
     log.save_committed(at(1, 0));
     drop(log);
     sleep(Duration::from_secs(1)).await;
@@ -178,7 +178,7 @@ async fn the_last_handle_takes_the_writer_along_and_the_notes_are_written() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_segment_that_cannot_be_made_stops_the_log_after_the_answers() {
+async fn failed_rotation_poisons_log_after_callbacks() {
     let disk = SimDisk::new(1);
     let log = open(&disk).unwrap();
     disk.fail_after_syncs(1);
@@ -187,9 +187,9 @@ async fn a_segment_that_cannot_be_made_stops_the_log_after_the_answers() {
     assert!(failure.to_string().contains("new segment"), "{failure}");
 }
 
-/// The records are in the system's cache only, and another sync alone would not write them.
+/// The records exist only in the page cache, and a second fsync alone would not write them.
 #[tokio::test(start_paused = true)]
-async fn a_start_makes_all_records_of_a_failed_sync_durable() {
+async fn recovery_persists_records_of_failed_fsync() {
     for seed in 0..10 {
         let disk = SimDisk::new(seed);
         let log = open(&disk).unwrap();
@@ -197,25 +197,28 @@ async fn a_start_makes_all_records_of_a_failed_sync_durable() {
         disk.fail_after_syncs(0);
         append(&log, entries.clone()).await.unwrap_err();
         let disk = disk.kill();
-        assert!(all(&open(&disk).unwrap()) == entries);
-        assert!(all(&open(&disk.cut_power()).unwrap()) == entries, "{seed}");
+        assert!(read_all(&open(&disk).unwrap()) == entries);
+        assert!(
+            read_all(&open(&disk.cut_power()).unwrap()) == entries,
+            "{seed}"
+        );
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_log_says_which_entries_are_before_its_last_bytes() {
+async fn purge_index_retains_requested_bytes() {
     let log = open(&SimDisk::new(1)).unwrap();
     // With its header an entry takes 100 bytes.
     let entries = (0..10).map(|n| entry(1, n, [7; 56])).collect();
     append(&log, entries).await.unwrap();
     assert_eq!(
-        [0, 299, 300].map(|bytes| log.index_before_last(bytes)),
+        [0, 299, 300].map(|bytes| log.purge_index_retaining(bytes)),
         [9, 7, 6]
     );
 }
 
 #[tokio::test(start_paused = true)]
-async fn probes_share_one_fsync_and_leave_the_log_as_it_is() {
+async fn probes_share_one_fsync_and_leave_log_unchanged() {
     let disk = SimDisk::new(1);
     let log = open(&disk).unwrap();
     append(&log, vec![entry(1, 0, "kept")]).await.unwrap();
@@ -229,7 +232,7 @@ async fn probes_share_one_fsync_and_leave_the_log_as_it_is() {
     disk.release_syncs();
     assert!(log.probe().await);
     // One write and one fsync.
-    assert_eq!((disk.changes(), log.synced()), (changes + 2, 1));
+    assert_eq!((disk.changes(), log.synced_sequence()), (changes + 2, 1));
     let recovered = open(&disk.cut_power()).unwrap();
-    assert_eq!(all(&recovered), [entry(1, 0, "kept")]);
+    assert_eq!(read_all(&recovered), [entry(1, 0, "kept")]);
 }

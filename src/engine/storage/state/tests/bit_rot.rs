@@ -1,4 +1,4 @@
-//! Bytes that were synced and changed by themselves, and files that are gone.
+//! Bit rot in fsynced data, and truncated or missing files.
 
 use std::collections::BTreeSet;
 
@@ -10,12 +10,12 @@ struct Sample {
 }
 
 fn sample(seed: u64) -> Sample {
-    let mut chance = StdRng::seed_from_u64(seed);
-    let history = History::new(&mut chance, 120);
+    let mut rng = StdRng::seed_from_u64(seed);
+    let history = History::new(&mut rng, 120);
     let disk = SimDisk::new(seed);
     let state = open(&disk).unwrap();
     for upto in [30, 60, 90, 120] {
-        history.apply(&mut chance, &state, upto).unwrap();
+        history.apply(&mut rng, &state, upto).unwrap();
         state.persist().unwrap();
     }
     drop(state);
@@ -25,93 +25,90 @@ fn sample(seed: u64) -> Sample {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Outcome {
-    /// Refused at the start, in words.
-    Refused,
-    /// Found later, when a page was read.
-    Found,
-    /// All is there.
-    Right,
+    RejectedOnOpen,
+    DetectedOnRead,
+    Intact,
 }
 
-/// Opens and reads all of a damaged state. Anything but an honest outcome is a panic.
-fn open_damaged(sample: &Sample, disk: &SimDisk, told: &str) -> Outcome {
+/// Opens and reads all of a corrupt state. Panics if it returns wrong data.
+fn open_corrupt(sample: &Sample, disk: &SimDisk, context: &str) -> Outcome {
     let state = match open(disk) {
         Ok(state) => state,
-        Err(OpenError::Corrupt { .. }) => return Outcome::Refused,
-        Err(error) => panic!("{told}: {error}"),
+        Err(OpenError::Corrupt { .. }) => return Outcome::RejectedOnOpen,
+        Err(error) => panic!("{context}: {error}"),
     };
-    let read = state.read().and_then(|reader| all(&reader));
-    let Ok(rows) = read else {
-        assert!(state.read().is_err(), "{told}: it goes on");
-        return Outcome::Found;
+    let result = state.read().and_then(|reader| read_all(&reader));
+    let Ok(rows) = result else {
+        assert!(state.read().is_err(), "{context}: it goes on");
+        return Outcome::DetectedOnRead;
     };
     let last = state.applied().unwrap().at.unwrap();
-    assert_eq!(last, at(120), "{told}");
-    assert!(rows == sample.history.states[120], "{told}: wrong rows");
-    Outcome::Right
+    assert_eq!(last, at(120), "{context}");
+    assert!(rows == sample.history.states[120], "{context}: wrong rows");
+    Outcome::Intact
 }
 
 #[test]
-fn a_flipped_bit_is_an_error_or_no_matter_and_never_another_value() {
+fn bit_flip_never_yields_wrong_value() {
     let mut outcomes = BTreeMap::new();
     for seed in 0..20 {
         let sample = sample(seed);
-        let mut chance = StdRng::seed_from_u64(seed);
+        let mut rng = StdRng::seed_from_u64(seed);
         let names = ["state.pages", "state.sums", "state.head"];
         for flip in 0..120 {
             let disk = sample.disk.copy();
             let name = names[flip % 3];
-            let bit = chance.random_range(0..disk.bytes(name).len() * 8);
+            let bit = rng.random_range(0..disk.bytes(name).len() * 8);
             disk.flip_bit(name, bit);
-            let told = format!("seed {seed}: bit {bit} of {name}");
-            let outcome = open_damaged(&sample, &disk, &told);
+            let context = format!("seed {seed}: bit {bit} of {name}");
+            let outcome = open_corrupt(&sample, &disk, &context);
             *outcomes.entry((name, outcome)).or_insert(0) += 1;
         }
     }
     println!("{outcomes:?}");
     let seen: BTreeSet<Outcome> = outcomes.keys().map(|(_, outcome)| *outcome).collect();
     assert_eq!(seen.len(), 3);
-    assert_eq!(outcomes[&("state.head", Outcome::Refused)], 20 * 40);
+    assert_eq!(outcomes[&("state.head", Outcome::RejectedOnOpen)], 20 * 40);
 }
 
 #[test]
-fn a_file_that_is_cut_short_or_gone_is_an_error_or_no_matter() {
+fn truncated_or_missing_file_never_yields_wrong_value() {
     let sample = sample(100);
-    let mut chance = StdRng::seed_from_u64(1);
+    let mut rng = StdRng::seed_from_u64(1);
     for name in ["state.pages", "state.sums"] {
         let length = sample.disk.bytes(name).len();
         for round in 0..60 {
             let disk = sample.disk.copy();
-            let cut = chance.random_range(0..length);
+            let cut = rng.random_range(0..length);
             match round {
                 0 => disk.remove(name).unwrap(),
                 _ => disk.truncate(name, cut),
             }
-            let outcome = open_damaged(&sample, &disk, &format!("{name} at {cut}"));
-            assert!(round > 0 || outcome == Outcome::Refused);
+            let outcome = open_corrupt(&sample, &disk, &format!("{name} at {cut}"));
+            assert!(round > 0 || outcome == Outcome::RejectedOnOpen);
         }
     }
 }
 
 #[test]
-fn new_rows_are_not_looked_for_on_the_disk() {
+fn absent_key_is_not_read_from_disk() {
     let disk = SimDisk::new(1);
     let write = |state: &VoterState, index: u8| {
         let mut writer = state.write().unwrap();
-        // Two of them do not fit one page, and redb keeps the root page in memory.
+        // Two such rows need separate pages, which matters because redb caches the root page.
         writer.put(vec![index], vec![index; 3_000]);
         writer.commit(at(index.into()), None).unwrap();
         state.persist().unwrap();
     };
     write(&open(&disk).unwrap(), 1);
     let disk = disk.kill();
-    let disk_of: Arc<dyn Disk> = Arc::new(disk.clone());
+    let dyn_disk: Arc<dyn Disk> = Arc::new(disk.clone());
     let config = StateConfig {
         cache_bytes_max: 0,
         ..StateConfig::default()
     };
-    let state = VoterState::open(&disk_of, config, None).unwrap();
-    learn_keys(&state);
+    let state = VoterState::open(&dyn_disk, config, None).unwrap();
+    populate_key_filter(&state);
     write(&state, 2);
     let get = |key| state.read().unwrap().get(&[key]);
     assert_eq!(get(1), Ok(Some(vec![1; 3_000])));
@@ -123,31 +120,31 @@ fn new_rows_are_not_looked_for_on_the_disk() {
     assert!(get(1).is_err());
 }
 
-/// Pages are compared whenever they are read, not only at the start.
+/// Checksums are verified on every read, not only at startup.
 #[test]
-fn a_page_that_rots_while_the_state_is_open_is_found() {
-    let mut found = 0;
+fn bit_rot_in_open_state_is_detected() {
+    let mut detected = 0;
     for seed in 0..30 {
         let sample = sample(seed);
         let disk = sample.disk.copy();
-        let disk_of: Arc<dyn Disk> = Arc::new(disk.clone());
+        let dyn_disk: Arc<dyn Disk> = Arc::new(disk.clone());
         let config = StateConfig {
             cache_bytes_max: 0,
             ..StateConfig::default()
         };
-        let state = VoterState::open(&disk_of, config, None).unwrap();
-        let mut chance = StdRng::seed_from_u64(seed);
+        let state = VoterState::open(&dyn_disk, config, None).unwrap();
+        let mut rng = StdRng::seed_from_u64(seed);
         for _ in 0..20 {
             let bits = disk.bytes("state.pages").len() * 8;
-            disk.flip_bit("state.pages", chance.random_range(0..bits));
+            disk.flip_bit("state.pages", rng.random_range(0..bits));
         }
-        match state.read().and_then(|reader| all(&reader)) {
+        match state.read().and_then(|reader| read_all(&reader)) {
             Ok(rows) => assert!(rows == sample.history.states[120]),
             Err(error) => {
-                found += 1;
+                detected += 1;
                 assert!(error.to_string().contains("is damaged"), "{error}");
             }
         }
     }
-    assert!(found > 10, "{found}");
+    assert!(detected > 10, "{detected}");
 }

@@ -1,4 +1,4 @@
-//! The state on a disk that lies, against maps in memory.
+//! Model-based tests of the state on a simulated disk, against in-memory maps.
 
 mod bit_rot;
 mod crash;
@@ -15,7 +15,7 @@ use rand::{RngExt, SeedableRng};
 
 use redb::{ReadableDatabase, ReadableTable};
 
-use super::memtable::{ChangedRow, Recent, RowChanges, RowVisitor};
+use super::memtable::{ChangedRow, Memtable, RowChanges, RowVisitor};
 use super::*;
 use crate::engine::state_machine::level::{LEVEL, Raise};
 use crate::engine::state_machine::{self, Command, Op, Rows, RowsMut};
@@ -24,7 +24,7 @@ use crate::id::{GroupId, Version};
 
 type Model = BTreeMap<Vec<u8>, Vec<u8>>;
 
-/// Sometimes redb keeps nothing in memory, and so writes and reads pages all the time.
+/// Opens a state with random settings. Some have no page cache, which forces constant I/O.
 fn open(disk: &SimDisk) -> Result<VoterState, OpenError> {
     let disk: Arc<dyn Disk> = Arc::new(disk.clone());
     let config = StateConfig {
@@ -33,24 +33,24 @@ fn open(disk: &SimDisk) -> Result<VoterState, OpenError> {
         ..StateConfig::default()
     };
     let state = VoterState::open(&disk, config, None)?;
-    learn_keys(&state);
+    populate_key_filter(&state);
     Ok(state)
 }
 
-fn learn_keys(state: &VoterState) {
-    let mut learnt = None;
-    while let Ok(Some(last)) = state.learn_keys(learnt) {
-        learnt = Some(last);
+fn populate_key_filter(state: &VoterState) {
+    let mut cursor = None;
+    while let Ok(Some(last)) = state.populate_key_filter(cursor) {
+        cursor = Some(last);
     }
 }
 
-fn all(rows: &impl Rows<Error = StorageFailed>) -> Result<Model, StorageFailed> {
-    let mut all = Model::new();
+fn read_all(rows: &impl Rows<Error = StorageError>) -> Result<Model, StorageError> {
+    let mut model = Model::new();
     rows.scan(&(vec![]..vec![255]), &mut |key, value| {
-        all.insert(key.to_vec(), value.to_vec());
+        model.insert(key.to_vec(), value.to_vec());
         true
     })?;
-    Ok(all)
+    Ok(model)
 }
 
 fn at(index: u64) -> LogPosition {
@@ -60,24 +60,24 @@ fn at(index: u64) -> LogPosition {
     }
 }
 
-/// Commits entry `n`, which makes the row `n`.
+/// Commits entry `n`, which writes row `n`.
 fn put(state: &VoterState, n: u8, value: &[u8]) {
     let mut writer = state.write().unwrap();
     writer.put(vec![n], value.to_vec());
     writer.commit(at(n.into()), None).unwrap();
 }
 
-/// A key, and its new value or none.
+/// A key and its new value, or `None` for a deletion.
 type Change = (Vec<u8>, Option<Vec<u8>>);
 
-/// What each entry of a log does: the rows after entry `n` are `states[n]`. No entry is at 0.
+/// A random log. `states[n]` holds the rows after entry `n`; index 0 has no entry.
 struct History {
     entries: Vec<Vec<Change>>,
     states: Vec<Model>,
 }
 
 impl History {
-    fn new(chance: &mut StdRng, length: usize) -> Self {
+    fn new(rng: &mut StdRng, length: usize) -> Self {
         let mut history = Self {
             entries: vec![vec![]],
             states: vec![Model::new()],
@@ -85,12 +85,10 @@ impl History {
         for _ in 0..length {
             let mut state = history.states.last().unwrap().clone();
             let mut entry = Vec::new();
-            for _ in 0..chance.random_range(0..5) {
-                let key = vec![chance.random_range(0..60), chance.random_range(0..3)];
-                let bytes = chance.random_range(0..60) * chance.random_range(0..30);
-                let value = chance
-                    .random_bool(0.7)
-                    .then(|| vec![chance.random(); bytes]);
+            for _ in 0..rng.random_range(0..5) {
+                let key = vec![rng.random_range(0..60), rng.random_range(0..3)];
+                let bytes = rng.random_range(0..60) * rng.random_range(0..30);
+                let value = rng.random_bool(0.7).then(|| vec![rng.random(); bytes]);
                 match &value {
                     Some(value) => state.insert(key.clone(), value.clone()),
                     None => state.remove(&key),
@@ -103,19 +101,14 @@ impl History {
         history
     }
 
-    /// Applies the entries after the state up to `upto`, in batches.
-    fn apply(
-        &self,
-        chance: &mut StdRng,
-        state: &VoterState,
-        upto: u64,
-    ) -> Result<(), StorageFailed> {
+    /// Applies the unapplied entries up to `upto`, in batches of random size.
+    fn apply(&self, rng: &mut StdRng, state: &VoterState, upto: u64) -> Result<(), StorageError> {
         loop {
             let last = state.applied()?.at.map_or(0, |at| at.index);
             if last >= upto {
                 return Ok(());
             }
-            let next = (last + chance.random_range(1..9)).min(upto);
+            let next = (last + rng.random_range(1..9)).min(upto);
             let mut writer = state.write()?;
             for entry in &self.entries[last as usize + 1..=next as usize] {
                 for (key, value) in entry.iter().cloned() {
@@ -126,18 +119,18 @@ impl History {
                 }
             }
             writer.commit(at(next), Some(&next.to_be_bytes()))?;
-            if chance.random_bool(0.2) {
+            if rng.random_bool(0.2) {
                 state.flush()?;
             }
         }
     }
 
-    /// Panics unless the state is that after an entry, which it returns.
+    /// Asserts that the state matches the model at its applied index, and returns that index.
     fn check(&self, state: &VoterState) -> u64 {
         let reader = state.read().unwrap();
         let applied = reader.applied();
         let index = applied.at.map_or(0, |at| at.index);
-        assert!(all(&reader).unwrap() == self.states[index as usize]);
+        assert!(read_all(&reader).unwrap() == self.states[index as usize]);
         if index > 0 {
             assert_eq!(applied.at, Some(at(index)));
             assert_eq!(applied.membership, index.to_be_bytes());
@@ -147,14 +140,14 @@ impl History {
 }
 
 #[test]
-fn changes_wait_in_memory_for_a_snapshot_and_say_when_there_are_too_many() {
+fn commits_stay_in_memtable_until_flush() {
     let disk: Arc<dyn Disk> = Arc::new(SimDisk::new(1));
     let config = StateConfig {
-        recent_bytes_max: 1_000,
+        memtable_bytes_max: 1_000,
         ..StateConfig::default()
     };
     let state = VoterState::open(&disk, config, None).unwrap();
-    let stored = || StateReader::of_stored(&state.shared).unwrap();
+    let stored = || StateReader::without_memtable(&state.shared).unwrap();
     for index in 1..=2 {
         assert!(!state.is_full());
         let mut writer = state.write().unwrap();
@@ -168,16 +161,16 @@ fn changes_wait_in_memory_for_a_snapshot_and_say_when_there_are_too_many() {
     assert!(!state.is_full());
     assert_eq!(stored().applied().at, Some(at(2)));
     assert_eq!(
-        all(&stored()).unwrap(),
-        all(&state.read().unwrap()).unwrap()
+        read_all(&stored()).unwrap(),
+        read_all(&state.read().unwrap()).unwrap()
     );
 }
 
-/// Readers come and go, and redb takes its time.
+/// Readers come and go while slow flushes are in progress.
 #[test]
-fn recent_changes_stay_in_few_layers_whoever_reads_them() {
+fn memtable_matches_model_with_few_layers() {
     let range = vec![]..vec![255];
-    let rows = |recent: &Recent, stored: &Model| {
+    let rows = |memtable: &Memtable, stored: &Model| {
         let mut rows = Model::new();
         let visit_stored = |visit: &mut RowVisitor<'_>| {
             stored.iter().all(|(key, value)| visit(key, value));
@@ -187,92 +180,95 @@ fn recent_changes_stay_in_few_layers_whoever_reads_them() {
             rows.insert(key.to_vec(), value.to_vec());
             true
         };
-        recent.scan(&range, &visit_stored, visit).unwrap();
+        memtable.scan(&range, &visit_stored, visit).unwrap();
         rows
     };
     for seed in 0..20 {
-        let mut chance = StdRng::seed_from_u64(seed);
-        let (mut recent, mut stored, mut now) = (Recent::default(), Model::new(), Model::new());
-        let (mut readers, mut leaving) = (Vec::new(), None::<(Recent, Model)>);
+        let mut rng = StdRng::seed_from_u64(seed);
+        let (mut memtable, mut stored, mut expected) =
+            (Memtable::default(), Model::new(), Model::new());
+        let (mut readers, mut flushing) = (Vec::new(), None::<(Memtable, Model)>);
         for index in 1..600 {
             let mut changes = RowChanges::new();
-            for _ in 0..chance.random_range(0..5) {
-                let key = vec![chance.random_range(0..200), chance.random_range(0..5)];
-                let value = chance.random_bool(0.7).then(|| vec![chance.random()]);
+            for _ in 0..rng.random_range(0..5) {
+                let key = vec![rng.random_range(0..200), rng.random_range(0..5)];
+                let value = rng.random_bool(0.7).then(|| vec![rng.random()]);
                 match &value {
-                    Some(value) => now.insert(key.clone(), value.clone()),
-                    None => now.remove(&key),
+                    Some(value) => expected.insert(key.clone(), value.clone()),
+                    None => expected.remove(&key),
                 };
                 changes.insert(key, ChangedRow::new(value));
             }
-            recent.add(changes, at(index), None);
-            readers.push((recent.clone(), stored.clone(), now.clone()));
+            memtable.add(changes, at(index), None);
+            readers.push((memtable.clone(), stored.clone(), expected.clone()));
             if readers.len() > 3 {
-                let reader = readers.swap_remove(chance.random_range(0..4));
+                let reader = readers.swap_remove(rng.random_range(0..4));
                 assert!(rows(&reader.0, &reader.1) == reader.2);
             }
-            assert!(recent.layers() <= 24, "{}", recent.layers());
-            match &leaving {
-                None if chance.random_bool(0.02) => leaving = Some((recent.leave(), now.clone())),
-                Some((left, then)) if chance.random_bool(0.05) => {
-                    recent.has_left(left);
-                    stored = then.clone();
-                    leaving = None;
+            assert!(memtable.layers() <= 24, "{}", memtable.layers());
+            match &flushing {
+                None if rng.random_bool(0.02) => {
+                    flushing = Some((memtable.freeze(), expected.clone()))
+                }
+                Some((frozen, flushed_rows)) if rng.random_bool(0.05) => {
+                    memtable.drop_flushed(frozen);
+                    stored = flushed_rows.clone();
+                    flushing = None;
                 }
                 _ => {}
             }
-            assert!(rows(&recent, &stored) == now, "seed {seed}");
+            assert!(rows(&memtable, &stored) == expected, "seed {seed}");
         }
     }
 }
 
 #[test]
-fn a_writer_reads_its_changes_and_readers_stay_at_their_moment() {
-    let mut chance = StdRng::seed_from_u64(1);
+fn writer_reads_own_writes_and_readers_are_isolated() {
+    let mut rng = StdRng::seed_from_u64(1);
     let state = open(&SimDisk::new(1)).unwrap();
     let mut model = Model::new();
     for index in 1..80 {
         let mut writer = state.write().unwrap();
         let (before, reader) = (model.clone(), state.read().unwrap());
-        for _ in 0..chance.random_range(0..30) {
-            let key = vec![chance.random_range(0..9), chance.random_range(0..9)];
-            if chance.random_bool(0.6) {
+        for _ in 0..rng.random_range(0..30) {
+            let key = vec![rng.random_range(0..9), rng.random_range(0..9)];
+            if rng.random_bool(0.6) {
                 writer.put(key.clone(), vec![index]);
                 model.insert(key.clone(), vec![index]);
             } else {
                 writer.delete(key.clone());
                 model.remove(&key);
             }
-            let key = vec![chance.random_range(0..9), chance.random_range(0..9)];
+            let key = vec![rng.random_range(0..9), rng.random_range(0..9)];
             assert_eq!(writer.get(&key).unwrap(), model.get(&key).cloned());
         }
-        let range = vec![chance.random_range(0..9)]..vec![chance.random_range(0..9)];
-        let (mut seen, most) = (vec![], chance.random_range(1..40));
+        let range = vec![rng.random_range(0..9)]..vec![rng.random_range(0..9)];
+        let (mut visited, limit) = (vec![], rng.random_range(1..40));
         writer
             .scan(&range, &mut |key, value| {
-                seen.push((key.to_vec(), value.to_vec()));
-                seen.len() < most
+                visited.push((key.to_vec(), value.to_vec()));
+                visited.len() < limit
             })
             .unwrap();
         let expected = model.iter().filter(|(key, _)| range.contains(*key));
         let expected = expected.map(|(key, value)| (key.clone(), value.clone()));
-        assert_eq!(seen, expected.take(most).collect::<Vec<_>>());
-        assert_eq!(all(&writer).unwrap(), model);
+        assert_eq!(visited, expected.take(limit).collect::<Vec<_>>());
+        assert_eq!(read_all(&writer).unwrap(), model);
         writer.commit(at(index.into()), None).unwrap();
-        assert_eq!(all(&state.read().unwrap()).unwrap(), model);
-        assert_eq!(all(&reader).unwrap(), before);
+        assert_eq!(read_all(&state.read().unwrap()).unwrap(), model);
+        assert_eq!(read_all(&reader).unwrap(), before);
     }
 }
 
 #[test]
-fn a_state_that_ends_before_its_log_begins_is_refused() {
+fn state_behind_purged_log_is_rejected() {
     let disk = SimDisk::new(1);
     let state = open(&disk).unwrap();
     state.write().unwrap().commit(at(30), None).unwrap();
     assert_eq!(state.persist().unwrap().at, Some(at(30)));
     drop(state);
     let disk: Arc<dyn Disk> = Arc::new(disk.kill());
-    let open = |begins| VoterState::open(&disk, StateConfig::default(), Some(at(begins)));
+    let open = |last_purged| VoterState::open(&disk, StateConfig::default(), Some(at(last_purged)));
     drop(open(30).unwrap());
     let error = open(31).err().unwrap().to_string();
     assert!(error.contains("ends at entry 30"), "{error}");
@@ -281,7 +277,7 @@ fn a_state_that_ends_before_its_log_begins_is_refused() {
     assert!(error.contains("ends at entry 0"), "{error}");
 }
 
-/// What an older build finds in the directory.
+/// Returns the format version that an older build would see.
 fn format_of(state: &VoterState) -> u8 {
     let meta = state.shared.database.begin_read().unwrap();
     let meta = meta.open_table(META).unwrap();
@@ -289,7 +285,7 @@ fn format_of(state: &VoterState) -> u8 {
 }
 
 #[test]
-fn format_becomes_the_level_of_the_network_here_and_where_the_state_is_copied_to() {
+fn format_tracks_feature_level_also_after_snapshot() {
     let disk = SimDisk::new(1);
     let state = open(&disk).unwrap();
     let mut writer = state.write().unwrap();
@@ -301,16 +297,16 @@ fn format_becomes_the_level_of_the_network_here_and_where_the_state_is_copied_to
     let copy = open(&SimDisk::new(2)).unwrap();
     assert_eq!(format_of(&copy), 1);
     let reader = state.read_stored().unwrap();
-    let mut wanted = copy.wanted().unwrap();
-    while let Some(page) = reader.next_page(&wanted, 1_000).unwrap() {
-        wanted = copy.put_page(&page).unwrap();
+    let mut request = copy.next_page_request().unwrap();
+    while let Some(page) = reader.next_page(&request, 1_000).unwrap() {
+        request = copy.stage_page(&page).unwrap();
     }
     copy.install(at(1), &[]).unwrap();
     assert_eq!(u32::from(format_of(&copy)), LEVEL);
 }
 
 #[test]
-fn state_of_a_later_level_is_refused_in_words() {
+fn state_of_later_level_is_rejected_with_remedy() {
     let disk = SimDisk::new(1);
     let state = open(&disk).unwrap();
     let transaction = state.shared.database.begin_write().unwrap();

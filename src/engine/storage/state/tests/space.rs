@@ -1,4 +1,4 @@
-//! How large redb's file becomes, and how it shrinks.
+//! Growth and compaction of redb's file.
 
 use super::*;
 
@@ -7,7 +7,7 @@ const MIB: u64 = 1024 * 1024;
 fn open_small(disk: &SimDisk) -> Result<VoterState, OpenError> {
     let disk: Arc<dyn Disk> = Arc::new(disk.clone());
     let config = StateConfig {
-        compact_from: MIB,
+        compaction_bytes_min: MIB,
         ..StateConfig::default()
     };
     VoterState::open(&disk, config, None)
@@ -24,52 +24,55 @@ fn change_all(state: &VoterState) {
     state.persist().unwrap();
 }
 
-/// The size of the file after many changes. `meanwhile` may hold something.
-fn size_after_changes<T>(meanwhile: impl FnOnce(&VoterState) -> T) -> u64 {
+/// Returns the file size after many changes, during which the result of `hold` stays alive.
+fn size_after_changes<T>(hold: impl FnOnce(&VoterState) -> T) -> u64 {
     let state = open_small(&SimDisk::new(1)).unwrap();
     change_all(&state);
-    let _held = meanwhile(&state);
+    let _guard = hold(&state);
     (0..30).for_each(|_| change_all(&state));
     state.shared.file.bytes()
 }
 
 #[test]
-fn space_of_changed_rows_is_used_again_while_a_slow_receiver_takes_the_pages() {
-    let alone = size_after_changes(|_| ());
-    let held = size_after_changes(|state| state.read_stored().unwrap());
+fn spooling_lets_redb_reuse_space() {
+    let baseline = size_after_changes(|_| ());
+    let pinned = size_after_changes(|state| state.read_stored().unwrap());
     let spooled = size_after_changes(|state| {
         let (writer, reader) = state.spool().unwrap();
-        let (rows, mut wanted) = (state.read_stored().unwrap(), WantedPage::default());
-        writer.write_all(move || -> Result<_, StorageFailed> {
-            let page = rows.next_page(&wanted, 1_000)?;
+        let (rows, mut request) = (state.read_stored().unwrap(), PageRequest::default());
+        writer.write_all(move || -> Result<_, StorageError> {
+            let page = rows.next_page(&request, 1_000)?;
             Ok(page.map(|page| {
-                wanted = page.following();
+                request = page.next_request();
                 page.encode()
             }))
         });
         reader
     });
-    assert!(held > 4 * alone, "a reader keeps all: {held}, {alone}");
-    assert!(spooled <= 2 * alone, "{spooled}, {alone}");
+    assert!(
+        pinned > 4 * baseline,
+        "a reader keeps all: {pinned}, {baseline}"
+    );
+    assert!(spooled <= 2 * baseline, "{spooled}, {baseline}");
 }
 
-fn looked_at_when_mostly_free(disk: &SimDisk) -> VoterState {
+fn marked_for_compaction(disk: &SimDisk) -> VoterState {
     let state = open_small(disk).unwrap();
     change_all(&state);
-    let held = state.read_stored().unwrap();
+    let pinned = state.read_stored().unwrap();
     (0..30).for_each(|_| change_all(&state));
-    drop(held);
+    drop(pinned);
     assert!(state.has_grown());
-    state.look_for_free_space().unwrap();
+    state.check_free_space().unwrap();
     assert!(!state.has_grown());
     state
 }
 
-/// A disk with a state whose file is mostly free, and has been looked at.
+/// Returns a disk whose state is marked for compaction, and its rows.
 fn mostly_free() -> (SimDisk, Model) {
     let disk = SimDisk::new(1);
-    let state = looked_at_when_mostly_free(&disk);
-    let rows = all(&state.read().unwrap()).unwrap();
+    let state = marked_for_compaction(&disk);
+    let rows = read_all(&state.read().unwrap()).unwrap();
     drop(state);
     (disk.kill(), rows)
 }
@@ -81,9 +84,9 @@ fn next_start_shrinks_a_file_that_is_mostly_free() {
     let state = open_small(&disk).unwrap();
     let after = state.shared.file.bytes();
     assert!(after < before as u64 / 4, "{after} of {before} bytes");
-    assert_eq!(all(&state.read().unwrap()).unwrap(), rows);
-    // It is not to be done again.
-    state.look_for_free_space().unwrap();
+    assert_eq!(read_all(&state.read().unwrap()).unwrap(), rows);
+    // A compacted file is not marked again.
+    state.check_free_space().unwrap();
     assert!(!is_marked(&state));
 }
 
@@ -92,7 +95,7 @@ fn is_marked(state: &VoterState) -> bool {
     meta.unwrap().get(tables::MOSTLY_FREE).unwrap().is_some()
 }
 
-/// Adds 1,000 rows of 1 KiB all over the tree, as cells are, and makes them durable.
+/// Adds 1,000 rows of 1 KiB with hashed keys, like those of cells, and makes them durable.
 fn add_rows(state: &VoterState) {
     let index = state.applied().unwrap().at.map_or(0, |at| at.index) + 1;
     let mut writer = state.write().unwrap();
@@ -104,26 +107,27 @@ fn add_rows(state: &VoterState) {
     state.persist().unwrap();
 }
 
-/// A voter looks when the file has just doubled. To shrink it would take its next start seconds.
+/// The check runs just after the file has doubled. A needless compaction would delay the next start
+/// by seconds.
 #[test]
-fn file_that_only_grows_is_not_found_to_be_mostly_free() {
+fn growing_file_is_not_marked_for_compaction() {
     let state = open_small(&SimDisk::new(1)).unwrap();
-    let mut looks = 0;
+    let mut checks = 0;
     for _ in 0..12 {
         add_rows(&state);
         if state.has_grown() {
-            state.look_for_free_space().unwrap();
-            looks += 1;
+            state.check_free_space().unwrap();
+            checks += 1;
         }
         assert!(!is_marked(&state), "{} bytes", state.shared.file.bytes());
     }
-    assert!(looks >= 3, "{looks}");
+    assert!(checks >= 3, "{checks}");
 }
 
 #[test]
-fn start_does_not_shrink_a_file_that_has_filled_since_the_look() {
+fn start_skips_compaction_if_file_has_refilled() {
     let disk = SimDisk::new(1);
-    let state = looked_at_when_mostly_free(&disk);
+    let state = marked_for_compaction(&disk);
     (0..12).for_each(|_| add_rows(&state));
     assert!(is_marked(&state));
     drop(state);
@@ -138,30 +142,30 @@ fn start_does_not_shrink_a_file_that_has_filled_since_the_look() {
 #[test]
 fn crash_while_the_file_shrinks_loses_nothing() {
     let (disk, rows) = mostly_free();
-    let whole = disk.copy();
-    open_small(&whole).unwrap();
-    let changes = whole.changes() - disk.changes();
+    let uninterrupted = disk.copy();
+    open_small(&uninterrupted).unwrap();
+    let changes = uninterrupted.changes() - disk.changes();
     let mut crashes = 0;
     for n in 0..40 {
         let mut crashed = disk.copy();
-        for again in 1..3 {
-            crashed.fail_after_changes(n * changes / 40 / again);
+        for attempt in 1..3 {
+            crashed.fail_after_changes(n * changes / 40 / attempt);
             crashes += u64::from(open_small(&crashed).is_err());
             crashed = crashed.cut_power();
         }
         let state = open_small(&crashed).unwrap();
-        assert_eq!(all(&state.read().unwrap()).unwrap(), rows, "crash {n}");
+        assert_eq!(read_all(&state.read().unwrap()).unwrap(), rows, "crash {n}");
     }
     assert!(crashes > 20, "{crashes}");
 }
 
 #[test]
-fn file_is_looked_at_again_when_it_has_doubled() {
+fn file_is_rechecked_after_doubling() {
     let disk = SimDisk::new(1);
     let state = open_small(&disk).unwrap();
     let pages = disk.open("state.pages").unwrap();
     pages.set_len(2 * MIB).unwrap();
-    state.look_for_free_space().unwrap();
+    state.check_free_space().unwrap();
     for (bytes, has_grown) in [(4 * MIB - 1, false), (4 * MIB, true)] {
         pages.set_len(bytes).unwrap();
         assert_eq!(state.has_grown(), has_grown, "{bytes}");

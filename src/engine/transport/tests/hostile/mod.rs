@@ -1,29 +1,31 @@
-//! What a stranger can make a connection hold, and what it cannot.
+//! The resource limits that apply to an unauthenticated peer.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use self::raw::{Raw, framed};
+use self::raw::{RawPeer, framed};
 use super::super::*;
 
 pub(crate) mod raw;
 
 const FRAME_MAX: usize = 1 << 20;
 
-/// How long anything may take. Nothing here asserts on speed: this only ends a hanging test.
-const DEADLINE: Duration = Duration::from_secs(60);
+/// Only ends a hanging test; nothing here asserts on speed.
+const TEST_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// What did not happen until now is taken not to happen.
-const NEVER: Duration = Duration::from_millis(200);
+/// A future that is still pending after this long counts as blocked.
+const PENDING_TIMEOUT: Duration = Duration::from_millis(200);
 
-async fn within<T>(work: impl Future<Output = T>) -> T {
-    tokio::time::timeout(DEADLINE, work).await.expect("in vain")
+async fn with_timeout<T>(work: impl Future<Output = T>) -> T {
+    tokio::time::timeout(TEST_TIMEOUT, work)
+        .await
+        .expect("in vain")
 }
 
-async fn never<T>(work: impl Future<Output = T>) {
-    assert!(tokio::time::timeout(NEVER, work).await.is_err());
+async fn assert_pending<T>(work: impl Future<Output = T>) {
+    assert!(tokio::time::timeout(PENDING_TIMEOUT, work).await.is_err());
 }
 
 async fn acceptor() -> IrohTransport {
@@ -35,133 +37,133 @@ async fn acceptor_with(config: LinkConfig) -> IrohTransport {
     IrohTransport::bind([2; 32], addr, config).await.unwrap()
 }
 
-async fn dialed(to: &IrohTransport) -> (Raw, Arc<dyn Connection>) {
-    let dial = Raw::dial([1; 32], to.local_key(), to.local_addr());
-    let (raw, accepted) = within(async { tokio::join!(dial, to.accept()) }).await;
+async fn connect_raw(target: &IrohTransport) -> (RawPeer, Arc<dyn Connection>) {
+    let dial = RawPeer::dial([1; 32], target.local_key(), target.local_addr());
+    let (raw, accepted) = with_timeout(async { tokio::join!(dial, target.accept()) }).await;
     (raw, accepted.unwrap())
 }
 
 #[tokio::test]
-async fn a_stranger_has_two_streams_until_more_is_allowed() {
-    let to = acceptor().await;
-    let (raw, accepted) = dialed(&to).await;
+async fn unauthenticated_peer_is_limited_to_two_streams() {
+    let target = acceptor().await;
+    let (raw, accepted) = connect_raw(&target).await;
     let _first = raw.send(&[1]).await.unwrap();
     let _second = raw.send(&[1]).await.unwrap();
-    never(raw.send(&[1])).await;
-    accepted.allow(Allowance {
+    assert_pending(raw.send(&[1])).await;
+    accepted.set_allowance(Allowance {
         streams_max: 4,
-        ..Allowance::STRANGER
+        ..Allowance::UNAUTHENTICATED
     });
-    let _third = within(raw.send(&[1])).await.unwrap();
-    let _fourth = within(raw.send(&[1])).await.unwrap();
-    never(raw.send(&[1])).await;
-    to.close().await;
+    let _third = with_timeout(raw.send(&[1])).await.unwrap();
+    let _fourth = with_timeout(raw.send(&[1])).await.unwrap();
+    assert_pending(raw.send(&[1])).await;
+    target.close().await;
 }
 
 #[tokio::test]
-async fn a_stranger_has_a_small_window_until_more_is_allowed() {
-    let to = acceptor().await;
-    let (raw, accepted) = dialed(&to).await;
-    let window = Allowance::STRANGER.receive_window_bytes as usize;
-    // Nobody reads it, so no credit comes back.
-    let mut stream = within(raw.send(&vec![0; window])).await.unwrap();
-    never(stream.more(&[0])).await;
-    let mut other = within(raw.send(&[])).await.unwrap();
-    never(other.more(&[0])).await;
-    accepted.allow(Allowance {
+async fn unauthenticated_peer_has_small_window() {
+    let target = acceptor().await;
+    let (raw, accepted) = connect_raw(&target).await;
+    let window = Allowance::UNAUTHENTICATED.receive_window_bytes as usize;
+    // Nothing reads the stream, so no credit is returned.
+    let mut stream = with_timeout(raw.send(&vec![0; window])).await.unwrap();
+    assert_pending(stream.write(&[0])).await;
+    let mut other = with_timeout(raw.send(&[])).await.unwrap();
+    assert_pending(other.write(&[0])).await;
+    accepted.set_allowance(Allowance {
         streams_max: 2,
         receive_window_bytes: 1 << 20,
     });
-    let rest = vec![0; (1 << 20) - window];
-    within(stream.more(&rest[2..])).await.unwrap();
-    never(stream.more(&[0; 3])).await;
-    to.close().await;
+    let remainder = vec![0; (1 << 20) - window];
+    with_timeout(stream.write(&remainder[2..])).await.unwrap();
+    assert_pending(stream.write(&[0; 3])).await;
+    target.close().await;
 }
 
 #[tokio::test]
-async fn more_than_the_window_passes_when_it_is_read() {
-    let to = acceptor().await;
-    let (raw, accepted) = dialed(&to).await;
-    let answering = async {
+async fn frame_larger_than_window_passes_when_read() {
+    let target = acceptor().await;
+    let (raw, accepted) = connect_raw(&target).await;
+    let responder = async {
         let mut incoming = accepted.incoming().await.unwrap();
         let (frame, _) = incoming.read(FRAME_MAX, None).await.unwrap();
         incoming.reply(frame).await.unwrap();
     };
     let frame = vec![7; 300 * 1024];
-    let (reply, ()) = within(async { tokio::join!(raw.request(&frame), answering) }).await;
+    let (reply, ()) = with_timeout(async { tokio::join!(raw.request(&frame), responder) }).await;
     assert!(reply.unwrap() == frame);
-    to.close().await;
+    target.close().await;
 }
 
 #[tokio::test]
-async fn a_frame_is_charged_while_it_is_on_its_way_and_refused_at_once_beyond_the_budget() {
-    let to = acceptor().await;
-    let (raw, accepted) = dialed(&to).await;
-    accepted.allow(Allowance {
+async fn partial_frame_is_charged_and_excess_is_rejected_immediately() {
+    let target = acceptor().await;
+    let (raw, accepted) = connect_raw(&target).await;
+    accepted.set_allowance(Allowance {
         streams_max: 9,
-        ..Allowance::STRANGER
+        ..Allowance::UNAUTHENTICATED
     });
-    let budget = Budget::alone(1_000);
-    // Announced and never sent: it counts in full.
+    let budget = Budget::fixed(1_000);
+    // A frame that is announced but never sent is charged in full.
     let announced = raw.send(&600_u32.to_le_bytes()).await.unwrap();
-    let mut half = within(accepted.incoming()).await.unwrap();
-    let reading = budget.clone();
-    let reading = tokio::spawn(async move { half.read(FRAME_MAX, Some(&reading)).await.err() });
-    while budget.take(401).is_some() {
+    let mut partial = with_timeout(accepted.incoming()).await.unwrap();
+    let shared_budget = budget.clone();
+    let reader =
+        tokio::spawn(async move { partial.read(FRAME_MAX, Some(&shared_budget)).await.err() });
+    while budget.try_acquire(401).is_some() {
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
-    // The next is refused when its length is there, and only it.
+    // The next frame is rejected as soon as its length arrives, without affecting others.
     let mut second = raw.send(&401_u32.to_le_bytes()).await.unwrap();
-    let mut incoming = within(accepted.incoming()).await.unwrap();
-    let refused = within(incoming.read(FRAME_MAX, Some(&budget))).await;
-    let refused = refused.err().unwrap();
-    assert_eq!(refused, TransportError::OverBudget { bytes: 401 });
+    let mut incoming = with_timeout(accepted.incoming()).await.unwrap();
+    let error = with_timeout(incoming.read(FRAME_MAX, Some(&budget))).await;
+    let error = error.err().unwrap();
+    assert_eq!(error, TransportError::OverBudget { bytes: 401 });
     drop(incoming);
-    within(second.refused()).await;
+    with_timeout(second.wait_for_stop()).await;
     let third = raw.send(&framed(&[7; 400])).await.unwrap();
-    let mut third = (third, within(accepted.incoming()).await.unwrap());
+    let mut third = (third, with_timeout(accepted.incoming()).await.unwrap());
     third.0.finish();
-    let (frame, charge) = within(third.1.read(FRAME_MAX, Some(&budget)))
+    let (frame, charge) = with_timeout(third.1.read(FRAME_MAX, Some(&budget)))
         .await
         .unwrap();
     assert_eq!(frame, [7; 400]);
-    assert!(budget.take(1).is_none());
+    assert!(budget.try_acquire(1).is_none());
     drop(charge);
-    // The first is given up, and what it held is free again.
+    // Resetting the first stream releases its charge.
     drop(announced);
-    assert!(within(reading).await.unwrap().is_some());
-    assert!(budget.take(1_000).is_some());
-    to.close().await;
+    assert!(with_timeout(reader).await.unwrap().is_some());
+    assert!(budget.try_acquire(1_000).is_some());
+    target.close().await;
 }
 
-/// Between a dialer and `to`: passes on the first packet of the dialer and, after a retry, the
-/// next one, then nothing that it sends. What is left is a handshake that goes nowhere, which is
-/// counted once the acceptor has answered.
-async fn half_a_handshake(to: SocketAddr, begun: Arc<AtomicUsize>) -> SocketAddr {
+/// Spawns a UDP proxy to `target` that forwards only the dialer's first packet, and one more after
+/// a Retry. This stalls the handshake, which is counted in `started` once the acceptor responds.
+async fn spawn_stalling_proxy(target: SocketAddr, started: Arc<AtomicUsize>) -> SocketAddr {
     let local = SocketAddr::from(([127, 0, 0, 1], 0));
     let near = tokio::net::UdpSocket::bind(local).await.unwrap();
     let far = tokio::net::UdpSocket::bind(local).await.unwrap();
     let addr = near.local_addr().unwrap();
     tokio::spawn(async move {
-        let (mut packet, mut answer) = (vec![0; 2_048], vec![0; 2_048]);
-        let (mut may_pass, mut dialer, mut counted) = (true, None, false);
+        let (mut packet, mut response) = (vec![0; 2_048], vec![0; 2_048]);
+        let (mut may_pass, mut dialer, mut is_counted) = (true, None, false);
         loop {
             tokio::select! {
                 Ok((bytes, from)) = near.recv_from(&mut packet) => {
                     dialer = Some(from);
                     if std::mem::take(&mut may_pass) {
-                        let _ = far.send_to(&packet[..bytes], to).await;
+                        let _ = far.send_to(&packet[..bytes], target).await;
                     }
                 }
-                Ok((bytes, _)) = far.recv_from(&mut answer) => {
+                Ok((bytes, _)) = far.recv_from(&mut response) => {
                     // A long header of type 3 is a retry.
-                    let is_retry = answer[0] & 0xf0 == 0xf0;
+                    let is_retry = response[0] & 0xf0 == 0xf0;
                     may_pass |= is_retry;
-                    if !is_retry && !std::mem::replace(&mut counted, true) {
-                        begun.fetch_add(1, Ordering::Relaxed);
+                    if !is_retry && !std::mem::replace(&mut is_counted, true) {
+                        started.fetch_add(1, Ordering::Relaxed);
                     }
                     if let Some(dialer) = dialer {
-                        let _ = near.send_to(&answer[..bytes], dialer).await;
+                        let _ = near.send_to(&response[..bytes], dialer).await;
                     }
                 }
             }
@@ -171,37 +173,37 @@ async fn half_a_handshake(to: SocketAddr, begun: Arc<AtomicUsize>) -> SocketAddr
 }
 
 #[tokio::test]
-async fn handshakes_that_go_nowhere_do_not_keep_out_those_that_do() {
-    // They do not go away by themselves.
-    let patient = LinkConfig {
+async fn stalled_handshakes_do_not_block_new_ones() {
+    // Keep the stalled handshakes from timing out.
+    let config = LinkConfig {
         handshake_timeout_ms: 600_000,
         idle_timeout_ms: 600_000,
         ..LinkConfig::default()
     };
-    let to = acceptor_with(patient).await;
-    let begun = Arc::new(AtomicUsize::new(0));
+    let target = acceptor_with(config).await;
+    let started = Arc::new(AtomicUsize::new(0));
     let count = HANDSHAKES_MAX + 20;
-    let mut silent = Vec::new();
+    let mut stalled_dials = Vec::new();
     for n in 0..count {
-        let through = half_a_handshake(to.local_addr(), begun.clone()).await;
-        let (endpoint, key) = (raw::endpoint([n as u8 + 10; 32]).await, to.local_key());
-        silent.push(tokio::spawn(async move {
-            // It takes the handshake for done, which the acceptor never hears.
-            if let Some(raw) = Raw::dial_from(&endpoint, key, through).await {
+        let proxy_addr = spawn_stalling_proxy(target.local_addr(), started.clone()).await;
+        let (endpoint, key) = (raw::endpoint([n as u8 + 10; 32]).await, target.local_key());
+        stalled_dials.push(tokio::spawn(async move {
+            // The dialer considers the handshake complete, but its last packet never arrives.
+            if let Some(raw) = RawPeer::dial_from(&endpoint, key, proxy_addr).await {
                 raw.closed().await;
             }
         }));
     }
-    within(async {
-        while begun.load(Ordering::Relaxed) < count {
+    with_timeout(async {
+        while started.load(Ordering::Relaxed) < count {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     })
     .await;
-    let (raw, _accepted) = dialed(&to).await;
+    let (raw, _accepted) = connect_raw(&target).await;
     assert!(!raw.is_closed());
-    for dialing in silent {
-        dialing.abort();
+    for task in stalled_dials {
+        task.abort();
     }
-    to.close().await;
+    target.close().await;
 }

@@ -1,4 +1,4 @@
-//! A peer that speaks QUIC and keeps to no rule of ours: for tests of how nodes bear it.
+//! A QUIC peer that ignores the protocol's rules, for testing how nodes withstand it.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -8,21 +8,21 @@ use iroh::{Endpoint, EndpointAddr, PublicKey, RelayMode, SecretKey, TransportAdd
 
 use crate::engine::transport::PeerKey;
 
-/// What a raw peer takes in unread, in bytes.
+/// The raw peer's receive window.
 const WINDOW_BYTES: u32 = 64 * 1024;
 
-pub(crate) struct Raw {
+pub(crate) struct RawPeer {
     endpoint: Endpoint,
     connection: iroh::endpoint::Connection,
 }
 
-/// A request that may be sent in any pieces, or never to its end.
+/// A stream on which a request can be sent in arbitrary pieces, or left unfinished.
 pub(crate) struct RawStream {
     send: SendStream,
     recv: RecvStream,
 }
 
-/// An endpoint with the secret key `seed`, to dial with.
+/// Binds an endpoint for dialing, with the secret key `seed`.
 pub(crate) async fn endpoint(seed: [u8; 32]) -> Endpoint {
     let config = QuicTransportConfig::builder()
         .keep_alive_interval(Duration::from_millis(250))
@@ -42,22 +42,22 @@ pub(crate) async fn endpoint(seed: [u8; 32]) -> Endpoint {
         .unwrap()
 }
 
-impl Raw {
+impl RawPeer {
     pub(crate) async fn dial(seed: [u8; 32], peer: PeerKey, addr: SocketAddr) -> Self {
         let endpoint = endpoint(seed).await;
-        let dialed = Self::dial_from(&endpoint, peer, addr).await;
-        dialed.expect("the handshake is open to anyone")
+        let result = Self::dial_from(&endpoint, peer, addr).await;
+        result.expect("the handshake is open to anyone")
     }
 
-    /// Dials from an endpoint that may have other connections; `None` if that failed.
+    /// Dials from an endpoint that may have other connections. Returns `None` on failure.
     pub(crate) async fn dial_from(
         endpoint: &Endpoint,
         peer: PeerKey,
         addr: SocketAddr,
     ) -> Option<Self> {
         let id = PublicKey::from_bytes(&peer.0).unwrap();
-        let to = EndpointAddr::from_parts(id, [TransportAddr::Ip(addr)]);
-        let connection = endpoint.connect(to, b"raft-once/1").await.ok()?;
+        let remote = EndpointAddr::from_parts(id, [TransportAddr::Ip(addr)]);
+        let connection = endpoint.connect(remote, b"raft-once/1").await.ok()?;
         Some(Self {
             endpoint: endpoint.clone(),
             connection,
@@ -76,29 +76,29 @@ impl Raw {
         binding
     }
 
-    /// Opens a stream and sends these bytes on it, and no end.
+    /// Opens a stream and sends `bytes` without finishing it.
     pub(crate) async fn send(&self, bytes: &[u8]) -> Result<RawStream, String> {
-        let opened = self.connection.open_bi().await;
-        let (send, recv) = opened.map_err(|error| error.to_string())?;
+        let result = self.connection.open_bi().await;
+        let (send, recv) = result.map_err(|error| error.to_string())?;
         let mut stream = RawStream { send, recv };
-        stream.more(bytes).await?;
+        stream.write(bytes).await?;
         Ok(stream)
     }
 
-    /// Sends bytes and the end of the stream, and returns all that comes back.
+    /// Sends `bytes`, finishes the stream and returns the whole response.
     pub(crate) async fn exchange(&self, bytes: &[u8]) -> Result<Vec<u8>, String> {
         let mut stream = self.send(bytes).await?;
         stream.finish();
-        stream.rest().await
+        stream.read_to_end().await
     }
 
-    /// The same with the length in front, both ways.
+    /// Sends a length-prefixed frame and returns the reply without its prefix.
     pub(crate) async fn request(&self, frame: &[u8]) -> Result<Vec<u8>, String> {
         let reply = self.exchange(&framed(frame)).await?;
         Ok(reply.get(4..).ok_or("no prefix")?.to_vec())
     }
 
-    /// Why the other side closed the connection: its code and words.
+    /// Waits until the connection is closed, and returns the code and reason as text.
     pub(crate) async fn closed(&self) -> String {
         self.connection.closed().await.to_string()
     }
@@ -107,41 +107,41 @@ impl Raw {
         self.connection.close_reason().is_some()
     }
 
-    /// Goes without waiting for anybody.
+    /// Closes the connection without waiting for an acknowledgment.
     pub(crate) fn close(&self) {
         self.connection.close(VarInt::from_u32(9), b"");
     }
 }
 
 impl RawStream {
-    pub(crate) async fn more(&mut self, bytes: &[u8]) -> Result<(), String> {
+    pub(crate) async fn write(&mut self, bytes: &[u8]) -> Result<(), String> {
         let stopped = self.send.stopped();
         tokio::select! {
             biased;
-            sent = self.send.write_all(bytes) => sent.map_err(|error| error.to_string()),
+            result = self.send.write_all(bytes) => result.map_err(|error| error.to_string()),
             _ = stopped => Err("the other side wants no more".into()),
         }
     }
 
     pub(crate) fn finish(&mut self) {
-        // It fails if the other side does not want the rest.
+        // Fails if the peer has stopped the stream.
         let _ = self.send.finish();
     }
 
-    /// All that comes back until the end of the stream.
-    pub(crate) async fn rest(&mut self) -> Result<Vec<u8>, String> {
-        let read = self.recv.read_to_end(usize::MAX).await;
-        read.map_err(|error| error.to_string())
+    /// Reads until the end of the stream.
+    pub(crate) async fn read_to_end(&mut self) -> Result<Vec<u8>, String> {
+        let result = self.recv.read_to_end(usize::MAX).await;
+        result.map_err(|error| error.to_string())
     }
 
-    /// Waits until the other side does not want the rest.
-    pub(crate) async fn refused(&mut self) {
-        // An error says that the connection is gone, and then it does not either.
+    /// Waits until the peer stops the stream.
+    pub(crate) async fn wait_for_stop(&mut self) {
+        // An error means that the connection is closed, which also stops the stream.
         let _ = self.send.stopped().await;
     }
 }
 
-/// The frame after its length.
+/// Returns `frame` with its length prefix.
 pub(crate) fn framed(frame: &[u8]) -> Vec<u8> {
     let length = u32::try_from(frame.len()).unwrap().to_le_bytes();
     [&length[..], frame].concat()

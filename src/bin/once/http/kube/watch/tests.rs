@@ -4,7 +4,7 @@ use futures::stream::BoxStream;
 use hyper::Request;
 use raft_once::Network;
 use raft_once::internal::state_machine::task::{TaskMetadata, TaskSpec};
-use raft_once::internal::task::steps::Steps;
+use raft_once::internal::task::steps::TaskClient;
 use raft_once::internal::transport::sim::SimNet;
 
 use super::super::tasks;
@@ -22,8 +22,8 @@ async fn api() -> KubeApi {
     let network = voter.start().await.unwrap();
     assert!(network.ready().await);
     let api = KubeApi::new(&Api::new(&network, "shop", "ann"));
-    let fed = api.clone();
-    tokio::spawn(async move { fed.run_feed().await });
+    let feed_api = api.clone();
+    tokio::spawn(async move { feed_api.run_feed().await });
     api
 }
 
@@ -33,23 +33,29 @@ async fn watch(api: &KubeApi, query: &str) -> Events {
     let request = Request::get(format!("/?{query}")).body(()).unwrap();
     let (mut parts, ()) = request.into_parts();
     let options = QueryOptions::from_request_parts(&mut parts, &()).await;
-    let watch = start(api, Some("shop".into()), &options.unwrap(), Form::Objects).await;
+    let watch = start(
+        api,
+        Some("shop".into()),
+        &options.unwrap(),
+        ResponseFormat::Objects,
+    )
+    .await;
     let lines = watch.unwrap().into_body().into_data_stream();
     let events = lines.map(|line| serde_json::from_slice::<Value>(&line.unwrap()).unwrap());
     events.boxed()
 }
 
-/// What the next event says, and the version from which a client goes on after it.
+/// Returns the type and name of the next event, and the version from which a client would resume.
 async fn next(events: &mut Events) -> (String, String) {
     let event = events.next().await.expect("the watch goes on");
     let metadata = &event["object"]["metadata"];
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
-    let said = format!("{} {}", text(&event["type"]), text(&metadata["name"]));
-    (said, text(&metadata["resourceVersion"]))
+    let summary = format!("{} {}", text(&event["type"]), text(&metadata["name"]));
+    (summary, text(&metadata["resourceVersion"]))
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_client_that_breaks_off_after_a_deletion_misses_nothing() {
+async fn watch_resumed_after_deletion_misses_nothing() {
     let api = api().await;
     let tasks = tasks(&api, "shop");
     tasks.task("a").create().await.unwrap();
@@ -57,25 +63,25 @@ async fn a_client_that_breaks_off_after_a_deletion_misses_nothing() {
     let mut events = watch(&api, "").await;
     assert_eq!(next(&mut events).await.0, "ADDED a");
     assert_eq!(next(&mut events).await.0, "ADDED b");
-    // All of this happens before the client reads on.
+    // All of this happens before the client reads again.
     tasks.task("a").claim().await.unwrap();
     tasks.task("b").delete().await.unwrap();
     tasks.task("c").create().await.unwrap();
     assert_eq!(next(&mut events).await.0, "MODIFIED a");
-    let (said, version) = next(&mut events).await;
-    assert_eq!(said, "DELETED b");
+    let (summary, version) = next(&mut events).await;
+    assert_eq!(summary, "DELETED b");
     let mut events = watch(&api, &format!("resourceVersion={version}")).await;
     assert_eq!(next(&mut events).await.0, "ADDED c");
 
     tasks.task("c").reset().await.unwrap();
-    let (said, version) = next(&mut events).await;
-    assert_eq!(said, "DELETED c");
+    let (summary, version) = next(&mut events).await;
+    assert_eq!(summary, "DELETED c");
     let mut events = watch(&api, &format!("resourceVersion={version}")).await;
     assert_eq!(next(&mut events).await.0, "ADDED c");
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_label_that_went_while_the_client_was_away_looks_like_a_deletion() {
+async fn label_removed_while_disconnected_appears_as_deletion() {
     let api = api().await;
     let tasks = tasks(&api, "shop");
     let labels = BTreeMap::from([("app".to_owned(), "web".to_owned())]);
@@ -84,24 +90,24 @@ async fn a_label_that_went_while_the_client_was_away_looks_like_a_deletion() {
         ..TaskMetadata::default()
     };
     let spec = TaskSpec::default();
-    let task = Steps::new(tasks.clone(), "a".into(), spec);
+    let task = TaskClient::new(tasks.clone(), "a".into(), spec);
     let created = create(&task, spec, labels).await.unwrap();
-    let seen = created.version;
+    let version = created.version;
     let mut unlabeled = created.clone();
     unlabeled.metadata = TaskMetadata::default();
     let changed = update(&task, &created, &unlabeled).await;
     assert!(changed.unwrap().is_some());
-    let query = |selector: &str| format!("{selector}&resourceVersion={seen}");
+    let query = |selector: &str| format!("{selector}&resourceVersion={version}");
     let mut events = watch(&api, &query("labelSelector=app=web")).await;
     assert_eq!(next(&mut events).await.0, "DELETED a");
-    // A client that waits for `b` hears nothing of `a`.
+    // A client that watches `b` gets no event for `a`.
     tasks.task("b").create().await.unwrap();
     let mut events = watch(&api, &query("fieldSelector=metadata.name=b")).await;
     assert_eq!(next(&mut events).await.0, "ADDED b");
 }
 
 #[tokio::test(start_paused = true)]
-async fn watch_applies_a_namespace_selector() {
+async fn watch_applies_namespace_selector() {
     let api = api().await;
     tasks(&api, "shop").task("a").create().await.unwrap();
     for (namespace, first) in [("shop", "ADDED a"), ("other", "BOOKMARK ")] {
@@ -111,7 +117,7 @@ async fn watch_applies_a_namespace_selector() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_limit_of_0_seconds_is_none() {
+async fn zero_timeout_means_no_timeout() {
     let api = api().await;
     let tasks = tasks(&api, "shop");
     tasks.task("a").create().await.unwrap();
@@ -124,15 +130,16 @@ async fn a_limit_of_0_seconds_is_none() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_new_client_hears_of_no_task_that_has_gone() {
+async fn new_watch_omits_deleted_and_expired_tasks() {
     let api = api().await;
     let tasks = tasks(&api, "shop");
     let task = tasks.task("a");
     task.create().await.unwrap();
     task.delete().await.unwrap();
 
-    let over = tasks.task("b").ttl(Duration::ZERO);
-    over.run(|_| async { Ok::<_, Infallible>(()) })
+    let expired = tasks.task("b").ttl(Duration::ZERO);
+    expired
+        .run(|_| async { Ok::<_, Infallible>(()) })
         .await
         .unwrap();
     let mut events = watch(&api, "sendInitialEvents=true").await;
@@ -140,7 +147,7 @@ async fn a_new_client_hears_of_no_task_that_has_gone() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn resumed_watch_replays_deletions_or_is_told_to_list_again() {
+async fn resumed_watch_replays_deletions_or_expires() {
     let api = api().await;
     let tasks = tasks(&api, "shop");
     tasks.task("early").create().await.unwrap();
@@ -148,14 +155,14 @@ async fn resumed_watch_replays_deletions_or_is_told_to_list_again() {
     tasks.task("early").delete().await.unwrap();
     let mut live = watch(&api, "watch=True").await;
     assert_eq!(next(&mut live).await.0, "ADDED a");
-    let seen = tasks.task("b").create().await.unwrap().version;
+    let version = tasks.task("b").create().await.unwrap().version;
     assert_eq!(next(&mut live).await.0, "ADDED b");
     tasks.task("a").delete().await.unwrap();
     assert_eq!(next(&mut live).await.0, "DELETED a");
 
-    let mut resumed = watch(&api, &format!("resourceVersion={seen}")).await;
+    let mut resumed = watch(&api, &format!("resourceVersion={version}")).await;
     assert_eq!(next(&mut resumed).await.0, "DELETED a");
     let (group, start) = (GroupId::of_tasks("shop"), WatchStart::After(before_cache));
     let too_old = api.feed.subscribe(Some(group), start).await;
-    assert_eq!(too_old.err(), Some(KubeFailure::too_old()));
+    assert_eq!(too_old.err(), Some(KubeError::too_old()));
 }
