@@ -20,7 +20,7 @@ use serde::de::DeserializeOwned;
 /// Implements `encode` and `decode` with a leading format version.
 macro_rules! versioned {
     ($version:ident: $($type:ty),+) => {$(
-        #[allow(dead_code, reason = "some are only written, or only read")]
+        #[allow(dead_code, reason = "some types are only encoded, or only decoded")]
         impl $type {
             pub(crate) fn encode(&self) -> Vec<u8> {
                 $crate::codec::encode($version, self)
@@ -101,8 +101,8 @@ pub enum EncodeError {
     },
     /// The encoded key of a map is empty or too long.
     #[error(
-        "the encoded key has {bytes} bytes, and a key has 1 to {bytes_max}; \
-         use a digest of it as the key"
+        "the encoded key has {bytes} bytes, but must have 1 to {bytes_max}; use a digest of it \
+         as the key"
     )]
     KeyLength {
         /// The size of the encoded key, in bytes.
@@ -295,9 +295,9 @@ fn decode_positional<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
 /// Why bytes from a peer or from disk could not be decoded.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum MalformedError {
-    #[error("empty where a version byte belongs")]
+    #[error("missing version byte")]
     Empty,
-    #[error("format version {found}, this build knows {known}")]
+    #[error("format version {found}, but this build supports {known}")]
     Version { found: u8, known: u8 },
     #[error("malformed: {0}")]
     Body(String),
@@ -310,7 +310,7 @@ pub(crate) fn encode<T: Encode>(version: u8, body: &T) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(INITIAL_CAPACITY);
     bytes.push(version);
     bincode::encode_into_std_write(body, &mut bytes, INTERNAL_CONFIG)
-        .expect("our own structs encode into memory without fail");
+        .expect("encoding an internal type into memory cannot fail");
     bytes
 }
 

@@ -61,7 +61,7 @@ pub(super) fn read(
     file.rewind().map_err(BackupError::File)?;
     let mut magic = [0; MAGIC.len()];
     if file.read_exact(&mut magic).is_err() || magic != *MAGIC {
-        return Err(corrupt(&"it does not begin as one"));
+        return Err(corrupt(&"the magic number is missing"));
     }
     let mut read_frame = || -> Result<BackupPiece, BackupError> {
         let mut header = [0; 8];
@@ -70,19 +70,19 @@ pub(super) fn read(
         let [l0, l1, l2, l3, c0, c1, c2, c3] = header;
         let length = u32::from_le_bytes([l0, l1, l2, l3]) as usize;
         if length > FRAME_BYTES_MAX {
-            return Err(corrupt(&"a piece is too long"));
+            return Err(corrupt(&"a frame is too long"));
         }
         let mut piece = vec![0; length];
         file.read_exact(&mut piece).map_err(truncated)?;
         if crc32fast::hash(&piece) != u32::from_le_bytes([c0, c1, c2, c3]) {
-            return Err(corrupt(&"a checksum is wrong"));
+            return Err(corrupt(&"a checksum does not match"));
         }
         BackupPiece::decode(&piece).map_err(|error| corrupt(&error))
     };
     let head = read_frame()?;
     visit(&head)?;
     let BackupPiece::Head(head) = head else {
-        return Err(corrupt(&"it has no head"));
+        return Err(corrupt(&"the header is missing"));
     };
     let mut contents = BackupContents {
         head,
@@ -113,7 +113,7 @@ pub(super) fn read(
                 }
             }
             BackupPiece::End { pages } if pages == pages_read => return Ok(contents),
-            _ => return Err(corrupt(&"pieces are missing")),
+            _ => return Err(corrupt(&"frames are missing")),
         }
     }
 }

@@ -92,10 +92,10 @@ impl From<BackupContents> for Backup {
 #[non_exhaustive]
 pub enum BackupError {
     /// The file cannot be read or written.
-    #[error("the file of the backup cannot be used: {0}")]
+    #[error("cannot access the backup file: {0}")]
     File(io::Error),
     /// The file is corrupt, truncated or not a backup.
-    #[error("the file is damaged, or is not a backup: {0}")]
+    #[error("the file is corrupt, or is not a backup: {0}")]
     Damaged(String),
     /// No voter could send all of its data.
     #[error("no voter could send all of its data: try again when a majority of them is up")]
@@ -181,7 +181,7 @@ pub async fn save_stopped(data_dir: impl AsRef<Path>, file: &File) -> Result<Bac
         let voter = StoppedVoter::open(&dir)?;
         let to_error = |error: &dyn std::fmt::Display| NetworkError::invalid_data(&dir, error);
         let pages = voter.backup().map_err(BackupError::from).and_then(|pages| {
-            let never_joined = || to_error(&"it has never taken part in a network");
+            let never_joined = || to_error(&"it has never joined a network");
             Ok(pages.ok_or_else(never_joined)?)
         });
         let result =

@@ -66,7 +66,7 @@ impl<C, T: Decode<C>, Extension: Decode<C> + Default> Decode<C> for Extended<T, 
             next.first() == Some(&tag) && next[1..].iter().all(|byte| *byte == 0)
         });
         if is_long_zero || begins_with_zero(decoder) {
-            let message = "a zero in front of a part that cannot begin with one";
+            let message = "unexpected leading zero in an extensible encoding";
             return Err(bincode::error::DecodeError::Other(message));
         }
         let base = T::decode(decoder)?;

@@ -16,7 +16,7 @@ pub(crate) type Line = (String, String);
 
 pub(crate) fn hex(bytes: &[u8]) -> String {
     bytes.iter().fold(String::new(), |mut text, byte| {
-        write!(text, "{byte:02x}").expect("a text takes any text");
+        write!(text, "{byte:02x}").expect("writing to a String cannot fail");
         text
     })
 }
@@ -56,7 +56,9 @@ pub(crate) fn check(file: &str, text: &str, lines: &[Line]) {
         }
     }
     for (name, expected) in released {
-        errors.push(format!("{name}: no test makes this any more: {expected}"));
+        errors.push(format!(
+            "{name}: no test produces this sample any more: {expected}"
+        ));
     }
     if !missing_lines.is_empty() {
         errors.push(format!("Add at the end of {file}:\n{missing_lines}"));

@@ -1,6 +1,6 @@
 //! A global allocator that tracks each thread's peak memory, for unit tests and fuzz targets.
 
-#![allow(unsafe_code, reason = "an allocator cannot be written without")]
+#![allow(unsafe_code, reason = "a global allocator requires unsafe code")]
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;

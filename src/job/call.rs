@@ -307,7 +307,9 @@ impl ActionRunner {
         if let Some(error) = &self.trust_store_error
             && url.scheme() == "https"
         {
-            return Err(format!("no call by https can be made from here: {error}"));
+            return Err(format!(
+                "HTTPS calls are unavailable on this worker: {error}"
+            ));
         }
         let mut request = client.request(method.clone(), url.clone());
         for (name, value) in headers {
@@ -434,7 +436,7 @@ fn describe_tls_error(error: &rustls::Error) -> Option<&'static str> {
             "the server's certificate is not valid yet: check the clock of this machine"
         }
         InvalidCertificate(NotValidForName | NotValidForNameContext { .. }) => {
-            "the server's certificate is for another name than the one in the URL"
+            "the server's certificate does not match the host name in the URL"
         }
         InvalidCertificate(Revoked) => "the server's certificate was revoked",
         InvalidMessage(_) => {

@@ -66,7 +66,7 @@ impl JobCluster {
         self.nodes
             .iter()
             .position(is_leader)
-            .expect("somebody leads")
+            .expect("the cluster has a leader")
     }
 
     /// Waits until all live voters accept writes and are connected to each other.

@@ -41,7 +41,7 @@ pub(super) async fn command(
     tail: &mut OutputTail,
 ) -> Outcome {
     let Some((program, arguments)) = argv.split_first() else {
-        return Outcome::failed("there is no program");
+        return Outcome::failed("the command is empty");
     };
     let mut command = build_command(program, arguments, key, env);
     let user = match user.map(|user| run_as(&mut command, user)).transpose() {
@@ -71,7 +71,7 @@ pub(super) async fn command(
             Some(code) => Failure::Exit(code),
             None => Failure::Signal(status.signal().unwrap_or(0)),
         }),
-        Err(error) => Outcome::failed(format!("it could not be waited for: {error}")),
+        Err(error) => Outcome::failed(format!("cannot wait for the command: {error}")),
     }
 }
 
@@ -109,8 +109,8 @@ fn isolate(command: &mut Command) -> io::Result<()> {
 /// Configures the command to run as user `name`, and returns that user's UID.
 fn run_as(command: &mut Command, name: &str) -> Result<u32, String> {
     let user = User::from_name(name).map_err(|error| error.to_string());
-    let user = user.and_then(|user| user.ok_or("there is no such user".into()));
-    let user = user.map_err(|error| format!("cannot run it as {name}: {error}"))?;
+    let user = user.and_then(|user| user.ok_or("no such user".into()));
+    let user = user.map_err(|error| format!("cannot run the command as {name}: {error}"))?;
     let uid = user.uid.as_raw();
     // Setting the UID also drops root's supplementary groups.
     command
@@ -138,7 +138,7 @@ impl ProcessGroup {
         };
         let status = tokio::select! {
             status = self.0.wait() => status,
-            () = reading => unreachable!("it never ends"),
+            () = reading => unreachable!("the reader never completes"),
         };
         // The command's own output is in the pipe by now, but the runtime may not have seen the
         // readiness event, so read it directly.
@@ -223,7 +223,7 @@ mod tests {
         let mut tail = OutputTail::default();
         let running = command(&argv, "k", &[], None, &mut tail);
         let child = tokio::select! {
-            outcome = running => panic!("it ends: {outcome:?}"),
+            outcome = running => panic!("the command exited early: {outcome:?}"),
             child = wait_for_child_pid(&file) => child,
         };
         while is_alive(child) {

@@ -89,7 +89,7 @@ fn build_failure_action(on_failure: OnFailure) -> Result<Action> {
         .as_ref()
         .is_some_and(|method| !METHODS_WITH_BODY.contains(&method.as_str()))
     {
-        let message = "the call has a JSON about the failure: use POST, PUT or PATCH";
+        let message = "a notification has a JSON body: use POST, PUT or PATCH";
         return invalid("method", message);
     }
     let api = on_failure.api.map(|url| webhook::to_stored(url, check_url));
@@ -112,7 +112,7 @@ pub(super) fn spec_created_at(spec: &JobSpec, now: Timestamp) -> Result<JobSpec>
     }
     let schedule = Schedule::from_spec(spec).or_else(|message| invalid("schedule", message))?;
     let Some(after) = schedule.tick_at(now) else {
-        return invalid("", "the clock of the leader is not set");
+        return invalid("", "the leader's clock is not set");
     };
     if schedule.next(after).is_none() {
         let message = format!("{:?} is in the past: use a later time", spec.schedule);
@@ -155,11 +155,11 @@ fn build_spec(mut job: NewJob, now: Timestamp) -> Result<JobSpec> {
         Schedule::parse(&job.schedule, zone).or_else(|message| invalid("schedule", message))?;
     let is_recurring = job.is_recurring.unwrap_or(false);
     if is_recurring && schedule.is_single() {
-        let message = "the schedule is a single time: leave this out";
+        let message = "the schedule is a single date and time: omit this field";
         return invalid("isRecurring", message);
     }
     let Some(after) = schedule.tick_at(now) else {
-        return invalid("", "the clock of this machine is not set");
+        return invalid("", "this machine's clock is not set");
     };
     if !schedule.is_single() && schedule.next(after).is_none() {
         let message = format!("{:?} is never due: there is no such date", job.schedule);
@@ -167,7 +167,7 @@ fn build_spec(mut job: NewJob, now: Timestamp) -> Result<JobSpec> {
     }
     let description = job.description.take().unwrap_or_default();
     if description.len() > DESCRIPTION_BYTES_MAX {
-        return invalid("description", "a description has 1,024 bytes at most");
+        return invalid("description", "the description exceeds 1,024 bytes");
     }
     let name = job.name.take();
     if let Some(message) = name.as_deref().and_then(|name| check_name(name).err()) {
@@ -217,10 +217,10 @@ fn build_spec(mut job: NewJob, now: Timestamp) -> Result<JobSpec> {
 fn build_policy(job: &mut NewJob) -> Result<Policy> {
     let delay_ms = duration_ms("retryDelay", job.retry_delay.take(), 1..=RETRY_DELAY_MS_MAX)?;
     let never_retried =
-        "an AT_MOST_ONCE job is never retried: leave this out, or use AT_LEAST_ONCE";
+        "an AT_MOST_ONCE job is never retried: omit this field, or use AT_LEAST_ONCE";
     match (job.r#type, job.max_retry_count) {
         (_, Some(retries)) if retries > RETRIES_MAX => {
-            invalid("maxRetryCount", "this is a number from 0 to 1000")
+            invalid("maxRetryCount", "must be an integer from 0 to 1000")
         }
         (JobType::AtMostOnce, Some(1..)) => invalid("maxRetryCount", never_retried),
         (JobType::AtMostOnce, _) if delay_ms.is_some() => invalid("retryDelay", never_retried),
@@ -264,7 +264,7 @@ struct ActionFields {
 
 fn build_action(mut fields: ActionFields) -> Result<Action> {
     match (fields.api.take(), fields.command.take()) {
-        (Some(_), Some(_)) => invalid("command", "a job has an api or a command, and not both"),
+        (Some(_), Some(_)) => invalid("command", "specify either api or command, not both"),
         (None, None) => invalid("api", "a job needs an api to call, or a command to run"),
         (Some(url), None) => build_call(fields, url).map(Action::Call),
         (None, Some(argv)) => {
@@ -274,14 +274,18 @@ fn build_action(mut fields: ActionFields) -> Result<Action> {
                 ("body", fields.body.is_some()),
             ];
             if let Some((field, _)) = call_fields.iter().find(|(_, is_set)| *is_set) {
-                return invalid(field, "this belongs to an api, and the job has a command");
+                return invalid(
+                    field,
+                    "this field belongs to an api, but the job has a command",
+                );
             }
             if !(1..=ARGUMENTS_MAX).contains(&argv.len()) {
-                let message = "a command is a list of 1 to 64 texts, the program first";
+                let message = "must be a list of 1 to 64 strings, starting with the program";
                 return invalid("command", message);
             }
             if argv[0].is_empty() || argv.iter().any(|arg| arg.contains('\0')) {
-                let message = "the program has a name, and no argument has a NUL byte";
+                let message =
+                    "the program must not be empty, and no argument may contain a NUL byte";
                 return invalid("command", message);
             }
             Ok(Action::Command(argv))
@@ -292,7 +296,7 @@ fn build_action(mut fields: ActionFields) -> Result<Action> {
 fn check_url(url: &str) -> std::result::Result<(), String> {
     // This parser silently drops these characters, but another might interpret them.
     if url.chars().any(|c| c.is_control() || c.is_whitespace()) {
-        return Err("a URL has no spaces and no line breaks".into());
+        return Err("the URL must not contain spaces or line breaks".into());
     }
     let parsed = url::Url::parse(url).map_err(|error| format!("invalid URL: {error}"))?;
     if !matches!(parsed.scheme(), "http" | "https") {
@@ -300,7 +304,9 @@ fn check_url(url: &str) -> std::result::Result<(), String> {
         return Err(format!("cannot call {scheme:?}: use http or https"));
     }
     if !parsed.username().is_empty() || parsed.password().is_some() {
-        return Err("no user and password in a URL: use the header Authorization".into());
+        return Err(
+            "the URL must not contain a user or password: use the Authorization header".into(),
+        );
     }
     Ok(())
 }
@@ -328,7 +334,10 @@ fn build_call(fields: ActionFields, url: String) -> Result<Call> {
         headers.push(("Content-Type".into(), content_type.into()));
     }
     if !body.is_empty() && matches!(method.as_str(), "GET" | "HEAD") {
-        return invalid("body", format!("a {method} has no body"));
+        return invalid(
+            "body",
+            format!("a {method} request has no body: omit this field"),
+        );
     }
     Ok(Call {
         method,
@@ -340,7 +349,7 @@ fn build_call(fields: ActionFields, url: String) -> Result<Call> {
 
 fn build_headers(entries: BTreeMap<String, HeaderValue>) -> Result<Vec<(String, String)>> {
     if entries.len() >= ARGUMENTS_MAX {
-        return invalid("headers", "this is an object of up to 63 names and texts");
+        return invalid("headers", "at most 63 headers are allowed");
     }
     let is_token = |byte: u8| byte.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(&byte);
     let header = |(name, value): (String, HeaderValue)| {
@@ -375,7 +384,7 @@ fn duration_ms(
     }
     let [min, max] =
         [range.start(), range.end()].map(|end| duration::format(Duration::from_millis(*end)));
-    invalid(field, format!("this is from {min} to {max}"))
+    invalid(field, format!("must be from {min} to {max}"))
 }
 
 #[cfg(test)]

@@ -16,12 +16,12 @@ pub enum JobsError {
     /// No leader responded, or confirmed the change, within the network's write timeout. The change
     /// may still commit, so read the job before you retry creating or running it.
     #[error(
-        "no majority of the voters answers. If you asked for a change, it may still happen: look \
-         at the job before you try again"
+        "no majority of the voters responded; a requested change may still commit, so check the \
+         job before you retry"
     )]
     Offline,
     /// The job does not exist.
-    #[error("there is no such job: nobody created it, or it was deleted")]
+    #[error("no such job: it was never created, or was deleted")]
     Missing,
     /// The namespace is at its limit, and no finished job can be evicted.
     #[error(
@@ -35,13 +35,13 @@ pub enum JobsError {
     )]
     NameTaken,
     /// A manual run has already been requested, and no worker has started it yet.
-    #[error("somebody has already asked for this run, and no worker has started it yet")]
+    #[error("a run has already been requested, and no worker has started it yet")]
     AlreadyRequested,
     /// The leader's clock has just jumped by hours.
-    #[error("the clock of the leader has jumped by hours just now: try again")]
+    #[error("the leader's clock has just jumped by hours: try again")]
     ClockJumped,
     /// Concurrent changes to the job exhausted the retries. Nothing was changed.
-    #[error("other programs change this job all the time; nothing was done: try again")]
+    #[error("too many concurrent changes to this job; nothing was changed: try again")]
     Busy,
     /// This node's ticket does not permit the operation. Nothing was changed.
     #[error(transparent)]
@@ -60,10 +60,9 @@ impl JobsError {
     pub(super) fn not_finalized() -> Self {
         Self::Refused(JobError {
             field: "onFailure".into(),
-            message:
-                "some voters run an older release, or may go back to one: end the upgrade with \
-                 `once upgrade --finalize`"
-                    .into(),
+            message: "some voters run an older release, or may still roll back to one: finish the \
+                 upgrade with `once upgrade --finalize`"
+                .into(),
         })
     }
 

@@ -204,7 +204,7 @@ impl Executor {
             };
             tokio::select! {
                 result = running => result.unwrap_or_else(|_| Outcome::failed("the worker panicked").into()),
-                () = heartbeats => unreachable!("it never ends"),
+                () = heartbeats => unreachable!("the heartbeat loop never completes"),
             }
         };
         self.log_result(execution, &result);

@@ -123,7 +123,7 @@ impl Jobs {
             })
         };
         if !(1..=KEY_BYTES_MAX).contains(&key.len()) {
-            return Err(refused("a key has 1 to 255 bytes".into()));
+            return Err(refused("the key must be 1 to 255 bytes long".into()));
         }
         let document = self.client().parse_document(json, None)?;
         // The claim ID depends on the network ID, which a node learns from its first response.
@@ -147,7 +147,10 @@ impl Jobs {
             created => created?,
         };
         if !status.matches_spec(&document.spec) {
-            let message = format!("this key has created another job, {}", status.id());
+            let message = format!(
+                "this key has already created a different job, {}",
+                status.id()
+            );
             return Err(refused(message));
         }
         Ok(status)

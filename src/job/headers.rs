@@ -26,10 +26,10 @@ pub(super) fn to_stored(name: &str, value: HeaderValue) -> Result<(String, Strin
         }
         HeaderValue::File { .. } => Err(INVALID_FILE_NAME),
         HeaderValue::Text(text) if text == MASK => {
-            Err("this value was hidden: write the value itself")
+            Err("this value is masked: write the real value")
         }
         HeaderValue::Text(text) if is_valid_value(&text) => Ok((name.into(), text)),
-        HeaderValue::Text(_) => Err("the value of a header is printable ASCII"),
+        HeaderValue::Text(_) => Err("a header value must be printable ASCII"),
     }
 }
 
@@ -58,9 +58,9 @@ pub(super) fn resolve(
 
 /// Reads a single-line file in the secrets directory. `label` names the secret in errors.
 pub(super) fn read_secret(label: &str, file: &str, dir: Option<&Path>) -> Result<String, String> {
-    let error_message = |cause: &str| format!("{label} is in the file {file:?}, and {cause}");
+    let error_message = |cause: &str| format!("{label} is in the file {file:?}, but {cause}");
     let dir = dir.ok_or_else(|| {
-        error_message("this worker has no such files: start it with --job-secrets FOLDER")
+        error_message("this worker has no secrets directory: start it with --job-secrets FOLDER")
     })?;
     // Guard against path traversal here too, because the stored name was validated by another node.
     if !is_valid_file_name(file) {

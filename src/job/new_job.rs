@@ -139,7 +139,7 @@ pub(super) enum OverlapType {
 #[derive(Deserialize, ToSchema)]
 #[serde(
     untagged,
-    expecting = "this is a duration, as \"30s\", or a number of seconds"
+    expecting = "expected a duration such as \"30s\", or a number of seconds"
 )]
 pub(super) enum Duration {
     Text(String),
@@ -150,7 +150,7 @@ pub(super) enum Duration {
 #[serde(
     untagged,
     deny_unknown_fields,
-    expecting = "a header is a text of printable ASCII, or {\"file\": \"name\"}"
+    expecting = "expected a string of printable ASCII, or {\"file\": \"name\"}"
 )]
 pub(super) enum HeaderValue {
     Text(String),
@@ -196,7 +196,7 @@ fn parse<T: DeserializeOwned>(text: &str) -> Result<T> {
         serde_path_to_error::deserialize(&mut json).map_err(|error| field_error(&error))?;
     json.end().map_err(|error| syntax_error(&error))?;
     if !document.is_object() {
-        return invalid("", "a job is a JSON object");
+        return invalid("", "a job must be a JSON object");
     }
     serde_path_to_error::deserialize(document).map_err(|error| field_error(&error))
 }
@@ -204,7 +204,7 @@ fn parse<T: DeserializeOwned>(text: &str) -> Result<T> {
 fn syntax_error(error: &serde_json::Error) -> JobError {
     JobError {
         field: String::new(),
-        message: format!("this is not valid JSON: {error}"),
+        message: format!("invalid JSON: {error}"),
     }
 }
 

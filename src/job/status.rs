@@ -245,8 +245,8 @@ impl Status {
             return Err(JobError {
                 field: "timezone".into(),
                 message:
-                    "the job runs now, or waits for a retry: pause it, and try again when the \
-                     run has ended; resume it if it waits for a retry"
+                    "the job is running or waiting for a retry: pause it and try again when the \
+                     run has ended; if it is waiting for a retry, resume it"
                         .into(),
             });
         }

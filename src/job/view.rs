@@ -130,7 +130,7 @@ impl RunView {
 }
 
 pub(super) fn to_json(view: &impl serde::Serialize) -> Value {
-    serde_json::to_value(view).expect("texts and numbers are JSON")
+    serde_json::to_value(view).expect("a view serializes to JSON")
 }
 
 /// Formats a time in UTC, to the second. Returns `None` beyond the year 9999.

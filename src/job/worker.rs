@@ -503,7 +503,7 @@ impl TrackedJob {
 async fn catch_step_panic(id: JobId, work: impl Future<Output = StepOutcome>) -> StepOutcome {
     let result = AssertUnwindSafe(work).catch_unwind().await;
     result.unwrap_or_else(|_| {
-        tracing::error!("a worker panicked over job {id}; it looks at it again in a minute");
+        tracing::error!("a worker panicked while handling job {id}; retrying in a minute");
         StepOutcome::RetryAfter(Duration::from_millis(REFUSED_BACKOFF_MS))
     })
 }

@@ -169,7 +169,11 @@ mod tests {
                 for (member, moves) in members.iter().zip(moves) {
                     for slot in moves.release {
                         let lease = self.leases.remove(&slot.to_string()).unwrap();
-                        assert_eq!(lease.held.unwrap().session, *member, "it gives its own");
+                        assert_eq!(
+                            lease.held.unwrap().session,
+                            *member,
+                            "a member releases only its own slots"
+                        );
                     }
                     acquired += moves.acquire.len();
                     for slot in moves.acquire {
@@ -202,7 +206,7 @@ mod tests {
         namespace.join(a);
         assert_eq!(namespace.settle(&[a]), 64);
         namespace.join(b);
-        assert_eq!(namespace.settle(&[a, b]), 32, "no more than need to move");
+        assert_eq!(namespace.settle(&[a, b]), 32, "movement is minimal");
         namespace.join(c);
         assert_eq!(namespace.settle(&[a, b, c]), 21);
         assert_eq!([a, b, c].map(|member| namespace.held(member)), [22, 21, 21]);
@@ -212,7 +216,7 @@ mod tests {
         assert_eq!(
             namespace.moves(a),
             Moves::default(),
-            "it takes no part any more"
+            "a former member has no moves"
         );
     }
 

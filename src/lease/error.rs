@@ -14,8 +14,8 @@ pub enum LeaseError {
     /// No leader responded within the write timeout. If the lease was acquired nonetheless, it is
     /// released in the background.
     #[error(
-        "no majority of the voters answers, so you hold no lease: find the cause with \
-         `once status` or Network::status, then try again"
+        "no majority of the voters is reachable, so you hold no lease: find the cause with `once \
+         status` or Network::status, then try again"
     )]
     Offline,
     /// The namespace has reached its limit of held leases.

@@ -85,7 +85,10 @@ impl RemoteHolder {
         let settings = (ttl_ms(leases), &*leases.shared.options.identity);
         let ttl = settings.0.to_le_bytes();
         let hash = blake3::keyed_hash(&key, &[&ttl, settings.1.as_bytes()].concat());
-        let boot = hash.as_bytes().first_chunk().expect("it has 32 bytes");
+        let boot = hash
+            .as_bytes()
+            .first_chunk()
+            .expect("a BLAKE3 hash has 32 bytes");
         Self {
             leases: leases.clone(),
             node: NodeId::of_key(&key),
@@ -213,7 +216,8 @@ impl RemoteHolder {
             return Ok(());
         }
         Err(invalid(
-            "a ticket does not allow leases for others: start this node with the secret",
+            "a ticket does not allow holding leases for other clients: start this node with the \
+             secret",
         ))
     }
 

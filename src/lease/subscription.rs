@@ -50,7 +50,7 @@ impl<'a> LeaseSubscription<'a> {
 async fn wait_for_version_after(subscription: &Subscription, version: Version) -> Version {
     let mut versions = subscription.view().versions();
     let newer = versions.wait_for(|current| *current > version).await;
-    *newer.expect("the handle keeps the sender alive")
+    *newer.expect("the subscription keeps the sender alive")
 }
 
 #[cfg(test)]

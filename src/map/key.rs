@@ -89,7 +89,7 @@ pub(super) fn decode_key<K: MapKey>(slot: &[u8]) -> Result<K, DecodeError> {
         _ => Err(DecodeError {
             type_name: type_name::<K>(),
             bytes: slot.len(),
-            reason: "its slot has another kind of name".into(),
+            reason: "the slot's key has a different type".into(),
         }),
     }
 }

@@ -16,26 +16,23 @@ static METADATA: Metadata<'static> = Metadata::new("raft_once", Level::INFO, Non
 /// Descriptions of the metrics that several rows share. Any other metric uses its row's doc
 /// comment.
 const FAMILIES: [(&str, &str); 7] = [
-    (
-        "raft_once_claims_total",
-        "Claims that were answered, by outcome.",
-    ),
+    ("raft_once_claims_total", "Completed claims, by outcome."),
     (
         "raft_once_job_executions_total",
-        "Executions of jobs that this node ran or found missed, by outcome.",
+        "Job executions that this node ran or found missed, by outcome.",
     ),
     (
         "raft_once_job_notifications_total",
-        "Attempts of this node to send a job's failure notification, by outcome.",
+        "Attempts by this node to send a job's failure notification, by outcome.",
     ),
-    ("raft_once_links", "Admitted links, by what the peer is."),
+    ("raft_once_links", "Admitted connections, by kind of peer."),
     (
         "raft_once_links_made_total",
-        "Links that were made, by what the peer is.",
+        "Connections established, by kind of peer.",
     ),
     (
         "raft_once_links_lost_total",
-        "Links that have ended, by what the peer was.",
+        "Connections closed, by kind of peer.",
     ),
     (
         "raft_once_refusals_total",

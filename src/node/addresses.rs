@@ -97,8 +97,8 @@ fn select_local(
         tracing::warn!(
             name = own_addr,
             ?foreign,
-            "the name of this voter has addresses that this machine does not have: nobody reaches \
-             this voter there"
+            "the host name of this voter resolves to addresses that this machine does not have: \
+             peers cannot reach it there"
         );
     }
     Ok(local)

@@ -49,8 +49,8 @@ pub enum NetworkError {
     },
     /// A voter has neither a data directory nor `in_memory()`.
     #[error(
-        "voter {name:?} needs a place for its log: give it a data_dir, or use in_memory() if \
-         it may forget everything when it stops"
+        "voter {name:?} needs storage for its log: give it a data_dir, or use in_memory() if it \
+         may lose its data when it stops"
     )]
     NoStorage {
         /// The voter's name.
@@ -97,8 +97,8 @@ pub enum NetworkError {
     },
     /// The address cannot be bound.
     #[error(
-        "{addr} cannot be bound: {reason}; is another process there, or is it not an address of \
-         this machine?"
+        "{addr} cannot be bound: {reason}; check that no other process uses it and that it is an \
+         address of this machine"
     )]
     Bind {
         /// The address to be bound.

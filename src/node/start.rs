@@ -231,9 +231,9 @@ impl Node {
             return;
         }
         if self.links.identity().borrow().is_removed {
-            tracing::info!(reason, "this node stops");
+            tracing::info!(reason, "this node is stopping");
         } else {
-            tracing::error!(reason, "this node stops");
+            tracing::error!(reason, "this node is stopping");
         }
         *lock(&self.failure) = Some(reason);
         self.links.shutdown_token().cancel();
@@ -275,7 +275,7 @@ impl Node {
         {
             tracing::error!(
                 "the disk of this voter hangs: its data directory stays in use until the process \
-                 ends"
+                 exits"
             );
         }
         *has_stopped = true;
@@ -394,7 +394,7 @@ async fn run_raft(
         error = raft.wait_until_stopped() => error.to_string(),
         reason = split_brain::wait_for_fatal_conflict(links, &raft) => reason,
         _ = identity.wait_for(|identity| identity.is_removed) => REMOVED.into(),
-        () = track_members => "the consensus of this voter has ended".into(),
+        () = track_members => "the Raft core of this voter has stopped".into(),
     }
 }
 

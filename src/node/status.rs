@@ -195,7 +195,7 @@ impl NetworkStatus {
         let missing = self.voters.iter().filter(|voter| !voter.linked);
         let missing = missing.map(|voter| match &voter.error {
             Some(error) => format!("{}: {error}", voter.name),
-            None => format!("{}: not linked", voter.name),
+            None => format!("{}: not connected", voter.name),
         });
         missing.collect::<Vec<_>>().join("; ")
     }

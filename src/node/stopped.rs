@@ -111,7 +111,7 @@ impl RestoringVoter {
             .list()
             .map_err(|error| NetworkError::invalid_data(dir, &error))?;
         if names.iter().any(|name| name == IDENTITY) {
-            let reason = "a voter's data is in it; restore into an empty directory";
+            let reason = "it already contains a voter's data; restore into an empty directory";
             return Err(NetworkError::invalid_data(dir, &reason));
         }
         if names.iter().any(|name| is_data(name)) {

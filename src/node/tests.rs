@@ -74,7 +74,7 @@ async fn observer_receives_value_decided_by_three_voters() {
     assert_eq!(result.unwrap(), Ok(&7));
     for node in nodes {
         let shutdown = tokio::time::timeout(Duration::from_secs(10), node.shutdown());
-        assert!(shutdown.await.is_ok(), "a node does not stop");
+        assert!(shutdown.await.is_ok(), "a node did not shut down");
     }
 }
 
@@ -122,7 +122,7 @@ async fn no_wakeup_is_lost_while_many_cells_are_decided() {
     assert!(results.all(|result| async move { result.is_ok() }).await);
     let result = join_all(readers.iter().map(|reader| reader.wait()));
     let result = tokio::time::timeout(Duration::from_secs(30), result).await;
-    let result = result.expect("no wait is forgotten");
+    let result = result.expect("every wait completes");
     assert!(result.iter().all(|value| *value == Ok(&7)));
 }
 

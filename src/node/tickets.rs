@@ -27,7 +27,7 @@ pub enum TicketsError {
     /// No quorum responded within the write timeout. A revocation may still take effect, so retry
     /// it.
     #[error(
-        "no majority of the voters answers; find the cause with `once status` or \
+        "no majority of the voters is reachable; find the cause with `once status` or \
          Network::status, then try again"
     )]
     Offline,
@@ -71,7 +71,7 @@ pub enum TicketRefused {
     #[error("the ticket {0} was revoked; make one with another name")]
     Revoked(String),
     /// This node is an observer, or a voter that has not started yet.
-    #[error("this node cannot judge tickets; ask a voter that runs")]
+    #[error("this node cannot verify tickets; use a running voter")]
     NotAVoter,
 }
 

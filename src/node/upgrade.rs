@@ -79,8 +79,8 @@ pub enum UpgradeError {
     /// No leader responded in time. The upgrade may still be finalized, so retry, and do not roll
     /// back before you have a result.
     #[error(
-        "no majority of the voters answers; try again, and keep the new release on all voters \
-         until there is an answer"
+        "no majority of the voters is reachable; try again, and keep the new release on all \
+         voters until you have a result"
     )]
     Offline,
     /// This node's ticket does not permit the operation. Nothing was changed.

@@ -115,7 +115,7 @@ impl<T> Cell<T> {
                 }
                 Err(error) => {
                     let store_id = self.view().name.as_ref().map(CellName::store);
-                    tracing::warn!(store_id, group = ?self.group(), %error, "a cell cannot be read here");
+                    tracing::warn!(store_id, group = ?self.group(), %error, "cannot decode the value of a cell");
                     Err(error)
                 }
             }
@@ -123,7 +123,7 @@ impl<T> Cell<T> {
         match (self.value.get(), decoded) {
             (Some(value), _) => Ok(value),
             (None, Err(error)) => Err(error),
-            (None, Ok(())) => unreachable!("decoded without an error, so the value was set"),
+            (None, Ok(())) => unreachable!("a successful decode sets the value"),
         }
     }
 

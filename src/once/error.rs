@@ -52,7 +52,7 @@ pub enum ClaimError<T> {
     /// only by [`get_or_init`](crate::Once::get_or_init) and
     /// [`get_or_try_init`](crate::Once::get_or_try_init).
     #[error(
-        "no majority of the voters answered in time, so the initialiser did not run; find the \
+        "no majority of the voters responded in time, so the initializer did not run; find the \
          cause with Network::status, then try again"
     )]
     Unreached,
@@ -81,7 +81,7 @@ pub enum ClaimError<T> {
 #[derive(thiserror::Error)]
 pub enum InitError<T, E> {
     /// The initializer failed with this error. Nothing was proposed.
-    #[error("the initialiser failed: {0:#}")]
+    #[error("the initializer failed: {0:#}")]
     Init(E),
     /// Reading the cell or proposing the initializer's value failed.
     #[error("{0}")]
@@ -157,7 +157,7 @@ impl<T> fmt::Debug for ExclusiveError<T> {
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ReadError {
     /// No quorum responded within the write timeout. `wait` never returns this error.
-    #[error("no majority of the voters answered in time; see Network::status, then try again")]
+    #[error("no majority of the voters responded in time; see Network::status, then try again")]
     Offline,
     /// The cell is decided, but its value cannot be decoded as a `T`.
     #[error("{0}")]
@@ -206,7 +206,7 @@ debug_is_display!(ClaimError<T>);
 impl<T, E: fmt::Debug> fmt::Debug for InitError<T, E> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Init(error) => write!(f, "the initialiser failed: {error:?}"),
+            Self::Init(error) => write!(f, "the initializer failed: {error:?}"),
             Self::Claim(error) => fmt::Display::fmt(error, f),
         }
     }
@@ -236,7 +236,7 @@ mod tests {
         );
         assert!(debug_message(ClaimError::<Opaque>::Unreached).contains("did not run"));
         let init: InitError<Opaque, fmt::Error> = InitError::Init(fmt::Error);
-        assert!(debug_message(init).contains("initialiser failed"));
+        assert!(debug_message(init).contains("initializer failed"));
         assert!(debug_message(ReadError::Offline).contains("try again"));
     }
 

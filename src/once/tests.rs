@@ -9,7 +9,7 @@ use crate::node::Network;
 use super::*;
 
 async fn network() -> Network {
-    Network::new("once").await.expect("loopback is there")
+    Network::new("once").await.expect("loopback is available")
 }
 
 /// Commits a claim and discards the reply, as if it had been lost.
@@ -19,14 +19,14 @@ async fn claim_without_reply(once: &Once<u64>, value: u64) -> (Pending<u64>, Ver
         .bind_to(&once.cell.view().key, |value| {
             once.cell.writer().new_proposal(value)
         })
-        .expect("a number fits");
+        .expect("a u64 encodes");
     let reply = once
         .cell
         .writer()
         .subscription
         .propose(bound.op(None))
         .await;
-    (pending, reply.expect("one voter is a majority").version)
+    (pending, reply.expect("one voter is a quorum").version)
 }
 
 #[tokio::test]

@@ -229,7 +229,7 @@ mod tests {
         drop(when);
         assert_static(&online);
         assert_static(&updated);
-        assert_eq!(offline.await, Observed::Reached, "offline to begin with");
+        assert_eq!(offline.await, Observed::Reached, "initially offline");
         view.set_online(true);
         assert_eq!(online.await, Observed::Reached);
         observe(&view, 4);

@@ -137,7 +137,7 @@ impl World {
         let mut empty = voters.filter(|(_, voter)| voter.detached.as_ref().is_some_and(is_empty));
         empty.find_map(|(n, voter)| {
             let status = voter.incarnation.as_ref()?.network.status();
-            (status.term > 0).then(|| format!("voter {n} takes part with an empty disk"))
+            (status.term > 0).then(|| format!("voter {n} joined with an empty disk"))
         })
     }
 }

@@ -60,7 +60,7 @@ impl World {
     }
 
     /// Injects one random fault, and counts it if it was applicable.
-    #[expect(clippy::too_many_lines, reason = "one case after the other")]
+    #[expect(clippy::too_many_lines, reason = "one arm per fault")]
     pub(super) async fn inject_fault(&mut self) -> Result<(), String> {
         let fault = self.pick_fault();
         let n = self.rng.random_range(0..self.voters.len());
@@ -293,7 +293,7 @@ impl World {
             });
             if !self.voters[n].disk.has_write_fault() {
                 self.violations
-                    .push(format!("voter {n} stopped with a sound disk: {failure}"));
+                    .push(format!("voter {n} stopped with a healthy disk: {failure}"));
             }
             self.crash(n, power);
         }

@@ -29,7 +29,7 @@ pub(super) async fn check(world: &World) -> Result<(), String> {
         }
     };
     if timeout(RECOVERY_TIMEOUT, leader_responds).await.is_err() {
-        return Err("no leader answers although all is well".into());
+        return Err("no leader responds after healing".into());
     }
     let incarnations: Vec<u64> = world
         .incarnations()

@@ -49,7 +49,7 @@ pub(super) async fn run_lease_holder(
             others.retain(|(_, other)| other.is_held());
             if let Some((other, _)) = others.first().filter(|_| lease.is_held()) {
                 violation = Some(format!(
-                    "lease {name} is held in life {incarnation} and in life {other}"
+                    "lease {name} is held by incarnations {incarnation} and {other}"
                 ));
             }
             others.push((incarnation, lease.clone()));
@@ -102,7 +102,7 @@ pub(super) async fn run_share_member(state: SharedState, incarnation: u64, netwo
                     .filter(|(other, _)| **other != incarnation);
                 let other = others.find(|(_, slots)| slots.contains(&slot));
                 let conflict = other.map(|(other, _)| {
-                    format!("slot {slot} is held in life {incarnation} and {other}")
+                    format!("slot {slot} is held by incarnations {incarnation} and {other}")
                 });
                 let violation = held.check_token(&format!("slot {slot}"), token);
                 let violation = violation.or(conflict);
@@ -110,7 +110,7 @@ pub(super) async fn run_share_member(state: SharedState, incarnation: u64, netwo
             }
             Change::Lost(slot) => {
                 let was_held = own_slots.remove(&slot);
-                (!was_held).then(|| format!("slot {slot} was lost, and not held"))
+                (!was_held).then(|| format!("slot {slot} was lost without being held"))
             }
         };
         shared.violations.extend(violation);

@@ -90,7 +90,7 @@ pub(super) fn before_poll(task: &TaskMeta<'_>) {
         }
         assert!(
             count < POLLS_PER_INSTANT_MAX,
-            "seed {}: an endless loop of {:#?}",
+            "seed {}: livelock in {:#?}",
             polls.seed,
             polls.looping
         );

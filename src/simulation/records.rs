@@ -73,6 +73,6 @@ impl Held {
             .map(|incarnation| self.slots.get(incarnation).map_or(0, BTreeSet::len));
         let (min, max) = (counts.clone().min()?, counts.max()?);
         let is_even = held == all && max - min <= 1;
-        (!is_even).then(|| format!("slots are held so: {:?}", self.slots))
+        (!is_even).then(|| format!("slots are not balanced: {:?}", self.slots))
     }
 }

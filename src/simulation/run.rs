@@ -64,7 +64,7 @@ pub(super) fn run(plan: &Plan) -> Report {
         .rng_seed(seed)
         .on_before_task_poll(polls::before_poll)
         .build()
-        .expect("a runtime of one thread needs nothing");
+        .expect("a current-thread runtime needs no resources");
     let mut report = runtime.block_on(simulate(plan));
     // Include panics during the final shutdown.
     report.violations.extend(PANICS.take());
@@ -173,7 +173,10 @@ async fn run_scenario(world: &mut World) -> Result<(), String> {
     if !world.plan.has_bootstrap_faults
         && !wait_until(CONVERGE_TIMEOUT, || world.has_converged()).await
     {
-        return Err(format!("the network does not begin: {}", world.describe()));
+        return Err(format!(
+            "the cluster did not bootstrap: {}",
+            world.describe()
+        ));
     }
     world.add_cell();
     while world.steps() < world.plan.steps && !has_panicked() && world.violations.is_empty() {
@@ -207,7 +210,10 @@ fn has_panicked() -> bool {
 async fn check_recovery(world: &mut World) -> Result<(), String> {
     if world.plan.changes_members {
         if !world.is_bootstrapped && !wait_until(CONVERGE_TIMEOUT, || world.has_converged()).await {
-            return Err(format!("the network does not begin: {}", world.describe()));
+            return Err(format!(
+                "the cluster did not bootstrap: {}",
+                world.describe()
+            ));
         }
         world.is_bootstrapped = true;
         world.repair().await?;
@@ -241,7 +247,7 @@ async fn check_recovery(world: &mut World) -> Result<(), String> {
         .await
         .is_err()
     {
-        return Err("a call does not end although all is well".into());
+        return Err("a call did not finish after healing".into());
     }
     tracing::info!(target: "simulation", "ended");
     for network in &networks {
@@ -262,7 +268,7 @@ async fn wait_for_convergence(world: &World) -> Result<(), String> {
         return Ok(());
     }
     let status = world.describe();
-    Err(format!("not all nodes found each other in time: {status}"))
+    Err(format!("the nodes did not converge in time: {status}"))
 }
 
 /// Waits until every open handle and change stream has seen the `decided` cells.
@@ -273,20 +279,24 @@ async fn wait_for_propagation(world: &World, decided: &BTreeSet<u32>) -> Result<
         let mut cells = shared.watched.iter();
         let cell = cells.find(|((_, cell), handle)| decided.contains(cell) && is_empty(handle));
         if let Some(((incarnation, cell), _)) = cell {
-            return Some(format!("a handle of life {incarnation} on cell {cell}"));
+            return Some(format!(
+                "a handle of incarnation {incarnation} on cell {cell}"
+            ));
         }
         let slots: BTreeSet<u32> = decided.iter().copied().filter(|c| is_slot(*c)).collect();
         let mut streams = shared.streams.iter();
         streams.find_map(|(incarnation, progress)| {
             let missed = slots.difference(&progress.slots).next()?;
-            Some(format!("a stream of life {incarnation}, slot {missed}"))
+            Some(format!(
+                "a stream of incarnation {incarnation}, slot {missed}"
+            ))
         })
     };
     if wait_until(PROPAGATION_TIMEOUT, || find_stale().is_none()).await {
         Ok(())
     } else {
         Err(format!(
-            "not told of a decision in time: {}; {}",
+            "a decision did not propagate in time: {}; {}",
             find_stale().unwrap_or_default(),
             world.describe()
         ))
@@ -313,9 +323,7 @@ async fn write(state: &SharedState, handle: Handle, cell: u32) -> Result<(), Str
         }
     });
     let Ok(Ok(version)) = written.await else {
-        return Err(format!(
-            "cell {cell} cannot be written although all is well"
-        ));
+        return Err(format!("cell {cell} cannot be written after healing"));
     };
     lock_state(state)
         .history
@@ -330,7 +338,7 @@ async fn read(state: &SharedState, handle: Handle, cell: u32) -> Result<(), Stri
         shared.history.invoke(client, cell, Call::ReadLinearizable)
     };
     let Ok(value) = handle.read_linearizable().await else {
-        return Err(format!("cell {cell} cannot be read although all is well"));
+        return Err(format!("cell {cell} cannot be read after healing"));
     };
     let outcome = handle.observation(value);
     lock_state(state).history.finish(op, outcome);

@@ -40,7 +40,7 @@ pub(super) async fn run_change_stream(
             let is_new = progress.slots.insert(change.key);
             if !is_new || change.version <= progress.last {
                 let violation = format!(
-                    "stream: slot {} at {} after {} in life {incarnation}, seen before: {}",
+                    "stream: slot {} at {} after {} in incarnation {incarnation}, seen before: {}",
                     change.key, change.version, progress.last, !is_new
                 );
                 shared.violations.push(violation);

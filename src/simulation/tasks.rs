@@ -60,7 +60,7 @@ async fn run_task(state: &SharedState, tasks: &Tasks, number: u32, claims: u32) 
             }
         }
         Err(TaskError::Offline | TaskError::NetworkDown | TaskError::Busy) => {}
-        Err(error) => panic!("the end of a task: {error}"),
+        Err(error) => panic!("finishing a task: {error}"),
     }
 }
 

@@ -279,7 +279,7 @@ impl World {
             started = node.on_disk(&self.voters[n].disk).start().await;
         }
         let network =
-            started.map_err(|error| format!("voter {} does not start: {error}", NAMES[n]))?;
+            started.map_err(|error| format!("voter {} failed to start: {error}", NAMES[n]))?;
         let incarnation = self.spawn_workloads(network);
         self.voters[n].incarnation = Some(incarnation);
         Ok(())
@@ -289,7 +289,7 @@ impl World {
         let clock = MachineClock::default();
         clock.set_hours(self.rng.random_range(0..CLOCK_HOURS_MAX));
         let started = self.node_builder("observer", &clock).start().await;
-        let network = started.map_err(|error| format!("an observer does not start: {error}"))?;
+        let network = started.map_err(|error| format!("an observer failed to start: {error}"))?;
         self.set_latencies(None, network.local_addr());
         let incarnation = self.spawn_workloads(network);
         self.observers.push(incarnation);
@@ -417,8 +417,8 @@ impl World {
             let status = incarnation.network.status();
             let linked = status.voters.iter().map(|v| (&v.name, v.linked, &v.error));
             format!(
-                "\n    life {}, node {}: leader {:?}, term {}, connected {}, waits for {:?}, \
-                 {:?}, {:?}",
+                "\n    incarnation {}, node {}: leader {:?}, term {}, connected {}, waiting for \
+                 {:?}, {:?}, {:?}",
                 incarnation.number,
                 status.node_id,
                 status.leader,

@@ -22,7 +22,7 @@ macro_rules! impl_stream {
             ///
             /// This method is cancel safe: no item is lost.
             // This shadows `StreamExt::next`, so its future must have the same bounds.
-            #[expect(clippy::should_implement_trait, reason = "its future is no item")]
+            #[expect(clippy::should_implement_trait, reason = "it returns a future, not an item")]
             pub fn next(&mut self) -> impl Future<Output = Option<$item>> + Send + Unpin {
                 futures::StreamExt::next(self)
             }

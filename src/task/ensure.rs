@@ -24,7 +24,7 @@ use crate::executor::{sleep, timeout};
 const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The advice appended to the message of a failed task.
-const REMEDY: &str = "repair the cause, then reset the task";
+const REMEDY: &str = "fix the cause, then reset the task";
 
 /// Error returned by [`Task::ensure`](super::Task::ensure) when the task is not known to have
 /// succeeded.
@@ -81,7 +81,9 @@ fn describe_status(status: &Status) -> String {
             "{executor} started {name} and has stopped reporting: find out how it ended, then \
              resolve or reset the task"
         ),
-        _ => format!("{name} still runs on {executor}, and your wait is over: call ensure again"),
+        _ => format!(
+            "timed out waiting for {name}, which is still running on {executor}: call ensure again"
+        ),
     }
 }
 
@@ -154,7 +156,10 @@ async fn has_succeeded(steps: &TaskClient) -> bool {
             let succeeded = has_succeeded_stale(steps).await;
             if succeeded {
                 let name = &steps.name;
-                tracing::info!(name, "no majority answers, but the task had succeeded");
+                tracing::info!(
+                    name,
+                    "no majority is reachable, but the task had already succeeded"
+                );
             }
             succeeded
         }

@@ -17,7 +17,7 @@ pub enum TaskError {
     /// [`run`](super::Task::run), nothing was claimed. Any other operation may still commit, and is
     /// safe to retry.
     #[error(
-        "no majority of the voters answers; nothing was started here: find the cause with \
+        "no majority of the voters is reachable; nothing was started here: find the cause with \
          `once status` or Network::status, then try again"
     )]
     Offline,
@@ -30,27 +30,24 @@ pub enum TaskError {
     )]
     InDoubt(ClaimId),
     /// The task was never created, was deleted, or has expired.
-    #[error("there is no such task: nobody created it, or it was deleted, or its ttl is over")]
+    #[error("there is no such task: it was never created, was deleted, or its TTL has expired")]
     Missing,
     /// The task already exists.
-    #[error("the task exists already: reset it to run it again, or delete it first")]
+    #[error("the task already exists: reset it to run it again, or delete it first")]
     Exists(Box<Status>),
     /// The namespace has reached its task limit, and none of its tasks has expired.
     #[error(
-        "the namespace is full: it holds 10,000 tasks; delete some, give tasks a ttl, or use \
+        "the namespace is full: it holds 10,000 tasks; delete some, give tasks a TTL, or use \
          another namespace"
     )]
     Full,
     /// The claim no longer belongs to the task's latest attempt, because another attempt was
     /// claimed or the task was reset. The outcome was not recorded.
-    #[error(
-        "the outcome was not recorded: somebody has reset the task, or another host has taken \
-         it over"
-    )]
+    #[error("the outcome was not recorded: the task was reset, or another host has taken it over")]
     Superseded,
     /// The task already has a final outcome, because an operator resolved it or its last attempt
     /// expired.
-    #[error("the outcome was not recorded: the task has an outcome already")]
+    #[error("the outcome was not recorded: the task already has an outcome")]
     Ended(Box<Status>),
     /// Only an abandoned task can be resolved.
     #[error(
@@ -59,7 +56,7 @@ pub enum TaskError {
     )]
     NotAbandoned(Box<Status>),
     /// Every retry conflicted with a concurrent change to the task. Nothing was changed.
-    #[error("other programs change this task all the time; try again")]
+    #[error("too many concurrent changes to this task; try again")]
     Busy,
     /// The action panicked with this message. The attempt is recorded as failed if a quorum is
     /// reachable.

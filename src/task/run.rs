@@ -180,7 +180,7 @@ where
         // No quorum responded, or the node has shut down.
         _ => {
             let (task, claim) = (&steps.name, attempt.claim());
-            tracing::warn!(task, %claim, "an outcome is not recorded yet");
+            tracing::warn!(task, %claim, "the task's outcome has not been recorded yet");
             None
         }
     };
@@ -238,7 +238,7 @@ async fn record_outcome(steps: TaskClient, claim: ClaimId, outcome: Outcome) -> 
     match steps.retry_offline(finish).await {
         Ok(status) => Some(status),
         Err(error) => {
-            tracing::warn!(task = steps.name, %claim, %error, "an outcome is not recorded");
+            tracing::warn!(task = steps.name, %claim, %error, "cannot record the task's outcome");
             None
         }
     }

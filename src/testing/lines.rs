@@ -15,7 +15,7 @@ use super::operation::{Call, Operation, Outcome};
 
 /// Error returned by [`History::from_lines`] for a malformed line.
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
-#[error("line {line} is no operation of a history: {text:?}")]
+#[error("line {line} is not a valid operation of a history: {text:?}")]
 pub struct LineError {
     /// The line number, starting at 1.
     pub line: usize,

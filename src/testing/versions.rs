@@ -88,14 +88,15 @@ fn check_monotonic(cell: &CellHistory) -> Result<(), Violation> {
             }
         } else if op.is_command() {
             if let Some((_, before)) = highest.filter(|(previous, _)| *previous >= version) {
-                let rule = "a command is committed behind what was committed before it was invoked";
+                let rule =
+                    "a command has a greater version than any returned before it was invoked";
                 return Err(violation(cell, rule, before, op));
             }
         } else if let Some((_, before)) = highest_by_client
             .get(&op.client)
             .filter(|(previous, _)| *previous > version)
         {
-            let rule = "the version of a handle never runs backwards";
+            let rule = "the version of a handle never decreases";
             return Err(violation(cell, rule, before, op));
         }
     }

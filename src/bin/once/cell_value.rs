@@ -33,7 +33,7 @@ pub(super) fn check(value: &[u8]) -> Result<(), &'static str> {
 
 /// Encodes a value that has passed `check`.
 pub(super) fn encode(value: &[u8]) -> Vec<u8> {
-    encode_value(&value, VALUE_BYTES_CAP).expect("it was checked that the value is short enough")
+    encode_value(&value, VALUE_BYTES_CAP).expect("the value's size was checked")
 }
 
 /// Decodes a cell's value. Returns the raw bytes if a Rust program has written another type under

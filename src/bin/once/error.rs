@@ -79,8 +79,8 @@ impl CliError {
     pub(super) fn io(action: &str, path: &Path, error: &io::Error) -> Self {
         let remedy = match error.kind() {
             io::ErrorKind::PermissionDenied => ". Give this user access, or run as the owner",
-            io::ErrorKind::ReadOnlyFilesystem => ". Mount a volume there that can be written",
-            io::ErrorKind::StorageFull => ". Make room on this disk",
+            io::ErrorKind::ReadOnlyFilesystem => ". Mount a writable volume there",
+            io::ErrorKind::StorageFull => ". Free up disk space",
             _ => "",
         };
         let message = format!("{action} {}: {error}{remedy}", path.display());
@@ -89,8 +89,8 @@ impl CliError {
 
     pub(super) fn in_doubt(claim: ClaimId, reason: &str) -> Self {
         let message = format!(
-            "nobody knows whether claim {claim} was recorded ({reason}); nothing was started \
-             here. Look with `once get NAME`. `once reset NAME` lets the task run again"
+            "claim {claim} may or may not have been recorded ({reason}); nothing was started \
+             here. Check with `once get NAME`. `once reset NAME` lets the task run again"
         );
         Self::new(IN_DOUBT, message)
     }
@@ -108,7 +108,7 @@ impl<E: ExitCode> From<E> for CliError {
 }
 
 /// Other reasons why a task may not be found.
-pub(super) const NAME_HINT: &str = "it is in another namespace (`-n`). And a task of `--every` has its period in its name: see \
+pub(super) const NAME_HINT: &str = "it is in another namespace (`-n`). The name of an `--every` task includes its period: see \
      `once list`";
 
 impl From<TaskError> for CliError {
@@ -135,7 +135,7 @@ impl From<TaskError> for CliError {
 
 impl From<TicketError> for CliError {
     fn from(error: TicketError) -> Self {
-        Self::usage(format!("the ticket cannot be used: {error}"))
+        Self::usage(format!("invalid ticket: {error}"))
     }
 }
 

@@ -47,7 +47,7 @@ fn filter_from_env(common: &CommonArgs) -> Option<Targets> {
         let unsupported = unsupported.join(",");
         console::note(
             common.json,
-            &format!("this part of {LOG_FILTER_ENV} is ignored here: {unsupported}"),
+            &format!("ignoring unsupported directives in {LOG_FILTER_ENV}: {unsupported}"),
         );
     }
     if supported.is_empty() {

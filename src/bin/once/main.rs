@@ -192,7 +192,9 @@ async fn dispatch_with_store(command: &OnceCommand, common: &CommonArgs) -> Exit
         | OnceCommand::Backup(_)
         | OnceCommand::Restore(_)
         | OnceCommand::Completions { .. }
-        | OnceCommand::Man { .. } => Err(CliError::usage("this verb needs no tasks")),
+        | OnceCommand::Man { .. } => {
+            Err(CliError::usage("this subcommand does not use a task store"))
+        }
     };
     let result = result.map_err(|error| store.explain(error));
     store.close().await;

@@ -134,7 +134,7 @@ impl Client {
         let scope = self.links.access().scope();
         let denied = scope.and_then(|scope| authorize_key(&key, scope).err());
         if let Some(denied) = denied {
-            tracing::warn!(group = ?key.group, "this node cannot follow a group: {denied}");
+            tracing::warn!(group = ?key.group, "this node may not watch a group: {denied}");
         }
         self.views.open(key, name, denied)
     }

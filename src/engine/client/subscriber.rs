@@ -93,7 +93,7 @@ impl Subscriber {
                 self.subscribe(Source::Local(WatchSession::new(server.clone(), None)))
                     .await;
                 tracing::debug!(
-                    "this voter hears no leader or is behind: another one tells what changes"
+                    "this voter has no leader or is lagging; subscribing to another voter"
                 );
             } else {
                 wait_for_voter_link(&self.client.links).await;
@@ -102,7 +102,7 @@ impl Subscriber {
                 if let Ok(mut stream) = self.client.links.open(voter).await
                     && stream.send(StreamKind::Watch.encode()).await.is_ok()
                 {
-                    tracing::debug!(%voter, "follows at another voter");
+                    tracing::debug!(%voter, "subscribed to another voter");
                     self.subscribe(Source::Remote(stream)).await;
                 }
             }
@@ -171,8 +171,8 @@ impl Subscriber {
                     if update.refused > 0 && !has_warned {
                         has_warned = true;
                         tracing::warn!(
-                            "the voter lets this node follow no more cells: drop some handles, or \
-                             raise `subscriptions_per_observer_max` and `subscriptions_max` on all \
+                            "subscription limit reached: drop some handles, or raise \
+                             `subscriptions_per_observer_max` and `subscriptions_max` on all \
                              voters"
                         );
                     }

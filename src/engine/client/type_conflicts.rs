@@ -81,8 +81,8 @@ fn warn_about_cell(name: &CellName, types: &[String]) {
             store_id = name.store(),
             type_name = name.type_name(),
             decided_as = ?types,
-            "this store id was decided under another type name, so this is another cell; to read \
-             that one, give its name to OnceConfig::type_name"
+            "this store ID was decided under another type name, which makes this a separate \
+             cell; to read the existing one, pass its type name to OnceConfig::type_name"
         );
     }
 }
@@ -185,8 +185,9 @@ async fn run_check(client: &Client, check: TypeCheck) {
                     store_id = store_id.to_string(),
                     type_name = &*String::from_utf8_lossy(&type_name),
                     decided_as = ?String::from_utf8_lossy(&first.proposal.value),
-                    "this store id was first written under another type name, so this is another \
-                     map; to use that one, give its name to OnceConfig::type_name"
+                    "this store ID was first written under another type name, which makes this a \
+                     separate map; to use the existing one, pass its type name to \
+                     OnceConfig::type_name"
                 );
             }
         }

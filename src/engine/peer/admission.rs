@@ -51,7 +51,7 @@ pub(super) async fn run_acceptor(links: Arc<Links>) {
                     match timeout(ADMISSION_TIMEOUT, accept(&task_links, &connection)).await {
                         Ok(Ok(())) => return true,
                         Ok(Err(error)) => error.to_string(),
-                        Err(_) => "admission took too long".into(),
+                        Err(_) => "admission timed out".into(),
                     };
                 let (key, addr) = (connection.remote_key(), connection.remote_addr());
                 tracing::debug!(?key, ?addr, %reason, "not admitted");

@@ -36,7 +36,7 @@ impl Contact {
 /// Why there is no link to a voter.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum LinkError {
-    #[error("{addr} does not resolve: {reason}")]
+    #[error("cannot resolve {addr}: {reason}")]
     Resolve { addr: String, reason: String },
     #[error("the DNS lookup of {addr} is still pending")]
     LookupPending { addr: String },
@@ -46,7 +46,8 @@ pub(crate) enum LinkError {
     /// different secret.
     #[error(
         "the node at {addr} does not hold this voter's key; give all nodes the same secret and \
-         network name, or an observer a new ticket. Or another voter is there by mistake"
+         network name, give an observer a new ticket, or check that the address belongs to this \
+         voter"
     )]
     KeyMismatch { addr: String },
     #[error("refused: {0}")]

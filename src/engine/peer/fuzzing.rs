@@ -32,7 +32,7 @@ pub(crate) fn admission(bytes: &[u8]) {
     let kind = AdmissionKind::from_u8(1 + selector / 4 % 2).expect("two kinds");
     let prove = |role| {
         keys.prove(kind, role, &binding)
-            .expect("it has the secret")
+            .expect("the keys come from the secret")
             .0
     };
     match selector % 4 {
@@ -66,7 +66,10 @@ fn check_hello(bytes: &[u8], keys: &AdmissionKeys, binding: &ChannelBinding) {
                 hello.info.voter.is_some()
             );
             let decoded = Hello::authenticate(&hello.to_bytes(), keys, binding);
-            assert_eq!(decoded.expect("it was admitted before").0.info, hello.info);
+            assert_eq!(
+                decoded.expect("an admitted hello round-trips").0.info,
+                hello.info
+            );
         }
         Err(refusal) => assert_has_message(&refusal),
     }
@@ -87,7 +90,8 @@ fn check_welcome(bytes: &[u8], keys: &AdmissionKeys, binding: &ChannelBinding) {
                     .as_ref()
                     .is_ok_and(|welcome| checks(welcome) == [true; 2])
             );
-            let decoded = decode_response(&encode_response(&response)).expect("it was one before");
+            let decoded = decode_response(&encode_response(&response))
+                .expect("a decoded response round-trips");
             assert_eq!(
                 decoded.map(|welcome| welcome.info),
                 response.map(|welcome| welcome.info)
@@ -176,7 +180,10 @@ fn check_ticket(text: &str) {
     match text.parse::<Ticket>() {
         Ok(ticket) => {
             assert_eq!(ticket.to_string().parse().as_ref(), Ok(&ticket));
-            assert!(ticket.voter_list().is_ok(), "checked when it was read");
+            assert!(
+                ticket.voter_list().is_ok(),
+                "parsing validates the voter list"
+            );
             assert!(!ticket.network().is_empty());
         }
         Err(error) => assert!(!error.to_string().is_empty()),

@@ -46,12 +46,12 @@ impl NetworkProposal {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode, thiserror::Error)]
 pub(crate) enum ProposalRejection {
     /// The voter's state has changed, or the request is invalid. The proposer may retry.
-    #[error("has not agreed yet")]
+    #[error("has not accepted the proposal yet")]
     Retry,
     /// The voter accepted an earlier proposal that may have succeeded.
     #[error(
-        "has agreed to begin a network with other disks, and this network may exist; if those \
-         disks are gone, empty its data directory"
+        "already agreed to bootstrap a cluster with other disks, and that cluster may exist; if \
+         those disks are gone, empty its data directory"
     )]
     AlreadyPromised,
 }

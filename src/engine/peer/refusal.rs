@@ -11,52 +11,52 @@ use crate::id::NetworkId;
 pub(crate) enum Refusal {
     /// The proof does not match this cluster's secret.
     #[error(
-        "the secret or the name of the network differs; \
-         give all nodes the same ones, or an observer a new ticket"
+        "the secret or the network name differs; give all nodes the same ones, or give an \
+         observer a new ticket"
     )]
     WrongSecret,
     /// The refused node uses an unknown handshake version, or is a voter below the cluster's
     /// feature level.
     #[error(
-        "the two nodes run releases that do not work together ({found} and {supported}); run the \
-         newer release on both"
+        "the two nodes run incompatible releases ({found} and {supported}); run the newer \
+         release on both"
     )]
     UnknownVersion { found: u8, supported: u8 },
     /// The frame is authenticated but cannot be decoded.
-    #[error("the two nodes do not understand each other ({0}); run the newer release on both")]
+    #[error("malformed handshake ({0}); run the newer release on both nodes")]
     Malformed(String),
     /// The node authenticated as a voter, but its TLS key does not match the name that it claims.
     #[error(
-        "the refused node has the name of a voter, but another key; start it under its own \
-         name, or as an observer"
+        "the refused node has a voter's name but not its key; start it under its own name, or as \
+         an observer"
     )]
     NotAVoter,
     /// Two different clusters have the same name and secret.
     #[error(
-        "the two nodes belong to different networks ({theirs} and {ours}); if one of them is old, \
-         empty its data directory, or give an observer a new ticket"
+        "the two nodes belong to different clusters ({theirs} and {ours}); if one node is \
+         outdated, empty its data directory, or give an observer a new ticket"
     )]
     NetworkMismatch { theirs: NetworkId, ours: NetworkId },
     /// The voter's log is shorter than it previously reported, so it may have forgotten a vote.
     #[error(
-        "the disk of the refused voter is an old copy (it ends at record {actual}, not \
-         {expected}); empty its data directory, start it, and run `once members replace`"
+        "the refused voter's disk is an old copy (it ends at record {actual}, not {expected}); \
+         empty its data directory, start it, and run `once members replace`"
     )]
     RolledBack { actual: u64, expected: u64 },
     /// Another live process has the same voter ID.
     #[error(
-        "another process runs with a copy of the same data; stop one of them and empty its data \
-         directory"
+        "another process is running with a copy of the same data; stop one of them and empty its \
+         data directory"
     )]
     Duplicate,
     /// The refusing voter has reached its limit of observer links.
     #[error(
-        "the voter has {links_max} observers, its limit; let fewer observers run, or raise \
-         observer_links_max"
+        "the voter has reached its limit of {links_max} observers; let fewer observers run, or \
+         raise observer_links_max"
     )]
     TooManyObservers { links_max: u32 },
     /// One of the nodes is temporarily unable to complete admission.
-    #[error("one of the two nodes is not ready yet; the other one tries again by itself")]
+    #[error("one of the two nodes is not ready yet; the other one tries again automatically")]
     NotReady,
     /// The observer's ticket has expired.
     #[error("the ticket has expired; make a new one with `once ticket`")]

@@ -34,7 +34,7 @@ pub(super) async fn run(links: Arc<Links>, link: Arc<Link>) {
             let serving = handle_incoming(&task_links, &link, incoming);
             if let Some(Err(error)) = cancel.run_until_cancelled(serving).await {
                 record_error(&task_links, &error);
-                tracing::debug!(peer = %link.peer, %error, "not answered");
+                tracing::debug!(peer = %link.peer, %error, "request failed");
             }
         });
     }
@@ -54,11 +54,11 @@ pub(super) async fn run(links: Arc<Links>, link: Arc<Link>) {
     match link.peer.name() {
         Some(name) => {
             if !is_graceful {
-                tracing::warn!(voter = name, %closed, "lost the link to a voter");
+                tracing::warn!(voter = name, %closed, "lost the connection to a voter");
             }
             links.outages.record(name, LinkError::Lost(closed));
         }
-        None => tracing::debug!(peer = %link.peer, %closed, "link lost"),
+        None => tracing::debug!(peer = %link.peer, %closed, "connection lost"),
     }
 }
 

@@ -165,8 +165,8 @@ fn network_mismatch(links: &Links) -> Option<String> {
     let voters: BTreeSet<String> = voters.collect();
     if moved.iter().filter(|name| voters.contains(*name)).count() > voters.len() / 2 {
         return Some(format!(
-            "the network was restored or begun anew: {} belong to another one now. Start this \
-             program again; if it says the same then, give it a new ticket",
+            "the cluster was restored or bootstrapped again: {} now belong to another cluster; \
+             restart this program, and if the error persists, give it a new ticket",
             moved.join(", ")
         ));
     }
@@ -180,7 +180,8 @@ fn split_brain_message(voters: impl IntoIterator<Item = String>) -> String {
     let voters: BTreeSet<String> = voters.into_iter().collect();
     let voters: Vec<String> = voters.into_iter().collect();
     format!(
-        "the voters {} belong to different networks, so nothing is done: {SPLIT_BRAIN_ADVICE}",
+        "split brain: the voters {} belong to different clusters, so nothing is done; \
+         {SPLIT_BRAIN_ADVICE}",
         voters.join(", ")
     )
 }

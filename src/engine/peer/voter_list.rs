@@ -51,7 +51,7 @@ pub enum VoterListError {
         bytes_max: usize,
     },
     /// Two voters have the same name.
-    #[error("two voters are called {name:?}; make the names differ")]
+    #[error("two voters are called {name:?}; give each a unique name")]
     SameName {
         /// The name.
         name: String,

@@ -162,7 +162,7 @@ impl JobsQuery {
                 if JobWorkers::is_within_limits(programs) {
                     check_actor(worker)
                 } else {
-                    Err("a worker tells 64 programs at most, of 8 KiB together")
+                    Err("a worker may advertise at most 64 programs, totaling 8 KiB")
                 }
             }
             _ => Ok(()),
@@ -173,7 +173,9 @@ impl JobsQuery {
 /// Validates a job command from another node. Only the leader may expire or abandon an attempt.
 pub(super) fn validate_proposal(command: &job::JobCommand) -> Result<(), &'static str> {
     match command.step {
-        JobStep::Expire { .. } | JobStep::Abandon { .. } => Err("only a leader judges jobs"),
+        JobStep::Expire { .. } | JobStep::Abandon { .. } => {
+            Err("only the leader may expire job attempts")
+        }
         _ => command.check(),
     }
 }

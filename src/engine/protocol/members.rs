@@ -47,7 +47,7 @@ impl MembersRequest {
         match self {
             Self::Set(voters) => VoterList::new(voters.iter().cloned().collect())
                 .map(drop)
-                .map_err(|_| "the list of voters makes no sense"),
+                .map_err(|_| "the voter list is invalid"),
             Self::List | Self::Replace(_) | Self::Levels | Self::RaiseLevel => Ok(()),
         }
     }

@@ -108,7 +108,7 @@ impl RequestBody {
                 match &command.op {
                     Op::Task(step) => tasks::validate_proposal(step),
                     Op::JobStep(step) => jobs::validate_proposal(step),
-                    Op::Level(_) => Err("only a leader raises the level"),
+                    Op::Level(_) => Err("only the leader may raise the feature level"),
                     _ => command.check(),
                 }?;
                 return Ok(Some(command));
@@ -293,14 +293,17 @@ mod tests {
             (zeros(ENTRY_BYTES_MAX + 1), "the command is too large"),
             (
                 commit(GroupId::NETWORK, raise),
-                "only a leader raises the level",
+                "only the leader may raise the feature level",
             ),
-            (commit(group, expire), "only a leader judges jobs"),
+            (
+                commit(group, expire),
+                "only the leader may expire job attempts",
+            ),
             (
                 RequestBody::Leases { group, query },
                 "there are no leases in this group",
             ),
-            (no_voters, "the list of voters makes no sense"),
+            (no_voters, "the voter list is invalid"),
         ] {
             assert_eq!(body.validate(), Err(reason));
         }

@@ -97,12 +97,14 @@ impl TasksQuery {
         }
         match self {
             Self::Report { process, .. } if process.command.len() > Process::COMMAND_BYTES_MAX => {
-                Err("a command line is told up to 256 bytes")
+                Err("a reported command line may be at most 256 bytes")
             }
             Self::Get { task } | Self::Renew { task, .. } | Self::Report { task, .. } => {
                 check_name(task)
             }
-            Self::Page { from } if from.len() > FROM_BYTES_MAX => Err("no name is so long"),
+            Self::Page { from } if from.len() > FROM_BYTES_MAX => {
+                Err("the page cursor is too long")
+            }
             Self::Page { .. } => Ok(()),
             Self::History => Ok(()),
         }
@@ -112,7 +114,7 @@ impl TasksQuery {
 /// Validates a task command from another node. Only the leader may expire an attempt or a task.
 pub(super) fn validate_proposal(command: &task::TaskCommand) -> Result<(), &'static str> {
     match command.step {
-        TaskStep::Expire | TaskStep::RemoveIfExpired => Err("only a leader judges tasks"),
+        TaskStep::Expire | TaskStep::RemoveIfExpired => Err("only the leader may expire tasks"),
         _ => command.check(),
     }
 }

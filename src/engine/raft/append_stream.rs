@@ -109,7 +109,7 @@ where
                         _ => None,
                     };
                     let Some(response) = response else {
-                        return Some(self.fail("the follower does not answer"));
+                        return Some(self.fail("the follower did not respond"));
                     };
                     if let Some(result) = self.on_response(response) {
                         return Some((Ok(result), self));
@@ -126,13 +126,13 @@ where
                         continue;
                     };
                     if self.gate.is_paused() {
-                        return Some(self.fail("this leader is silent"));
+                        return Some(self.fail("replication is paused because this leader lost its quorum"));
                     }
                     let prev = request.prev_log_id;
                     let needs_snapshot = prev.map_or(0, |prev| prev.index()) < self.gate.min_index();
                     // Heartbeats carry no entries and are always sent.
                     if needs_snapshot && !request.entries.is_empty() {
-                        return Some(self.fail("the follower is so far behind that it gets the state"));
+                        return Some(self.fail("the follower is too far behind and needs a snapshot"));
                     }
                     let last = request.entries.last().map(|entry| entry.log_id).or(prev);
                     let message = to_wire(&request).encode();
@@ -156,14 +156,14 @@ where
                     }
                     self.in_flight.push_back(append);
                     if stream.send(message).await.is_err() {
-                        return Some(self.fail("the link to the follower is lost"));
+                        return Some(self.fail("the connection to the follower was lost"));
                     }
                 }
                 () = sleep_until(due.unwrap_or_else(Instant::now)), if has_capacity && due.is_some() => {
                     let Some(notice) = self.notice.take() else { continue };
                     self.in_flight.push_back(notice.append);
                     if stream.send(notice.message).await.is_err() {
-                        return Some(self.fail("the link to the follower is lost"));
+                        return Some(self.fail("the connection to the follower was lost"));
                     }
                 }
             }

@@ -57,7 +57,7 @@ pub(super) async fn send_snapshot(
     let to_error = |reason: &dyn std::fmt::Display| StreamingError::from(unreachable(reason));
     let (SnapshotData::Rows(rows), Some(at)) = (snapshot.snapshot, snapshot.meta.last_log_id)
     else {
-        return Err(to_error(&"there is no state to send"));
+        return Err(to_error(&"there is no snapshot to send"));
     };
     // Fail without retrying: no pages have been sent yet, so no progress is lost.
     let Some(page_request) = exchange_page_request(links.clone(), to, RaftRequest::NextPage).await
@@ -71,7 +71,7 @@ pub(super) async fn send_snapshot(
     let on_progress = || state.retain_changes_since(position(&at));
     if let Err(error) = send_pages(pages, request, on_progress).await {
         if let TransferError::Spool(SpoolError::Full { .. }) = error {
-            tracing::error!(%to, %error, "a voter far behind cannot get the state");
+            tracing::error!(%to, %error, "cannot send a snapshot to a lagging voter");
             sleep(DISK_FULL_BACKOFF).await;
         }
         return Err(to_error(&error));
@@ -88,7 +88,7 @@ pub(super) async fn send_snapshot(
         RaftResponse::Installed {
             vote: follower_vote,
         } => Ok(to_raft_vote(follower_vote)),
-        _ => Err(to_error(&"the follower did not take the state over")),
+        _ => Err(to_error(&"the follower did not install the snapshot")),
     }
 }
 

@@ -38,7 +38,7 @@ fn state_page(bytes: &[u8]) {
     let disk: Arc<dyn Disk> = Arc::new(MemoryDisk::default());
     let open = || VoterState::open(&disk, StateConfig::default(), None);
     let state = open().expect("the disk is empty");
-    let page_request = state.stage_page(&page).expect("any page can be put aside");
+    let page_request = state.stage_page(&page).expect("any page can be staged");
     let next = state
         .read_stored()
         .and_then(|rows| rows.next_page(&page_request, 100));

@@ -30,13 +30,12 @@ const CATCH_UP_POLL_INTERVAL: Duration = Duration::from_millis(20);
 #[non_exhaustive]
 pub enum MembersRefused {
     /// Another membership change is in progress.
-    #[error("another change of the voters is in progress: wait until it has ended, then try again")]
+    #[error("another membership change is in progress; retry when it has finished")]
     Busy,
     /// The leader was started as the only voter. If it lost its disk, it would bootstrap a second
     /// cluster.
     #[error(
-        "{name} was started as the only voter: restart it with a list that names all voters, \
-         then try again"
+        "{name} was started as the only voter; restart it with a list of all voters, then retry"
     )]
     SingleVoter {
         /// The voter's name.
@@ -44,8 +43,8 @@ pub enum MembersRefused {
     },
     /// Some of the new voters did not respond.
     #[error(
-        "{}; start it with an empty data directory and a list that also names a voter that runs, \
-         then try again",
+        "{}; start it with an empty data directory and a voter list that includes a running \
+         voter, then retry",
         format_failures(voters)
     )]
     NoAnswer {
@@ -55,11 +54,11 @@ pub enum MembersRefused {
     /// The cluster could lose its quorum during the change.
     #[error(
         "too few of the remaining voters are up, so the change would stop all writes; start \
-         them, then try again"
+         them, then retry"
     )]
     NoMajority,
     /// Some new or remaining voters are still catching up. They continue in the background.
-    #[error("some of these voters have not caught up yet; try again to go on with the change")]
+    #[error("some of these voters have not caught up yet; retry to continue the change")]
     NotCaughtUp,
     /// The voter to replace does not exist.
     #[error("there is no voter {name:?}; the voters are {}", voters.join(", "))]
@@ -71,8 +70,8 @@ pub enum MembersRefused {
     },
     /// No replacement for the voter is running.
     #[error(
-        "{name} does not run, or the others refuse it: see `once status`. Start it with an empty \
-         data directory, or with what it has copied since, then try again"
+        "{name} is not running, or the other voters reject it (see `once status`); start it with \
+         an empty data directory, or with the data it has replicated since, then retry"
     )]
     NoNewDisk {
         /// The voter's name.
@@ -80,8 +79,8 @@ pub enum MembersRefused {
     },
     /// The voter to replace is still running with its old disk.
     #[error(
-        "two voters called {name} run. If one of them has the wrong name, stop that one. If not, \
-         stop the voter with the old disk, then try again"
+        "two voters named {name} are running; stop the one with the wrong name, or else the one \
+         with the old disk, then retry"
     )]
     OldDiskRuns {
         /// The name that both voters use.

@@ -47,7 +47,7 @@ async fn invite_unjoined(raft: &Raft, members: &Members) {
         let invitation = bootstrap::invite(&raft.links, peer.id, all_members.clone());
         // A failed invitation is retried in the next pass.
         if let Ok(Err(error)) = timeout(RPC_TIMEOUT, invitation).await {
-            tracing::debug!(%peer, %error, "a new member was not invited");
+            tracing::debug!(%peer, %error, "failed to invite a new member");
         }
     }
 }
@@ -77,7 +77,7 @@ async fn notify_removed(raft: &Raft, members: &Members) {
         };
         let notification = bootstrap::notify_removed(&raft.links, peer.id, position);
         if let Ok(Ok(())) = timeout(RPC_TIMEOUT, notification).await {
-            tracing::info!(%peer, id = %peer.id, "told a voter that it was removed");
+            tracing::info!(%peer, id = %peer.id, "notified a voter of its removal");
         }
     }
 }
@@ -104,7 +104,7 @@ async fn reconcile(raft: &Raft, members: &Members) {
         change_membership(raft, ChangeMembers::SetNodes(updates), deadline).await
     };
     if let Err(error) = result {
-        tracing::warn!(%error, "a change of the members is not finished yet");
+        tracing::warn!(%error, "membership change has not completed yet");
     }
 }
 

@@ -121,16 +121,16 @@ pub(crate) struct RaftParts {
 /// The reason why a command was not confirmed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum WriteError {
-    #[error("this voter does not lead; nothing was written")]
+    #[error("this voter is not the leader; nothing was written")]
     NotLeader,
     /// The command may have committed, or may commit later. Propose it again to learn the outcome.
-    #[error("the leadership was lost before the command was confirmed")]
+    #[error("leadership was lost before the command was confirmed")]
     Indeterminate,
 }
 
 /// The reason why Raft failed to start or has stopped.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("the consensus of this voter stopped: {0}")]
+#[error("Raft stopped on this voter: {0}")]
 pub(crate) struct RaftStopped(pub(crate) String);
 
 impl Raft {
@@ -475,7 +475,7 @@ impl Raft {
         let shutdown = async move { raft.shutdown().await.map_err(|error| error.to_string()) };
         let shutdown = self.log_filter.run(shutdown);
         if let Ok(Err(error)) = self.runtime.spawn(shutdown).await {
-            tracing::error!(error, "the consensus of this voter ended with a panic");
+            tracing::error!(error, "the Raft core of this voter panicked");
         }
     }
 }

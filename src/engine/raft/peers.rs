@@ -194,7 +194,7 @@ impl RaftPeer {
                 let last = last.map(log_id);
                 Ok(VoteResponse::new(to_raft_vote(vote), last, granted))
             }
-            _ => Err(unreachable("the voter has a leader or takes no part yet").into()),
+            _ => Err(unreachable("the voter has a leader or has not joined yet").into()),
         }
     }
 }
@@ -208,7 +208,7 @@ impl RaftNetworkV2<Types> for RaftPeer {
         _: AppendEntriesRequest<Types>,
         _: RPCOption,
     ) -> Rpc<AppendEntriesResponse<Types>> {
-        Err(unreachable("entries go by stream").into())
+        Err(unreachable("entries are only replicated over a stream").into())
     }
 
     fn stream_append<'s, S>(

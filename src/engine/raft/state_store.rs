@@ -130,8 +130,8 @@ pub(super) fn apply(
                 // from that of the other voters.
                 let command = Command::decode(&command).map_err(|error| {
                     io::Error::other(format!(
-                        "entry {version} of the log has a command that this build does not know \
-                         ({error}); run the version of raft-once that the other voters run"
+                        "log entry {version} contains a command that this build does not support \
+                         ({error}); run the same raft-once version as the other voters"
                     ))
                 })?;
                 let leases = match &command.op {

@@ -54,7 +54,9 @@ pub(super) async fn run_disk_stall_monitor(server: Weak<Server>) {
         } else if last_progress_at.elapsed() >= DISK_STALL_TIMEOUT {
             transferred_leadership = raft.transfer_leadership().await;
             if transferred_leadership {
-                tracing::warn!("the disk of this leader hangs: another voter leads");
+                tracing::warn!(
+                    "this leader's disk is stalled; transferred leadership to another voter"
+                );
             }
         }
     }

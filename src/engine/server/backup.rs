@@ -125,7 +125,7 @@ impl BackupPermits {
 /// Streams a backup to a peer. An interrupted backup cannot be resumed, so the peer starts over.
 pub(super) async fn serve(server: &Server, to: &Peer, stream: FrameStream) {
     if send(server, to, stream).await.is_none() {
-        tracing::debug!("a backup was not finished");
+        tracing::debug!("a backup did not complete");
     }
 }
 
@@ -154,7 +154,7 @@ async fn send(server: &Server, to: &Peer, mut stream: FrameStream) -> Option<()>
             Ok(None) => break,
             Ok(Some(piece)) => (piece, false),
             Err(error) => {
-                tracing::error!(%error, "no backup is sent");
+                tracing::error!(%error, "cannot send a backup");
                 // Nodes at feature level 1 cannot decode `Refused`.
                 (to.level > level::INITIAL).then_some(())?;
                 let reason = error.to_string();

@@ -188,7 +188,7 @@ impl Server {
         };
         assert!(
             self.voter.set(voter).is_ok(),
-            "a voter joins one network, once"
+            "a voter joins a cluster only once"
         );
         self.links.spawn(read_task);
         self.links
@@ -418,7 +418,7 @@ impl Server {
             Ok(request) if is_allowed(&request.body) => {
                 return self.handle_peer_request(from, request).await;
             }
-            Ok(_) => "this is no request for here".into(),
+            Ok(_) => "this kind of request is not allowed on this channel".into(),
             Err(error) => error.to_string(),
         };
         self.metrics.refused_malformed.increment();

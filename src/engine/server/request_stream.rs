@@ -150,7 +150,7 @@ fn next_frame(ready: &mut VecDeque<(u64, Response)>) -> Vec<u8> {
     while let Some((id, response)) = ready.pop_front() {
         let mut frame = response.encode();
         if frame.len() > RESPONSE_BYTES_MAX {
-            frame = Response::refused("the answer is too long").encode();
+            frame = Response::refused("the response is too large").encode();
         }
         if !responses.is_empty() && bytes + frame.len() > RESPONSE_FRAME_BYTES {
             // It is encoded again for the next frame, which is acceptable because large responses

@@ -91,13 +91,14 @@ pub(super) fn changes<T: Decode<()>, R: Rows>(
     let (mut changes, mut bytes, mut upto) = (Vec::new(), 0, after);
     for (key, name) in entries {
         let version = rows::key_suffix(&key).try_into().map(u64::from_be_bytes);
-        let version = Version::new(version.map_err(|_| malformed("a change without a version"))?);
+        let version =
+            Version::new(version.map_err(|_| malformed("a change index key has no version"))?);
         if filter(&name) {
             if bytes >= PAGE_BYTES {
                 return Ok((changes, upto));
             }
             let value = rows.get(&rows::key(table, group, &name))?;
-            let value = value.ok_or(malformed("what has changed is not there"))?;
+            let value = value.ok_or(malformed("the change index refers to a missing row"))?;
             bytes += name.len() + value.len();
             changes.push((name, rows::unpack(&value)?));
         }

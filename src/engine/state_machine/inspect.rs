@@ -38,7 +38,7 @@ pub(crate) fn inspect(key: &[u8], value: &[u8]) -> Result<InspectedRow, Malforme
         Some(&RECORD) => {
             let record: Record = unpack(value)?;
             if !record.proposal.id.matches_value(&record.proposal.value) {
-                malformed("a value is not the one that was decided")
+                malformed("a value does not match its checksum")
             } else if key[1..].starts_with(&*MAP_TYPES) {
                 Ok(InspectedRow::Other)
             } else {
@@ -50,10 +50,10 @@ pub(crate) fn inspect(key: &[u8], value: &[u8]) -> Result<InspectedRow, Malforme
         Some(&JOB) => {
             let job: JobRow = unpack(value)?;
             let Some((group, id)) = key[1..].split_first_chunk() else {
-                return malformed("a job without a namespace");
+                return malformed("a job's key has no namespace");
             };
             if id != job.id.as_u64().to_be_bytes() {
-                return malformed("a job with two numbers");
+                return malformed("a job's ID does not match its key");
             }
             Ok(InspectedRow::Job {
                 group: GroupId::from_bytes(*group),
@@ -66,7 +66,7 @@ pub(crate) fn inspect(key: &[u8], value: &[u8]) -> Result<InspectedRow, Malforme
         Some(&LEASE) => unpack::<LeaseRow>(value).map(|_| InspectedRow::Other),
         Some(&LEVEL) => level::decode_row(value).map(|_| InspectedRow::Other),
         Some(table) if TABLES.contains(table) => Ok(InspectedRow::Other),
-        _ => malformed("a row that this build does not know"),
+        _ => malformed("a row belongs to a table that this build does not know"),
     }
 }
 

@@ -188,18 +188,18 @@ impl Command {
     /// Validates the command before it is proposed. Commands from a correct node always pass.
     pub(crate) fn check(&self) -> Result<(), &'static str> {
         if !self.matches_group_kind() {
-            return Err("the group does not hold what the command is about");
+            return Err("the command does not match the kind of its group");
         }
         match &self.op {
             Op::Set { proposal, .. } if proposal.value.len() > VALUE_BYTES_CAP => {
-                Err("the value is larger than any cell may hold")
+                Err("the value exceeds the maximum size of a cell")
             }
             Op::Set { proposal, .. } if !proposal.id.matches_value(&proposal.value) => {
-                Err("the value is not the one that was proposed")
+                Err("the value does not match its proposal ID")
             }
             Op::Set {
                 name: Some(name), ..
-            } if !name.is_valid_for(self.group) => Err("the name is not that of the cell"),
+            } if !name.is_valid_for(self.group) => Err("the name does not match the cell"),
             Op::Set { .. } | Op::Touch { .. } | Op::Level(_) => Ok(()),
             Op::Task(step) => step.check(),
             Op::JobStep(step) => step.check(),

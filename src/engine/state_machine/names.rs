@@ -65,7 +65,7 @@ impl CellName {
         let text = std::str::from_utf8(&key[1..]).ok();
         let (store, type_name) = text
             .and_then(|text| text.split_once('\0'))
-            .ok_or(MalformedError::Body("a cell has a broken name".into()))?;
+            .ok_or(MalformedError::Body("a cell name is malformed".into()))?;
         Ok(Self {
             store: store.into(),
             type_name: type_name.into(),

@@ -45,7 +45,7 @@ impl SmallFile {
     }
 
     fn decode(&self, bytes: &[u8]) -> Result<Vec<u8>, OpenError> {
-        let corrupt = || OpenError::corrupt(format!("{} is damaged", self.name));
+        let corrupt = || OpenError::corrupt(format!("{} is corrupt", self.name));
         let (header, contents) = bytes.split_first_chunk().ok_or_else(corrupt)?;
         let version = header[8];
         if *header != make_header(version, contents) {

@@ -21,7 +21,7 @@ pub enum StorageError {
     #[error("an entry of {bytes} bytes is over the limit of {bytes_max}")]
     TooLarge { bytes: usize, bytes_max: usize },
     /// The entry was rejected before anything was queued, because the log must be contiguous.
-    #[error("entry {index} does not follow the log, which goes on with {next}")]
+    #[error("entry {index} would leave a gap in the log, whose next index is {next}")]
     Gap { index: u64, next: u64 },
 }
 
@@ -31,7 +31,7 @@ pub(crate) enum OpenError {
     #[error("{} is in use by another process; stop that process first", dir.display())]
     InUse { dir: PathBuf },
     #[error(
-        "{} cannot be written: {source}; check that it is on a local disk and who owns it",
+        "{} cannot be written: {source}; check its owner and that it is on a local disk",
         dir.display()
     )]
     Unwritable { dir: PathBuf, source: io::Error },
@@ -40,13 +40,13 @@ pub(crate) enum OpenError {
     #[error("{context}; {remedy}")]
     Corrupt { context: String, remedy: String },
     #[error(
-        "the data has format version {found}, this build knows {known}; run the release that wrote \
-         it, or a later one"
+        "the data has format version {found}, but this build supports {known}; run the release \
+         that wrote it, or a later one"
     )]
     Version { found: u64, known: u64 },
     #[error(
         "an older build wrote it, and this build cannot read it; run the older build, or start a \
-         new network with empty data directories"
+         new cluster with empty data directories"
     )]
     OlderBuild,
 }
@@ -57,10 +57,10 @@ fn remedy(error: &io::Error) -> &'static str {
             "the data directory was deleted or moved: put it back, or replace this voter"
         }
         io::ErrorKind::PermissionDenied => {
-            "it belongs to another user: give the data directory and all that is in it to the \
-             user of this process (chown -R)"
+            "it belongs to another user: make the user of this process the owner of the data \
+             directory and its contents (chown -R)"
         }
-        _ => "make room on the disk or repair it, then start again",
+        _ => "free disk space or repair the disk, then restart",
     }
 }
 
@@ -70,7 +70,7 @@ impl OpenError {
         Self::Corrupt {
             context: context.into(),
             remedy: "this voter has lost data that it had acknowledged: do not use its data \
-                 directory again, and let the other voters go on without it"
+                 directory again, and let the other voters continue without it"
                 .into(),
         }
     }
@@ -93,7 +93,7 @@ mod tests {
         for (kind, remedy) in [
             (io::ErrorKind::NotFound, "put it back"),
             (io::ErrorKind::PermissionDenied, "chown"),
-            (io::ErrorKind::StorageFull, "make room"),
+            (io::ErrorKind::StorageFull, "free disk space"),
         ] {
             let error = OpenError::io("the log cannot be read")(kind.into());
             assert!(error.to_string().contains(remedy), "{error}");

@@ -23,7 +23,7 @@ impl Health {
     /// Records a failure and returns the first one that was recorded.
     pub(super) fn poison(&self, reason: &str) -> StorageError {
         let failure = self.failure.get_or_init(|| {
-            tracing::error!(reason, "the storage stops for good");
+            tracing::error!(reason, "the storage has failed permanently");
             StorageError::Poisoned(reason.into())
         });
         self.changed.send_replace(true);

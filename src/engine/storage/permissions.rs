@@ -64,7 +64,8 @@ fn restrict(
     if let Err(error) = set_permissions(fs::Permissions::from_mode(mode)) {
         tracing::warn!(
             path = %path.display(), %error,
-            "other users of this machine may have rights here: run chmod {mode:o} as the owner"
+            "cannot restrict permissions, so other users may have access: run chmod {mode:o} as \
+             the owner"
         );
     }
 }
@@ -107,7 +108,7 @@ mod tests {
     fn private_file_is_not_modified() {
         let metadata = file_with_mode(0o600).metadata().unwrap();
         restrict(Path::new("file"), &metadata, 0o600, |_| {
-            panic!("it is changed")
+            panic!("permissions were modified")
         });
     }
 }

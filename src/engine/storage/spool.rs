@@ -20,11 +20,11 @@ const RESERVED_BYTES: u64 = 1024 * 1024 * 1024;
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum SpoolError {
     #[error(
-        "the disk of this voter has no room for a copy of its state: only {free_mib} MiB are free; \
-         make room, or use a larger disk"
+        "not enough disk space on this voter for a copy of its state: only {free_mib} MiB are \
+         free; free some space, or use a larger disk"
     )]
     Full { free_mib: u64 },
-    #[error("a copy of the state failed: {0}")]
+    #[error("cannot copy the state: {0}")]
     Failed(String),
 }
 
@@ -150,7 +150,7 @@ impl SpoolReader {
         let is_ready =
             |progress: &SpoolProgress| progress.frame_ends.len() > n || progress.outcome.is_some();
         let Ok(progress) = self.progress.wait_for(is_ready).await else {
-            return Err(SpoolError::Failed("its thread has ended".into()));
+            return Err(SpoolError::Failed("the writer thread has exited".into()));
         };
         let Some(end) = progress.frame_ends.get(n) else {
             return progress.outcome.clone().unwrap_or(Ok(())).map(|()| None);
@@ -218,7 +218,7 @@ mod tests {
         }
         assert!(reader.frame(200).await.unwrap().is_none());
         writer_thread.join().unwrap();
-        assert_eq!(disk.files(), [""; 0], "the file has a name");
+        assert_eq!(disk.files(), [""; 0], "the spool file was not unlinked");
     }
 
     #[tokio::test]
@@ -236,7 +236,7 @@ mod tests {
     fn writer_stops_when_reader_is_dropped() {
         let (writer, reader) = spool(&SimDisk::new(1));
         drop(reader);
-        writer.write_all(|| -> Result<_, String> { panic!("nobody wants a frame") });
+        writer.write_all(|| -> Result<_, String> { panic!("frame produced without a reader") });
     }
 
     #[test]

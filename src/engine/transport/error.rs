@@ -20,7 +20,7 @@ impl Closed {
     pub(crate) fn idle_timeout() -> Self {
         Self {
             code: None,
-            reason: "nothing heard of the peer for the idle timeout".into(),
+            reason: "no packets from the peer within the idle timeout".into(),
             by_peer: false,
         }
     }
@@ -60,7 +60,7 @@ pub(crate) enum TransportError {
     #[error("a frame of {bytes} bytes is larger than {bytes_max}")]
     FrameTooLarge { bytes: usize, bytes_max: usize },
     /// The peer's memory budget is exhausted. It should retry later.
-    #[error("a frame of {bytes} bytes is more than what is left for the peer")]
+    #[error("a frame of {bytes} bytes exceeds the peer's remaining memory budget")]
     OverBudget { bytes: usize },
     #[error("malformed frame: {0}")]
     Malformed(&'static str),

@@ -110,7 +110,7 @@ mod tests {
                 piece = tail;
             }
         }
-        assert!(!reader.is_mid_frame(), "half a frame is left");
+        assert!(!reader.is_mid_frame(), "a partial frame remains");
         Ok(frames)
     }
 

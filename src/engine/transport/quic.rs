@@ -169,7 +169,10 @@ impl IrohTransport {
             if self.current.is_closed() {
                 transport_closed(addr)
             } else {
-                unreachable(addr, format!("this node has lost {}", self.local_addr))
+                unreachable(
+                    addr,
+                    format!("the local address {} is unavailable", self.local_addr),
+                )
             }
         })?;
         let options = quic_config(&self.config, self.config.idle_timeout_ms);
@@ -318,7 +321,7 @@ async fn run_acceptor(
                 }
                 tracing::warn!(
                     %addr,
-                    "the socket is gone: it is bound again when it can be"
+                    "lost the UDP socket; rebinding as soon as the address is available"
                 );
                 current.set(EndpointState::Binding);
                 // Release the old endpoint first, or it would reclaim the address when that
@@ -328,7 +331,7 @@ async fn run_acceptor(
             }
             never = parts.monitor_relay(&endpoint) => match never {},
             () = current.wait_for_rebind_request() => {
-                tracing::debug!(%addr, "binds its socket anew");
+                tracing::debug!(%addr, "rebinding the socket");
                 close_endpoint(endpoint).await;
                 connections.release();
             }
@@ -337,7 +340,7 @@ async fn run_acceptor(
         endpoint = loop {
             match parts.bind().await {
                 Ok(bound) => break bound,
-                Err(error) => tracing::debug!(%addr, %error, "not bound"),
+                Err(error) => tracing::debug!(%addr, %error, "rebind failed"),
             }
             tokio::time::sleep(Duration::from_millis(backoff_ms)).await;
             backoff_ms = (2 * backoff_ms).min(REBIND_BACKOFF_MS_MAX);
@@ -345,7 +348,7 @@ async fn run_acceptor(
                 return;
             }
         };
-        tracing::info!(%addr, "bound again");
+        tracing::info!(%addr, "rebound the socket");
         current.accepted.store(0, Ordering::Relaxed);
         current.set(EndpointState::Open(endpoint.clone()));
     }
@@ -408,7 +411,7 @@ async fn accept_all(
                 }
             };
             if slot.run_until_evicted(handshake).await.is_none() {
-                tracing::debug!(?remote_addr, "handshake gave way to newer ones");
+                tracing::debug!(?remote_addr, "handshake evicted by a newer one");
             }
         });
     }
@@ -443,8 +446,8 @@ fn dial_error(peer: PeerKey, addr: SocketAddr, err: ConnectError) -> TransportEr
             ConnectionError::ConnectionClosed(_)
             | ConnectionError::ApplicationClosed(_)
             | ConnectionError::Reset => {
-                tracing::debug!(%addr, reason, "a dial is refused");
-                unreachable(addr, "it takes no link now, and may be stopping")
+                tracing::debug!(%addr, reason, "dial refused");
+                unreachable(addr, "it refuses connections and may be shutting down")
             }
             _ => TransportError::Handshake { peer, addr, reason },
         },

@@ -109,7 +109,7 @@ impl Deref for Endpoint {
     type Target = iroh::Endpoint;
 
     fn deref(&self) -> &iroh::Endpoint {
-        self.0.as_ref().expect("only a drop takes it")
+        self.0.as_ref().expect("the endpoint is taken only on drop")
     }
 }
 

@@ -127,7 +127,7 @@ impl QuicReceiver {
     pub(super) async fn expect_end(&mut self) -> Result<(), TransportError> {
         match self.recv.read(&mut [0]).await.map_err(read_error)? {
             None => Ok(()),
-            Some(_) => Err(TransportError::Malformed("bytes behind the frame")),
+            Some(_) => Err(TransportError::Malformed("trailing bytes after the frame")),
         }
     }
 }

@@ -286,7 +286,7 @@ async fn missing_trust_store_fails_only_https() {
     let error = call(&runner, &format!("https://{addr}/"), "").await;
     assert_eq!(
         error,
-        Err("no call by https can be made from here: there are no CA certificates".into())
+        Err("HTTPS calls are unavailable on this worker: there are no CA certificates".into())
     );
     let argv = ["true".to_string()];
     let mut tail = OutputTail::default();

@@ -97,7 +97,7 @@ fn optional_fields_are_parsed() {
 }
 
 #[test]
-#[expect(clippy::too_many_lines, reason = "one case after the other")]
+#[expect(clippy::too_many_lines, reason = "a table of cases")]
 fn invalid_document_error_names_its_field() {
     for (changes, field, expected) in [
         (json!({"schedule": "0 0 0 30 2 *"}), "schedule", "never due"),
@@ -141,7 +141,7 @@ fn invalid_document_error_names_its_field() {
         (json!({"timeout": "9w"}), "timeout", "100ms to 720h"),
         (json!({"timeout": -1}), "timeout", "duration"),
         (json!({"timeout": u64::MAX}), "timeout", "100ms to 720h"),
-        (json!({"name": "17"}), "name", "is no number"),
+        (json!({"name": "17"}), "name", "must not be a number"),
         (json!({"name": "a b"}), "name", "letters, digits"),
         (json!({"overlap": "maybe"}), "overlap", "`skip`"),
         (
@@ -154,7 +154,7 @@ fn invalid_document_error_names_its_field() {
         (
             json!({"schedule": "2024-02-01T09:00:00", "isRecurring": true}),
             "isRecurring",
-            "single time",
+            "single date and time",
         ),
         (
             json!({"maxRetryCount": 3}),

@@ -53,7 +53,7 @@ pub(super) fn refusal(text: &str) -> Option<String> {
         let advice = if fits_every {
             format!("use \"@every {step}{unit}\"")
         } else {
-            "name the times".into()
+            "list the times explicitly".into()
         };
         Some(format!(
             "{field:?} has a step of {step}, and this field has only {values} values: {advice}"
@@ -106,10 +106,10 @@ mod tests {
             ("*/120 * * * *", "\"@every 120m\""),
             ("0 0 */36 * * *", "\"@every 36h\""),
             ("*/90 * * * * *", "\"@every 90s\""),
-            ("0 0 */200 * * *", "name the times"),
-            ("0 0 0 1 */13 *", "name the times"),
+            ("0 0 */200 * * *", "list the times"),
+            ("0 0 0 1 */13 *", "list the times"),
         ] {
-            let message = refusal(text).unwrap_or_else(|| panic!("{text} is taken"));
+            let message = refusal(text).unwrap_or_else(|| panic!("{text} was accepted"));
             assert!(message.contains(advice), "{text}: {message}");
             // A stored job with this schedule keeps running.
             assert!(Schedule::parse(text, TimeZone::UTC).is_ok(), "{text}");

@@ -80,7 +80,7 @@ pub(super) fn parse(text: &str, clock: &ZoneClock) -> Result<Times, String> {
     let words: Vec<&str> = text.split_ascii_whitespace().collect();
     if let Some((_, zone)) = words.first().and_then(|word| word.split_once("TZ=")) {
         return Err(format!(
-            "a schedule has no time zone: put {zone:?} into the field timezone"
+            "a schedule cannot contain a time zone: move {zone:?} to the field timezone"
         ));
     }
     match words[..] {
@@ -112,8 +112,8 @@ fn parse_shorthand(words: &[&str]) -> Result<Times, String> {
             }
         }
         ("@reboot", _) => Err(
-            "@reboot is not supported: a job belongs to the cluster, and not to one machine. \
-             Use a service of the machine instead"
+            "@reboot is not supported, because a job belongs to the cluster and not to one \
+             machine: use a service of the machine instead"
                 .into(),
         ),
         _ => {
@@ -153,9 +153,7 @@ fn parse_single(text: &str, clock: &ZoneClock) -> Result<Tick, String> {
     let in_zone = clock
         .tick_at(at)
         .filter(|tick| clock.due(*tick) == Some(at));
-    in_zone.ok_or_else(|| {
-        format!("the clocks of the job's time zone do not tell {text:?} from another time: use UTC")
-    })
+    in_zone.ok_or_else(|| format!("{text:?} is ambiguous in the job's time zone: use UTC"))
 }
 
 /// Removes fractional seconds from a single time. JavaScript always writes them: `09:00:00.000Z`.

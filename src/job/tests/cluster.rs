@@ -19,7 +19,7 @@ pub(super) fn jobs(node: &Network) -> Jobs {
 
 /// Returns the tick `60 + n` seconds after the cluster's start.
 pub(super) fn tick(n: u64) -> Slot {
-    Slot::Tick(Tick::from_unix_ms(START_MS + (60 + n) * 1_000).expect("it is one"))
+    Slot::Tick(Tick::from_unix_ms(START_MS + (60 + n) * 1_000).expect("the time is a valid tick"))
 }
 
 pub(super) async fn create(node: &Network, namespace: &str, kind: &str) -> JobId {
@@ -27,14 +27,14 @@ pub(super) async fn create(node: &Network, namespace: &str, kind: &str) -> JobId
         r#"{{"schedule": "* * * * * *", "api": "https://example.com/", "type": "{kind}", "isRecurring": true}}"#
     );
     let created = Jobs::new(node, namespace).create(&json).await;
-    created.expect("it is created").id()
+    created.expect("the job is created").id()
 }
 
 async fn state(node: &Network, id: JobId, slot: Slot) -> State {
-    let status = jobs(node).get(id).await.expect("a leader answers");
-    let history = status.expect("it is there").history();
+    let status = jobs(node).get(id).await.expect("a leader responds");
+    let history = status.expect("the job exists").history();
     let execution = history.iter().find(|execution| execution.slot == slot);
-    execution.expect("it is remembered").state
+    execution.expect("the execution is in the history").state
 }
 
 pub(super) fn failed() -> Outcome {
@@ -62,7 +62,7 @@ async fn tick_claim_survives_leader_failure() {
         let later = rival_job.claim(ClaimId([2; 16]), tick(2), 1).await;
         assert!(
             matches!(later, Ok(ClaimResult::Won(..))),
-            "the next is free: {later:?}"
+            "the next tick is free: {later:?}"
         );
         let claimant_job = jobs(cluster.node(survivor)).job(id);
         assert!(
@@ -311,7 +311,7 @@ async fn retry_backoff_applies_on_every_node() {
             match handle.claim(claim, tick(1), n as u32 + 1).await.unwrap() {
                 ClaimResult::Won(..) => break,
                 ClaimResult::RetryAfter(wait) => tokio::time::sleep(wait).await,
-                ClaimResult::Lost(_) => panic!("nobody else is here"),
+                ClaimResult::Lost(_) => panic!("there is no competing worker"),
             }
         }
         let since = last.map_or(Duration::ZERO, |last| last.elapsed());
@@ -354,7 +354,7 @@ async fn retry_backoff_continues_under_new_leader() {
         Ok(ClaimResult::RetryAfter(wait)) => {
             assert!(wait <= Duration::from_secs(4 * 60), "{wait:?}");
         }
-        other => panic!("ten minutes are not over: {other:?}"),
+        other => panic!("the ten-minute backoff has not elapsed: {other:?}"),
     }
 }
 
@@ -410,7 +410,7 @@ async fn jobs_and_history_survive_total_power_loss() {
     let next = handle.job(id).claim(ClaimId([3; 16]), tick(6), 1).await;
     assert!(matches!(next, Ok(ClaimResult::Won(..))), "{next:?}");
     let new = create(cluster.node(0), "tests", "AT_MOST_ONCE").await;
-    assert!(new > deleted, "no id comes back");
+    assert!(new > deleted, "IDs are never reused");
 }
 
 /// The response to the claim was lost, and the worker retries after 20 seconds.

@@ -89,8 +89,8 @@ async fn finish_open_executions(node: &Network, id: JobId, log: &Claims) {
         let status = jobs
             .get(id)
             .await
-            .expect("all is well")
-            .expect("it is there");
+            .expect("the cluster has healed")
+            .expect("the job exists");
         let open = status
             .history()
             .into_iter()
@@ -111,7 +111,7 @@ async fn finish_open_executions(node: &Network, id: JobId, log: &Claims) {
         .await;
         tokio::time::sleep(Duration::from_millis(500)).await;
     }
-    panic!("job {id} does not end");
+    panic!("job {id} did not finish");
 }
 
 async fn run_seed(seed: u64) -> (usize, usize) {

@@ -136,7 +136,7 @@ async fn wait_for_status(jobs: &Jobs, id: JobId, predicate: impl Fn(&Status) -> 
         }
     };
     let result = tokio::time::timeout(Duration::from_secs(60), wait).await;
-    result.expect("it becomes so within a minute")
+    result.expect("the condition holds within a minute")
 }
 
 /// Returns whether the job has run and has no open execution.
@@ -377,6 +377,6 @@ async fn one_of_three_workers_calls_each_tick() {
         node.shutdown().await;
     }
     while let Some(result) = workers.join_next().await {
-        assert!(result.unwrap().is_err(), "it works until the end");
+        assert!(result.unwrap().is_err(), "a worker runs until shutdown");
     }
 }

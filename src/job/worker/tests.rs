@@ -250,7 +250,7 @@ async fn clock_set_back_reschedules_all_jobs() {
 #[tokio::test]
 async fn panic_is_reported_and_contained() {
     let id = JobId::default();
-    let outcome = catch_step_panic(id, async { panic!("a defect of a test") }).await;
+    let outcome = catch_step_panic(id, async { panic!("injected panic") }).await;
     assert!(matches!(outcome, StepOutcome::RetryAfter(delay) if !delay.is_zero()));
     // A panic in the action is contained too.
     let network = Network::new("demo").await.unwrap();
@@ -258,7 +258,7 @@ async fn panic_is_reported_and_contained() {
     let id = jobs.create(ONCE).await.unwrap().id();
     jobs.run_now(id).await.unwrap();
     let runner = ActionRunner::stub(Arc::new(|_, _| {
-        Box::pin(async { panic!("a defect of a test") })
+        Box::pin(async { panic!("injected panic") })
     }));
     let worker_task = tokio::spawn({
         let jobs = jobs.clone();

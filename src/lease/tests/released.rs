@@ -15,7 +15,7 @@ use crate::id::{NodeId, Version};
 
 fn session(name: &str) -> SessionId {
     let [node, boot] = *name.as_bytes() else {
-        panic!("{name}: a letter and a digit")
+        panic!("{name}: expected a letter and a digit")
     };
     SessionId {
         node: NodeId::from_u64(node.into()),

@@ -94,7 +94,7 @@ impl<F: Fn(&str) -> Option<String>> Variables<F> {
             (Some(_), Some(_)) => {
                 return Err(invalid(
                     TICKET,
-                    format!("{TICKET_FILE} is set too: keep one"),
+                    format!("{TICKET_FILE} is also set: use only one of them"),
                 ));
             }
         };
@@ -107,7 +107,12 @@ fn parse_voters(voter_list: &str) -> Result<Vec<(&str, &str)>, NetworkError> {
     let voters = voter_list.split(',').map(|voter| {
         let parts = voter.trim().split_once('=');
         let parts = parts.filter(|(name, addr)| !name.is_empty() && addr.contains(':'));
-        parts.ok_or_else(|| invalid(VOTERS, format!("{voter:?} is no voter: {VOTERS_EXAMPLE}")))
+        parts.ok_or_else(|| {
+            invalid(
+                VOTERS,
+                format!("{voter:?} is not a valid voter: {VOTERS_EXAMPLE}"),
+            )
+        })
     });
     voters.collect()
 }
@@ -127,7 +132,7 @@ fn configure(
     if !is_voter && let Some(ticket) = variables.ticket()? {
         tracing::info!(
             name,
-            "this replica is no voter, so it joins with its ticket"
+            "this replica is not a voter, so it joins with its ticket"
         );
         return Ok(NetworkBuilder {
             relay,
@@ -146,7 +151,7 @@ fn configure(
     let mut builder = Network::builder(network).voters(voters).name(&name);
     builder.relay = relay;
     if is_voter {
-        let dir = variables.require(DATA_DIR, "a voter needs a folder for its data")?;
+        let dir = variables.require(DATA_DIR, "a voter needs a directory for its data")?;
         builder = builder.data_dir(dir);
         builder.bind = variables.parse::<SocketAddr>(BIND, "an address such as 0.0.0.0:7400")?;
         if let Some(ms) = variables.parse(ROUND_TRIP_MS, "milliseconds, such as 80")? {
@@ -156,7 +161,7 @@ fn configure(
         tracing::info!(
             name,
             voters = voter_list,
-            "this replica is no voter, so it observes"
+            "this replica is not a voter, so it runs as an observer"
         );
     }
     if let Some(secret) = variables.credential(SECRET_FILE)? {

@@ -162,7 +162,7 @@ async fn spawn_node(
         NodeThread::current()
     } else {
         let thread = NodeThread::start().await;
-        thread.map_err(|error| thread_error(format!("there is no thread for it: {error}")))?
+        thread.map_err(|error| thread_error(format!("cannot start the node's thread: {error}")))?
     };
     let node_thread = thread.clone();
     let start = async move {
@@ -192,7 +192,7 @@ async fn spawn_node(
         Ok::<_, NetworkError>(Network { node: result? })
     };
     let result = thread.run(start).await;
-    let result = result.unwrap_or_else(|| Err(thread_error("its thread has ended".into())));
+    let result = result.unwrap_or_else(|| Err(thread_error("the node's thread has exited".into())));
     if result.is_err() {
         thread.close().await;
     }

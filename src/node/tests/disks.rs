@@ -97,7 +97,7 @@ async fn request_backs_off_after_raft_core_stops() {
     let mut polls = 0;
     let response = poll_fn(|cx| {
         polls += 1;
-        assert!(polls < 1_000, "an endless loop");
+        assert!(polls < 1_000, "busy loop");
         request.as_mut().poll(cx)
     });
     assert_eq!(response.await, Err(RequestError::Offline));
@@ -350,7 +350,7 @@ async fn leader_applies_backpressure_until_its_disk_catches_up() {
     );
     disk.set_sync_ms(0, 0);
     for write in writes {
-        assert!(write.await.unwrap().is_err(), "no sync has ended in time");
+        assert!(write.await.unwrap().is_err(), "no fsync completed in time");
     }
     sleep(Duration::from_secs(60)).await;
     assert_eq!(cluster.write('a', "last", 7).await, 7);

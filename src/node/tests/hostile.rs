@@ -40,7 +40,9 @@ impl Attack {
     async fn send(&self, frame: Vec<u8>) -> Vec<u8> {
         let call = self.attacker.node.links.call(self.voter.node_id(), frame);
         let response = timeout(Duration::from_secs(100), call).await;
-        response.expect("an answer").expect("the link lives on")
+        response
+            .expect("a response")
+            .expect("the connection stays open")
     }
 
     async fn request(&self, request: RequestBody) -> Response {
@@ -100,7 +102,7 @@ async fn raft_messages_of_an_observer_change_nothing() {
         let _ = stream.send(frame).await;
         assert!(
             !matches!(stream.recv().await, Ok(Some(_))),
-            "it is answered"
+            "the voter responded"
         );
     }
     assert_eq!(raft_state(), before);
@@ -143,15 +145,15 @@ async fn invalid_requests_are_refused() {
         ),
         (
             commit(cell, set),
-            "the value is larger than any cell may hold",
+            "the value exceeds the maximum size of a cell",
         ),
         (
             touch(cell, vec![1]),
-            "the group does not hold what the command is about",
+            "the command does not match the kind of its group",
         ),
         (
             commit(GroupId::of_tasks("t"), expire),
-            "only a leader judges tasks",
+            "only the leader may expire tasks",
         ),
     ] {
         assert_eq!(attack.refusal_reason(body).await, reason);
@@ -324,5 +326,8 @@ async fn removed_voter_does_not_disturb_the_others() {
     assert_eq!(raft_state(), before);
     let removed = &cluster.nodes[&removed_name];
     let members = raft(removed).unwrap().status().borrow().members.clone();
-    assert!(members.is_voter(removed.node_id()), "it was told");
+    assert!(
+        members.is_voter(removed.node_id()),
+        "it learned of its removal"
+    );
 }

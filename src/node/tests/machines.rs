@@ -122,7 +122,7 @@ impl SimCluster {
         let leader = &self.nodes[&self.leader().await];
         // Without a timeout, a new voter that never catches up would hang the test.
         let result = timeout(Duration::from_secs(60), leader.set_voters(list)).await;
-        result.expect("the change ends").map(drop)
+        result.expect("the change completes").map(drop)
     }
 
     /// Writes `value` through `voter`, and returns the value that the cell ends up with.

@@ -36,7 +36,7 @@ async fn sole_voter_must_list_others_before_cluster_grows() {
     cluster.lose_disk('a');
     let empty = cluster.start('a', "abc").await;
     sleep(Duration::from_secs(5)).await;
-    assert!(raft(&empty).is_none(), "it takes part");
+    assert!(raft(&empty).is_none(), "the empty voter started Raft");
     let reason = empty.status().waiting_for;
     assert!(reason.contains("once members replace a"), "{reason}");
     assert_eq!(cluster.write('c', "first", 3).await, 1);
@@ -73,7 +73,7 @@ async fn rolled_back_sole_voter_does_not_lead_beside_grown_cluster() {
         let result = timeout(Duration::from_secs(20), cell.write(7)).await;
         assert!(result.unwrap().is_err());
         let failure = restored.status().failure.unwrap();
-        assert!(failure.contains("put back from a copy"), "{failure}");
+        assert!(failure.contains("was rolled back"), "{failure}");
         cluster.kill('a');
     }
     assert_eq!(cluster.write('c', "0", 9).await, 0);
@@ -120,7 +120,11 @@ async fn quorum_outage_does_not_abandon_running_task() {
         }
     };
     assert_eq!(status.state, State::Running);
-    assert_eq!(node.status().term, term, "another leader would count anew");
+    assert_eq!(
+        node.status().term,
+        term,
+        "a new leader would restart the timers"
+    );
 }
 
 /// Schedule 2: an empty disk under an existing name must not vote.
@@ -170,11 +174,11 @@ async fn new_voter_catches_up_under_load() {
     };
     let result = tokio::select! {
         result = cluster.set_voters("abd") => result,
-        () = writer => panic!("writes end"),
+        () = writer => panic!("the writer stopped"),
     };
     assert_eq!(result, Ok(()));
     assert!(write_count > 100, "{write_count}");
-    assert_eq!(node.status().term, term, "heartbeats were held up");
+    assert_eq!(node.status().term, term, "heartbeats were delayed");
     cluster.ready('d').await;
 }
 

@@ -65,7 +65,7 @@ async fn writes_continue_while_only_remaining_voter_lags() {
     };
     tokio::select! {
         result = cluster.set_voters(&remaining) => assert_eq!(result, Ok(())),
-        () = writer => panic!("writes end"),
+        () = writer => panic!("the writer stopped"),
     }
 }
 

@@ -24,7 +24,7 @@ async fn wait_until(description: &str, mut condition: impl AsyncFnMut() -> bool)
     };
     assert!(
         timeout(Duration::from_secs(60), waiting).await.is_ok(),
-        "in vain awaited: {description}"
+        "timed out waiting until {description}"
     );
 }
 
@@ -57,7 +57,7 @@ async fn node_is_ready_if_another_voter_forwards_its_writes() {
         .find(|name| ![leader, follower].contains(name))
         .unwrap();
     cluster.kill(third);
-    wait_until("nobody can write", async || {
+    wait_until("no node can write", async || {
         !observer.can_write() && !cluster.nodes[&follower].can_write()
     })
     .await;
@@ -68,7 +68,7 @@ async fn voters_report_unreachable_peers() {
     let cluster = SimCluster::voters(1, "abc").await;
     let observer = Network::join_simulated(cluster.nodes[&'a'].ticket(), &cluster.net);
     let observer = observer.await.unwrap();
-    wait_until("all are linked", async || {
+    wait_until("all voters are connected", async || {
         observer.status().voters.iter().all(|voter| voter.linked)
     })
     .await;
@@ -76,7 +76,7 @@ async fn voters_report_unreachable_peers() {
     let (leader, follower) = partition_follower_from_leader(&cluster).await;
     let mut pair = [leader, follower].map(String::from);
     pair.sort();
-    wait_until("both say it", async || {
+    wait_until("both voters report the broken link", async || {
         let broken = observer.broken_links().await;
         let pairs = broken
             .into_iter()

@@ -82,5 +82,5 @@ async fn secret_is_rotated_without_outage() {
     write(&late, value).await;
     let late = join(&old_ticket, &net).await;
     let ready = timeout(Duration::from_secs(30), late.ready()).await;
-    assert!(ready.is_err(), "an old ticket is void");
+    assert!(ready.is_err(), "the old ticket is still accepted");
 }

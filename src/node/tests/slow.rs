@@ -110,7 +110,7 @@ async fn large_entries_do_not_trigger_snapshot_every_second() {
         sleep(Duration::from_secs(1)).await;
     }
     let changes = cluster.disks[&'a'].changes() - before;
-    assert!(changes < 400, "{changes} changes of the disk");
+    assert!(changes < 400, "{changes} disk operations");
 }
 
 /// The snapshot takes 40 s to arrive.

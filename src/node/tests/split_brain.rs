@@ -131,7 +131,7 @@ async fn split_brain_voters_do_not_lead_until_one_cluster_remains() {
         let status = node.status();
         assert!(raft(node).is_none() && !status.is_connected, "{status:#?}");
         let reason = status.reason();
-        assert!(reason.contains("belong to another one: "), "{reason}");
+        assert!(reason.contains("belong to another cluster: "), "{reason}");
     }
     let observer = join(&cluster, "abc").await;
     let refusal = timeout(Duration::from_secs(30), observer.wait_for_admission()).await;
@@ -172,7 +172,10 @@ async fn restored_voter_stops_when_old_cluster_returns() {
     // It cannot reach the others, but they reach it.
     cluster.start('b', "abc").await;
     let failure = wait_for_failure(&restored).await;
-    assert!(failure.contains("belong to another one: b."), "{failure}");
+    assert!(
+        failure.contains("belong to another cluster: b;"),
+        "{failure}"
+    );
     cluster.start('c', "abc").await;
     cluster.kill('a');
     let restored = cluster.start('a', "abc").await;
@@ -199,7 +202,10 @@ async fn observer_stops_when_its_network_was_replaced() {
         cluster.start(name, "abc").await;
     }
     let failure = wait_for_failure(&observer).await;
-    assert!(failure.contains("restored or begun anew"), "{failure}");
+    assert!(
+        failure.contains("restored or bootstrapped again"),
+        "{failure}"
+    );
     assert!(join(&cluster, "abc").await.ready().await);
 }
 

@@ -31,7 +31,7 @@ async fn wait_until(description: &str, mut condition: impl FnMut() -> bool) {
         }
     };
     let result = timeout(Duration::from_secs(120), polling).await;
-    assert!(result.is_ok(), "in vain awaited: {description}");
+    assert!(result.is_ok(), "timed out waiting until {description}");
 }
 
 #[tokio::test(start_paused = true)]
@@ -210,9 +210,9 @@ async fn revocation_disconnects_holders_and_bans_the_name() {
     }
     ops.revoke_ticket("web").await.unwrap();
     assert_eq!(names().await, [("ops".into(), false), ("web".into(), true)]);
-    wait_until("the links end", || !web.status().is_connected).await;
+    wait_until("the holder is disconnected", || !web.status().is_connected).await;
     let reissued = join(&net, &nodes, TicketScope::admin().name("web")).await;
-    wait_until("both hear why", || {
+    wait_until("both report the revocation", || {
         let reports_revocation = |node: &Network| node.status().reason().contains("was revoked");
         reports_revocation(&web) && reports_revocation(&reissued)
     })
@@ -236,7 +236,7 @@ async fn revocation_disconnects_holders_and_bans_the_name() {
     // Revocation also applies to a ticket that was never used.
     ops.revoke_ticket("later").await.unwrap();
     let later = join(&net, &nodes, TicketScope::run().name("later")).await;
-    wait_until("it hears why", || {
+    wait_until("it reports the revocation", || {
         later.status().reason().contains("was revoked")
     })
     .await;
@@ -260,7 +260,7 @@ async fn expired_ticket_is_disconnected() {
     assert!(web.ready().await);
     tokio::time::sleep(Duration::from_secs(290)).await;
     assert!(web.status().is_connected);
-    wait_until("it hears why", || {
+    wait_until("it reports the expiry", || {
         web.status().reason().contains("has expired")
     })
     .await;

@@ -21,7 +21,9 @@ async fn new_cluster_starts_at_level_of_its_voters() {
     let observer = observer.await.unwrap();
     for node in nodes.iter().chain([&observer]) {
         let waiting = tokio::time::timeout(Duration::from_secs(20), wait_for_current_level(node));
-        let status = waiting.await.expect("nobody has to finalize an upgrade");
+        let status = waiting
+            .await
+            .expect("a new cluster raises its level without finalize_upgrade");
         let levels: Vec<_> = status.voters.into_iter().collect();
         assert_eq!(levels, NAMES.map(|name| (name.to_string(), Some(LEVEL))));
     }

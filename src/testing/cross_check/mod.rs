@@ -35,7 +35,7 @@ impl Verdicts {
         let by_register = oracles::check_with_wo_register(operations);
         let context = || {
             let lines: String = operations.iter().map(|op| format!("{op}\n")).collect();
-            format!("seed {seed}, we say {verdict:?} of\n{lines}")
+            format!("seed {seed}, our verdict is {verdict:?} for\n{lines}")
         };
         assert_eq!(
             verdict.is_ok(),

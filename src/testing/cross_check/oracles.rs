@@ -93,7 +93,7 @@ pub(super) fn check_with_cell_spec(operations: &[Operation]) -> bool {
                 Outcome::Won { .. } => Return::Won,
                 Outcome::Lost { winner } => Return::Lost(winner),
                 Outcome::Saw { value, .. } => Return::Saw(value),
-                Outcome::Unclear => unreachable!("it has no return"),
+                Outcome::Unclear => unreachable!("an indeterminate operation has no return event"),
             };
             tester.on_return(index, returned)
         } else {
@@ -142,7 +142,7 @@ fn check_with_winner(operations: &[Operation], winner: Option<usize>) -> bool {
                     tester.on_return(index, WORegisterRet::WriteOk)
                 }
                 Outcome::Saw { value, .. } => tester.on_return(index, WORegisterRet::ReadOk(value)),
-                Outcome::Unclear => unreachable!("it has no return"),
+                Outcome::Unclear => unreachable!("an indeterminate operation has no return event"),
             }
         } else {
             let call = match op.call.proposes() {

@@ -16,9 +16,9 @@ use raft_once::internal::job::duration::parse as duration;
 #[command(after_help = "\
 Examples:
   seed=$(once cell seed \"$(openssl rand -hex 16)\")     # the same on each host
-  once cell seed                 # reads it; 1 if nobody has written it yet
-  once cell seed --wait          # waits until somebody writes it
-  openssl rand 32 | once cell key - > key     # bytes stay as they are")]
+  once cell seed                 # reads it; exits with 1 if it is empty
+  once cell seed --wait          # waits until it is written
+  openssl rand 32 | once cell key - > key     # binary-safe")]
 pub(crate) struct CellArgs {
     /// The name of the cell.
     pub(crate) name: String,

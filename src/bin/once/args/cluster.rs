@@ -38,7 +38,7 @@ fn parse_voter(text: &str) -> Result<(String, String), String> {
     let parts = text
         .split_once('=')
         .filter(|(name, addr)| !name.is_empty() && addr.contains(':'));
-    let (name, addr) = parts.ok_or("a voter is NAME=HOST:PORT")?;
+    let (name, addr) = parts.ok_or("expected NAME=HOST:PORT")?;
     Ok((name.into(), addr.into()))
 }
 
@@ -239,7 +239,7 @@ pub(crate) struct TicketArgs {
 #[command(after_help = "\
 Examples:
   once tickets
-  once tickets revoke web        # all tickets of this name, for good")]
+  once tickets revoke web        # all tickets with this name, permanently")]
 pub(crate) struct TicketsArgs {
     #[command(subcommand)]
     pub(crate) verb: Option<TicketsCommand>,
@@ -331,7 +331,7 @@ pub(crate) struct UpgradeArgs {
 #[command(after_help = "\
 Examples:
   once --ticket-file ticket backup /backup/once
-  once backup --data-dir /var/lib/once /backup/once   # of a stopped voter, if no majority is left")]
+  once backup --data-dir /var/lib/once /backup/once   # from a stopped voter, after quorum loss")]
 pub(crate) struct BackupArgs {
     /// The output file. An existing file is replaced when the backup is complete.
     pub(crate) file: PathBuf,
@@ -344,11 +344,11 @@ pub(crate) struct BackupArgs {
 /// Create a data directory from a backup. Its voter bootstraps a new cluster.
 #[derive(Debug, Args)]
 #[command(after_help = "\
-Example, after all voters of the old cluster have stopped for good:
+Example, after all voters of the old cluster have stopped permanently:
   once restore /backup/once --voter a --data-dir /var/lib/once
   once serve --voter a --voters a=10.0.0.1:7400,b=10.0.0.2:7400,c=10.0.0.3:7400 \\
     --secret-file /etc/once/secret --data-dir /var/lib/once
-  # make a new secret first, and a new ticket. When `once status` shows a as the leader,
+  # generate a new secret and ticket first. When `once status` shows a as the leader,
   # start b and c with empty data directories, then
   once --ticket-file ticket members set a=10.0.0.1:7400,b=10.0.0.2:7400,c=10.0.0.3:7400")]
 pub(crate) struct RestoreArgs {

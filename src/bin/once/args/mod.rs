@@ -47,14 +47,14 @@ Examples:
 
 Exit codes:
   0    the command succeeded, here or elsewhere
-  N    the command failed with N, here or elsewhere (128+N: signal N ended it)
-  1    `once` cannot do this, or the answer is no
+  N    the command failed with N, here or elsewhere (128+N: killed by signal N)
+  1    the operation failed, or the result is negative
   2    only `once check`: the task has failed
-  64   the command line or a manifest is wrong
+  64   the command line or a manifest is invalid
   66   there is no task to wait for
   69   no majority of the voters answers, or the store cannot be used; nothing was claimed
-  75   the command still runs elsewhere
-  79   nobody knows how the command ended: see `once get NAME`
+  75   the command is still running elsewhere
+  79   the outcome of the command is unknown: see `once get NAME`
   126  the command cannot be executed; nothing ran
   127  the command was not found; nothing was claimed")]
 pub(super) struct OnceArgs {

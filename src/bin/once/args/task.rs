@@ -199,7 +199,7 @@ impl RunArgs {
         // Honor --quiet without a terminal, or cron would mail this note on every run.
         if tick::has_period(base_name) && (!self.quiet || io::stderr().is_terminal()) {
             let text =
-                format!("this is the new task {name}. To run {base_name}, leave out --every");
+                format!("this creates the new task {name}. To run {base_name}, omit --every");
             console::note(json, &text);
         }
         Ok(name)

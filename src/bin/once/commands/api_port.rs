@@ -60,7 +60,7 @@ impl ApiPort {
     ) -> Result<Self, CliError> {
         // The voter has not created the directory yet, so create it here with the same permissions.
         trusted_dir::create_dir_all(data_dir)
-            .map_err(|error| CliError::io("cannot make the folder", data_dir, &error))?;
+            .map_err(|error| CliError::io("cannot create the directory", data_dir, &error))?;
         let (token, token_file) = match token_file {
             Some(file) => (Token::read(file)?, file.to_owned()),
             None => {
@@ -162,8 +162,8 @@ fn read_dashboard_url(data_dir: &Path, common: &CommonArgs) -> Result<String, Cl
         common.answer_within,
     ) {
         return Err(CliError::usage(format!(
-            "no voter here answers HTTP: start it with `once serve --http 127.0.0.1:7402`, and \
-             name its folder with --data-dir if it has one ({} is missing)",
+            "no voter on this machine serves HTTP: start one with `once serve --http \
+             127.0.0.1:7402`, or pass its data directory with --data-dir ({} is missing)",
             path.display()
         )));
     }
@@ -202,8 +202,9 @@ pub(crate) fn kubeconfig(args: &KubeconfigArgs, common: &CommonArgs) -> ExitResu
     let dashboard_url = read_dashboard_url(dir.path(), common).map_err(explain)?;
     let parts = dashboard_url.trim().strip_prefix("http://");
     let parts = parts.and_then(|parts| parts.split_once("/#"));
-    let (addr, token) =
-        parts.ok_or_else(|| CliError::usage(format!("{DASHBOARD_URL_FILE} has no link")))?;
+    let (addr, token) = parts.ok_or_else(|| {
+        CliError::usage(format!("{DASHBOARD_URL_FILE} does not contain a valid URL"))
+    })?;
     let certificate = dir.path().join(CERTIFICATE_FILE);
     let certificate = secret_file::read_generated(&certificate, FILE_BYTES_MAX).map_err(explain)?;
     drop(dir);

@@ -40,7 +40,8 @@ pub(crate) async fn backup(args: &BackupArgs, common: &CommonArgs) -> ExitResult
 async fn save_running(file: &StagedFile, common: &CommonArgs) -> Result<Backup, CliError> {
     let Some(ticket) = load_ticket(common)? else {
         return Err(CliError::usage(
-            "name the file of a ticket with --ticket-file, or a stopped voter with --data-dir",
+            "nothing to back up: pass a ticket with --ticket-file, or the directory of a stopped \
+             voter with --data-dir",
         ));
     };
     let network = join(ticket, common).await?;
@@ -72,13 +73,13 @@ fn to_cli_error(action: &str, path: &Path, error: BackupError) -> CliError {
     match error {
         BackupError::File(error) => file_error(action, path, &error),
         BackupError::Damaged(reason) => {
-            let text = format!(
-                "{} is damaged, or is not a backup: {reason}",
-                path.display()
-            );
+            let text = format!("{} is corrupt or is not a backup: {reason}", path.display());
             CliError::new(FAILED, text)
         }
-        BackupError::Offline => CliError::new(UNAVAILABLE, "no voter could send all of its data"),
+        BackupError::Offline => CliError::new(
+            UNAVAILABLE,
+            "no voter could send a complete copy of its data",
+        ),
         BackupError::Voter(_) => CliError::new(UNAVAILABLE, error.to_string()),
         BackupError::Denied(denied) => denied.into(),
         BackupError::DataDir(error) => error.into(),
@@ -97,9 +98,9 @@ pub(crate) async fn restore(args: &RestoreArgs, common: &CommonArgs) -> ExitResu
     drop(dir);
     print_summary(common, &restored, "restored")?;
     let text = format!(
-        "everything after {} is forgotten, and {} jobs are paused. Start this voter with a new \
-         secret: with the old one, old voters that come back take over, and revoked tickets work \
-         again. Start the others with empty data directories, and add them with `once members set`",
+        "changes after {} are lost, and {} jobs are paused. Start this voter with a new secret: \
+         with the old one, returning old voters take over and revoked tickets work again. Start \
+         the other voters with empty data directories, and add them with `once members set`",
         console::format_time(restored.at),
         restored.active_jobs
     );
@@ -149,7 +150,7 @@ fn lock_staged_file(file: &File, path: &Path) -> Result<(), CliError> {
 
 fn busy_error(path: &Path) -> CliError {
     let text = format!(
-        "another backup writes to {}: wait until it has ended, then try again",
+        "another backup is writing to {}: wait for it to finish, then try again",
         path.display()
     );
     CliError::new(FAILED, text)

@@ -23,7 +23,7 @@ use crate::store::{LOCAL_POLL_INTERVAL, TaskStore};
 pub(crate) async fn cell(store: &TaskStore, common: &CommonArgs, args: &CellArgs) -> ExitResult {
     let name = &*args.name;
     if name.is_empty() {
-        return Err(CliError::usage("a cell has a name"));
+        return Err(CliError::usage("the cell name must not be empty"));
     }
     let proposed = args.value.as_deref().map(read_value_arg).transpose()?;
     let value = match (proposed, args.wait) {
@@ -40,7 +40,7 @@ pub(crate) async fn cell(store: &TaskStore, common: &CommonArgs, args: &CellArgs
                 TaskStore::Local(local) => LocalCells(local).read(name)?,
             };
             current.ok_or_else(|| {
-                let text = format!("nobody has written the cell {name} yet: --wait waits for it");
+                let text = format!("the cell {name} has no value yet: use --wait to wait for one");
                 CliError::new(FAILED, text)
             })?
         }
@@ -126,7 +126,8 @@ async fn read_after_timeout(store: &TaskStore, name: &str) -> Result<Vec<u8>, Cl
         }
         TaskStore::Local(local) => LocalCells(local).read(name)?,
     };
-    let message = format!("nobody has written the cell {name}: use a longer --timeout");
+    let message =
+        format!("timed out waiting for a value in the cell {name}: use a longer --timeout");
     value.ok_or_else(|| CliError::new(RUNNING, message))
 }
 

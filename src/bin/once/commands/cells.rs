@@ -97,7 +97,10 @@ async fn get(cluster: &Cluster, common: &CommonArgs, args: &GetCellArgs) -> Exit
     }
     let cell = match matches.as_slice() {
         [] => {
-            let text = format!("no cell {} is decided; `once cells` lists all", args.id);
+            let text = format!(
+                "no cell {} is decided; run `once cells` to list all cells",
+                args.id
+            );
             return Err(CliError::new(FAILED, text));
         }
         [cell] => cell,
@@ -105,7 +108,7 @@ async fn get(cluster: &Cluster, common: &CommonArgs, args: &GetCellArgs) -> Exit
             let types: Vec<&str> = candidates.iter().map(|cell| &*cell.type_name).collect();
             let types = types.join(", ");
             return Err(CliError::usage(format!(
-                "there are {} cells {}: name one of these types with --type: {types}",
+                "{} cells have the ID {}: select one of these types with --type: {types}",
                 candidates.len(),
                 args.id
             )));

@@ -38,8 +38,8 @@ pub(crate) async fn jobs(common: &CommonArgs, command: &JobsCommand) -> ExitResu
         Some(ticket) => ticket,
         None => serve::wait_for_local_ticket_blocking(common.answer_within)?.ok_or_else(|| {
             CliError::usage(
-                "there is no cluster to run jobs: start one on this machine with `once serve \
-                 --jobs default`, or name the file of a ticket with --ticket-file",
+                "jobs need a cluster: start one on this machine with `once serve --jobs \
+                 default`, or pass a ticket with --ticket-file",
             )
         })?,
     };
@@ -114,7 +114,7 @@ async fn create(jobs: &job::Jobs, common: &CommonArgs, document: &Document) -> E
         }
     };
     if !is_new {
-        let text = format!("{} exists already, and is unchanged", display_name(&status));
+        let text = format!("{} already exists and is unchanged", display_name(&status));
         console::note(common.json, &text);
     }
     print_schedule(common, &status);
@@ -407,7 +407,8 @@ fn read_all(common: &CommonArgs, paths: &[PathBuf]) -> Result<(Vec<Document>, u8
         let is_unique = files_per_job[name] == 1;
         if !is_unique {
             let (path, name) = (path.display(), name.as_deref().unwrap_or_default());
-            let text = format!("{path}: another file describes the job {name:?}, too: rename one");
+            let text =
+                format!("{path}: another file also defines the job {name:?}: rename one of them");
             reject(&CliError::usage(text));
         }
         is_unique

@@ -95,7 +95,7 @@ async fn run_locked(
         biased;
         held = acquired => held?,
         signal = signals.next() => {
-            let message = format!("{}: ended by {signal} before it had the lock", args.name);
+            let message = format!("{}: interrupted by {signal} before the lock was acquired", args.name);
             return Err(CliError::new(signal_exit_code(signal as i32), message));
         }
     };
@@ -106,7 +106,7 @@ async fn run_locked(
         HeldLock::Cluster(lease) if lease.is_held() => {
             if let Err(error) = lease.release().await {
                 let name = &args.name;
-                let text = format!("{name} stays locked until its ttl is over: {error}");
+                let text = format!("{name} stays locked until its TTL expires: {error}");
                 console::note(common.json, &text);
             }
         }
@@ -222,8 +222,8 @@ impl<'a> LockWait<'a> {
         }
         if id.is_some_and(|id| nesting::is_held_by_outer(&id)) {
             let message = format!(
-                "this command already runs inside the lock {name}, and would wait for itself: \
-                 remove one of the two `once lock {name}`, or give one of them another name"
+                "this command already runs inside the lock {name} and would deadlock: remove one \
+                 of the two `once lock {name}`, or rename one of them"
             );
             return Err(CliError::usage(message));
         }
@@ -326,7 +326,7 @@ async fn acquire_local(args: &LockArgs, common: &CommonArgs) -> Result<NameLock,
         }
         locked_rx.await
     };
-    let thread_gone = |_| CliError::usage("nobody waits for the lock any more");
+    let thread_gone = |_| CliError::usage("the thread that waits for the lock has exited");
     wait.until_deadline(locked).await?.map_err(thread_gone)?
 }
 

@@ -35,7 +35,7 @@ pub(crate) fn require_cluster(store: &TaskStore) -> Result<&Cluster, CliError> {
     match store {
         TaskStore::Cluster(cluster) => Ok(cluster),
         TaskStore::Local(_) => Err(CliError::usage(
-            "this needs a cluster: name the file of a ticket with --ticket-file",
+            "this needs a cluster: pass a ticket with --ticket-file",
         )),
     }
 }
@@ -56,8 +56,8 @@ pub(crate) async fn members(
     let notice = async {
         sleep(SLOW_NOTICE_DELAY).await;
         if args.verb.is_some() {
-            let text =
-                "new voters must answer, and get a copy of all data first; this can take long";
+            let text = "new voters must be reachable and receive a copy of all data first; this can \
+                 take a while";
             console::note(common.json, text);
         }
         std::future::pending().await
@@ -123,8 +123,8 @@ fn check_keeps_running_voters(
         return Ok(());
     }
     Err(CliError::usage(format!(
-        "these voters run, and would be removed for good: {}. Name all voters that are to stay, or \
-         add --yes",
+        "these running voters would be removed permanently: {}. List all voters that should \
+         remain, or add --yes",
         removed.join(", ")
     )))
 }
@@ -213,7 +213,7 @@ pub(crate) async fn status(store: &TaskStore, common: &CommonArgs) -> ExitResult
     };
     if common.json {
         let view = StatusView::of(&status);
-        let mut object = serde_json::to_value(view).expect("texts and numbers are JSON");
+        let mut object = serde_json::to_value(view).expect("strings and numbers serialize as JSON");
         object["majority"] = members.is_some().into();
         object["members"] = members.map(|members| json(&members)).into();
         let broken = broken.iter();
@@ -435,7 +435,11 @@ mod tests {
             Ok(())
         );
         let error = check_keeps_running_voters(&members, &set(&["a"])).unwrap_err();
-        assert!(error.message.contains("for good: b."), "{}", error.message);
+        assert!(
+            error.message.contains("permanently: b."),
+            "{}",
+            error.message
+        );
     }
 
     #[test]

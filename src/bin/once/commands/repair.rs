@@ -20,13 +20,13 @@ fn warn_if_still_running(common: &CommonArgs, status: Option<&Status>) {
     let description = match status.state {
         State::Running => format!("is still running on {executor}{pid}"),
         State::Abandoned => {
-            format!("may still run on {executor}{pid}, which has stopped reporting")
+            format!("may still be running on {executor}{pid}, which has stopped sending heartbeats")
         }
         State::Pending | State::Succeeded | State::Failed => return,
     };
     let text = format!(
-        "{name} {description}. This does not stop it: stop it there, or two commands may run at \
-         once"
+        "{name} {description}. This does not stop it: stop it there, or two commands may run \
+         concurrently"
     );
     console::note(common.json, &text);
 }
@@ -128,7 +128,7 @@ pub(crate) async fn resolve(
     let ending = &args.ending;
     if !args.succeeded && ending.failed.is_none() && ending.exit_code.is_none() {
         return Err(CliError::usage(
-            "say how it ended: add --succeeded, --failed REASON or --exit-code N",
+            "specify the outcome: add --succeeded, --failed REASON or --exit-code N",
         ));
     }
     let name = task_names::resolve(store, &args.name).await?;

@@ -227,7 +227,7 @@ impl Runner<'_> {
         match self.last_result.take() {
             Some(result) if error.code == RUNNING => Ok(result),
             Some(result) if error.code == UNAVAILABLE => {
-                self.print_note(&format!("no further attempt: {}", error.message));
+                self.print_note(&format!("not retrying: {}", error.message));
                 Ok(result)
             }
             _ => Err(error),
@@ -246,13 +246,13 @@ impl Runner<'_> {
         if nesting::is_held_by_outer(&status_nesting_id(status)) {
             let name = &self.name;
             let message = format!(
-                "this command already runs inside the task {name}, and would wait for itself: \
-                 remove one of the two `once run {name}`, or give one of them another name"
+                "this command already runs inside the task {name} and would deadlock: remove one \
+                 of the two `once run {name}`, or rename one of them"
             );
             return Err(CliError::usage(message));
         }
         if !std::mem::replace(&mut self.has_reported_wait, true) {
-            self.print_note(&format!("{reason}; waiting until it has ended"));
+            self.print_note(&format!("{reason}; waiting for it to finish"));
         }
         let (store, name, deadline) = (self.store, self.name.clone(), self.deadline);
         let waiting = async {
@@ -274,7 +274,7 @@ impl Runner<'_> {
         tokio::select! {
             result = future => Ok(result),
             signal = self.signals.next() => {
-                let message = format!("{}: ended by {signal} while it waited", self.name);
+                let message = format!("{}: interrupted by {signal} while waiting", self.name);
                 Err(CliError::new(signal_exit_code(signal as i32), message))
             }
         }
@@ -282,7 +282,7 @@ impl Runner<'_> {
 
     fn wait_timeout_error(&self, reason: &str) -> CliError {
         let (name, once) = (&self.name, self.hint_command());
-        let message = format!("{name}: {reason}; `{once} wait {name}` waits for it");
+        let message = format!("{name}: {reason}; run `{once} wait {name}` to wait for it");
         CliError::new(RUNNING, message)
     }
 
@@ -292,7 +292,7 @@ impl Runner<'_> {
         match self.release_claim(held, outcome).await {
             Ok(true) => interrupted_error(signal, &self.name, "before it was started"),
             Ok(false) => {
-                let reason = "when it was claimed, and before it was started";
+                let reason = "after it was claimed, but before it was started";
                 interrupted_error(signal, &self.name, reason)
             }
             Err(error) => error,
@@ -345,8 +345,8 @@ impl Runner<'_> {
             console::note(
                 json,
                 &format!(
-                    "{name} has changed while its command runs: somebody has reset, \
-                     resolved or deleted the task, or another host has taken it over"
+                    "{name} changed while its command was running: the task was reset, resolved \
+                     or deleted, or another host has taken it over"
                 ),
             );
             std::future::pending::<Infallible>().await
@@ -429,7 +429,7 @@ impl Runner<'_> {
             && !is_terminating;
         if should_retry {
             let (number, description) = (held.attempt.number, describe_outcome(&outcome));
-            self.print_note(&format!("attempt {number} {description}; trying again"));
+            self.print_note(&format!("attempt {number} {description}; retrying"));
         }
         let result = RunResult::executed(self.task_path(), &held, &outcome, Some(&status));
         Ok((result, should_retry))
@@ -458,12 +458,12 @@ impl Runner<'_> {
         let outcome = Outcome::Failed(Failure::Exit(NOT_EXECUTABLE.into()));
         let is_free = self.release_claim(held, outcome.clone()).await?;
         let advice = if is_free {
-            "the next call starts it".into()
+            "the next `once run` starts it".into()
         } else {
             format!("then run `{} reset {}`", self.hint_command(), self.name)
         };
         self.print_note(&format!(
-            "the command could not be started: {error}. Repair that; {advice}"
+            "the command could not be started: {error}. Fix the cause; {advice}"
         ));
         let mut result = RunResult::executed(self.task_path(), held, &outcome, None);
         result.report["ran"] = (!is_free).into();
@@ -476,7 +476,7 @@ impl Runner<'_> {
         if requested.is_some() && requested != status.ttl {
             let ttl = status.ttl.map_or("none".into(), duration::format);
             self.print_note(&format!(
-                "--ttl changes nothing: the task keeps its ttl ({ttl}) until you delete it"
+                "--ttl has no effect: the task keeps its TTL ({ttl}) until you delete it"
             ));
         }
     }
@@ -511,6 +511,6 @@ fn status_nesting_id(status: &Status) -> String {
 }
 
 fn interrupted_error(signal: Signal, name: &str, stage: &str) -> CliError {
-    let message = format!("{name}: ended by {signal} {stage}");
+    let message = format!("{name}: interrupted by {signal} {stage}");
     CliError::new(signal_exit_code(signal as i32), message)
 }

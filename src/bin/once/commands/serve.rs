@@ -62,15 +62,16 @@ fn load_secret(cluster: &ClusterArgs) -> Result<Secret, CliError> {
             Some(path) => secret_file::read_generated(&path, SECRET_BYTES_MAX)?,
             None => {
                 return Err(CliError::usage(format!(
-                    "a cluster has a secret: name its file with --secret-file, or put it into \
-                     {SECRET_ENV}; `once secret` makes one"
+                    "the cluster secret is required: pass its file with --secret-file, or set \
+                     {SECRET_ENV}; `once secret` generates one"
                 )));
             }
         },
     };
     text.parse().map_err(|_| {
         let reason =
-            "the secret is empty or easy to guess: `once secret --out FILE` makes a good one";
+            "the secret is empty or easy to guess: generate a strong one with `once secret --out \
+             FILE`";
         CliError::usage(reason)
     })
 }
@@ -154,13 +155,13 @@ fn local_voter_name(args: &ServeArgs) -> Result<&str, CliError> {
         .collect();
     let reason = match (&args.voter, names.as_slice()) {
         (Some(name), names) if names.contains(&&**name) => return Ok(name),
-        (Some(name), _) => format!("there is no voter {name:?} in --voters:"),
+        (Some(name), _) => format!("voter {name:?} is not in --voters:"),
         (None, [name]) => return Ok(name),
-        (None, _) => "which voter is this?".into(),
+        (None, _) => "cannot tell which voter this is:".into(),
     };
     let names = names.join(", ");
     Err(CliError::usage(format!(
-        "{reason} give --voter one of these names: {names}"
+        "{reason} set --voter to one of these names: {names}"
     )))
 }
 
@@ -267,7 +268,7 @@ async fn run(
         // Exiting is safe at any time, because everything that the voter has acknowledged is on
         // disk.
         Err(_) => result.and_then(|_| {
-            let reason = "it did not stop within 20 s: check the disk of its data directory";
+            let reason = "the voter did not stop within 20 s: check the disk of its data directory";
             Err(CliError::new(UNAVAILABLE, reason))
         }),
     }
@@ -286,11 +287,11 @@ async fn drain(
     signals.0.truncate(2);
     stop.cancel();
     if args.jobs.is_some() {
-        let text = "stopping: it begins no more jobs, and waits for the running ones";
+        let text = "shutting down: starting no new jobs, and waiting for the running ones";
         console::note(common.json, text);
     }
     tokio::select! {
-        () = sleep(args.drain) => console::note(common.json, "stopping the jobs that still run"),
+        () = sleep(args.drain) => console::note(common.json, "stopping the jobs that are still running"),
         () = signals.next() => {}
     }
 }
@@ -347,7 +348,7 @@ struct Ports {
 impl Ports {
     /// Binds the ports. Must be called before the voter starts.
     async fn open(args: &ServeArgs, data_dir: &Path) -> Result<Self, CliError> {
-        let health = bind("probes", args.health).await?;
+        let health = bind("health checks", args.health).await?;
         let metrics = health
             .as_ref()
             .and_then(|_| http::install_metrics_recorder());
@@ -400,7 +401,8 @@ impl Ports {
 /// Derives from the cluster secret the CA that certifies all voters to the Kubernetes API server.
 fn authority(cluster: &ClusterArgs) -> Result<Authority, CliError> {
     let authority = Authority::new(&load_secret(cluster)?, &cluster.cluster);
-    authority.map_err(|error| CliError::new(FAILED, format!("cannot make a certificate: {error}")))
+    authority
+        .map_err(|error| CliError::new(FAILED, format!("cannot create a certificate: {error}")))
 }
 
 /// Prints the APIService that routes the group `konductor.io` to the voters, as JSON, which is also
@@ -449,7 +451,7 @@ fn job_rules(args: &ServeArgs, common: &CommonArgs) -> Result<JobRules, CliError
     if let Some(user) = &args.command_user {
         if !may_act_as(user) {
             return Err(CliError::usage(format!(
-                "only root can run commands as {user}: start the voter as root, or leave out \
+                "only root can run commands as {user}: start the voter as root, or omit \
                  --command-user"
             )));
         }
@@ -466,15 +468,18 @@ fn job_rules(args: &ServeArgs, common: &CommonArgs) -> Result<JobRules, CliError
     }
     let has_commands = args.allow_commands.is_some();
     if has_commands && rules.user.is_none() {
-        let text = "jobs run commands as this user, so a command can read the secret of the cluster: \
-             name another user with --command-user";
+        let text = "jobs run commands as this user, so a command can read the cluster secret: choose \
+             another user with --command-user";
         console::note(common.json, text);
     }
     #[cfg(target_os = "linux")]
     if has_commands {
         // Otherwise a command could read this process's environment and memory.
         nix::sys::prctl::set_dumpable(false).map_err(|error| {
-            CliError::new(UNAVAILABLE, format!("cannot hide from jobs: {error}"))
+            CliError::new(
+                UNAVAILABLE,
+                format!("cannot protect this process's memory from jobs: {error}"),
+            )
         })?;
     }
     Ok(rules)
@@ -499,7 +504,7 @@ async fn bind(purpose: &str, addr: Option<SocketAddr>) -> Result<Option<Port>, C
     bound.map(Some).map_err(|error| {
         CliError::new(
             UNAVAILABLE,
-            format!("cannot answer {purpose} at {addr}: {error}"),
+            format!("cannot serve {purpose} at {addr}: {error}"),
         )
     })
 }
@@ -510,7 +515,8 @@ pub(crate) fn new_secret(args: &SecretArgs) -> ExitResult {
         Some(path) => {
             let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty());
             let created = dir.map_or(Ok(()), fs::create_dir_all);
-            created.map_err(|error| CliError::io("cannot make the folder of", path, &error))?;
+            created
+                .map_err(|error| CliError::io("cannot create the directory of", path, &error))?;
             secret_file::write_new(path, &secret.to_hex()).map(|()| 0)
         }
         None => console::print(&format!("{}\n", secret.to_hex())),

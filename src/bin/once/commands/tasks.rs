@@ -38,8 +38,7 @@ fn spec_of(args: &SpecArgs) -> TaskSpec {
 
 fn not_found_error(name: &str) -> CliError {
     let text = format!(
-        "there is no task {name}: it was never created, or was deleted or forgotten since. Or \
-         {NAME_HINT}"
+        "task {name} not found: it was never created, was deleted, or has expired. Or {NAME_HINT}"
     );
     CliError::new(FAILED, text)
 }
@@ -76,8 +75,8 @@ pub(crate) async fn claim(store: &TaskStore, common: &CommonArgs, args: &ClaimAr
             printed.map_err(|_| {
                 let (name, once) = (&args.name, console::hint_command(common.namespace()));
                 let message = format!(
-                    "{name} is claimed, but its id could not be printed: `{once} finish {name} \
-                     --claim {}` ends it",
+                    "{name} is claimed, but the claim ID could not be printed: finish it with \
+                     `{once} finish {name} --claim {}`",
                     held.attempt.claim
                 );
                 CliError::new(FAILED, message)
@@ -138,7 +137,7 @@ pub(crate) async fn finish(
         .filter(|recorded| **recorded != outcome)
     {
         let message = format!(
-            "{name} had ended before: it {}. This outcome was not recorded",
+            "{name} has already ended: it {}. This outcome was not recorded",
             describe_outcome(recorded)
         );
         return Err(CliError::new(FAILED, message));
@@ -227,7 +226,7 @@ pub(crate) async fn list_abandoned(store: &TaskStore) -> Result<Vec<Status>, Cli
 async fn print_all(store: &TaskStore, common: &CommonArgs, output_args: &OutputArgs) -> ExitResult {
     let tasks = store.list().await?;
     if let (TaskStore::Local(_), true) = (store, tasks.is_empty() && io::stderr().is_terminal()) {
-        let text = "this machine has no tasks; for those of a cluster, add --ticket-file FILE";
+        let text = "there are no local tasks; to list those of a cluster, add --ticket-file FILE";
         console::note(common.json, text);
     }
     task_output::print(
@@ -294,7 +293,7 @@ pub(crate) async fn wait(store: &TaskStore, common: &CommonArgs, args: &WaitArgs
                  status`"
             ),
             _ => format!(
-                "{name} has not ended: use a longer --timeout, or look with `{once} get {name}`"
+                "{name} has not ended: use a longer --timeout, or check with `{once} get {name}`"
             ),
         };
         CliError::new(RUNNING, message)

@@ -26,7 +26,7 @@ pub(crate) fn ticket(args: &TicketArgs, common: &CommonArgs) -> ExitResult {
     }
     if let Some(expires) = args.expires {
         let at = SystemTime::now().checked_add(expires);
-        let at = at.ok_or_else(|| CliError::usage("the ticket would expire too late"))?;
+        let at = at.ok_or_else(|| CliError::usage("--expires is too far in the future"))?;
         scope = scope.expires_at(at);
     }
     let ticket = serve::builder(&args.cluster)?.ticket_for(scope)?;
@@ -34,7 +34,8 @@ pub(crate) fn ticket(args: &TicketArgs, common: &CommonArgs) -> ExitResult {
         && addr.starts_with("127.")
         && io::stderr().is_terminal()
     {
-        let text = format!("this ticket names one voter, at {addr}: name all with --voters");
+        let text =
+            format!("this ticket lists only one voter, at {addr}: list all of them with --voters");
         console::note(common.json, &text);
     }
     if common.relay.is_some() {
@@ -59,7 +60,7 @@ pub(crate) async fn tickets(
             retry_while_offline(cluster.retry_timeout, TicketsError::Offline, list).await?;
         let is_unused = |ticket: &TicketStatus| ticket.name == *name && ticket.used_at.is_none();
         if statuses.iter().any(is_unused) {
-            let text = format!("nobody has used a ticket called {name}: see `once tickets`");
+            let text = format!("no ticket named {name} has been used: see `once tickets`");
             console::note(common.json, &text);
         }
         let revoked = json!({ "name": name, "revoked": true });

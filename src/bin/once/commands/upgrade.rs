@@ -20,8 +20,8 @@ pub(crate) async fn upgrade(
     let cluster = require_cluster(store)?;
     if args.finalize && !args.yes && confirm::is_interactive() {
         return Err(CliError::usage(
-            "after that, no voter can go back to the old release, except with a backup from \
-             before. Upgrade `once` on the machines of operators first. Then add --yes",
+            "after finalizing, no voter can roll back to the old release, except from an earlier \
+             backup. Upgrade `once` on the operators' machines first, then add --yes",
         ));
     }
     let network = &cluster.network;

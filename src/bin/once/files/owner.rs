@@ -40,7 +40,7 @@ impl OwnedDir {
     /// Switches root to the directory's owner. A missing directory takes the owner of its nearest
     /// existing ancestor.
     pub(crate) fn enter(dir: &Path) -> Result<Self, CliError> {
-        let io_error = |error| CliError::io("cannot look at", dir, &error);
+        let io_error = |error| CliError::io("cannot access", dir, &error);
         let mut this = Self {
             display_path: dir.into(),
             path: dir.into(),
@@ -121,7 +121,7 @@ impl Drop for PrivilegeGuard {
         if let Some(original_gid) = self.0 {
             // This cannot fail, because the saved set-user-ID is still root.
             let restored = seteuid(Uid::from_raw(0)).and_then(|()| setegid(original_gid));
-            restored.expect("root may return to itself");
+            restored.expect("root can restore its own privileges");
         }
     }
 }

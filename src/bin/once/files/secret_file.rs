@@ -32,7 +32,7 @@ pub(crate) fn read_generated(path: &Path, bytes_max: u64) -> Result<String, CliE
     let file = options.open(path).map_err(|error| {
         if path.is_symlink() {
             CliError::usage(format!(
-                "{} is a link, which another user may have made: put a copy in its place",
+                "{} is a link, which another user may have created: replace it with a copy",
                 path.display()
             ))
         } else {
@@ -56,15 +56,16 @@ fn read_from(file: &File, path: &Path, bytes_max: u64) -> Result<String, CliErro
     let is_trusted = metadata.uid() == 0 || metadata.uid() == geteuid().as_raw();
     if metadata.is_file() && !is_trusted {
         return Err(CliError::usage(format!(
-            "{} belongs to another user, who can read and change it: copy it to a file of your own",
+            "{} belongs to another user, who can read and change it: copy it to a file that you \
+             own",
             path.display()
         )));
     }
     // A pipe, such as `<(...)`, has a single reader and passes this check.
     if permissions::is_open_to_others(&metadata) {
         return Err(CliError::usage(format!(
-            "other users can read the secret in {path} (mode {mode:o}): run `chmod 600 {path}`. If \
-             somebody may have read it, make a new one",
+            "other users can read the secret in {path} (mode {mode:o}): run `chmod 600 {path}`. \
+             If it may have leaked, create a new one",
             path = path.display(),
             mode = metadata.mode() & 0o777
         )));

@@ -32,9 +32,7 @@ pub(crate) fn expand_paths(paths: &[PathBuf], suffixes: &[&str]) -> Result<Vec<P
         }
         if matches.is_empty() {
             let (suffix, path) = (suffixes[0], path.display());
-            return Err(CliError::usage(format!(
-                "there is no file NAME{suffix} in {path}"
-            )));
+            return Err(CliError::usage(format!("no *{suffix} files in {path}")));
         }
         matches.sort();
         files.extend(matches);

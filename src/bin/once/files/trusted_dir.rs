@@ -20,7 +20,7 @@ pub(crate) fn check(dir: &Path) -> Result<(), CliError> {
     let metadata = match fs::metadata(dir) {
         // The voter creates it with private permissions.
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
-        metadata => metadata.map_err(|error| CliError::io("cannot look at", dir, &error))?,
+        metadata => metadata.map_err(|error| CliError::io("cannot access", dir, &error))?,
     };
     if is_mount_point(dir, &metadata) {
         return Ok(());
@@ -28,8 +28,8 @@ pub(crate) fn check(dir: &Path) -> Result<(), CliError> {
     let (dir, euid) = (dir.display(), geteuid());
     if metadata.permissions().mode() & 0o002 != 0 {
         return Err(CliError::usage(format!(
-            "every user can write to {dir}, and change the data of the voter: run `chmod o-w \
-             {dir}`, or name a folder inside it"
+            "{dir} is world-writable, so any user can change the voter's data: run `chmod o-w \
+             {dir}`, or use a subdirectory"
         )));
     }
     if [0, euid.as_raw()].contains(&metadata.uid()) {
@@ -39,8 +39,8 @@ pub(crate) fn check(dir: &Path) -> Result<(), CliError> {
     // accepted if the UID has no account here, because no one can log in as it.
     match User::from_uid(metadata.uid().into()) {
         Ok(Some(user)) => Err(CliError::usage(format!(
-            "{dir} belongs to {}, who can change the data of the voter: run `chown -R {euid} \
-             {dir}` as root, or start the voter as {}",
+            "{dir} belongs to {}, who can change the voter's data: run `chown -R {euid} {dir}` \
+             as root, or start the voter as {}",
             user.name, user.name
         ))),
         _ => Ok(()),

@@ -68,7 +68,7 @@ pub(super) fn ok(value: &impl Serialize) -> ApiResult {
     get,
     path = "/api/status",
     operation_id = "status",
-    responses((status = 200, description = "As `once status --json`.", body = StatusView), CommonErrors)
+    responses((status = 200, description = "The status, as printed by `once status --json`.", body = StatusView), CommonErrors)
 )]
 pub(super) async fn status(State(api): State<Arc<Api>>, uri: Uri) -> ApiResult {
     Query::for_item(&uri)?;
@@ -80,7 +80,7 @@ pub(super) async fn status(State(api): State<Arc<Api>>, uri: Uri) -> ApiResult {
 /// Renders a task in the format of `once get --json`.
 pub(super) fn resource(namespace: &str, task: &Status) -> Value {
     let resource = Resource::of(namespace, task).with_process(task.process.clone());
-    serde_json::to_value(resource).expect("texts and numbers are JSON")
+    serde_json::to_value(resource).expect("a resource serializes to JSON")
 }
 
 /// A page of tasks.
@@ -102,10 +102,10 @@ pub(super) struct TasksView {
     operation_id = "listTasks",
     params(
         NamespaceParam,
-        ("from" = Option<String>, Query, max_length = 200, description = "The first name: `next` of the page before."),
+        ("from" = Option<String>, Query, max_length = 200, description = "The first name to return: `next` of the previous page."),
         ("limit" = Option<u16>, Query, minimum = 1, maximum = 1000),
     ),
-    responses((status = 200, description = "A page of them.", body = TasksView), CommonErrors, Offline)
+    responses((status = 200, description = "A page of tasks.", body = TasksView), CommonErrors, Offline)
 )]
 pub(super) async fn tasks(
     State(api): State<Arc<Api>>,
@@ -150,7 +150,7 @@ struct LeaseView {
     path = "/api/leases",
     operation_id = "listLeases",
     params(NamespaceParam),
-    responses((status = 200, description = "All or the first of them.", body = LeasesView), CommonErrors, Offline)
+    responses((status = 200, description = "Up to 1,000 leases, and the total number.", body = LeasesView), CommonErrors, Offline)
 )]
 pub(super) async fn leases(
     State(api): State<Arc<Api>>,

@@ -35,7 +35,8 @@ pub(super) async fn require_single_host(request: Request, next: Next) -> Respons
     if hosts == 1 || (is_host_optional && hosts == 0) {
         next.run(request).await
     } else {
-        ApiError::bad_request("host", "a request has one Host header").into_response()
+        ApiError::bad_request("host", "the request must have exactly one Host header")
+            .into_response()
     }
 }
 
@@ -130,8 +131,8 @@ pub(super) fn check_token(headers: &HeaderMap, token: Token) -> Result<(), ApiEr
     } else {
         Err(ApiError::new(
             StatusCode::UNAUTHORIZED,
-            "send the header \"Authorization: Bearer TOKEN\" with the token of this voter, or \
-             with a ticket",
+            "send the header \"Authorization: Bearer TOKEN\" with this voter's API token or a \
+             ticket",
         ))
     }
 }
@@ -174,7 +175,7 @@ mod tests {
             let proxy_origin = (ORIGIN, "https://once.example");
             let proxied_status =
                 status_for(&[host.clone(), BEARER, proxy_origin, (SEC_FETCH_SITE, site)]);
-            assert_eq!(proxied_status, status, "{site} by a proxy");
+            assert_eq!(proxied_status, status, "{site} through a proxy");
         }
         for origin in ["http://evil.example", "null", "http://127.0.0.1:81", ""] {
             assert_eq!(with((ORIGIN, origin)), 403, "{origin}");

@@ -112,7 +112,7 @@ impl NamedSlot {
             }
         }
         let missing =
-            "nobody has written this value yet: write it with PUT, or wait for it with ?wait=30s";
+            "the value has not been written yet: write it with PUT, or wait for it with ?wait=30s";
         let record = record.ok_or_else(|| ApiError::new(StatusCode::NOT_FOUND, missing))?;
         Ok(value_response(&record))
     }
@@ -174,13 +174,13 @@ impl NamedSlot {
 /// is the same proposal.
 fn proposal_nonce(client_id: &str) -> [u8; 16] {
     let hash = blake3::derive_key("raft-once proposal of a program v1", client_id.as_bytes());
-    *hash.first_chunk().expect("it has 32 bytes")
+    *hash.first_chunk().expect("a BLAKE3 hash has 32 bytes")
 }
 
 fn offline() -> ApiError {
     ApiError::offline(
-        "no majority of the voters answers: ask again, or ask another voter. A value that you have \
-         sent may still win",
+        "no majority of the voters responded: retry, or try another voter; a value that you sent \
+         may still win",
     )
 }
 
@@ -202,7 +202,7 @@ fn value_response(record: &Record) -> Response {
 /// The name of a cell.
 #[derive(IntoParams)]
 #[into_params(parameter_in = Path)]
-#[allow(dead_code, reason = "it is a description")]
+#[allow(dead_code, reason = "only describes the API for OpenAPI")]
 struct CellPath {
     /// The name of the cell. `Once::<String>` in Rust uses the same names.
     #[param(min_length = 1)]
@@ -212,7 +212,7 @@ struct CellPath {
 /// A key of a map.
 #[derive(IntoParams)]
 #[into_params(parameter_in = Path)]
-#[allow(dead_code, reason = "it is a description")]
+#[allow(dead_code, reason = "only describes the API for OpenAPI")]
 struct KeyPath {
     /// The name of the map. `OnceMap::<String, String>` in Rust uses the same names.
     #[param(
@@ -233,25 +233,25 @@ struct KeyPath {
 /// A non-empty sequence of raw bytes.
 #[derive(ToSchema)]
 #[schema(min_length = 1, format = Binary)]
-#[allow(dead_code, reason = "it is a description")]
+#[allow(dead_code, reason = "only describes the API for OpenAPI")]
 struct ValueBytes(String);
 
 /// The value has not been written yet.
 #[derive(IntoResponses)]
 #[response(status = 404)]
-#[allow(dead_code, reason = "it is a description")]
+#[allow(dead_code, reason = "only describes the API for OpenAPI")]
 struct NoValue(ErrorView);
 
 /// Too many requests are already waiting at this voter.
 #[derive(IntoResponses)]
 #[response(status = 429, headers(("Retry-After" = u32, description = "In seconds.")))]
-#[allow(dead_code, reason = "it is a description")]
+#[allow(dead_code, reason = "only describes the API for OpenAPI")]
 pub(super) struct TooManyWaiters(ErrorView);
 
 /// The value is too large.
 #[derive(IntoResponses)]
 #[response(status = 413)]
-#[allow(dead_code, reason = "it is a description")]
+#[allow(dead_code, reason = "only describes the API for OpenAPI")]
 struct TooLong(ErrorView);
 
 /// Read a cell.
@@ -261,12 +261,12 @@ struct TooLong(ErrorView);
     operation_id = "readCell",
     params(
         CellPath,
-        ("wait" = Option<String>, Query, pattern = "^([1-9]|[1-4][0-9]|50|[1-9][0-9]{0,3}m)s$", description = "How long to wait until somebody writes it, such as 30s."),
+        ("wait" = Option<String>, Query, pattern = "^([1-9]|[1-4][0-9]|50|[1-9][0-9]{0,3}m)s$", description = "How long to wait for the value to be written, such as 30s."),
     ),
     responses(
-        (status = 200, description = "The value, for good.",
+        (status = 200, description = "The value, which never changes.",
             content((inline(ValueBytes) = "application/octet-stream"), (String = "text/plain; charset=utf-8")),
-            headers(("Once-Version" = u64, description = "A later decision has a greater one."))),
+            headers(("Once-Version" = u64, description = "The log version of the write. Later writes have greater versions."))),
         NoValue, TooManyWaiters, CommonErrors, Offline,
     )
 )]
@@ -291,17 +291,16 @@ pub(super) async fn read_cell(
         CellPath,
         ("id" = Option<String>, Query, min_length = 1, max_length = 200, pattern = r"^[^\x00-\x1f\x7f-\x9f]*$",
             description =
-                "A text that only your program has. With it, you have won if the first request \
-                 came with this id; otherwise, if the value is yours. Repeat a request with the \
-                 same id."),
+                "An ID unique to your client. With it, you win if the first write had this ID; \
+                 without it, you win if the stored value equals yours. Retry with the same ID."),
     ),
     request_body(description = "The value: 1 to 1,048,571 bytes.", content((inline(ValueBytes) = "application/octet-stream"))),
     responses(
         (status = 200, description = "The value that was written first.",
             content((inline(ValueBytes) = "application/octet-stream"), (String = "text/plain; charset=utf-8")),
             headers(
-                ("Once-Won" = bool, description = "Whether you have won: see `id`."),
-                ("Once-Version" = u64, description = "A later decision has a greater one."),
+                ("Once-Won" = bool, description = "Whether your write won; see `id`."),
+                ("Once-Version" = u64, description = "The log version of the write. Later writes have greater versions."),
             )),
         TooLong, CommonErrors, Offline,
     )
@@ -325,12 +324,12 @@ pub(super) async fn write_cell(
     operation_id = "readKey",
     params(
         KeyPath,
-        ("wait" = Option<String>, Query, pattern = "^([1-9]|[1-4][0-9]|50|[1-9][0-9]{0,3}m)s$", description = "How long to wait until somebody writes it, such as 30s."),
+        ("wait" = Option<String>, Query, pattern = "^([1-9]|[1-4][0-9]|50|[1-9][0-9]{0,3}m)s$", description = "How long to wait for the value to be written, such as 30s."),
     ),
     responses(
-        (status = 200, description = "The value, for good.",
+        (status = 200, description = "The value, which never changes.",
             content((inline(ValueBytes) = "application/octet-stream"), (String = "text/plain; charset=utf-8")),
-            headers(("Once-Version" = u64, description = "A later decision has a greater one."))),
+            headers(("Once-Version" = u64, description = "The log version of the write. Later writes have greater versions."))),
         NoValue, TooManyWaiters, CommonErrors, Offline,
     )
 )]
@@ -354,15 +353,17 @@ pub(super) async fn read_key(
     params(
         KeyPath,
         ("id" = Option<String>, Query, min_length = 1, max_length = 200, pattern = r"^[^\x00-\x1f\x7f-\x9f]*$",
-            description = "As for a cell."),
+            description =
+                "An ID unique to your client. With it, you win if the first write had this ID; \
+                 without it, you win if the stored value equals yours. Retry with the same ID."),
     ),
     request_body(description = "The value: 1 to 1,048,571 bytes.", content((inline(ValueBytes) = "application/octet-stream"))),
     responses(
         (status = 200, description = "The value that was written first.",
             content((inline(ValueBytes) = "application/octet-stream"), (String = "text/plain; charset=utf-8")),
             headers(
-                ("Once-Won" = bool, description = "Whether you have won: see `id` of a cell."),
-                ("Once-Version" = u64, description = "A later decision has a greater one."),
+                ("Once-Won" = bool, description = "Whether your write won; see `id`."),
+                ("Once-Version" = u64, description = "The log version of the write. Later writes have greater versions."),
             )),
         TooLong, CommonErrors, Offline,
     )

@@ -35,7 +35,7 @@ impl FrontProxy {
         let list = |name: &str| {
             let text = data[name].as_str().unwrap_or("[]");
             let list = serde_json::from_str::<Vec<String>>(text);
-            list.map_err(|error| format!("{name} is no list of names: {error}"))
+            list.map_err(|error| format!("{name} is not a list of names: {error}"))
         };
         let authority = data["requestheader-client-ca-file"].as_str().unwrap_or("");
         let authorities = CertificateDer::pem_slice_iter(authority.as_bytes());
@@ -62,7 +62,7 @@ impl FrontProxy {
             authorities,
             allowed_names: names,
             user_headers: user_headers
-                .map_err(|_| "requestheader-username-headers has no names")?,
+                .map_err(|_| "requestheader-username-headers contains an invalid header name")?,
         })
     }
 

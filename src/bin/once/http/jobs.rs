@@ -51,7 +51,7 @@ fn open_jobs(
 /// The path parameter that identifies a job.
 #[derive(IntoParams)]
 #[into_params(parameter_in = Path)]
-#[allow(dead_code, reason = "it is a description")]
+#[allow(dead_code, reason = "only describes the API for OpenAPI")]
 struct JobPath {
     /// The numeric ID or the name of the job.
     #[param(example = "report")]
@@ -61,19 +61,19 @@ struct JobPath {
 /// The job does not exist.
 #[derive(IntoResponses)]
 #[response(status = 404)]
-#[allow(dead_code, reason = "it is a description")]
+#[allow(dead_code, reason = "only describes the API for OpenAPI")]
 struct NoJob(ErrorView);
 
 /// The job has too many concurrent changes, a run has already been requested, or the leader's clock
 /// has jumped by hours.
 #[derive(IntoResponses)]
 #[response(status = 409)]
-#[allow(dead_code, reason = "it is a description")]
+#[allow(dead_code, reason = "only describes the API for OpenAPI")]
 struct Conflict(ErrorView);
 
 /// The error responses for a rejected job document.
 #[derive(IntoResponses)]
-#[allow(dead_code, reason = "it is a description")]
+#[allow(dead_code, reason = "only describes the API for OpenAPI")]
 enum RefusedDocument {
     /// The document is too large.
     #[response(status = 413)]
@@ -103,10 +103,10 @@ pub(super) struct JobsView {
     operation_id = "listJobs",
     params(
         NamespaceParam,
-        ("from" = Option<u64>, Query, description = "The first id: `next` of the page before."),
+        ("from" = Option<u64>, Query, description = "The first ID to return: `next` of the previous page."),
         ("limit" = Option<u16>, Query, minimum = 1, maximum = 1000),
     ),
-    responses((status = 200, description = "A page of them.", body = JobsView), CommonErrors, Offline)
+    responses((status = 200, description = "A page of jobs.", body = JobsView), CommonErrors, Offline)
 )]
 pub(super) async fn list(
     State(api): State<Arc<Api>>,
@@ -133,15 +133,15 @@ pub(super) async fn list(
     params(
         NamespaceParam,
         ("Idempotency-Key" = Option<String>, Header, min_length = 1, max_length = 255,
-            description = "With the same key, one job is created, for as long as it is there."),
+            description = "A key creates at most one job for as long as that job exists."),
     ),
     request_body = NewJob,
     responses(
         (status = 201, description = "The job.", body = JobView,
-            headers(("Location" = String, description = "Where it is."))),
+            headers(("Location" = String, description = "The URL of the job."))),
         (status = 409, description =
-            "Another job has this name, others remove jobs all the time, or the clocks of this \
-             voter and of the leader are hours apart.", body = ErrorView),
+            "Another job has this name, there are too many concurrent deletions, or the clocks \
+             of this voter and the leader are hours apart.", body = ErrorView),
         RefusedDocument,
         CommonErrors,
         Offline,
@@ -166,7 +166,7 @@ pub(super) async fn create(
         (true, None) => {
             return Err(ApiError::bad_request(
                 IDEMPOTENCY_KEY,
-                "a key is a text of printable ASCII",
+                "the key must be printable ASCII",
             ));
         }
     };
@@ -194,7 +194,7 @@ async fn read_document(headers: &HeaderMap, body: Body) -> Result<String, ApiErr
     if !content_type
         .is_some_and(|content_type| content_type.trim().eq_ignore_ascii_case("application/json"))
     {
-        let message = "a job is sent with the header Content-Type: application/json";
+        let message = "send the job with the header Content-Type: application/json";
         return Err(ApiError::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, message));
     }
     let too_large = || ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, "the job exceeds 64 KiB");
@@ -227,7 +227,10 @@ impl NamedJob {
         let name = Path::<String>::from_request_parts(parts, api).await;
         let Path(name) =
             name.map_err(|_| ApiError::bad_request("id", "the name is not valid UTF-8"))?;
-        let permissions = parts.extensions.get().expect("the guard has added them");
+        let permissions = parts
+            .extensions
+            .get()
+            .expect("`authenticate` has added the permissions");
         let jobs = open_jobs(api, permissions, namespace)?;
         Ok(Self { name, jobs })
     }
@@ -265,9 +268,9 @@ pub(super) async fn show(job: NamedJob) -> ApiResult {
     params(JobPath, NamespaceParam),
     request_body = NewJob,
     responses(
-        (status = 200, description = "It is so now.", body = JobView),
-        (status = 201, description = "It was created.", body = JobView,
-            headers(("Location" = String, description = "Where it is."))),
+        (status = 200, description = "The job was updated, or already matched.", body = JobView),
+        (status = 201, description = "The job was created.", body = JobView,
+            headers(("Location" = String, description = "The URL of the job."))),
         Conflict,
         RefusedDocument,
         CommonErrors,
@@ -286,7 +289,10 @@ pub(super) async fn apply(job: NamedJob, uri: Uri, headers: HeaderMap, body: Bod
         .and_then(|named| named.name)
         .is_some_and(|name| name != job.name)
     {
-        let message = format!("the path names the job {:?}: leave this out", job.name);
+        let message = format!(
+            "the path already names the job {:?}: omit this field",
+            job.name
+        );
         return Err(ApiError::bad_request("name", message));
     }
     let (status, applied) = job.jobs.apply(&job.name, &document).await?;
@@ -302,7 +308,7 @@ pub(super) async fn apply(job: NamedJob, uri: Uri, headers: HeaderMap, body: Bod
     path = "/api/jobs/{id}",
     operation_id = "deleteJob",
     params(JobPath, NamespaceParam),
-    responses((status = 204, description = "It is gone."), NoJob, Conflict, CommonErrors, Offline)
+    responses((status = 204, description = "The job was deleted."), NoJob, Conflict, CommonErrors, Offline)
 )]
 pub(super) async fn delete(job: NamedJob) -> ApiResult {
     // Look the job up first to respond with 404, because `Jobs::delete` succeeds for a missing job.
@@ -332,10 +338,10 @@ pub(super) struct PastView {
     params(
         JobPath,
         NamespaceParam,
-        ("before" = Option<u64>, Query, description = "`next` of the page before."),
+        ("before" = Option<u64>, Query, description = "`next` of the previous page."),
         ("limit" = Option<u16>, Query, minimum = 1, maximum = 1000),
     ),
-    responses((status = 200, description = "A page of them.", body = PastView), NoJob, CommonErrors, Offline)
+    responses((status = 200, description = "A page of executions.", body = PastView), NoJob, CommonErrors, Offline)
 )]
 pub(super) async fn history(State(api): State<Arc<Api>>, mut parts: Parts) -> ApiResult {
     let query = Query::for_list(&parts.uri, "before")?;

@@ -74,7 +74,8 @@ impl ApiServer {
         let variable = |name: &str| {
             std::env::var(name).map_err(|_| {
                 CliError::usage(format!(
-                    "--service-account is for pods of Kubernetes: the variable {name} is missing"
+                    "--service-account works only in a Kubernetes pod: the environment variable \
+                     {name} is not set"
                 ))
             })
         };

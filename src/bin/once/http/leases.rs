@@ -64,7 +64,7 @@ impl LeaseHolderView {
 /// The name of a lease.
 #[derive(IntoParams)]
 #[into_params(parameter_in = Path)]
-#[allow(dead_code, reason = "it is a description")]
+#[allow(dead_code, reason = "only describes the API for OpenAPI")]
 struct LeasePath {
     /// `once lock` and programs in Rust use the same leases. At most 200 bytes of UTF-8.
     #[param(
@@ -78,13 +78,13 @@ struct LeasePath {
 /// The text that a holder publishes: UTF-8 without control characters.
 #[derive(ToSchema)]
 #[schema(min_length = 1, max_length = 128, format = Binary)]
-#[allow(dead_code, reason = "it is a description")]
+#[allow(dead_code, reason = "only describes the API for OpenAPI")]
 struct HolderText(String);
 
 /// The namespace has reached its lease limit.
 #[derive(IntoResponses)]
 #[response(status = 507)]
-#[allow(dead_code, reason = "it is a description")]
+#[allow(dead_code, reason = "only describes the API for OpenAPI")]
 struct Full(ErrorView);
 
 /// The lease that a request addresses, with the request's parameters.
@@ -115,7 +115,7 @@ impl NamedLease {
     }
 
     fn id(&self) -> Result<&str, ApiError> {
-        let missing = "name yourself with ?id=..: a text that only your program has";
+        let missing = "id is required: pass ?id= with a value unique to your client";
         let id = self.params.name("id")?;
         id.ok_or_else(|| ApiError::bad_request("id", missing))
     }
@@ -147,10 +147,12 @@ impl NamedLease {
     params(
         LeasePath,
         NamespaceParam,
-        ("wait" = Option<String>, Query, pattern = "^([1-9]|[1-4][0-9]|50|[1-9][0-9]{0,3}m)s$", description = "Wait so long for another holder, such as 30s."),
-        ("token" = Option<u64>, Query, description = "Wait while the lease has this token. Without it: while nobody holds the lease."),
+        ("wait" = Option<String>, Query, pattern = "^([1-9]|[1-4][0-9]|50|[1-9][0-9]{0,3}m)s$", description = "How long to wait for the holder to change, such as 30s."),
+        ("token" = Option<u64>, Query, description =
+            "Wait while the lease has this fencing token. By default, wait while the lease is \
+             free."),
     ),
-    responses((status = 200, description = "Its holder.", body = LeaseHolderView), TooManyWaiters, CommonErrors, Offline)
+    responses((status = 200, description = "The current holder.", body = LeaseHolderView), TooManyWaiters, CommonErrors, Offline)
 )]
 pub(super) async fn show(
     State(api): State<Arc<Api>>,
@@ -191,16 +193,16 @@ pub(super) async fn show(
         LeasePath,
         NamespaceParam,
         ("id" = String, Query, min_length = 1, max_length = 200, pattern = r"^[^\x00-\x1f\x7f-\x9f]*$",
-            description = "A text that only your program has."),
+            description = "An ID unique to your client."),
         ("ttl" = Option<String>, Query, pattern = "^([1-9][0-9]{0,2}s|([1-9]|[1-5][0-9]|60)m|1h)$", description =
             "The lease expires this long after your last request, or up to one TTL after a later \
              change of the Raft leader: 1s to 1h, and 15s by default."),
         ("strict" = Option<bool>, Query, description = "Respond with 409 instead of 200 if the lease has another holder."),
     ),
-    request_body(description = "What others read, such as your address: at most 128 bytes.",
+    request_body(description = "The text that others see as the holder, such as your address. At most 128 bytes.",
         content((inline(HolderText) = "application/octet-stream"))),
     responses(
-        (status = 200, description = "Its holder: you or, without `strict`, another one.", body = LeaseHolderView),
+        (status = 200, description = "The current holder: you or, without `strict`, another client.", body = LeaseHolderView),
         (status = 409, description = "With `strict`: the other holder.", body = LeaseHolderView),
         Full, CommonErrors, Offline,
     )
@@ -221,7 +223,7 @@ pub(super) async fn hold(
     let who = who.filter(|who| !who.is_empty() && check_holder(who).is_ok());
     let who = who.ok_or_else(|| {
         let message =
-            "the body is what others read, such as your address: a text of 1 to 128 bytes \
+            "the body must identify the holder, such as by its address, in 1 to 128 bytes \
              without control characters";
         ApiError::bad_request("", message)
     })?;
@@ -247,13 +249,13 @@ pub(super) async fn hold(
         LeasePath,
         NamespaceParam,
         ("id" = String, Query, min_length = 1, max_length = 200, pattern = r"^[^\x00-\x1f\x7f-\x9f]*$",
-            description = "With which you have acquired it."),
+            description = "The ID with which you acquired the lease."),
         ("token" = Option<u64>, Query, description =
             "The fencing token of the lease to release. If the lease has another token, nothing \
              changes. Without this parameter, a delayed request can free a lease that you \
              acquired later with the same id."),
     ),
-    responses((status = 200, description = "Its holder, if there is one.", body = LeaseHolderView), CommonErrors, Offline)
+    responses((status = 200, description = "The current holder, if any.", body = LeaseHolderView), CommonErrors, Offline)
 )]
 pub(super) async fn release(
     State(api): State<Arc<Api>>,
@@ -278,8 +280,7 @@ impl From<LeaseError> for ApiError {
             LeaseError::Full => Self::new(StatusCode::INSUFFICIENT_STORAGE, error.to_string()),
             LeaseError::Denied(denied) => denied.into(),
             LeaseError::Offline | LeaseError::NetworkDown => Self::offline(
-                "no majority of the voters answers: ask again with the same id, or ask another \
-                 voter",
+                "no majority of the voters responded: retry with the same id, or try another voter",
             ),
         }
     }

@@ -85,10 +85,10 @@ struct TasksOverview {
     operation_id = "overview",
     params(
         NamespaceParam,
-        ("find" = Option<String>, Query, max_length = 200, description = "Words that the first jobs have."),
-        ("limit" = Option<u16>, Query, minimum = 1, maximum = 1000, description = "The longest list."),
+        ("find" = Option<String>, Query, max_length = 200, description = "Words that every job in `first` must contain."),
+        ("limit" = Option<u16>, Query, minimum = 1, maximum = 1000, description = "The maximum length of each list."),
     ),
-    responses((status = 200, description = "What the page shows.", body = OverviewView), CommonErrors, Offline)
+    responses((status = 200, description = "The summary that the dashboard displays.", body = OverviewView), CommonErrors, Offline)
 )]
 pub(super) async fn overview(
     State(api): State<Arc<Api>>,

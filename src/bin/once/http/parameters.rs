@@ -67,7 +67,8 @@ impl Parameters {
     pub(super) fn wait(&self) -> Result<Option<Duration>, ApiError> {
         let wait = self.duration("wait")?;
         if wait.is_some_and(|wait| wait > Duration::from_secs(WAIT_S_MAX)) {
-            let message = format!("a request waits {WAIT_S_MAX}s at most: ask again then");
+            let message =
+                format!("wait must be at most {WAIT_S_MAX}s: repeat the request to wait longer");
             return Err(ApiError::bad_request("wait", message));
         }
         Ok(wait)
@@ -88,6 +89,9 @@ pub(super) fn check_name(field: &str, name: &str) -> Result<(), ApiError> {
 
 impl From<PathRejection> for ApiError {
     fn from(_: PathRejection) -> Self {
-        Self::bad_request("", "the names in a path are UTF-8, with %2F for a slash")
+        Self::bad_request(
+            "",
+            "names in a path must be valid UTF-8, with %2F for a slash",
+        )
     }
 }

@@ -75,8 +75,9 @@ impl RequestPermit {
         future: impl Future<Output = T>,
     ) -> Result<Option<T>, ApiError> {
         let _permit = long_polls.try_acquire().map_err(|_| {
-            let message =
-                format!("{LONG_POLLS_MAX} requests wait at this voter: ask another voter");
+            let message = format!(
+                "{LONG_POLLS_MAX} requests are already waiting at this voter: try another voter"
+            );
             ApiError::new(StatusCode::TOO_MANY_REQUESTS, message)
         })?;
         drop(lock(&self.permit).take());

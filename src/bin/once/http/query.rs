@@ -18,7 +18,7 @@ const FROM_LENGTH_MAX: usize = 200;
 /// The `namespace` query parameter.
 #[derive(IntoParams)]
 #[into_params(parameter_in = Query)]
-#[allow(dead_code, reason = "it is a description")]
+#[allow(dead_code, reason = "only describes the API for OpenAPI")]
 pub(super) struct NamespaceParam {
     /// Defaults to the voter's --jobs or --namespace.
     #[param(min_length = 1)]

@@ -24,7 +24,7 @@ pub(super) fn text(status: StatusCode, text: impl Into<String>) -> Response {
 }
 
 pub(super) fn json(status: StatusCode, value: &impl Serialize) -> Response {
-    let text = serde_json::to_string(value).expect("texts and numbers are JSON");
+    let text = serde_json::to_string(value).expect("a view serializes to JSON");
     with_content_type(status, "application/json", text + "\n")
 }
 
@@ -46,7 +46,7 @@ struct Reason {
 
 /// The error responses that any endpoint can return.
 #[derive(IntoResponses)]
-#[allow(dead_code, reason = "it is a description")]
+#[allow(dead_code, reason = "only describes the API for OpenAPI")]
 pub(super) enum CommonErrors {
     /// A parameter or field is invalid. `field` names it.
     #[response(status = 400)]
@@ -62,7 +62,7 @@ pub(super) enum CommonErrors {
 /// No leader responded in time. A change may still commit, so check before you retry.
 #[derive(IntoResponses)]
 #[response(status = 503, headers(("Retry-After" = u32, description = "In seconds.")))]
-#[allow(dead_code, reason = "it is a description")]
+#[allow(dead_code, reason = "only describes the API for OpenAPI")]
 pub(super) struct Offline(ErrorView);
 
 /// An error response. `field` is empty unless a single field is invalid.

@@ -67,7 +67,7 @@ async fn not_found(uri: Uri) -> ApiError {
 }
 
 async fn not_allowed() -> ApiError {
-    let message = "this path has other methods: see the header Allow";
+    let message = "method not allowed; the Allow header lists the supported methods";
     ApiError::new(StatusCode::METHOD_NOT_ALLOWED, message)
 }
 
@@ -160,9 +160,9 @@ struct TokenScheme;
 
 impl Modify for TokenScheme {
     fn modify(&self, api: &mut utoipa::openapi::OpenApi) {
-        let text = "The token is in the file `http.token` of the data directory, or in that of \
-                    --http-token-file. Programs use a ticket in its place: it may do what \
-                    `once ticket` says.";
+        let text = "The API token is in `http.token` in the data directory, or in the file given by \
+             --http-token-file. Programs can use a ticket instead, with the permissions granted \
+             by `once ticket`.";
         let scheme = HttpBuilder::new()
             .scheme(HttpAuthScheme::Bearer)
             .description(Some(text));
@@ -175,5 +175,5 @@ impl Modify for TokenScheme {
 fn openapi_json() -> String {
     ApiDoc::openapi()
         .to_json()
-        .expect("texts and numbers are JSON")
+        .expect("the OpenAPI description serializes to JSON")
 }

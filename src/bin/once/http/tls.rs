@@ -56,7 +56,7 @@ impl Certificate {
             let names = [CERTIFIED_NAME].iter().chain(&LOCAL_NAMES);
             let names = names.map(ToString::to_string).collect::<Vec<_>>();
             let generated = rcgen::generate_simple_self_signed(names).map_err(|error| {
-                CliError::new(FAILED, format!("cannot make a certificate: {error}"))
+                CliError::new(FAILED, format!("cannot generate a certificate: {error}"))
             })?;
             let text = generated.cert.pem() + &generated.signing_key.serialize_pem();
             secret_file::write_new(path, text.trim_end())?;
@@ -65,7 +65,7 @@ impl Certificate {
             let path = path.display();
             CliError::usage(format!(
                 "the certificate in {path} cannot be used ({error}): delete the file, and the \
-                 next start makes a new one"
+                 next start generates a new one"
             ))
         })
     }

@@ -28,8 +28,8 @@ impl Token {
         let is_strong = Secret::try_from(token.as_bytes()).is_ok();
         if !is_strong || !token.bytes().all(|byte| byte.is_ascii_graphic()) {
             return Err(CliError::usage(format!(
-                "the token in {} is easy to guess: it needs 16 bytes at least, all printable ASCII \
-                 without spaces, and no repetition; `once secret` makes a good one",
+                "the token in {} is easy to guess: it must be at least 16 bytes of printable \
+                 ASCII, without spaces or repetition; generate one with `once secret`",
                 path.display()
             )));
         }

@@ -102,7 +102,7 @@ impl Database {
         let has_entry = |name| dir.path().join(name).symlink_metadata().is_ok();
         let has_companions = [JOURNAL_FILE, CLAIMS_DIR].into_iter().any(has_entry);
         let exists = path.try_exists();
-        let exists = exists.map_err(|error| CliError::io("cannot look at", path, &error))?;
+        let exists = exists.map_err(|error| CliError::io("cannot access", path, &error))?;
         if !exists && has_companions {
             return Err(data_loss_error(path, "it is missing"));
         }
@@ -123,7 +123,7 @@ impl Database {
                     // processes wait for the schema.
                     drop(
                         dir.open(path)
-                            .map_err(|error| CliError::io("cannot make", path, &error))?,
+                            .map_err(|error| CliError::io("cannot create", path, &error))?,
                     );
                     let database = Self::open(path.into())?;
                     let create_schema = || database.connection.execute_batch(SCHEMA);
@@ -192,7 +192,7 @@ impl Database {
             FORMAT_VERSION => Ok(true),
             _ => Err(unavailable_error(
                 &self.path,
-                "a newer version of once has written it",
+                "it was written by a newer version of once",
             )),
         }
     }
@@ -253,8 +253,8 @@ impl Database {
         match commit_error {
             Some(reason) => {
                 let message = format!(
-                    "cannot use {}: {reason}. Nobody knows whether the change was saved. Repair \
-                     the disk, then look with `once get NAME`",
+                    "cannot use {}: {reason}. The change may or may not have been saved. Repair \
+                     the disk, then check with `once get NAME`",
                     self.path.display()
                 );
                 Err(CliError::new(IN_DOUBT, message))
@@ -293,12 +293,15 @@ impl Database {
                 return Err(sqlite_error(&self.path, &error));
             }
             if stop.is_cancelled() {
-                return Err(CliError::new(UNAVAILABLE, "told to stop; nothing was done"));
+                return Err(CliError::new(
+                    UNAVAILABLE,
+                    "interrupted by a request to stop; nothing was changed",
+                ));
             }
             if started_at.elapsed() >= LOCK_TIMEOUT {
                 let message = format!(
-                    "another process has used {} for 10 s; nothing was done. Find it with \
-                     `fuser`, and continue or kill it",
+                    "another process has locked {} for 10 s; nothing was changed. Find it with \
+                     `fuser`, then resume or kill it",
                     self.path.display()
                 );
                 return Err(CliError::new(UNAVAILABLE, message));
@@ -338,8 +341,8 @@ fn sqlite_error(path: &Path, error: &rusqlite::Error) -> CliError {
 fn data_loss_error(path: &Path, reason: &str) -> CliError {
     let dir = path.parent().unwrap_or(path).display();
     let reason = format!(
-        "{reason}, so nobody knows which tasks have run. Put a good copy in its place. If all its \
-         tasks may run again, delete {DATABASE_FILE}* and {CLAIMS_DIR} in {dir}"
+        "{reason}, so it is unknown which tasks have run. Restore a good copy. If all its tasks \
+         may run again, delete {DATABASE_FILE}* and {CLAIMS_DIR} in {dir}"
     );
     unavailable_error(path, &reason)
 }
@@ -375,7 +378,7 @@ fn verify_crc(key: &[u8], value: &[u8], stored_crc: u32) -> Result<(), Malformed
     if crc(key, value) == stored_crc {
         Ok(())
     } else {
-        Err(MalformedError::Body("a row has another checksum".into()))
+        Err(MalformedError::Body("row checksum mismatch".into()))
     }
 }
 

@@ -1,10 +1,10 @@
 //! The local backend, used without a ticket: tasks, cells and locks in the user's state directory.
 //!
 //! ```text
-//! LocalTasks -> tasks.rs: one transaction, by the rules of a cluster
+//! LocalTasks -> tasks.rs: one transaction of the state machine
 //!                 -> database.rs: rows in SQLite
-//!                 -> locks.rs: which commands run
-//!            -> place.rs: the folder, and whose it is
+//!                 -> locks.rs: liveness of claims
+//!            -> place.rs: the state directory and its permissions
 //! once lock  -> name_lock.rs
 //! ```
 //!
@@ -77,7 +77,7 @@ impl LocalTasks {
         let has_valid_length = (1..=NAMESPACE_BYTES_MAX).contains(&namespace.len());
         if !has_valid_length || namespace.chars().any(char::is_control) {
             return Err(CliError::usage(
-                "a namespace has 1 to 80 bytes and no control characters",
+                "invalid namespace: it must be 1 to 80 bytes long, without control characters",
             ));
         }
         Ok(Self {
@@ -303,7 +303,7 @@ mod tests {
         match claim(task).await {
             TaskClaim::Here(attempt) => attempt,
             TaskClaim::Elsewhere(status) => panic!("claimed elsewhere: {status:?}"),
-            TaskClaim::RetryAfter(delay) => panic!("not yet: {delay:?}"),
+            TaskClaim::RetryAfter(delay) => panic!("unexpected retry delay: {delay:?}"),
         }
     }
 

@@ -6,8 +6,8 @@
 //!
 //! ```text
 //! locks/NAME      locked by the holder
-//! locks/NAME.7    a place in the queue, locked by a process that waits for the name
-//! locks/NAME.8    waits until 7 has left the queue, however it does
+//! locks/NAME.7    a queue entry, locked by a waiter
+//! locks/NAME.8    waits until 7 has acquired the lock, given up or died
 //! ```
 //!
 //! `once` 0.1.0 ignores the queue and takes any lock that is free.
@@ -258,7 +258,7 @@ pub(crate) fn lock_users(
     let locks_dir = dir.path().join(LOCKS_DIR);
     let files = match read_dir(&locks_dir) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
-        files => files.map_err(|error| CliError::io("cannot look at", &locks_dir, &error))?,
+        files => files.map_err(|error| CliError::io("cannot access", &locks_dir, &error))?,
     };
     let users = files.flatten().filter_map(|entry| {
         let path = entry.path();

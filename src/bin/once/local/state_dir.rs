@@ -36,7 +36,8 @@ pub(crate) fn state_dir() -> Result<PathBuf, CliError> {
     let home = env_path("HOME").filter(|home| home.is_absolute());
     let home = home.ok_or_else(|| {
         CliError::usage(format!(
-            "there is no HOME to keep the state in: set {STATE_DIR_ENV} to a folder on a local disk"
+            "HOME is not set to an absolute path: set {STATE_DIR_ENV} to a directory on a local \
+             disk"
         ))
     })?;
     Ok(home.join(".local/state/once"))
@@ -48,7 +49,7 @@ pub(crate) fn create_private_dir(dir: &Path) -> Result<(), CliError> {
     if !dir.is_dir() {
         let owned_dir = OwnedDir::enter(dir)?;
         trusted_dir::create_dir_all(owned_dir.path())
-            .map_err(|error| CliError::io("cannot make the folder", dir, &error))?;
+            .map_err(|error| CliError::io("cannot create the directory", dir, &error))?;
         sync_ancestors(owned_dir.path());
     }
     Ok(())
@@ -59,13 +60,13 @@ pub(crate) fn create_private_dir(dir: &Path) -> Result<(), CliError> {
 pub(crate) fn create_state_dir(dir: &Path) -> Result<(), CliError> {
     create_private_dir(dir)?;
     let name = file_system::network_type(dir)
-        .map_err(|error| CliError::io("cannot look at the file system of", dir, &error))?;
+        .map_err(|error| CliError::io("cannot inspect the file system of", dir, &error))?;
     match name {
         Some(name) => Err(CliError::new(
             UNAVAILABLE,
             format!(
-                "{} is on a network file system ({name}), whose locks cannot be relied on: set \
-                 {STATE_DIR_ENV} to a folder on a local disk, or use a cluster (--ticket-file)",
+                "{} is on a network file system ({name}), where locks are unreliable: set \
+                 {STATE_DIR_ENV} to a directory on a local disk, or use a cluster (--ticket-file)",
                 dir.display()
             ),
         )),
@@ -100,22 +101,23 @@ impl StateDir {
         let path = match fs::canonicalize(path) {
             Ok(path) => path,
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
-            Err(error) => return Err(CliError::io("cannot look at", path, &error)),
+            Err(error) => return Err(CliError::io("cannot access", path, &error)),
         };
         let metadata = fs::metadata(&path);
-        let metadata = metadata.map_err(|error| CliError::io("cannot look at", &path, &error))?;
+        let metadata = metadata.map_err(|error| CliError::io("cannot access", &path, &error))?;
         let mode = metadata.permissions().mode();
         if mode & 0o002 != 0 {
             let message = format!(
-                "every user can write to {path} and change what runs: run `chmod o-w {path}`",
+                "{path} is world-writable, so any user can change what runs: run `chmod o-w \
+                 {path}`",
                 path = path.display()
             );
             return Err(CliError::usage(message));
         }
         if path.join("tasks").is_dir() && !path.join("once.db").exists() {
             let message = format!(
-                "{path} has tasks of an older version of once, and this version cannot read \
-                 them: look at them with the old version, then move {path}/tasks away",
+                "{path} contains tasks of an older version of once that this version cannot \
+                 read: review them with the old version, then move {path}/tasks away",
                 path = path.display()
             );
             return Err(CliError::new(UNAVAILABLE, message));
@@ -130,7 +132,9 @@ impl StateDir {
     pub(super) fn create(path: &Path) -> Result<Self, CliError> {
         create_state_dir(path)?;
         let dir = Self::find(path)?;
-        dir.ok_or_else(|| CliError::new(UNAVAILABLE, format!("{} is gone", path.display())))
+        dir.ok_or_else(|| {
+            CliError::new(UNAVAILABLE, format!("{} no longer exists", path.display()))
+        })
     }
 
     pub(super) fn path(&self) -> &Path {

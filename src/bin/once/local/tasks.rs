@@ -81,7 +81,7 @@ impl Transaction<'_> {
             locks.freed.extend(previous_claim);
             if let Some(claim) = current_claim {
                 let lock = claim_locks::acquire(self.dir, claim, holder).map_err(|error| {
-                    let reason = format!("a claim cannot be locked ({error})");
+                    let reason = format!("cannot lock the claim file ({error})");
                     StorageError::Poisoned(reason.into())
                 })?;
                 locks.held = Some((claim, lock));

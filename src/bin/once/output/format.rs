@@ -52,14 +52,14 @@ impl FromStr for OutputFormat {
 fn parse_template(template: &str) -> Result<Vec<TemplatePart>, String> {
     let (mut parts, mut remaining) = (Vec::new(), template);
     while let Some((text, tail)) = remaining.split_once('{') {
-        let (path, tail) = tail.split_once('}').ok_or("a `}` is missing")?;
+        let (path, tail) = tail.split_once('}').ok_or("missing `}`")?;
         if !text.is_empty() {
             parts.push(TemplatePart::Text(text.into()));
         }
         // A quoted string literal.
         parts.push(match path.strip_prefix('"') {
             Some(quoted) => {
-                let quoted = quoted.strip_suffix('"').ok_or("a `\"` is missing")?;
+                let quoted = quoted.strip_suffix('"').ok_or("missing closing `\"`")?;
                 TemplatePart::Text(quoted.replace("\\n", "\n").replace("\\t", "\t"))
             }
             None => TemplatePart::Field(parse_path(path)?),
@@ -75,11 +75,13 @@ fn parse_template(template: &str) -> Result<Vec<TemplatePart>, String> {
 fn parse_path(path: &str) -> Result<Vec<PathStep>, String> {
     let path = path.trim().trim_start_matches('$');
     if !path.starts_with(['.', '[']) {
-        let reason = "it begins with a dot, as {.status.state}";
+        let reason = "it must start with a dot, as in {.status.state}";
         return Err(format!("invalid path {path:?}: {reason}"));
     }
     if path.contains("..") {
-        return Err(format!("{path:?}: write each name between the dots"));
+        return Err(format!(
+            "invalid path {path:?}: recursive descent (..) is not supported"
+        ));
     }
     let (mut steps, mut remaining) = (Vec::new(), path);
     while !remaining.is_empty() {
@@ -122,7 +124,7 @@ fn parse_name(text: &str) -> (Option<PathStep>, &str) {
 fn parse_bracket(text: &str) -> Result<(Option<PathStep>, &str), String> {
     let syntax_error = || {
         let supported = "a number, *, 'a name' or ?(@.type==\"Ready\")";
-        format!("[{text}: in brackets stands {supported}")
+        format!("invalid subscript [{text}: expected {supported}")
     };
     if let Some(filter) = text.strip_prefix("?(@") {
         let (filter, tail) = filter.split_once(")]").ok_or_else(syntax_error)?;

@@ -305,7 +305,11 @@ impl Child {
                 }
             }
         };
-        let reaper_gone = || Err(io::Error::other("nobody waits for the command any more"));
+        let reaper_gone = || {
+            Err(io::Error::other(
+                "the thread that waits for the command has exited",
+            ))
+        };
         let command_outcome = outcome(exit_status.unwrap_or_else(|_| reaper_gone()));
         let fatal_signal = match command_outcome {
             Outcome::Failed(Failure::Signal(number)) => Signal::try_from(number).ok(),

@@ -36,7 +36,7 @@ impl Program {
     /// Resolves a command as a shell does, and checks that it can be executed.
     pub(crate) fn find(command: &[OsString]) -> Result<Self, CliError> {
         let Some((name, args)) = command.split_first() else {
-            return Err(CliError::usage("there is no command to run"));
+            return Err(CliError::usage("no command to run"));
         };
         let path = find_executable(name, args.is_empty())?;
         // An unreadable file can still be executed, but it cannot be a script.
@@ -88,7 +88,7 @@ fn check_script(path: &Path, header: &[u8]) -> Result<(), CliError> {
         .next()
         .unwrap_or_default();
     if line.ends_with(b"\r") {
-        let reason = "its lines end as on Windows, and so its interpreter is not found: run `sed -i \
+        let reason = "it has Windows line endings, so its interpreter cannot be found: run `sed -i \
              's/\\r$//'` on it";
         return Err(not_executable(path, reason));
     }
@@ -124,7 +124,7 @@ fn check_binary(path: &Path, header: &[u8]) -> Result<(), CliError> {
         && is_foreign_arch(header, &own_header)
         && !may_emulate(Path::new(BINFMT_MISC_DIR))
     {
-        let reason = "it was built for another kind of processor: build it for this one";
+        let reason = "it was built for another CPU architecture: rebuild it for this one";
         return Err(not_executable(path, reason));
     }
     let Some(loader) = elf_interpreter(header) else {
@@ -135,7 +135,7 @@ fn check_binary(path: &Path, header: &[u8]) -> Result<(), CliError> {
     } else {
         let loader = loader.display();
         let reason =
-            format!("it needs {loader}, which is not here: it was built for another system");
+            format!("it needs {loader}, which is missing: it was built for another system");
         Err(not_executable(path, &reason))
     }
 }
@@ -191,7 +191,8 @@ fn find_executable(name: &OsStr, has_no_args: bool) -> Result<PathBuf, CliError>
         // The user probably quoted the whole command, as in `once run x -- "ls -l"`.
         if has_no_args && name.as_bytes().contains(&b' ') {
             message.push_str(
-                ". It is one word here: leave out the quotes around it, or put `sh -c` before it",
+                ". It was passed as a single word: remove the quotes around it, or put `sh -c` \
+                 before it",
             );
         }
         CliError::new(NOT_FOUND, message)
@@ -201,7 +202,7 @@ fn find_executable(name: &OsStr, has_no_args: bool) -> Result<PathBuf, CliError>
         return if is_executable(&path) {
             Ok(path)
         } else if path.exists() {
-            let reason = "this user may not execute it";
+            let reason = "this user has no execute permission";
             Err(not_executable(&path, reason))
         } else {
             Err(not_found())
@@ -222,7 +223,7 @@ fn find_executable(name: &OsStr, has_no_args: bool) -> Result<PathBuf, CliError>
         non_executable = non_executable.or(path.is_file().then_some(path));
     }
     Err(non_executable.map_or_else(not_found, |path| {
-        not_executable(&path, "this user may not execute it")
+        not_executable(&path, "this user has no execute permission")
     }))
 }
 
@@ -317,7 +318,10 @@ mod tests {
         let Some(loader_path) = elf_interpreter(&binary[..binary.len().min(HEADER_BYTES as usize)])
         else {
             let expects_loader = cfg!(all(target_env = "gnu", target_pointer_width = "64"));
-            assert!(!expects_loader, "/bin/sh has a loader here");
+            assert!(
+                !expects_loader,
+                "/bin/sh should have a dynamic loader on this target"
+            );
             return;
         };
         assert!(loader_path.exists(), "{}", loader_path.display());

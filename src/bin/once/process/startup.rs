@@ -20,7 +20,7 @@ pub(crate) async fn open_store(
         biased;
         store = TaskStore::open_with(ticket, common) => store?,
         signal = signals.next() => {
-            let message = format!("{name}: ended by {signal} while connecting to the cluster");
+            let message = format!("{name}: interrupted by {signal} while connecting to the cluster");
             return Err(CliError::new(signal_exit_code(signal as i32), message));
         }
     };

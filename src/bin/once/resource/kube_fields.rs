@@ -58,7 +58,7 @@ impl KubeFields {
     /// Replaces the annotation. If it does not fit beside the user's labels and annotations, leaves
     /// it out and returns `false`.
     pub(crate) fn store(&self, metadata: &mut TaskMetadata) -> bool {
-        let text = serde_json::to_string(self).expect("texts and numbers are JSON");
+        let text = serde_json::to_string(self).expect("strings and numbers serialize as JSON");
         metadata.annotations.insert(ANNOTATION.into(), text);
         let is_empty = *self == Self::default();
         if is_empty || metadata.check().is_err() {

@@ -92,7 +92,7 @@ impl Manifest {
     fn read_one(path: &Path) -> Result<Self, CliError> {
         let name = path.display().to_string();
         let text = read_input(path, MANIFEST_BYTES_MAX)?;
-        let too_long = || CliError::usage(format!("{name}: a manifest has 4 MiB at most"));
+        let too_long = || CliError::usage(format!("{name}: the manifest exceeds 4 MiB"));
         Self::parse(&name, &text.ok_or_else(too_long)?)
     }
 
@@ -121,7 +121,7 @@ impl Manifest {
         let tasks: Vec<Resource> = tasks.map_err(syntax_error)?;
         manifest.tasks.extend(tasks);
         if manifest.tasks.is_empty() && manifest.others.is_empty() {
-            return Err(CliError::usage(format!("{file}: there is nothing in it")));
+            return Err(CliError::usage(format!("{file}: the manifest is empty")));
         }
         Ok(manifest)
     }

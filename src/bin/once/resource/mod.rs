@@ -141,7 +141,7 @@ fn expect_literal<'de, D: Deserializer<'de>>(
         Ok(actual)
     } else {
         Err(D::Error::custom(format!(
-            "{field} is {actual:?}, and only {expected} can be applied"
+            "unsupported {field} {actual:?}: expected {expected}"
         )))
     }
 }
@@ -233,7 +233,7 @@ impl ResourceSpec {
                 }
             }
             _ if has_retries => {
-                return Err("retries and backoff belong to policy: AtLeastOnce".into());
+                return Err("retries and backoff require policy: AtLeastOnce".into());
             }
             _ => Policy::AtMostOnce,
         };

@@ -111,7 +111,7 @@ impl Cluster {
             sleep(SLOW_NOTICE_DELAY).await;
             if !self.has_reported_slow.swap(true, Ordering::Relaxed) {
                 let reason = self.network.status().reason();
-                console::note(self.json, &format!("no answer yet, trying again: {reason}"));
+                console::note(self.json, &format!("no answer yet, retrying: {reason}"));
             }
             std::future::pending().await
         };

@@ -379,8 +379,8 @@ impl TaskStore {
             None => return,
         };
         let text = format!(
-            "{reason}, so other containers cannot see them: use a cluster (--ticket-file), or set \
-             ONCE_STATE_DIR to a folder that they share on this machine"
+            "{reason}, so other containers cannot see them: use a cluster (--ticket-file), or \
+             set ONCE_STATE_DIR to a directory that they share on this machine"
         );
         console::note(json, &text);
     }
@@ -484,8 +484,8 @@ impl TaskStore {
                 }
                 None if !for_creation => {
                     let message = format!(
-                        "there is no task {name}: check the name, or add --for-creation to wait \
-                         until somebody creates it"
+                        "task {name} not found: check the name, or add --for-creation to wait \
+                         until it is created"
                     );
                     return Err(CliError::new(NO_TASK, message));
                 }

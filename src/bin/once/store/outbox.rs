@@ -92,7 +92,7 @@ impl SavedOutcome {
         if !dir.is_dir() {
             permissions::create_dir(&dir)
                 .and_then(|()| File::open(&state)?.sync_all())
-                .map_err(|error| CliError::io("cannot make the folder", &dir, &error))?;
+                .map_err(|error| CliError::io("cannot create the directory", &dir, &error))?;
         }
         let path = dir.join(&self.claim);
         self.write(&dir, &path)
@@ -103,7 +103,7 @@ impl SavedOutcome {
     fn write(&self, dir: &Path, path: &Path) -> io::Result<()> {
         if fs::read_dir(dir)?.count() >= RECORDS_MAX {
             return Err(io::Error::other(
-                "10,000 saved outcomes already wait for the cluster",
+                "10,000 saved outcomes are already waiting for the cluster",
             ));
         }
         let temp_path = path.with_extension("new");

@@ -17,10 +17,10 @@ const NAMESPACE_BYTES_MAX: usize = 256;
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ScopeError {
     /// The ticket name is invalid.
-    #[error("the name of a ticket has 1 to 64 letters, digits, '.', '_' and '-'")]
+    #[error("a ticket name must be 1 to 64 letters, digits, '.', '_' or '-'")]
     Name,
     /// The namespace is empty or too long.
-    #[error("the namespace of a ticket has 1 to 256 bytes")]
+    #[error("a ticket's namespace must be 1 to 256 bytes")]
     Namespace,
 }
 
@@ -235,8 +235,8 @@ pub enum Denied {
     Permission(Permission),
     /// The ticket is restricted to a namespace, and the operation is outside it.
     #[error(
-        "the ticket is for another namespace: use a ticket for this namespace, or a ticket \
-         without --namespace"
+        "the ticket is for another namespace; use a ticket for this namespace, or one without \
+         --namespace"
     )]
     Namespace,
 }

@@ -43,12 +43,12 @@ pub enum TicketError {
         chars_max: usize,
     },
     /// Characters are missing or were changed.
-    #[error("the ticket is damaged: characters are missing or changed; copy it again")]
+    #[error("the ticket is corrupt: characters are missing or changed; copy it again")]
     Damaged,
     /// The ticket was created by a release with a different ticket format.
     #[error(
-        "the ticket has format version {found} and this build knows {known}; \
-         use the newer release of raft-once on both sides"
+        "the ticket has format version {found}, but this build supports {known}; use the newer \
+         release of raft-once on both sides"
     )]
     Version {
         /// The version of the ticket.
@@ -187,7 +187,7 @@ impl Ticket {
         self.voter_list()?;
         let keys = self.voters.iter().map(|voter| voter.key);
         if keys.collect::<std::collections::BTreeSet<_>>().len() < self.voters.len() {
-            return Err(TicketError::Malformed("two voters have one key".into()));
+            return Err(TicketError::Malformed("two voters share one key".into()));
         }
         Ok(())
     }

@@ -78,7 +78,7 @@ pub(crate) fn unreachable_voters(links: &Links) -> Vec<(String, String)> {
     let unreachable = others.filter(|name| links.peer_named(name).is_none());
     let link_error = |name: &str| links.link_error(name).map(|error| error.to_string());
     let unreachable = unreachable.map(|name| {
-        let reason = link_error(&name).unwrap_or_else(|| "not linked yet".into());
+        let reason = link_error(&name).unwrap_or_else(|| "not connected".into());
         (name, reason)
     });
     unreachable.take(VOTERS_MAX).collect()
@@ -155,7 +155,7 @@ fn handle_voter_request(
         Ok(Ok(())) => BootstrapResponse::Accepted,
         Ok(Err(reason)) => BootstrapResponse::Rejected(reason),
         Err(error) => {
-            tracing::error!(%error, "the identity of this voter cannot be saved");
+            tracing::error!(%error, "cannot save this voter's identity");
             BootstrapResponse::Rejected(ProposalRejection::Retry)
         }
     }

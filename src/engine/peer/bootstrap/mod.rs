@@ -62,12 +62,9 @@ pub(crate) struct InitialMembership {
 /// A fatal bootstrap error.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum BootstrapError {
-    #[error(
-        "the data directory has a log, but not the identity of its voter; restore the whole \
-         directory"
-    )]
+    #[error("the data directory has a log but no voter identity; restore the whole directory")]
     NoIdentity,
-    #[error("the identity of this voter cannot be saved: {0}")]
+    #[error("cannot save this voter's identity: {0}")]
     SaveFailed(#[from] io::Error),
 }
 
@@ -78,11 +75,14 @@ pub(crate) enum WaitReason {
     #[error("nothing")]
     Nothing,
     /// Bootstrap is blocked by these voters.
-    #[error("the first start needs all voters once: {}", format_missing(_0))]
+    #[error(
+        "every voter must be reachable to bootstrap; missing: {}",
+        format_missing(_0)
+    )]
     MissingVoters(Vec<(String, MissingReason)>),
     /// This voter has an empty disk, but the voters in `members` already form a cluster.
     #[error(
-        "the network has begun with {}, and the data directory of this voter is empty; {}",
+        "the cluster was bootstrapped with {}, and this voter's data directory is empty; {}",
         members.join(", "),
         unjoined_advice(name)
     )]
@@ -90,15 +90,15 @@ pub(crate) enum WaitReason {
     /// The voters in `members` already form a cluster, but a quorum of the configured voters,
     /// including this one, have empty disks.
     #[error(
-        "the network has begun with {}, and the data directories of most voters are empty; if \
-         they are new, run `once members set`; if not, {QUORUM_LOSS_ADVICE}",
+        "the cluster was bootstrapped with {}, and the data directories of most voters are \
+         empty; if they are new, run `once members set`; otherwise {QUORUM_LOSS_ADVICE}",
         members.join(", ")
     )]
     QuorumUnjoined { members: Vec<String> },
     /// This voter is the only member of its cluster, and these configured voters belong to another.
     #[error(
-        "this voter is alone in its network, and others of its list belong to another one: {}. \
-         So it does not lead: {SPLIT_BRAIN_ADVICE}",
+        "split brain: this voter is alone in its cluster and will not lead, because these \
+         configured voters belong to another cluster: {}; {SPLIT_BRAIN_ADVICE}",
         _0.join(", ")
     )]
     SplitBrain(Vec<String>),
@@ -114,25 +114,25 @@ fn format_missing(missing: &[(String, MissingReason)]) -> String {
 /// Why a particular voter blocks the bootstrap.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum MissingReason {
-    #[error("not linked yet")]
+    #[error("not connected")]
     NotLinked,
     #[error(transparent)]
     Unreachable(LinkError),
-    #[error("does not answer")]
+    #[error("does not respond")]
     Unresponsive,
-    #[error("was started with the voters {}; start all with the same ones", _0.join(", "))]
+    #[error("was started with the voters {}; start every voter with the same list", _0.join(", "))]
     ListMismatch(Vec<String>),
-    #[error("has a log without a network; restore its data directory")]
+    #[error("has a log but no cluster ID; restore its data directory")]
     HasLog,
-    #[error("is about to begin the network")]
+    #[error("is about to bootstrap the cluster")]
     IsProposer,
     #[error("{0}")]
     Rejected(ProposalRejection),
 }
 
 /// The advice shown for a split brain.
-pub(super) const SPLIT_BRAIN_ADVICE: &str = "keep the data of one network, empty the data directories of the other voters, and start \
-     those again: see docs/operations.md#split-brain";
+pub(super) const SPLIT_BRAIN_ADVICE: &str = "keep the data of one cluster, empty the data directories of the other voters, and restart \
+     them: see docs/operations.md#split-brain";
 
 /// The advice shown after quorum loss, when no leader can be elected to replace a voter.
 pub(crate) const QUORUM_LOSS_ADVICE: &str =
@@ -164,8 +164,8 @@ pub(crate) fn is_bootstrapping(links: &Links, peer: &Peer) -> bool {
 /// Returns the advice for a voter with an empty disk in a cluster that is already bootstrapped.
 pub(crate) fn unjoined_advice(name: &str) -> String {
     format!(
-        "if it is new, run `once members set`; if not, bring its old disk back, or run \
-         `once members replace {name}`"
+        "if it is new, run `once members set`; otherwise restore its original disk or run `once \
+         members replace {name}`"
     )
 }
 
@@ -231,10 +231,7 @@ pub(crate) async fn run(
             continue;
         }
         if reason != last_logged && started_at.elapsed() >= WARN_DELAY {
-            tracing::warn!(
-                voter = identity.name,
-                "this voter takes no part yet: {reason}"
-            );
+            tracing::warn!(voter = identity.name, "not serving yet: {reason}");
             last_logged = reason.clone();
         }
         wait_tx.send_if_modified(|current| std::mem::replace(current, reason.clone()) != reason);

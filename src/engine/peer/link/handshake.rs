@@ -52,7 +52,9 @@ impl PeerInfo {
     fn check(&self, kind: AdmissionKind) -> Result<(), Refusal> {
         match (kind, self.voter.is_some()) {
             (AdmissionKind::Voter, true) | (AdmissionKind::Observer, false) => Ok(()),
-            _ => Err(Refusal::Malformed("it is not what it says".into())),
+            _ => Err(Refusal::Malformed(
+                "the claimed role does not match the proof".into(),
+            )),
         }
     }
 }
@@ -121,7 +123,7 @@ impl Hello {
             return Err(Refusal::WrongSecret);
         }
         let body = body.strip_suffix(&[kind::HELLO]);
-        let body = body.ok_or_else(|| Refusal::Malformed("it has no end".into()))?;
+        let body = body.ok_or_else(|| Refusal::Malformed("the hello is not terminated".into()))?;
         let info: PeerInfo = codec::decode(HELLO_VERSION, body).map_err(|error| match error {
             MalformedError::Version {
                 found,
@@ -196,7 +198,9 @@ pub(crate) fn decode_response(bytes: &[u8]) -> Result<Result<Welcome, Refusal>, 
     match tag {
         0 => codec::decode(HELLO_VERSION, body).map(Ok),
         1 => codec::decode(REFUSAL_VERSION, body).map(Err),
-        other => Err(MalformedError::Body(format!("an answer of kind {other}"))),
+        other => Err(MalformedError::Body(format!(
+            "unknown response tag {other}"
+        ))),
     }
 }
 

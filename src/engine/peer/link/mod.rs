@@ -111,10 +111,10 @@ impl fmt::Display for Peer {
 /// Why a request to a node failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum CallError {
-    #[error("there is no link to node {0}")]
+    #[error("not connected to node {0}")]
     NoLink(NodeId),
     /// One of the two nodes has not joined the cluster.
-    #[error("node {0} takes no part in this network yet")]
+    #[error("node {0} has not joined this cluster yet")]
     NotJoined(NodeId),
     /// The request may or may not have been delivered.
     #[error(transparent)]

@@ -33,9 +33,9 @@ impl Outages {
     /// Records why a voter is not linked, and logs it.
     pub(crate) fn record(&self, name: &str, error: LinkError) {
         if self.record_and_should_warn(name, &error) {
-            tracing::warn!(voter = name, reason = %error, "no link to a voter");
+            tracing::warn!(voter = name, reason = %error, "cannot connect to a voter");
         } else {
-            tracing::debug!(voter = name, reason = %error, "no link");
+            tracing::debug!(voter = name, reason = %error, "not connected");
         }
     }
 
@@ -71,7 +71,7 @@ impl Outages {
         let remove = |outages: &mut BTreeMap<_, _>| outage = outages.remove(name);
         self.by_voter.send_modify(remove);
         if outage.is_some_and(|outage| !outage.logged.is_empty()) {
-            tracing::warn!(voter = name, "the voter is linked again");
+            tracing::warn!(voter = name, "reconnected to a voter");
         }
     }
 

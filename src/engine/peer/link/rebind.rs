@@ -31,7 +31,7 @@ pub(crate) async fn run_rebind_loop(links: Arc<Links>) {
         // Check again after the leadership transfer: the new leader may itself have just rebound.
         if transport.rebind_due() == RebindDue::Now || is_prepared && is_idle(&links) {
             links.close_where(code::REPLACED, |_| {
-                Some("this voter binds its socket anew".into())
+                Some("this voter is rebinding its socket".into())
             });
             transport.rebind().await;
         }

@@ -184,7 +184,7 @@ impl Links {
         drop(table);
         for link in closed {
             link.connection
-                .close(code::JOINED, "this node joined a network");
+                .close(code::JOINED, "this node joined a cluster");
         }
         Ok(result)
     }
@@ -300,7 +300,7 @@ impl Links {
     pub(crate) fn serve<H: Handler>(&self, handler: &Arc<H>) {
         let handler: Weak<H> = Arc::downgrade(handler);
         let is_first = self.handler.set(handler).is_ok();
-        assert!(is_first, "links have one handler");
+        assert!(is_first, "the handler must be installed only once");
     }
 
     pub(crate) fn handler(&self) -> Option<Arc<dyn Handler>> {
@@ -388,7 +388,7 @@ impl Links {
             self.spawn(async move {
                 tokio::time::sleep(linger).await;
                 let connection = &displaced.connection;
-                connection.close(code::REPLACED, "there is another link");
+                connection.close(code::REPLACED, "replaced by another link");
             });
         }
         if let Some(name) = link.peer.name() {
@@ -502,7 +502,7 @@ impl Links {
             .await
             .is_err()
         {
-            tracing::warn!("some tasks of the links did not end in time");
+            tracing::warn!("timed out waiting for connection tasks to stop");
         }
         self.config.transport.close().await;
     }

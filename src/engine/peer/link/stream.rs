@@ -55,7 +55,7 @@ impl SyncTracker {
     /// Removes the peer's synced record number from the frame and records it.
     pub(crate) fn strip_trailer(&self, frame: &mut Vec<u8>) -> Result<(), TransportError> {
         let Some((_, synced)) = frame.split_last_chunk::<SYNCED_BYTES>() else {
-            return Err(TransportError::Malformed("a frame without its end"));
+            return Err(TransportError::Malformed("a frame without its trailer"));
         };
         let synced = u64::from_le_bytes(*synced);
         frame.truncate(frame.len() - SYNCED_BYTES);

@@ -39,7 +39,7 @@ impl RunningVoter {
 
     async fn wait_for_bootstrap(self) -> BootstrapOutcome {
         let result = tokio::time::timeout(Duration::from_secs(60), self.task).await;
-        result.expect("in vain").unwrap().unwrap()
+        result.expect("timed out").unwrap().unwrap()
     }
 
     /// Waits until the named voter blocks the bootstrap for a reason that satisfies `predicate`.
@@ -52,7 +52,7 @@ impl RunningVoter {
         };
         let result = self.wait_rx.wait_for(is_reported);
         let result = tokio::time::timeout(Duration::from_secs(60), result).await;
-        result.expect("in vain").unwrap();
+        result.expect("timed out").unwrap();
     }
 
     /// Simulates a crash: the process sends nothing further.
@@ -90,7 +90,7 @@ async fn single_voter_bootstraps_alone() {
         delay: after,
     }) = outcome.initialize
     else {
-        panic!("nobody else could");
+        panic!("the only voter must initialize the cluster");
     };
     assert_eq!(
         (members.len(), members[0].id, after),
@@ -131,7 +131,7 @@ async fn three_voters_bootstrap_one_network() {
         .await;
     let text = early.wait_rx.borrow().to_string();
     assert!(
-        text.contains("needs all voters once: a (") && text.contains("), c ("),
+        text.contains("to bootstrap; missing: a (") && text.contains("), c ("),
         "{text}"
     );
     let a = RunningVoter::start(&net, "a", &disks[0].1, "abc");
@@ -153,7 +153,7 @@ async fn three_voters_bootstrap_one_network() {
         ranks.push(initialize.delay.as_secs());
     }
     assert_eq!(ranks, [0, 1, 2]);
-    wait_until("all can be asked", || {
+    wait_until("all voters are linked", || {
         links.iter().all(|links| links.linked_voters().len() == 2)
     })
     .await;
@@ -253,7 +253,7 @@ async fn unjoined_voter_waits_for_invitation() {
     };
     unjoined.wait_rx.wait_for(is_unjoined).await.unwrap();
     let text = unjoined.wait_rx.borrow().to_string();
-    assert!(text.contains("has begun with a, b, and"), "{text}");
+    assert!(text.contains("was bootstrapped with a, b, and"), "{text}");
     sleep(Duration::from_secs(60)).await;
     assert!(!unjoined.task.is_finished());
 
@@ -274,7 +274,10 @@ async fn unjoined_voter_waits_for_invitation() {
         (outcome.network, outcome.initialize),
         (NetworkId([7; 16]), None)
     );
-    wait_until("it is asked", || a.linked_voters().contains(&id)).await;
+    wait_until("the new member is linked", || {
+        a.linked_voters().contains(&id)
+    })
+    .await;
     // Inviting is idempotent, in case the first response was lost.
     invite(&a, id, members).await.unwrap();
     // The cluster ID survives a restart.

@@ -148,8 +148,8 @@ async fn broken_link_is_reestablished() {
     let net = SimNet::new(1);
     let (nodes, _) = start_three_voters(&net).await;
     net.isolate(addr_of("a"));
-    wait_until("a is alone", || nodes[0].linked_voters().is_empty()).await;
-    wait_until("a says why", || {
+    wait_until("a is partitioned", || nodes[0].linked_voters().is_empty()).await;
+    wait_until("a reports the error", || {
         let error = nodes[0].link_error("b").map(|error| error.to_string());
         error.is_some_and(|error| error.contains("no answer from 127.0.0.1:98"))
     })
@@ -169,7 +169,7 @@ async fn restarted_voter_replaces_its_dead_link_promptly() {
     let b = start_voter(&net, "b", &disks[1], "abc");
     let started_at = tokio::time::Instant::now();
     assert!(pending.await.is_err());
-    wait_until("b is linked anew", || b.linked_voters().len() == 2).await;
+    wait_until("b is linked again", || b.linked_voters().len() == 2).await;
     // In simulated time, this is long before the old link would time out.
     assert!(started_at.elapsed() < Duration::from_millis(1_000));
     assert_eq!(nodes[0].call(id(2), b"x".to_vec()).await.unwrap(), b"a x");
@@ -185,7 +185,7 @@ async fn voters_of_two_networks_refuse_each_other() {
         theirs: NetworkId([7; 16]),
         ours: NetworkId([8; 16]),
     };
-    wait_until("a hears why", || {
+    wait_until("a is refused", || {
         a.link_error("b") == Some(LinkError::Refused(other.clone()))
     })
     .await;
@@ -232,7 +232,7 @@ async fn rolled_back_disk_is_refused() {
     // An intact disk has at least the records that it reported.
     let intact = start_voter(&net, "b", &disks[1], "abc");
     wait_until("b is linked", || intact.is_linked(id(1))).await;
-    wait_until("c hears it, too", || disks[2].peer_synced(id(2)) == 5).await;
+    wait_until("c has the number too", || disks[2].peer_synced(id(2)) == 5).await;
     intact.close("").await;
     disks[0].with(|data| data.synced = 9);
     let recorded = copy.with(|data| data.peers.clone());
@@ -241,7 +241,7 @@ async fn rolled_back_disk_is_refused() {
         actual: 0,
         expected: 5,
     };
-    wait_until("b hears why", || {
+    wait_until("b is refused", || {
         ["a", "c"]
             .iter()
             .all(|name| restored.link_error(name) == Some(LinkError::Refused(expected.clone())))
@@ -270,7 +270,7 @@ async fn voter_restored_from_vm_snapshot_is_refused() {
         actual: 3,
         expected: 5,
     };
-    wait_until("b hears why", || {
+    wait_until("b is refused", || {
         nodes[1].link_error("a") == Some(LinkError::Refused(expected.clone()))
     })
     .await;
@@ -282,7 +282,7 @@ async fn idle_voters_exchange_synced_record_numbers() {
     let (_nodes, disks) = start_three_voters(&net).await;
     for synced in [5, 6] {
         disks[1].with(|data| data.synced = synced);
-        wait_until("the others know it", || {
+        wait_until("the others have the number", || {
             [0, 2]
                 .iter()
                 .all(|n| disks[*n].peer_synced(id(2)) == synced)
@@ -310,7 +310,7 @@ async fn cloned_voter_is_refused_while_original_is_alive() {
         &disks[1].copy(),
         "abc",
     ));
-    wait_until("the clone hears why", || {
+    wait_until("the clone is refused", || {
         ["a", "c"]
             .iter()
             .all(|name| clone.link_error(name) == Some(LinkError::Refused(Refusal::Duplicate)))
@@ -319,7 +319,7 @@ async fn cloned_voter_is_refused_while_original_is_alive() {
     assert!(clone.peers().is_empty());
     wait_for_full_mesh(&nodes).await;
     nodes[1].close("").await;
-    wait_until("there is one left", || clone.linked_voters().len() == 2).await;
+    wait_until("the clone is admitted", || clone.linked_voters().len() == 2).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -339,7 +339,7 @@ async fn observer_stays_with_first_network() {
     );
     assert_eq!(a.call(observer.local_id(), Vec::new()).await.ok(), None);
     let b = start_voter(&net, "b", &disk_in("b", 2, Some(8)), "b");
-    wait_until("it refuses another one", || {
+    wait_until("the other cluster is refused", || {
         let error = observer.link_error("b");
         matches!(
             error,
@@ -352,7 +352,10 @@ async fn observer_stays_with_first_network() {
     let mut config = observer_config(&net, "abc");
     config.network_id = Some(NetworkId([8; 16]));
     let other = start(config);
-    wait_until("it finds its own", || other.linked_voters() == [id(2)]).await;
+    wait_until("it links to its own cluster", || {
+        other.linked_voters() == [id(2)]
+    })
+    .await;
     assert!(!other.is_linked(id(1)));
 }
 
@@ -392,7 +395,10 @@ async fn duplicated_hello_is_not_treated_as_request() {
     })
     .await;
     let has_peer_number = |disk: &Disk| disk.with(|data| !data.peers.is_empty());
-    wait_until("both have heard", || disks.iter().all(has_peer_number)).await;
+    wait_until("both have the other's number", || {
+        disks.iter().all(has_peer_number)
+    })
+    .await;
     tokio::time::sleep(Duration::from_secs(1)).await;
     for disk in disks {
         let highest = disk.with(|data| data.peers.values().copied().max());
@@ -408,7 +414,10 @@ async fn observer_staggers_its_dials() {
     let observer = start(observer_config(&net, "abc"));
     wait_until("it is linked", || !observer.linked_voters().is_empty()).await;
     assert_eq!(net.counts().connections, before + 1);
-    wait_until("all are", || observer.linked_voters().len() == voters.len()).await;
+    wait_until("all voters are linked", || {
+        observer.linked_voters().len() == voters.len()
+    })
+    .await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -429,12 +438,12 @@ async fn required_level_excludes_old_voter_but_not_observer() {
     })
     .await;
     new.require_level(2);
-    wait_until("the old voter is out", || {
+    wait_until("the old voter is disconnected", || {
         !new.is_linked(id(2)) && !old.is_linked(id(1))
     })
     .await;
     // Both redial and receive the refusal.
-    wait_until("the old voter knows why", || {
+    wait_until("the old voter is refused", || {
         let error = old.link_error("a").map(|error| error.to_string());
         error.is_some_and(|error| error.contains("run the newer release"))
     })

@@ -223,5 +223,5 @@ pub(super) async fn wait_until(description: &str, mut condition: impl FnMut() ->
         }
     };
     let result = tokio::time::timeout(Duration::from_secs(60), poll).await;
-    assert!(result.is_ok(), "in vain awaited: {description}");
+    assert!(result.is_ok(), "timed out waiting for: {description}");
 }

@@ -40,9 +40,9 @@ const RETRY_BACKOFF: Duration = Duration::from_millis(200);
 pub(super) enum TransferError {
     #[error(transparent)]
     Spool(#[from] SpoolError),
-    #[error("the follower takes no rows now")]
+    #[error("the follower is not accepting snapshot pages")]
     Unresponsive,
-    #[error("the follower has lost rows")]
+    #[error("the follower lost snapshot pages that it had acknowledged")]
     RolledBack,
 }
 

@@ -159,7 +159,7 @@ impl Follower<'_> {
         let snapshot = cluster.disk.stores().1.get_current_snapshot().await?;
         let snapshot = snapshot.unwrap();
         let SnapshotData::Rows(rows) = snapshot.snapshot else {
-            panic!("it is to be sent");
+            panic!("expected a snapshot with rows");
         };
         send_rows(&rows, &self.disk.state).map_err(io::Error::other)?;
         let meta = snapshot.meta;

@@ -53,7 +53,11 @@ async fn snapshot_is_taken_at_startup_and_once_when_idle() {
     assert_eq!(durable(&raft), Some(applied(&raft)));
     let changes = disk.changes();
     sleep(5 * SECOND).await;
-    assert_eq!(disk.changes(), changes, "the disk does not rest");
+    assert_eq!(
+        disk.changes(),
+        changes,
+        "the disk is still written while idle"
+    );
 }
 
 #[tokio::test(start_paused = true)]

@@ -177,12 +177,12 @@ fn log_skew(ahead_ms: i64) {
     } else if ahead_ms > 0 {
         tracing::warn!(
             seconds,
-            "the clock of this voter is behind the others: set it"
+            "the clock of this voter is behind the other voters; check NTP"
         );
     } else {
         tracing::warn!(
             seconds,
-            "the clock of this voter is ahead of the others: set it"
+            "the clock of this voter is ahead of the other voters; check NTP"
         );
     }
 }
@@ -246,7 +246,7 @@ mod tests {
         let latest = || time.latest_ms().map(|ms| ms / 1_000);
         for _ in 0..2 {
             time.record_offsets(vec![0, -DAY]);
-            assert_eq!(latest(), Some(5_000_000), "the own clock may be right");
+            assert_eq!(latest(), Some(5_000_000), "the local clock may be right");
             assert!(time.now_ms() < Some(5_000_000_000 - DAY as u64 + 1_000));
         }
         time.record_offsets(vec![0, -DAY, -DAY]);

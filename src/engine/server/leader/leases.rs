@@ -122,7 +122,7 @@ impl LeaseLeader<'_> {
         for (group, session) in expired {
             let step = LeaseStep::End;
             let op = Op::Lease(lease::LeaseCommand { session, step });
-            tracing::info!(?group, node = %session.node, "a silent session loses its leases");
+            tracing::info!(?group, node = %session.node, "session expired; releasing its leases");
             let command = Payload(Command { group, op }.encode());
             // Append only in this term: the session may since have renewed with another leader.
             self.0.raft.append_in_term(term, command).await;

@@ -16,7 +16,8 @@ use crate::engine::state_machine::task::{Failure, Outcome, Policy};
 use crate::id::{GroupId, Version};
 
 fn tick(rng: &mut StdRng) -> Tick {
-    Tick::from_unix_ms(1_700_000_000_000 + 1_000 * rng.random_range(0..9)).expect("it is one")
+    Tick::from_unix_ms(1_700_000_000_000 + 1_000 * rng.random_range(0..9))
+        .expect("the time is in range")
 }
 
 pub(crate) fn slot(rng: &mut StdRng) -> Slot {
@@ -39,7 +40,7 @@ fn spec(rng: &mut StdRng) -> JobSpec {
     let base = BaseSpec {
         schedule: "0 0 12 * * *".into(),
         zone: "UTC".into(),
-        after: Tick::from_unix_ms(1_699_999_999_000).expect("it is one"),
+        after: Tick::from_unix_ms(1_699_999_999_000).expect("the time is in range"),
         policy: if rng.random() {
             Policy::AtMostOnce
         } else {
@@ -132,12 +133,12 @@ pub(crate) fn job(rng: &mut StdRng) -> Arc<JobRow> {
     for index in 1.. {
         let command = valid_command(rng, index);
         let reply = machine::apply(&mut rows, group, Version::new(index), &command);
-        let job = reply.expect("rows in memory can be read").job;
+        let job = reply.expect("in-memory rows are readable").job;
         if let Some(job) = job.filter(|_| rng.random_range(0..9) == 0) {
             return job;
         }
     }
-    unreachable!("the loop has no end")
+    unreachable!("the range is unbounded")
 }
 
 pub(crate) fn reply(rng: &mut StdRng) -> JobReply {

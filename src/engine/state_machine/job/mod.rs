@@ -233,7 +233,7 @@ impl JobCommand {
         }
         match &self.step {
             JobStep::Succeed { output, .. } if output.len() > ERROR_BYTES_MAX => {
-                Err("the output of a job that is kept has 256 bytes at most")
+                Err("a job's stored output must be at most 256 bytes")
             }
             JobStep::Notify(notify) => notify.check(),
             JobStep::Finish { outcome, .. } => check_error(outcome),
@@ -241,13 +241,13 @@ impl JobCommand {
             JobStep::Skip(SkippedTicks { first, last, .. })
                 if !first.is_valid() || !last.is_valid() || first > last =>
             {
-                Err("there are no such ticks")
+                Err("invalid tick range")
             }
             JobStep::ResumeFrom { after: tick }
             | JobStep::Claim {
                 slot: Slot::Tick(tick),
                 ..
-            } if !tick.is_valid() => Err("there is no such tick"),
+            } if !tick.is_valid() => Err("invalid tick"),
             _ => Ok(()),
         }
     }

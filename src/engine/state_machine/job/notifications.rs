@@ -393,7 +393,7 @@ fn destination<R: Rows>(rows: &R, group: GroupId, job: JobId) -> Result<Destinat
             Action::Call(call) => codec::encode(0, &call.url),
             Action::Command(argv) => codec::encode(1, argv),
         });
-        u64::from_be_bytes(*hash.as_bytes().first_chunk().expect("it has 32 bytes"))
+        u64::from_be_bytes(*hash.as_bytes().first_chunk().expect("a hash has 32 bytes"))
     }))
 }
 

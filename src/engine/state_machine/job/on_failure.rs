@@ -179,7 +179,7 @@ pub(super) fn remove_all<R: RowsMut>(
 pub(super) fn check(action: &Action) -> Result<(), &'static str> {
     action.check()?;
     if codec::encode(0, action).len() > SPEC_BYTES_MAX {
-        return Err("what is done when a job fails has 8 KiB at most");
+        return Err("the on-failure action must be at most 8 KiB");
     }
     Ok(())
 }

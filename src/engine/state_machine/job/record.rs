@@ -360,7 +360,7 @@ fn fits_in_row(executions: &[ExecutionRow]) -> bool {
 pub(crate) fn check_error(outcome: &Outcome) -> Result<(), &'static str> {
     match outcome {
         Outcome::Failed(Failure::Error(reason)) if reason.len() > ERROR_BYTES_MAX => {
-            Err("the reason of a failure of a job has 256 bytes at most")
+            Err("a job's failure reason must be at most 256 bytes")
         }
         _ => Ok(()),
     }

@@ -101,10 +101,10 @@ impl Action {
     pub(super) fn check(&self) -> Result<(), &'static str> {
         match self {
             Self::Command(argv) if argv.is_empty() || argv.len() > ARGUMENTS_MAX => {
-                Err("a command is a program and up to 63 arguments")
+                Err("a command must have a program and at most 63 arguments")
             }
             Self::Call(call) if call.headers.len() > ARGUMENTS_MAX => {
-                Err("a call has up to 64 headers")
+                Err("a call must have at most 64 headers")
             }
             Self::Call(_) | Self::Command(_) => Ok(()),
         }
@@ -139,25 +139,27 @@ impl JobSpec {
     /// Validates the spec before it is proposed.
     pub(crate) fn check(&self) -> Result<(), &'static str> {
         if self.schedule.is_empty() || self.schedule.len() > SCHEDULE_BYTES_MAX {
-            return Err("a schedule has 1 to 128 bytes");
+            return Err("a schedule must be 1 to 128 bytes");
         }
         if self.zone.is_empty() || self.zone.len() > SCHEDULE_BYTES_MAX {
-            return Err("the name of a time zone has 1 to 128 bytes");
+            return Err("a time zone name must be 1 to 128 bytes");
         }
         if let Some(name) = self.name() {
             check_name(name)?;
         }
         if !self.after.is_valid() {
-            return Err("a job is made at a civil time");
+            return Err("a job's start must be a valid civil time");
         }
         let timeout_ms = self.timeout_ms;
         let is_in_range = (TIMEOUT_MS_MIN..=TIMEOUT_MS_MAX).contains(&timeout_ms);
         if !is_in_range && (timeout_ms != NO_TIMEOUT_MS || self.program().is_none()) {
-            return Err("a job's timeout is from 100 ms to 30 days, and only a command needs none");
+            return Err(
+                "a job's timeout must be from 100 ms to 30 days; only a command may have none",
+            );
         }
         self.action.check()?;
         if self.bytes() > SPEC_BYTES_MAX {
-            return Err("a job has 8 KiB at most, its description, headers and body included");
+            return Err("a job must be at most 8 KiB, including its description, headers and body");
         }
         match self.policy {
             Policy::AtMostOnce => Ok(()),
@@ -184,8 +186,8 @@ pub(crate) fn check_name(name: &str) -> Result<(), &'static str> {
         Ok(())
     } else {
         Err(
-            "a name has 1 to 63 letters, digits, dots, hyphens and underscores, begins with a \
-             letter or digit, and is no number",
+            "a name must be 1 to 63 letters, digits, dots, hyphens or underscores, must start \
+             with a letter or digit, and must not be a number",
         )
     }
 }

@@ -162,19 +162,19 @@ pub(crate) fn check_ttl(ttl_ms: u64) -> Result<(), &'static str> {
     if (TTL_MS_MIN..=TTL_MS_MAX).contains(&ttl_ms) {
         Ok(())
     } else {
-        Err("the ttl of a lease is between 1 second and 1 hour")
+        Err("a lease's TTL must be between 1 second and 1 hour")
     }
 }
 
 pub fn check_holder(holder: &str) -> Result<(), &'static str> {
     let result = check_actor(holder);
-    result.map_err(|_| "the name of a holder has 128 bytes at most, and no control characters")
+    result.map_err(|_| "a holder's name must be at most 128 bytes, without control characters")
 }
 
 /// Validates a lease name chosen by a user.
 pub fn check_lease_name(name: &str) -> Result<(), &'static str> {
     let result = check_name(name);
-    result.map_err(|_| "the name of a lease has 1 to 200 bytes and no control characters")
+    result.map_err(|_| "a lease name must be 1 to 200 bytes, without control characters")
 }
 
 fn check_any_name(name: &str) -> Result<(), &'static str> {

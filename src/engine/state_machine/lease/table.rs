@@ -66,7 +66,7 @@ pub(crate) fn sessions<R: Rows>(rows: &R) -> Result<Vec<(GroupId, SessionId, u64
         for (key, value) in entries {
             let session: SessionRow = rows::unpack(&value)?;
             let group = key.get(1..).and_then(|key| key.first_chunk());
-            let group = group.ok_or(MalformedError::Body("a session without a group".into()))?;
+            let group = group.ok_or(MalformedError::Body("a session's key has no group".into()))?;
             let id = rows::unpack(rows::key_suffix(&key))?;
             sessions.push((GroupId::from_bytes(*group), id, session.ttl_ms));
         }
@@ -277,5 +277,5 @@ fn session_lease_keys(group: GroupId, session: SessionId) -> rows::KeyRange {
 
 fn decode_name(bytes: &[u8]) -> Result<LeaseName, MalformedError> {
     let name = String::from_utf8(bytes.to_vec());
-    name.map_err(|_| MalformedError::Body("the name of a lease is no text".into()))
+    name.map_err(|_| MalformedError::Body("a lease name is not valid UTF-8".into()))
 }

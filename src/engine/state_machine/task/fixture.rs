@@ -125,12 +125,12 @@ pub(super) fn check_task(task: &TaskRow, version: Version) -> Result<(), &'stati
     let last_attempt = task.attempt.as_ref();
     let claimed_at = last_attempt.map_or(task.generation, |attempt| attempt.version);
     if task.generation > claimed_at || claimed_at > task.changed || task.changed > version {
-        return Err("a task is beyond what is applied");
+        return Err("the task's versions are out of order");
     }
     match last_attempt {
-        Some(attempt) if attempt.number == 0 => Err("a task was started too rarely"),
+        Some(attempt) if attempt.number == 0 => Err("the attempt number is zero"),
         Some(attempt) if attempt.number > task.spec.policy.retries() + 1 => {
-            Err("a task was started too often")
+            Err("the attempt number exceeds the retry limit")
         }
         _ => Ok(()),
     }

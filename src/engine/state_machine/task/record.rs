@@ -162,7 +162,7 @@ impl fmt::Debug for ClaimId {
 
 /// The error returned when a string is not a valid [`ClaimId`].
 #[derive(Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("a claim id is the 32 hexadecimal digits that the claim was answered with")]
+#[error("a claim ID must be the 32 hexadecimal digits that the claim returned")]
 pub struct ClaimIdError;
 
 debug_is_display!(ClaimIdError);
@@ -189,10 +189,10 @@ impl TaskSpec {
     pub fn check(&self) -> Result<(), &'static str> {
         match self.policy {
             Policy::AtLeastOnce { retries_max, .. } if retries_max > RETRIES_MAX => {
-                Err("a task is retried 1,000 times at most")
+                Err("a task can be retried at most 1,000 times")
             }
             Policy::AtLeastOnce { backoff_max_ms, .. } if backoff_max_ms > BACKOFF_MS_MAX => {
-                Err("the pause before a retry is a day at most")
+                Err("the retry backoff must be at most one day")
             }
             _ => Ok(()),
         }
@@ -285,7 +285,7 @@ impl TaskMetadata {
         if bytes <= METADATA_BYTES_MAX {
             Ok(())
         } else {
-            Err("the labels and annotations of a task have 8,192 bytes at most")
+            Err("a task's labels and annotations must total at most 8,192 bytes")
         }
     }
 }
@@ -397,7 +397,7 @@ pub enum HistoryAction {
 
 pub fn check_name(name: &str) -> Result<(), &'static str> {
     if name.is_empty() || name.len() > NAME_BYTES_MAX || name.chars().any(char::is_control) {
-        return Err("a task's name has 1 to 200 bytes and no control characters");
+        return Err("a task name must be 1 to 200 bytes, without control characters");
     }
     Ok(())
 }
@@ -407,14 +407,14 @@ pub(crate) fn check_actor(name: &str) -> Result<(), &'static str> {
     if name.len() <= ACTOR_BYTES_MAX && !name.chars().any(char::is_control) {
         Ok(())
     } else {
-        Err("the name of an executor or operator has 128 bytes at most, and no control characters")
+        Err("an executor or operator name must be at most 128 bytes, without control characters")
     }
 }
 
 pub(crate) fn check_outcome(outcome: &Outcome) -> Result<(), &'static str> {
     match outcome {
         Outcome::Failed(Failure::Error(reason)) if reason.len() > REASON_BYTES_MAX => {
-            Err("the reason of a failure has 512 bytes at most")
+            Err("a failure reason must be at most 512 bytes")
         }
         _ => Ok(()),
     }
@@ -428,7 +428,7 @@ mod tests {
     fn long_reason_is_truncated_at_char_boundary() {
         let long = Outcome::failed("é".repeat(400)).truncated(REASON_BYTES_MAX);
         let Outcome::Failed(Failure::Error(reason)) = long else {
-            unreachable!("it failed")
+            unreachable!("the outcome is a failure")
         };
         assert!(reason.len() <= REASON_BYTES_MAX && reason.ends_with("é [..]"));
         let truncated = Outcome::failed("no such file: a.txt").truncated(12);

@@ -181,5 +181,5 @@ fn expiry_key(group: GroupId, at_ms: u64, name: &str) -> Vec<u8> {
 
 fn decode_name(bytes: &[u8]) -> Result<TaskName, MalformedError> {
     let name = String::from_utf8(bytes.to_vec());
-    name.map_err(|_| MalformedError::Body("the name of a task is no text".into()))
+    name.map_err(|_| MalformedError::Body("a task name is not valid UTF-8".into()))
 }

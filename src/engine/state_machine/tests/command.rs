@@ -89,7 +89,10 @@ fn unsupported_level_fails_to_decode() {
 fn level_never_decreases_and_initial_level_has_no_row() {
     let mut state = BTreeMap::new();
     apply(&mut state, Version::new(1), &raise(INITIAL)).unwrap();
-    assert!(state.is_empty(), "the first release knows no such row");
+    assert!(
+        state.is_empty(),
+        "the first release cannot read a level row"
+    );
     apply(&mut state, Version::new(2), &raise(LEVEL)).unwrap();
     apply(&mut state, Version::new(3), &raise(INITIAL)).unwrap();
     assert_eq!(level::get(&state), Ok(LEVEL));

@@ -139,7 +139,7 @@ fn job_and_lease_commands() -> Vec<Command> {
         )
     };
     let JobStep::Create(other) = spec("other", Overlap::Skip) else {
-        unreachable!("it creates a job")
+        unreachable!("the step is a creation")
     };
     let slot = |second| Slot::Tick(tick(second));
     let claim = |second| JobStep::Claim {
@@ -436,7 +436,7 @@ fn notification_commands() -> Vec<Command> {
     ];
     let template = commands[0].clone();
     let Op::JobStep(job) = &template.op else {
-        unreachable!("it creates a job")
+        unreachable!("the first command creates a job")
     };
     let abandon = JobStep::Abandon {
         slot: Slot::Tick(Tick::new(2024, 1, 1, 0, 0, 3).unwrap()),

@@ -121,7 +121,7 @@ fn open(disk: &SimDisk) -> Result<Log, OpenError> {
 /// whether it opened.
 pub(crate) fn log_recovery(bytes: &[u8]) -> bool {
     let disk = SimDisk::new(1);
-    write(&disk, &mut Script(bytes)).expect("nothing fails on this disk");
+    write(&disk, &mut Script(bytes)).expect("no faults are injected");
     let log = match open(&disk) {
         Ok(log) => log,
         Err(error) => {
@@ -130,9 +130,9 @@ pub(crate) fn log_recovery(bytes: &[u8]) -> bool {
             return false;
         }
     };
-    let recovered = contents(&log).expect("it is open");
+    let recovered = contents(&log).expect("the log is open");
     let disk = disk.kill();
-    let log = open(&disk).expect("it was opened before");
+    let log = open(&disk).expect("the log opened before");
     assert_eq!(contents(&log), Ok(recovered.clone()));
     let next = LogEntry {
         at: LogPosition {
@@ -141,9 +141,11 @@ pub(crate) fn log_recovery(bytes: &[u8]) -> bool {
         },
         payload: [7; 5].into(),
     };
-    log.append(vec![next.clone()], |result| result.expect("nothing fails"));
+    log.append(vec![next.clone()], |result| {
+        result.expect("no faults are injected")
+    });
     futures::executor::block_on(log.close());
-    let log = open(&disk.kill()).expect("it was opened before");
+    let log = open(&disk.kill()).expect("the log opened before");
     let (vote, _, synced, mut entries) = recovered;
     entries.push(next.clone());
     assert_eq!(

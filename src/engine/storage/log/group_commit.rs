@@ -30,7 +30,7 @@ impl GroupCommit {
             self.shared.metrics.store_queue_bytes.sub(batch.bytes);
             if !batch.complete(&result) {
                 // The caller's state is now unknown, and continuing would hide that.
-                self.shared.health.poison("a callback of the log panicked");
+                self.shared.health.poison("a log callback panicked");
             }
             // Rotate after the callbacks, so that no caller waits for a new segment.
             if result.is_err() || self.rotate().is_err() {
@@ -77,7 +77,7 @@ impl GroupCommit {
     fn rotate(&mut self) -> Result<(), StorageError> {
         self.shared.health.check()?;
         self.writer.rotate().map_err(|error| {
-            let reason = format!("the log could not go on in a new segment: {error}");
+            let reason = format!("the log could not rotate to a new segment: {error}");
             self.shared.health.poison(&reason)
         })
     }
@@ -87,7 +87,7 @@ impl GroupCommit {
 impl Drop for GroupCommit {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            self.shared.health.poison("the writer of the log panicked");
+            self.shared.health.poison("the log writer panicked");
         }
         self.shared.fail_pending();
     }

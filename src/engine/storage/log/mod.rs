@@ -101,7 +101,7 @@ impl Log {
                 let thread = std::thread::Builder::new().name("once-log".into());
                 thread
                     .spawn(|| futures::executor::block_on(run))
-                    .map_err(OpenError::io("the log cannot start a thread"))?;
+                    .map_err(OpenError::io("cannot start the log's writer thread"))?;
             }
         }
         Ok(Self(Arc::new(Handle {

@@ -47,7 +47,7 @@ impl Replay {
         is_last: bool,
     ) -> Result<(TrackedSegment, SegmentEnd), OpenError> {
         let (file, head) = open(disk, number)?;
-        let head = head.ok_or_else(|| corrupt(number, "has a damaged head"))?;
+        let head = head.ok_or_else(|| corrupt(number, "has a corrupt head"))?;
         if self.sequence == 0 {
             // The oldest segment's head summarizes the deleted segments before it.
             self.sequence = head.first_sequence - 1;
@@ -57,7 +57,7 @@ impl Replay {
         // deleted.
         let state_matches = head.state == self.contents.state;
         if head.first_sequence != self.sequence + 1 || !state_matches {
-            let message = format!("does not go on after record {}", self.sequence);
+            let message = format!("does not continue from record {}", self.sequence);
             return Err(corrupt(number, &message));
         }
         let segment = Segment {
@@ -77,7 +77,7 @@ impl Replay {
             Tail::Clean => Ok((tracked, end)),
             Tail::Torn if is_last => Ok((tracked, end)),
             _ => {
-                let message = format!("is damaged at byte {}, in a synced record", end.used);
+                let message = format!("is corrupt at byte {}, in an fsynced record", end.used);
                 Err(corrupt(number, &message))
             }
         }

@@ -130,7 +130,7 @@ impl Segment {
             Some((_, LogRecord::Entry(entry))) if entry.at == at => Ok(entry),
             _ => Err(io::Error::new(
                 io::ErrorKind::InvalidData,
-                format!("entry {} is damaged", at.index),
+                format!("entry {} is corrupt", at.index),
             )),
         }
     }

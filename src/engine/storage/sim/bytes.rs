@@ -55,7 +55,7 @@ impl Bytes {
 
     /// Overwrites existing bytes.
     pub(super) fn write(&mut self, from: usize, bytes: &[u8]) {
-        assert!(from + bytes.len() <= self.len, "a write behind the end");
+        assert!(from + bytes.len() <= self.len, "write past the end");
         let mut offset = from;
         let mut remaining = bytes;
         while !remaining.is_empty() {
@@ -71,7 +71,9 @@ impl Bytes {
     /// Copies the range `from..to` from `other`.
     pub(super) fn copy_from(&mut self, other: &Self, from: usize, to: usize) {
         let mut part = vec![0; to - from];
-        other.read(from, &mut part).expect("both are as long");
+        other
+            .read(from, &mut part)
+            .expect("the range is within both buffers");
         self.write(from, &part);
     }
 
@@ -83,7 +85,7 @@ impl Bytes {
 
     pub(super) fn to_vec(&self) -> Vec<u8> {
         let mut contents = vec![0; self.len];
-        self.read(0, &mut contents).expect("it is as long");
+        self.read(0, &mut contents).expect("the lengths are equal");
         contents
     }
 }

@@ -95,7 +95,10 @@ mod tests {
     fn no_false_negatives_and_few_false_positives() {
         let filter = KeyFilter::default();
         let key = |n: u32| n.to_be_bytes();
-        assert!(!filter.is_absent(&key(0)), "nobody knows yet");
+        assert!(
+            !filter.is_absent(&key(0)),
+            "an incomplete filter rules nothing out"
+        );
         filter.set_complete();
         assert!(filter.is_absent(&key(0)));
         let count = 3 * FIRST_STAGE_KEYS as u32;

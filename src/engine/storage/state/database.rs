@@ -59,7 +59,7 @@ const SENT_VERSION_TTL: Duration = Duration::from_secs(600);
 
 impl StateDatabase {
     pub(super) fn open(disk: &Arc<dyn Disk>, config: StateConfig) -> Result<Self, OpenError> {
-        let io_error = OpenError::io("what a crash has left cannot be deleted");
+        let io_error = OpenError::io("cannot remove orphaned spool files");
         spool::remove_orphans(disk.as_ref()).map_err(io_error)?;
         let (file, is_new) = PageFile::open(disk)?;
         let backend = Backend(file.clone());
@@ -89,7 +89,7 @@ impl StateDatabase {
                     known: LEVEL.into(),
                 });
             }
-            _ => return Err(OpenError::corrupt("the state does not tell its format")),
+            _ => return Err(OpenError::corrupt("the state has no format version")),
         }
         let memtable = Memtable::default();
         Ok(Self {
@@ -294,7 +294,7 @@ mod tests {
         assert_eq!(
             lock(&database.sent_versions).len(),
             1,
-            "old versions pile up"
+            "expired versions accumulate"
         );
     }
 }

@@ -103,7 +103,7 @@ impl VoterState {
             .at;
         match last_purged {
             Some(purged) if at < Some(purged) => Err(OpenError::corrupt(format!(
-                "the state ends at entry {}, and the log begins behind entry {}",
+                "the state ends at entry {}, but the log is purged up to entry {}",
                 at.map_or(0, |at| at.index),
                 purged.index
             ))),

@@ -206,7 +206,7 @@ impl StorageBackend for Backend {
         self.0.files()?.pages.read_at(offset, out)?;
         for (page, checksum) in (page_at(offset)..).zip(page_checksums(out)) {
             if self.0.metadata().checksums.get(page) != Some(&checksum) {
-                let message = format!("page {page} of {PAGES} is damaged");
+                let message = format!("page {page} of {PAGES} is corrupt");
                 return Err(io::Error::new(ErrorKind::InvalidData, message).into());
             }
         }

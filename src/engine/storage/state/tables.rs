@@ -93,7 +93,7 @@ pub(super) fn decode<T: Decode<()>>(bytes: &[u8]) -> Result<T, Error> {
 /// Splits a stored value into its 8-byte prefix (a row's version or a batch's term) and the rest.
 pub(super) fn split_row(stored: &[u8]) -> Result<(u64, &[u8]), Error> {
     let parts = stored.split_first_chunk();
-    let (number, value) = parts.ok_or(Error::Corrupted("a row without a number".into()))?;
+    let (number, value) = parts.ok_or(Error::Corrupted("a stored value has no prefix".into()))?;
     Ok((u64::from_be_bytes(*number), value))
 }
 

@@ -319,7 +319,7 @@ impl SimNet {
             return Err(unreachable("this transport is closed"));
         }
         let Some(node) = net.nodes.get(&addr) else {
-            return Err(unreachable("nobody listens there"));
+            return Err(unreachable("connection refused"));
         };
         if node.id == dialer.id {
             return Err(unreachable("a node does not connect to itself"));

@@ -355,7 +355,9 @@ impl SimIncoming {
 
     pub(in super::super) fn into_stream(self) -> Result<WireStream, TransportError> {
         match self {
-            Self::Request(_) => Err(TransportError::Malformed("a request is no long stream")),
+            Self::Request(_) => Err(TransportError::Malformed(
+                "a request is not a long-lived stream",
+            )),
             Self::Stream(stream) => Ok(stream),
         }
     }

@@ -354,7 +354,7 @@ async fn close_aborts_accept_and_dial_without_waiting_for_peers() {
         assert_ne!(error, TransportError::TimedOut);
     };
     let result = tokio::time::timeout(Duration::from_secs(60), shutdown).await;
-    result.expect("nobody is waited for");
+    result.expect("close must not wait for peers");
     a.close().await;
 }
 

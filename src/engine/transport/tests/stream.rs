@@ -17,7 +17,7 @@ const TEST_TIMEOUT: Duration = Duration::from_secs(60);
 async fn with_timeout<T>(work: impl Future<Output = T>) -> T {
     tokio::time::timeout(TEST_TIMEOUT, work)
         .await
-        .expect("in vain")
+        .expect("the test timed out")
 }
 
 /// Opens a stream from `a` to `b` and exchanges its first frame.
@@ -96,7 +96,7 @@ async fn stalled_reader_blocks_only_its_own_stream() {
             last_sent = sent.load(Ordering::Relaxed);
             tokio::time::sleep(Duration::from_millis(200)).await;
         }
-        assert!(last_sent < FRAMES, "nothing holds it up");
+        assert!(last_sent < FRAMES, "there is no backpressure");
         let (mut other, mut other_far) = open_on(&*dialed, &*accepted).await;
         other.sender.send(vec![1]).await.unwrap();
         assert_eq!(next(&mut other_far).await, Ok(Some(vec![1])));

@@ -8,7 +8,7 @@ fn schedule(text: &str, zone: &str) -> Schedule {
 
 fn error(text: &str) -> String {
     match Schedule::parse(text, TimeZone::UTC) {
-        Ok(_) => panic!("{text:?} is read"),
+        Ok(_) => panic!("{text:?} was accepted"),
         Err(error) => error,
     }
 }

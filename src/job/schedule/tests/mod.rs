@@ -287,7 +287,7 @@ fn rare_tick_is_found_across_many_transitions() {
         assert_eq!(
             next,
             Some(tick("2104-02-29T00:00:00")),
-            "2100 is no leap year"
+            "2100 is not a leap year"
         );
         let previous = leap_days.previous(next.unwrap()).unwrap();
         assert!(previous.to_string().starts_with("2096-02-29"), "{previous}");

@@ -28,7 +28,7 @@ fn workers_of_all_releases_find_the_same_ticks() {
         let (case, _) = line.split_once(": ").unwrap();
         let parts: Vec<&str> = case.split(" | ").collect();
         let [schedule, zone, after] = parts[..] else {
-            panic!("{case}: a schedule, a zone and a time")
+            panic!("{case}: expected a schedule, a zone and a time")
         };
         (case.into(), ticks(schedule, zone, after))
     });

@@ -79,7 +79,7 @@ pub(crate) fn describe_status(status: &Status) -> String {
     let format_time =
         |format_time: Option<_>| format_time.map(console::format_time).unwrap_or_default();
     match (&status.state, &status.outcome) {
-        (State::Pending, _) => "waits for its next attempt".into(),
+        (State::Pending, _) => "waiting for its next attempt".into(),
         (State::Running | State::Abandoned, _) | (_, None) => {
             let since = format_time(status.executed_at);
             format!(
@@ -106,9 +106,9 @@ pub(crate) fn abandoned_error(common: &CommonArgs, status: &Status) -> CliError 
     let (name, once) = (&status.name, console::hint_command(common.namespace()));
     let host = status.executor.as_deref().unwrap_or("its host");
     let message = format!(
-        "{name}: `once` on {host} has stopped reporting, so nobody knows how the command ended. \
-         It may still run there{}: look first. If it is done, use `{once} resolve {name} \
-         --succeeded`. To run it again, use `{once} reset {name}`",
+        "{name}: `once` on {host} has stopped sending heartbeats, so the outcome of the command \
+         is unknown. It may still be running there{}: check first. If it succeeded, use `{once} \
+         resolve {name} --succeeded`. To run it again, use `{once} reset {name}`",
         pid_suffix(status)
     );
     CliError::new(IN_DOUBT, message)
@@ -120,7 +120,7 @@ pub(super) fn write_report(path: &Path, mut report: Value, code: u8) {
     if let Err(error) = fs::write(path, format!("{report}\n")) {
         console::note(
             false,
-            &format!("the report {} cannot be written: {error}", path.display()),
+            &format!("cannot write the report {}: {error}", path.display()),
         );
     }
 }

@@ -131,7 +131,8 @@ impl<'a> Deletion<'a> {
             let name = &status.name;
             let executor = status.executor.as_deref().unwrap_or("another host");
             format!(
-                "{name} still runs on {executor}, and is not stopped by this: two may run at once"
+                "{name} still runs on {executor}, and deleting it does not stop it: two may run \
+                 at once"
             )
         });
         let option_warnings = self.request.warnings.iter().cloned();

@@ -113,7 +113,7 @@ async fn openapi_2(headers: HeaderMap) -> Response {
         return response::with_content_type(StatusCode::OK, "application/octet-stream", "");
     }
     let text = OPENAPI.replace("#/components/schemas/", "#/definitions/");
-    let mut openapi: Value = serde_json::from_str(&text).expect("the description is JSON");
+    let mut openapi: Value = serde_json::from_str(&text).expect("openapi.json is valid JSON");
     to_swagger(&mut openapi);
     let swagger = json!({
         "swagger": "2.0",

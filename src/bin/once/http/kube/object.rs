@@ -158,7 +158,9 @@ impl RequestObject {
         };
         let resource_version = text("resourceVersion").map(|text| text.parse()).transpose();
         let resource_version = resource_version.map_err(|_| {
-            KubeError::bad_request("metadata.resourceVersion is a number that this server has told")
+            KubeError::bad_request(
+                "metadata.resourceVersion must be a number returned by this server",
+            )
         })?;
         let (uid, generate_name) = (text("uid"), text("generateName"));
         let mut warnings = dropped_fields(&body["metadata"]);
@@ -188,7 +190,7 @@ impl RequestObject {
         let metadata = body.pointer_mut("/metadata").and_then(Value::as_object_mut);
         let Some(metadata) = metadata else {
             return Err(KubeError::bad_request(
-                "the body is no object with metadata",
+                "the body must be an object with metadata",
             ));
         };
         metadata.retain(|field, _| METADATA_FIELDS.contains(&field.as_str()));
@@ -322,7 +324,7 @@ fn check_labels(resource: &Resource) -> Result<(), KubeError> {
         ] {
             if !is_valid {
                 let message = format!(
-                    "Invalid value: {text:?}: it must have 63 characters at most, letters, \
+                    "Invalid value: {text:?}: must be at most 63 characters, consist of letters, \
                      digits, '-', '_' or '.', and begin and end with a letter or digit"
                 );
                 let name = &resource.metadata.name;
@@ -371,8 +373,8 @@ mod tests {
     #[test]
     fn invalid_bodies_are_rejected() {
         for (body, expected) in [
-            (json!(1), "no object"),
-            (json!({ "metadata": "a" }), "no object"),
+            (json!(1), "must be an object"),
+            (json!({ "metadata": "a" }), "must be an object"),
             (
                 task(json!({ "metadata": { "name": null } })),
                 "name is required",
@@ -389,7 +391,7 @@ mod tests {
                 task(json!({ "metadata": { "labels": { "a": 1 } } })),
                 "string",
             ),
-            (task(json!({ "kind": "Job" })), "only Once"),
+            (task(json!({ "kind": "Job" })), "expected Once"),
             (task(json!({ "spec": { "ttl": "soon" } })), "soon"),
             (task(json!({ "spec": 7 })), "invalid"),
         ] {

@@ -51,7 +51,7 @@ impl QueryOptions {
 
     pub(super) fn number(&self, name: &str) -> Result<Option<u64>, KubeError> {
         let number = self.get(name).map(str::parse).transpose();
-        number.map_err(|_| KubeError::bad_request(format!("{name} is a number, 0 or greater")))
+        number.map_err(|_| KubeError::bad_request(format!("{name} must be a non-negative integer")))
     }
 
     /// Returns the client's `resourceVersion`, or `None` if it is absent or 0, which both mean any

@@ -32,7 +32,8 @@ impl KubePatch {
                     KubeError::bad_request(format!("invalid JSON patch: {error}"))
                 })?;
                 if operations.len() > OPERATIONS_MAX {
-                    let message = format!("a JSON patch has at most {OPERATIONS_MAX} operations");
+                    let message =
+                        format!("a JSON patch may have at most {OPERATIONS_MAX} operations");
                     return Err(KubeError::bad_request(message));
                 }
                 Ok(Self::Json(operations))
@@ -97,7 +98,7 @@ fn media_type(headers: &HeaderMap) -> &str {
 
 fn parse_json(body: &[u8]) -> Result<Value, KubeError> {
     let parsed = serde_json::from_slice(body);
-    parsed.map_err(|error| KubeError::bad_request(format!("the body is no JSON: {error}")))
+    parsed.map_err(|error| KubeError::bad_request(format!("the body is not valid JSON: {error}")))
 }
 
 /// Parses YAML. JSON is tried first, because most clients send it and its surrogate pair escapes
@@ -105,7 +106,10 @@ fn parse_json(body: &[u8]) -> Result<Value, KubeError> {
 fn parse_yaml(body: &[u8]) -> Result<Value, KubeError> {
     parse_json(body).or_else(|_| {
         serde_saphyr::from_slice(body).map_err(|error| {
-            KubeError::bad_request(format!("the body is no YAML: {}", error.without_snippet()))
+            KubeError::bad_request(format!(
+                "the body is not valid YAML: {}",
+                error.without_snippet()
+            ))
         })
     })
 }

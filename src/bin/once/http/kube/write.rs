@@ -56,7 +56,7 @@ impl<S: Sync> FromRequestParts<S> for WriteOptions {
         if manager
             .is_some_and(|name| name.len() > MANAGER_BYTES_MAX || name.contains(char::is_control))
         {
-            let message = "Invalid value: it has at most 128 bytes and no control characters";
+            let message = "Invalid value: must be at most 128 bytes, without control characters";
             return Err(KubeError::invalid("", "fieldManager", message));
         }
         let agent = parts.headers.get(USER_AGENT);

@@ -113,7 +113,7 @@ async fn acceptor_that_echoes_proof_is_rejected() {
     first.reply(encode_response(&Ok(welcome))).await.unwrap();
     let closed = within("the end", connection.closed()).await;
     assert!(closed.by_peer, "{closed}");
-    wait_until("a word on b", || {
+    wait_until("an error is recorded for b", || {
         victim.links.link_error("b") == Some(LinkError::Refused(Refusal::WrongSecret))
     })
     .await;
@@ -243,11 +243,17 @@ async fn stalled_handshake_times_out() {
             assert_closed_by_peer(raw).await;
         }
     };
-    wait_until("all have come", || victim.pending_handshakes()[0] == 3).await;
+    wait_until("all three handshakes are pending", || {
+        victim.pending_handshakes()[0] == 3
+    })
+    .await;
     tokio::join!(dripping, all_closed);
     // A peer that disconnects without sending anything also frees its slot.
     let vanishing = victim.dial([5; 32]).await;
-    wait_until("it is noticed", || victim.pending_handshakes()[0] == 1).await;
+    wait_until("the handshake is pending", || {
+        victim.pending_handshakes()[0] == 1
+    })
+    .await;
     vanishing.close();
     victim.wait_for_idle().await;
     victim.assert_survived().await;
@@ -306,7 +312,7 @@ async fn oversized_observer_response_is_refused() {
         incoming.read(4_096, None).await.unwrap();
         incoming.reply(vec![0; 5_000]).await
     };
-    let (response, _) = within("an answer", async { tokio::join!(request, responding) }).await;
+    let (response, _) = within("a response", async { tokio::join!(request, responding) }).await;
     let too_large = |error: &TransportError| matches!(error, TransportError::FrameTooLarge { .. });
     assert!(
         matches!(&response, Err(error) if too_large(error)),

@@ -72,7 +72,7 @@ async fn connection_flood_does_not_block_authenticated_peers() {
     let _serial = SERIAL.lock().await;
     let victim = Victim::new().await;
     let flood = Flood::new(&victim, 3);
-    wait_until("all places are taken", || {
+    wait_until("all admission slots are taken", || {
         victim.pending_handshakes() == [HANDSHAKES_MAX, 0]
     })
     .await;
@@ -84,7 +84,7 @@ async fn connection_flood_does_not_block_authenticated_peers() {
     for _ in 0..3 {
         wait_until("b is linked", || b.linked_voters() == [victim_id]).await;
         let dials_before = flood.dial_count.load(Ordering::Relaxed);
-        wait_until("more strangers come", || {
+        wait_until("the flood continues", || {
             flood.dial_count.load(Ordering::Relaxed) > dials_before + 50
         })
         .await;
@@ -92,7 +92,7 @@ async fn connection_flood_does_not_block_authenticated_peers() {
             .unwrap()
             .connection
             .close(0, "broken by the test");
-        wait_until("it is noticed", || !b.is_linked(victim_id)).await;
+        wait_until("the link is lost", || !b.is_linked(victim_id)).await;
     }
     b.close("done").await;
     flood.end().await;
@@ -127,7 +127,10 @@ async fn partial_frames_never_exceed_budgets() {
         let raw = victim.observer([n + 1; 32]).await;
         let streams = open_partial_frames(&raw, 16 << 20).await;
         let expected = ((usize::from(n) + 1) * OBSERVER_BYTES_MAX).min(OBSERVER_POOL_BYTES_MAX);
-        wait_until("it has what it can get", || pool.used() == expected).await;
+        wait_until("the observer has reached its limit", || {
+            pool.used() == expected
+        })
+        .await;
         attackers.push((raw, streams));
     }
     assert_eq!(pool.peak(), OBSERVER_POOL_BYTES_MAX);
@@ -141,7 +144,7 @@ async fn partial_frames_never_exceed_budgets() {
     assert!(large.is_err());
     assert!(!late.is_closed());
     drop(attackers);
-    wait_until("all is given back", || pool.used() == 0).await;
+    wait_until("the pool is released", || pool.used() == 0).await;
     let large = send_request(&late, &vec![1; 2 * OBSERVER_SHARE_BYTES]).await;
     assert!(large.is_ok());
     assert_eq!(pool.peak(), OBSERVER_POOL_BYTES_MAX);
@@ -157,14 +160,14 @@ async fn slow_frame_times_out_and_releases_budget() {
     let raw = victim.observer([7; 32]).await;
     let budget = victim.links.observer_pool.clone();
     let mut stream = raw.send(&[0, 0, 16, 0]).await.unwrap();
-    wait_until("it is charged", || budget.used() == 1 << 20).await;
+    wait_until("the frame is charged", || budget.used() == 1 << 20).await;
     let mut sent = 0;
     while stream.write(&[0]).await.is_ok() {
         sent += 1;
         tokio::time::sleep(Duration::from_millis(100)).await;
-        assert!(sent < 600, "it goes on for ever");
+        assert!(sent < 600, "the read never timed out");
     }
-    wait_until("it is free again", || budget.used() == 0).await;
+    wait_until("the charge is released", || budget.used() == 0).await;
     drop((raw, stream));
     victim.assert_survived().await;
 }
@@ -180,13 +183,18 @@ async fn unread_responses_are_bounded_and_time_out() {
     let request = raw::framed(&with_trailer(&vec![1; 8 << 20], kind::REQUEST));
     let mut streams = Vec::new();
     for _ in 0..4 {
-        let mut stream = within("it is sent", raw.send(&request)).await.unwrap();
+        let mut stream = within("the request is sent", raw.send(&request))
+            .await
+            .unwrap();
         stream.finish();
         streams.push(stream);
     }
-    wait_until("answers wait", || pool.used() > 4 * (8 << 20) - 1).await;
+    wait_until("the responses are buffered", || {
+        pool.used() > 4 * (8 << 20) - 1
+    })
+    .await;
     victim.assert_works().await;
-    wait_until("they are given up", || pool.used() == 0).await;
+    wait_until("the responses time out", || pool.used() == 0).await;
     assert!(pool.peak() <= OBSERVER_BYTES_MAX);
     drop((raw, streams));
     victim.assert_survived().await;
@@ -230,11 +238,11 @@ async fn observer_link_limit_is_enforced() {
         .map(|_| start(tests::observer_config(&net, "a")))
         .collect();
     let linked = |observer: &&Arc<Links>| observer.is_linked(voter.local_id());
-    wait_until("three have got in", || {
+    wait_until("three observers are linked", || {
         observers.iter().filter(linked).count() == 3
     })
     .await;
-    wait_until("the others hear why", || {
+    wait_until("the others are refused", || {
         let is_refused = |observer: &&Arc<Links>| {
             observer.link_error("a") == Some(Refusal::TooManyObservers { links_max: 3 }.into())
         };
@@ -245,14 +253,14 @@ async fn observer_link_limit_is_enforced() {
     let mut config = tests::observer_config(&net, "a");
     config.access = tests::ticket_access(TicketScope::admin());
     let operator = start(config);
-    wait_until("an operator has got in", || {
+    wait_until("the operator is linked", || {
         operator.is_linked(voter.local_id())
     })
     .await;
     operator.close("done").await;
     let first = observers.iter().find(linked).unwrap();
     first.close("done").await;
-    wait_until("there is a place again", || {
+    wait_until("another observer takes the free link", || {
         observers.iter().filter(linked).count() == 3
     })
     .await;

@@ -42,7 +42,10 @@ fn a_flood_of_bytes_costs_no_more_than_the_limits() {
     let out = String::from_utf8_lossy(&output.stdout);
     let err = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "{out}\n{err}");
-    assert!(out.contains("1 passed"), "it did not run alone:\n{out}");
+    assert!(
+        out.contains("1 passed"),
+        "the child did not run exactly one test:\n{out}"
+    );
 }
 
 /// Sends an incomplete frame on every available stream until each is refused.

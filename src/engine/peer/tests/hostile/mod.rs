@@ -29,7 +29,7 @@ const TEST_TIMEOUT: Duration = Duration::from_secs(60);
 async fn within<T>(description: &str, future: impl Future<Output = T>) -> T {
     match tokio::time::timeout(TEST_TIMEOUT, future).await {
         Ok(output) => output,
-        Err(_) => panic!("in vain awaited: {description}"),
+        Err(_) => panic!("timed out waiting for: {description}"),
     }
 }
 
@@ -108,7 +108,7 @@ impl Victim {
     async fn observer(&self, seed: [u8; 32]) -> RawPeer {
         let raw = self.dial(seed).await;
         let welcome = send_hello(&raw, &self.hello(&raw).to_bytes()).await;
-        let welcome = welcome.expect("an observer is welcome");
+        let welcome = welcome.expect("the observer is admitted");
         let kind = super::super::auth::proof::AdmissionKind::Observer;
         welcome
             .check(&observer_keys(), kind, &self.binding(&raw))
@@ -153,7 +153,7 @@ impl Victim {
             honest.linked_voters() == [victim_id]
         })
         .await;
-        let response = within("an answer", honest.call(victim_id, b"x".to_vec())).await;
+        let response = within("a response", honest.call(victim_id, b"x".to_vec())).await;
         assert!(response.unwrap().ends_with(b" x"));
     }
 
@@ -219,7 +219,7 @@ fn peer_info(name: Option<&str>) -> PeerInfo {
 }
 
 async fn send_hello(raw: &RawPeer, hello: &[u8]) -> Result<Welcome, Refusal> {
-    let response = within("an answer", raw.request(hello)).await.unwrap();
+    let response = within("a response", raw.request(hello)).await.unwrap();
     decode_response(&response).unwrap()
 }
 
@@ -256,7 +256,7 @@ async fn links_can_be_used_from_another_runtime() {
         })
     });
     let thread = tokio::task::spawn_blocking(|| thread.join());
-    let (response, bytes) = within("an answer", thread).await.unwrap().unwrap();
+    let (response, bytes) = within("a response", thread).await.unwrap().unwrap();
     assert!(response.ends_with(b" x"));
     assert_eq!(bytes, 2 << 20);
     honest.close("done").await;

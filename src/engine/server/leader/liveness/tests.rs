@@ -83,13 +83,13 @@ async fn stale_executors_are_evicted_and_live_ones_stay() {
     (0..EXECUTORS_MAX).for_each(renew);
     advance(5_000).await;
     renew(EXECUTORS_MAX);
-    assert_eq!(count(), EXECUTORS_MAX, "no room for one more");
+    assert_eq!(count(), EXECUTORS_MAX, "the table is full");
     advance(EXECUTOR_TTL.as_millis() as u64 - 1_000).await;
     renew(7);
     advance(1_000).await;
     assert_eq!(age_ms(EXECUTORS_MAX), 0);
     advance(100).await;
-    assert_eq!(age_ms(EXECUTORS_MAX), 100, "there is room now");
+    assert_eq!(age_ms(EXECUTORS_MAX), 100, "it is tracked now");
     assert_eq!(age_ms(7), 1_100, "a live executor stays");
     assert_eq!(count(), 2);
 }
@@ -105,7 +105,7 @@ async fn time_with_quorum_restarts_after_outage() {
     }
     assert_eq!(time_with_quorum(), Duration::from_secs(40));
     advance(1_000).await;
-    assert_eq!(time_with_quorum(), Duration::ZERO, "a gap");
+    assert_eq!(time_with_quorum(), Duration::ZERO, "an outage");
     tracker.record_quorum_ack(Instant::now());
     advance(3_000).await;
     assert_eq!(time_with_quorum(), Duration::from_secs(3));
@@ -127,7 +127,7 @@ async fn outage_does_not_count_toward_heartbeat_age() {
     advance_with_quorum(&tracker, 3_000).await;
     assert_eq!(age_secs(), 3);
     advance(30_000).await;
-    assert_eq!(age_secs(), 0, "nobody could reach this leader");
+    assert_eq!(age_secs(), 0, "the leader was unreachable");
     advance_with_quorum(&tracker, 2_000).await;
     assert_eq!(age_secs(), 2);
 }
@@ -136,7 +136,10 @@ async fn outage_does_not_count_toward_heartbeat_age() {
 async fn absence_of_workers_is_known_after_discovery_timeout() {
     let tracker = LivenessTracker::default();
     let workers = |term, group| tracker.workers(term, group, 0);
-    assert!(workers(1, GROUP).can_run(None), "nobody knows yet");
+    assert!(
+        workers(1, GROUP).can_run(None),
+        "the workers are not known yet"
+    );
     advance_with_quorum(&tracker, WORKER_DISCOVERY_TIMEOUT.as_millis() as u64).await;
     assert!(!workers(1, GROUP).can_run(None));
     tracker.record_worker(1, GROUP, "a".into(), vec!["/bin/true".into()]);
@@ -147,9 +150,9 @@ async fn absence_of_workers_is_known_after_discovery_timeout() {
     assert!(!summary.can_run(Some("/bin/false")));
     assert!(!workers(1, OTHER).can_run(None));
     advance_with_quorum(&tracker, LIVENESS_TIMEOUT_MS).await;
-    assert!(!workers(1, GROUP).can_run(None), "both are silent");
+    assert!(!workers(1, GROUP).can_run(None), "both timed out");
     advance(OUTAGE_MIN.as_millis() as u64).await;
-    assert!(workers(1, GROUP).can_run(None), "nobody could tell");
+    assert!(workers(1, GROUP).can_run(None), "no heartbeat could arrive");
     assert!(workers(2, GROUP).can_run(None), "another leader");
 }
 
@@ -180,11 +183,7 @@ async fn expired_session_stays_expired_until_next_term() {
     assert!(tracker.expired_sessions(1, Vec::new()).is_empty(), "ended");
     assert!(!renew(1, 1), "and stays so");
     assert!(renew(2, 1));
-    assert_eq!(
-        expired(&tracker, 2),
-        NONE,
-        "a new leader gives all their time"
-    );
+    assert_eq!(expired(&tracker, 2), NONE, "a new leader grants a full TTL");
     assert_eq!(expired(&tracker, 1), NONE, "its term is over");
     advance(TTL_MS).await;
     assert_eq!(expired(&tracker, 2), [1, 2]);
@@ -201,7 +200,7 @@ async fn untracked_session_never_expires_early() {
     assert_eq!(count(), SESSIONS_MAX);
     advance(2 * TTL_MS).await;
     assert_eq!(expired(&tracker, 1), NONE);
-    assert_eq!(count(), 2, "those that are gone make room");
+    assert_eq!(count(), 2, "ended sessions are evicted");
 }
 
 #[tokio::test(start_paused = true)]

@@ -403,5 +403,5 @@ async fn wait_until(description: &str, mut condition: impl FnMut() -> bool) {
         }
     };
     let result = timeout(TEST_TIMEOUT, polling).await;
-    assert!(result.is_ok(), "in vain awaited: {description}");
+    assert!(result.is_ok(), "timed out waiting until: {description}");
 }

@@ -30,7 +30,7 @@ fn send(voter: &Voter, bytes: usize) -> JoinHandle<Response> {
 async fn wait_for_response(request: JoinHandle<Response>) -> Response {
     timeout(TEST_TIMEOUT, request)
         .await
-        .expect("an answer")
+        .expect("a response arrives")
         .unwrap()
 }
 

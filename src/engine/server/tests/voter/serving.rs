@@ -26,7 +26,7 @@ async fn old_voter_is_disconnected_when_level_rises_by_log_or_snapshot() {
         let (voter, old) = Voter::with_fake_leader(&new_net(), INITIAL).await;
         let (group, op) = (GroupId::NETWORK, Op::Level(Raise(LEVEL)));
         deliver(&voter, &Command { group, op });
-        wait_until("it is out", || !old.links.is_linked(id_of('a'))).await;
+        wait_until("it is disconnected", || !old.links.is_linked(id_of('a'))).await;
     }
 }
 
@@ -38,7 +38,7 @@ async fn ticket_holder_is_disconnected_when_revoked_by_log_or_snapshot() {
         let web = observer(&net, TicketScope::run().name("web"), LEVEL).await;
         let revoked = WatchKey::new(tickets::group(), tickets::revoked_slot("web"));
         deliver(&voter, &set(revoked, 1));
-        wait_until("it is out", || !web.is_linked(id_of('a'))).await;
+        wait_until("it is disconnected", || !web.is_linked(id_of('a'))).await;
     }
 }
 

@@ -23,7 +23,9 @@ async fn subscribe(voter: &Voter, keys: &[WatchKey]) -> WatchSession {
 
 async fn next_update(session: &mut WatchSession) -> WatchUpdate {
     let update = timeout(TEST_TIMEOUT, session.next()).await;
-    update.expect("there is news").expect("the session goes on")
+    update
+        .expect("an update arrives")
+        .expect("the session is still open")
 }
 
 /// Returns the keys of the next update.
@@ -148,6 +150,6 @@ async fn watch_stream_survives_removal_and_ends_on_oversized_key() {
     ] {
         stream.send(frame.encode()).await.unwrap();
         let count = || voter.server.metrics.metrics().subscriptions;
-        wait_until(&format!("{expected} places"), || count() == expected).await;
+        wait_until(&format!("{expected} subscriptions"), || count() == expected).await;
     }
 }

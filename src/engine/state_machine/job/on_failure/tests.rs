@@ -110,18 +110,18 @@ fn command(program: &str) -> Action {
 fn failure_is_reported_once_and_rate_limited() {
     let mut fixture = Fixture::new(None);
     fixture.run(2, 1, Outcome::SUCCESS);
-    assert!(!fixture.claim_report(10, 1), "it has succeeded");
+    assert!(!fixture.claim_report(10, 1), "the execution succeeded");
     fixture.run(3, 2, Outcome::failed("x"));
     assert!(fixture.claim_report(11, 2));
-    assert!(fixture.claim_report(11, 2), "the answer was lost");
+    assert!(fixture.claim_report(11, 2), "a retry after a lost response");
     assert!(!fixture.claim_report(12, 2), "another worker");
     fixture.run(4, 3, Outcome::failed("x"));
     assert!(!fixture.claim_report(13, 3), "too soon");
     fixture.now_ms += REPORT_INTERVAL_MS;
-    assert!(!fixture.claim_report(14, 2), "told already");
+    assert!(!fixture.claim_report(14, 2), "already reported");
     assert!(
         !fixture.claim_report(14, 3),
-        "an old one, which a new worker finds"
+        "an old failure that a new worker finds"
     );
     fixture.run(5, 4, Outcome::failed("x"));
     assert!(fixture.claim_report(15, 4));

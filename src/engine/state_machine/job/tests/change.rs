@@ -42,7 +42,7 @@ fn changed_job_keeps_id_history_and_ticks() {
     let changed = fixture.apply(&change).job.unwrap();
     assert_eq!((changed.id, changed.executions.len()), (fixture.job, 1));
     assert_eq!((&*changed.spec, changed.last_tick), (&other, tick(5)));
-    assert_eq!(fixture.apply(&change).refusal, None, "the same");
+    assert_eq!(fixture.apply(&change).refusal, None, "a duplicate");
     assert_eq!(id_by_name(&fixture, "report"), None);
     assert_eq!(id_by_name(&fixture, "summary"), Some(fixture.job));
     let created = fixture.submit(3, JobStep::Create(named("other").into()));
@@ -82,7 +82,7 @@ fn finalized_failures_are_not_retried_and_block_no_tick() {
     assert_eq!(
         fixture.submit(4, JobStep::FinalizeFailures).job,
         Some(finalized),
-        "again"
+        "idempotent"
     );
     let change = || JobStep::Change(spec(at_least_once(3), true).into());
     assert_eq!(fixture.submit(5, change()).refusal, None);
@@ -139,11 +139,19 @@ fn resume_rewinds_ticks_claimed_by_fast_clock_unless_running() {
     fixture.finish(70, slot(70), true);
     let resume = |after| JobStep::ResumeFrom { after: tick(after) };
     fixture.submit(90, resume(5));
-    assert_eq!(fixture.job().last_tick, tick(60), "it runs");
+    assert_eq!(
+        fixture.job().last_tick,
+        tick(60),
+        "tick 60 is still running"
+    );
     fixture.finish(60, slot(60), true);
     fixture.submit(91, resume(5));
     assert_eq!(fixture.job().last_tick, tick(5));
-    assert_eq!(fixture.claim(1, slot(50), 1), None, "once more");
+    assert_eq!(
+        fixture.claim(1, slot(50), 1),
+        None,
+        "the tick can be claimed again"
+    );
 }
 
 #[test]

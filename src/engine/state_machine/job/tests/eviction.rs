@@ -94,7 +94,7 @@ fn oldest_ended_jobs_are_evicted_and_live_jobs_stay() {
     assert_eq!(
         too_early,
         Err(JobRefusal::Full),
-        "their creators may ask again"
+        "their creators may still retry"
     );
     let removed = create(&mut state, last + 2, evictable_ms).unwrap();
     let oldest: Vec<u64> = (2..).step_by(2).take(EVICTION_BATCH_SIZE).collect();

@@ -51,7 +51,7 @@ fn latest_execution_stays_even_if_no_other_has_ended() {
     assert_eq!(slots(&job), (2..=latest).map(slot).collect::<Vec<_>>());
     job.executions.last_mut().unwrap().worker = "w".repeat(HISTORY_BYTES_MAX);
     job.trim();
-    assert_eq!(slots(&job), [slot(latest)], "however large it is");
+    assert_eq!(slots(&job), [slot(latest)], "regardless of its size");
 }
 
 #[test]
@@ -93,10 +93,10 @@ fn inspect_reports_job_active_while_it_may_run() {
     fixture.submit(90, JobStep::Pause);
     assert!(!is_active(&fixture));
     fixture.submit(91, JobStep::RunNow);
-    assert!(is_active(&fixture), "it was asked for");
+    assert!(is_active(&fixture), "a manual run is pending");
     let mut once = JobFixture::with_job(spec(Policy::AtMostOnce, false));
     once.claim(1, slot(1), 1);
-    assert!(is_active(&once), "it runs");
+    assert!(is_active(&once), "an execution is running");
     once.finish(1, slot(1), true);
     assert!(!is_active(&once));
 }

@@ -149,7 +149,7 @@ fn only_one_claim_of_tick_wins_and_retry_gets_same_reply() {
     assert_eq!(
         fixture.claim(2, slot(4), 1),
         Some(JobRefusal::Ended),
-        "an earlier one"
+        "an earlier tick"
     );
     assert_eq!(
         fixture.finish(2, slot(5), true),
@@ -159,7 +159,7 @@ fn only_one_claim_of_tick_wins_and_retry_gets_same_reply() {
     assert_eq!(
         fixture.finish(1, slot(5), true),
         None,
-        "what was recorded stays"
+        "the first outcome is kept"
     );
     assert_eq!(fixture.phase(slot(5)), ExecutionPhase::Failed);
     for attempt in 0..3 {
@@ -168,7 +168,7 @@ fn only_one_claim_of_tick_wins_and_retry_gets_same_reply() {
     assert_eq!(
         fixture.apply(&claim).refusal,
         Some(JobRefusal::Ended),
-        "late"
+        "a late duplicate"
     );
 }
 
@@ -198,7 +198,7 @@ fn one_time_job_has_one_tick_regardless_of_outcome() {
     let mut fixture = JobFixture::with_job(spec(at_least_once(1), false));
     fixture.claim(1, slot(1), 1);
     fixture.finish(1, slot(1), false);
-    assert_eq!(fixture.claim(2, slot(1), 2), None, "it is tried again");
+    assert_eq!(fixture.claim(2, slot(1), 2), None, "the tick is retried");
     let mut fixture = JobFixture::with_job(spec(Policy::AtMostOnce, false));
     assert_eq!(fixture.submit(1, miss(1)).refusal, None);
     assert_eq!(fixture.claim(2, slot(2), 1), Some(JobRefusal::Ended));
@@ -218,12 +218,12 @@ fn at_least_once_job_retries_and_runs_one_tick_at_a_time() {
     assert_eq!(
         fixture.claim(1, slot(1), 2),
         Some(JobRefusal::Superseded),
-        "it has started once"
+        "a claim starts only one attempt"
     );
     assert_eq!(
         fixture.claim(2, slot(1), 3),
         Some(JobRefusal::Ended),
-        "not the next"
+        "not the next attempt number"
     );
     assert_eq!(fixture.claim(2, slot(1), 2), None);
     assert_eq!(
@@ -233,7 +233,7 @@ fn at_least_once_job_retries_and_runs_one_tick_at_a_time() {
     assert_eq!(
         fixture.finish(2, slot(1), true),
         None,
-        "late, and nobody has gone on"
+        "late, but no retry has started"
     );
     assert_eq!(fixture.phase(slot(1)), ExecutionPhase::Succeeded);
     assert_eq!(fixture.claim(3, slot(2), 1), None);
@@ -245,12 +245,12 @@ fn at_least_once_job_retries_and_runs_one_tick_at_a_time() {
     assert_eq!(
         fixture.phase(slot(2)),
         ExecutionPhase::Failed,
-        "the last one"
+        "no retries are left"
     );
     assert_eq!(
         fixture.finish(5, slot(2), true),
         Some(JobRefusal::Ended),
-        "others were told"
+        "the failure is already final"
     );
     assert_eq!(fixture.claim(6, slot(3), 1), None);
 }
@@ -260,7 +260,7 @@ fn paused_job_starts_nothing_and_resumes_with_later_ticks() {
     let mut fixture = JobFixture::with_job(spec(Policy::AtMostOnce, true));
     let pause = fixture.command(90, JobStep::Pause);
     assert_eq!(fixture.apply(&pause).refusal, None);
-    assert_eq!(fixture.apply(&pause).refusal, None, "again");
+    assert_eq!(fixture.apply(&pause).refusal, None, "a duplicate");
     assert_eq!(fixture.claim(1, slot(1), 1), Some(JobRefusal::Paused));
     assert_eq!(fixture.submit(1, miss(1)).refusal, Some(JobRefusal::Paused));
     assert_eq!(
@@ -272,13 +272,17 @@ fn paused_job_starts_nothing_and_resumes_with_later_ticks() {
     assert_eq!(
         fixture.apply(&pause).refusal,
         None,
-        "it was done, and is not done again"
+        "a late duplicate is not applied again"
     );
     assert!(!fixture.job().is_paused);
     assert_eq!(fixture.claim(1, slot(5), 1), Some(JobRefusal::Ended));
     assert_eq!(fixture.claim(1, slot(6), 1), None);
     fixture.submit(92, JobStep::ResumeFrom { after: tick(50) });
-    assert_eq!(fixture.claim(2, slot(7), 1), None, "it was not paused");
+    assert_eq!(
+        fixture.claim(2, slot(7), 1),
+        None,
+        "resuming an unpaused job skips no ticks"
+    );
 }
 
 #[test]
@@ -313,7 +317,7 @@ fn manual_run_executes_once_and_consumes_no_tick() {
     let run_now = fixture.command(91, JobStep::RunNow);
     fixture.apply(&run_now);
     let now = Slot::Now(Version::new(fixture.version));
-    assert_eq!(fixture.apply(&run_now).refusal, None, "the same");
+    assert_eq!(fixture.apply(&run_now).refusal, None, "a duplicate");
     assert_eq!(
         fixture.submit(92, JobStep::RunNow).refusal,
         Some(JobRefusal::Running)
@@ -324,14 +328,18 @@ fn manual_run_executes_once_and_consumes_no_tick() {
     );
     assert_eq!(fixture.claim(1, now, 1), None);
     assert_eq!(fixture.claim(2, now, 1), Some(JobRefusal::Running));
-    assert_eq!(fixture.apply(&run_now).refusal, None, "it is so");
+    assert_eq!(
+        fixture.apply(&run_now).refusal,
+        None,
+        "a duplicate after the claim"
+    );
     fixture.finish(1, now, true);
     assert_eq!(fixture.claim(2, now, 1), Some(JobRefusal::Ended));
     fixture.submit(93, JobStep::ResumeFrom { after: tick(0) });
     assert_eq!(
         fixture.claim(3, slot(1), 1),
         None,
-        "its own tick is still there"
+        "the scheduled tick is still available"
     );
 }
 
@@ -356,7 +364,7 @@ fn duplicate_run_now_is_ignored_after_other_operations() {
     assert_eq!(
         fixture.apply(&run_now).refusal,
         Some(JobRefusal::Changed),
-        "forgotten"
+        "the command ID has been evicted"
     );
 }
 
@@ -386,15 +394,15 @@ fn creation_is_idempotent_and_ids_are_never_reused() {
     let mut fixture = JobFixture::default();
     let create = fixture.command(1, JobStep::Create(spec(Policy::AtMostOnce, true).into()));
     let first = fixture.apply(&create).job.unwrap();
-    assert_eq!(fixture.apply(&create).job.unwrap(), first, "again");
+    assert_eq!(fixture.apply(&create).job.unwrap(), first, "a duplicate");
     fixture.job = first.id;
     let delete = fixture.command(2, JobStep::Delete);
     assert_eq!(fixture.apply(&delete).refusal, None);
-    assert_eq!(fixture.apply(&delete).refusal, None, "it is so");
+    assert_eq!(fixture.apply(&delete).refusal, None, "a duplicate");
     assert_eq!(
         fixture.apply(&create).refusal,
         Some(JobRefusal::Changed),
-        "late"
+        "a late duplicate"
     );
     assert_eq!(fixture.finish(3, slot(1), true), Some(JobRefusal::Missing));
     let second = fixture.submit(4, JobStep::Create(spec(Policy::AtMostOnce, true).into()));
@@ -451,12 +459,12 @@ fn history_is_bounded_and_evicts_ended_executions_first() {
     assert_eq!(
         fixture.finish(1, slot(1), true),
         Some(JobRefusal::Missing),
-        "it was forgotten"
+        "the execution was evicted"
     );
     assert_eq!(
         fixture.claim(99, slot(1), 1),
         Some(JobRefusal::Ended),
-        "and does not come back"
+        "an evicted tick cannot be claimed again"
     );
 }
 
@@ -491,30 +499,30 @@ fn check_job(job: &JobRow, version: Version) -> Result<(), &'static str> {
         || job.operator_version > job.changed
         || job.changed > version
     {
-        return Err("a job is beyond what is applied");
+        return Err("the job's versions are out of order");
     }
     if job.operations.is_empty() || job.operations.len() > OPERATIONS_MAX {
-        return Err("a job knows more or less than the last that was done to it");
+        return Err("the job has too few or too many operator command IDs");
     }
     if !job.last_tick.is_valid() || job.last_tick < job.spec.after {
-        return Err("a job has taken no tick that there is");
+        return Err("the job's last tick is invalid");
     }
     if job
         .manual_run
         .is_some_and(|run| run.version > job.operator_version)
     {
-        return Err("a job was asked for beyond what is applied");
+        return Err("the manual run is newer than the last operator command");
     }
     let history = codec::encode(0, &job.executions);
     if job.executions.len() > HISTORY_MAX || history.len() > HISTORY_BYTES_MAX {
-        return Err("a job has more history than is kept");
+        return Err("the job's history exceeds its limits");
     }
     if job.spec.is_exclusive()
         && job
             .active_executions()
             .any(|active| Some(active) != job.executions.last())
     {
-        return Err("a job runs twice at a time");
+        return Err("an exclusive job has overlapping executions");
     }
     let mut executions = job.executions.iter();
     executions.try_for_each(|execution| check_execution(job, execution))
@@ -522,16 +530,16 @@ fn check_job(job: &JobRow, version: Version) -> Result<(), &'static str> {
 
 fn check_execution(job: &JobRow, execution: &ExecutionRow) -> Result<(), &'static str> {
     if execution.version > execution.changed() || execution.changed() > job.changed {
-        return Err("an execution is beyond what is applied");
+        return Err("the execution's versions are out of order");
     }
     let is_missed = job.phase(execution) == ExecutionPhase::Missed;
     if execution.attempt > job.retries() + 1 || (execution.attempt == 0) != is_missed {
-        return Err("an execution was started too often");
+        return Err("the execution's attempt number is invalid");
     }
     match execution.slot {
-        Slot::Tick(tick) if !tick.is_valid() => Err("an execution is of no tick"),
+        Slot::Tick(tick) if !tick.is_valid() => Err("the execution's tick is invalid"),
         Slot::Now(requested_at) if requested_at >= execution.version => {
-            Err("an execution was not asked for")
+            Err("the manual run started before it was requested")
         }
         _ => Ok(()),
     }

@@ -91,7 +91,10 @@ impl LeaseFixture {
         holding.sort();
         holding.dedup();
         sessions.sort();
-        assert_eq!(sessions, holding, "a session is there while it has leases");
+        assert_eq!(
+            sessions, holding,
+            "a session exists exactly while it holds leases"
+        );
         assert_eq!(keys_in(SESSION).count(), holding.len());
     }
 }
@@ -100,10 +103,13 @@ impl LeaseFixture {
 fn lease_has_one_holder_until_released_and_tokens_increase() {
     let (mut fixture, a, b) = (LeaseFixture::default(), session(1, 1), session(2, 1));
     assert!(fixture.apply(&fixture.acquire(a, "x", 1)));
-    assert!(!fixture.apply(&fixture.acquire(b, "x", 2)), "it is held");
+    assert!(
+        !fixture.apply(&fixture.acquire(b, "x", 2)),
+        "the lease is held"
+    );
     assert!(
         !fixture.apply(&fixture.acquire(a, "x", 3)),
-        "also by another claim"
+        "even for another claim of the same session"
     );
     fixture.release(b, "x", 2); // Not the holder's claim.
     assert_eq!(fixture.held("x"), Some((claim(1), 1)));
@@ -148,7 +154,7 @@ fn late_duplicate_acquire_has_no_effect() {
     let (mut fixture, a, b) = (LeaseFixture::default(), session(1, 1), session(2, 1));
     let first = fixture.acquire(a, "x", 1);
     fixture.apply(&first);
-    assert!(!fixture.apply(&first), "it is so already");
+    assert!(!fixture.apply(&first), "already acquired");
     fixture.release(a, "x", 1);
     assert!(!fixture.apply(&first));
     // The release overtakes the acquisition.
@@ -180,7 +186,7 @@ fn restarted_node_takes_over_its_lease_and_dead_process_is_fenced() {
     assert_eq!(
         fixture.held("y"),
         Some((claim(3), 2)),
-        "only what it asks for"
+        "only the requested lease is taken over"
     );
     fixture.check();
 }
@@ -198,14 +204,14 @@ fn tombstones_are_purged_and_held_leases_stay() {
     fixture.check();
     assert!(
         !fixture.apply(&fixture.acquire(a, "one more", 1)),
-        "it is full"
+        "the namespace is full"
     );
     fixture.release(a, "1", 1);
     assert!(fixture.apply(&fixture.acquire(a, "one more", 1)));
     let totals = totals(&fixture.state, namespace()).unwrap();
     assert_eq!((totals.names, totals.held), (HELD_MAX, HELD_MAX));
     fixture.release(a, "3", 3);
-    assert!(!fixture.apply(&first), "it has not seen what was forgotten");
+    assert!(!fixture.apply(&first), "the command predates the purge");
     assert!(fixture.end(a));
     fixture.check();
 }

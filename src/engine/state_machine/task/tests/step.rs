@@ -34,7 +34,7 @@ fn outcome_is_recorded_once_and_only_for_last_attempt() {
     );
     let first = fixture.finish(1, true);
     assert_eq!(phase(&first), Some(TaskPhase::Succeeded));
-    assert_eq!(fixture.finish(1, false), first, "what was recorded stays");
+    assert_eq!(fixture.finish(1, false), first, "the first outcome is kept");
     assert_eq!(fixture.submit(9, TaskStep::Reset).refusal, None);
     assert_eq!(
         fixture.finish(1, true).refusal,
@@ -71,7 +71,7 @@ fn dead_executor_is_replaced_only_if_policy_allows() {
     assert_eq!(
         phase(&fixture.submit(3, TaskStep::Expire)),
         Some(TaskPhase::Failed),
-        "the last one"
+        "no retries are left"
     );
     assert_eq!(
         fixture.claim(4, policy(1)).refusal,
@@ -102,7 +102,7 @@ fn resolved_task_keeps_operator_outcome() {
     let resolve = fixture.command(9, TaskStep::Resolve(outcome(false)));
     let resolved = fixture.apply(&resolve);
     assert_eq!(phase(&resolved), Some(TaskPhase::Failed));
-    assert_eq!(fixture.apply(&resolve), resolved, "again");
+    assert_eq!(fixture.apply(&resolve), resolved, "a duplicate");
     assert_eq!(fixture.finish(1, true).refusal, Some(TaskRefusal::Ended));
     let history = fixture.history();
     assert_eq!((history.len(), history[0].by.as_str()), (1, "host-9"));
@@ -177,7 +177,7 @@ fn late_commands_do_not_affect_later_generations() {
     // Duplicates from the previous generation neither claim nor reset the new one.
     assert_eq!(fixture.apply(&claim).refusal, Some(TaskRefusal::Changed));
     fixture.claim(2, Policy::AtMostOnce);
-    assert_eq!(fixture.apply(&reset).refusal, None, "it is so");
+    assert_eq!(fixture.apply(&reset).refusal, None, "a duplicate");
     assert_eq!(fixture.task().unwrap().running_claim(), Some(id(2)));
     let delete = fixture.command(9, TaskStep::Delete);
     fixture.finish(2, true);
@@ -200,7 +200,7 @@ fn duplicate_operator_step_does_not_affect_next_generation() {
     );
     assert_eq!(fixture.task(), None);
     fixture.claim(3, Policy::AtMostOnce);
-    assert_eq!(fixture.apply(&delete).refusal, None, "it is done");
+    assert_eq!(fixture.apply(&delete).refusal, None, "already applied");
     // A retry with a fresh version is also recognized.
     let retry = fixture.command(2, TaskStep::Delete);
     assert_eq!(fixture.apply(&retry).refusal, None);
@@ -257,7 +257,7 @@ fn namespace_is_full_until_task_expires() {
     fixture.apply(&finish);
     assert_eq!(fixture.submit(2, TaskStep::Create(spec)).refusal, None);
     let seventh = get(&fixture.state, namespace(), "task 7").unwrap();
-    assert_eq!(seventh, None, "it made room");
+    assert_eq!(seventh, None, "the expired task was removed");
     let totals = table::totals(&fixture.state, namespace()).unwrap();
     assert_eq!(totals.tasks, TASKS_MAX);
 }
@@ -322,7 +322,7 @@ fn metadata_survives_run_and_reset() {
     assert_eq!(stored(&fixture), Some(metadata("web")));
     let set = fixture.command(4, TaskStep::SetMetadata(metadata("db")));
     let reply = fixture.apply(&set);
-    assert_eq!(fixture.apply(&set), reply, "a copy changes nothing");
+    assert_eq!(fixture.apply(&set), reply, "a duplicate changes nothing");
     fixture.submit(5, TaskStep::Reset);
     assert_eq!(stored(&fixture), Some(metadata("db")));
     assert_eq!(
@@ -411,12 +411,12 @@ fn released_claim_restores_previous_state() {
     assert_eq!(
         fixture.submit(1, release()).task,
         None,
-        "the claim had made it"
+        "the claim had created the task"
     );
     assert_eq!(
         fixture.apply(&claim).refusal,
         Some(TaskRefusal::Changed),
-        "a late copy"
+        "a late duplicate"
     );
     assert_eq!(
         phase(&fixture.claim(3, policy(1))),
@@ -434,9 +434,17 @@ fn released_claim_restores_previous_state() {
         .base
         .attempt
         .unwrap();
-    assert_eq!((next.number, next.claim), (2, id(5)), "it did not count");
+    assert_eq!(
+        (next.number, next.claim),
+        (2, id(5)),
+        "the released attempt does not count"
+    );
     let ended = fixture.finish(5, true);
-    assert_eq!(fixture.submit(5, release()), ended, "what has run stays");
+    assert_eq!(
+        fixture.submit(5, release()),
+        ended,
+        "a finished attempt cannot be released"
+    );
 }
 
 #[test]

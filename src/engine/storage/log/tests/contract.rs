@@ -221,7 +221,7 @@ async fn operations_fail_after_close() {
             std::time::Duration::from_millis(10),
             clone.wait_for_failure(),
         );
-        assert!(failure.await.is_err(), "a close is no failure");
+        assert!(failure.await.is_err(), "close must not count as a failure");
         // Reopening succeeds immediately, because `close` releases everything even if handles
         // remain.
         assert_eq!(open().last(), Some(at(1, 0)));

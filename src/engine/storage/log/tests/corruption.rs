@@ -37,14 +37,17 @@ async fn many_segments() -> (SimDisk, Vec<LogEntry>) {
 
 #[track_caller]
 fn assert_rejected(disk: &SimDisk, reason: &str) {
-    let error = open(disk).err().expect("damage is found").to_string();
+    let error = open(disk)
+        .err()
+        .expect("corruption is detected")
+        .to_string();
     assert!(error.contains(reason), "{error}");
     assert!(
         error.contains("do not use its data directory again"),
         "{error}"
     );
     // The failed recovery must not have changed anything that makes a second one succeed.
-    let second_error = open(&disk.kill()).err().expect("damage is found");
+    let second_error = open(&disk.kill()).err().expect("corruption is detected");
     assert_eq!(second_error.to_string(), error);
 }
 
@@ -64,7 +67,7 @@ async fn bit_flip_in_synced_record_is_rejected() {
     for byte in (0..2 * RECORD_BYTES).step_by(3) {
         let disk = intact.copy();
         disk.corrupt(&segment_name(1), |bytes| bytes[HEAD_BYTES + byte] ^= 1);
-        assert_rejected(&disk, "is damaged at byte");
+        assert_rejected(&disk, "is corrupt at byte");
     }
 }
 
@@ -77,7 +80,7 @@ async fn lost_or_unreadable_middle_sector_is_rejected() {
         disk.corrupt(&segment_name(number), |bytes| {
             bytes[HEAD_BYTES + 100..][..512].fill(0);
         });
-        assert_rejected(&disk, "is damaged at byte");
+        assert_rejected(&disk, "is corrupt at byte");
     }
     let mut failures = 0;
     for reads in 0.. {
@@ -100,7 +103,7 @@ async fn lost_record_before_synced_record_is_rejected() {
     disk.corrupt(&segment_name(1), |bytes| {
         bytes[HEAD_BYTES..][..2 * RECORD_BYTES].fill(0);
     });
-    assert_rejected(&disk, "is damaged at byte 4096");
+    assert_rejected(&disk, "is corrupt at byte 4096");
     let disk = intact.copy();
     disk.corrupt(&segment_name(1), |bytes| {
         bytes.drain(HEAD_BYTES..HEAD_BYTES + RECORD_BYTES);
@@ -146,7 +149,7 @@ async fn valid_records_after_torn_record_in_same_write_are_truncated() {
         disk.corrupt(&segment_name(1), |bytes| {
             bytes[HEAD_BYTES + corrupt * RECORD_BYTES] ^= 1;
         });
-        assert_rejected(&disk, "is damaged at byte");
+        assert_rejected(&disk, "is corrupt at byte");
     }
 }
 
@@ -160,20 +163,20 @@ async fn lost_or_corrupt_segment_is_rejected() {
         assert_rejected(&disk, "lacks the entries from 0");
         let disk = intact.copy();
         disk.corrupt(&segment_name(number), |bytes| bytes[20] ^= 1);
-        assert_rejected(&disk, "has a damaged head");
+        assert_rejected(&disk, "has a corrupt head");
         // If another segment follows, the last record had been fsynced.
         let disk = intact.copy();
         disk.corrupt(&segment_name(number), |bytes| {
             let last = bytes.iter().rposition(|&byte| byte != 0).unwrap();
             bytes[last] ^= 1;
         });
-        assert_rejected(&disk, "is damaged at byte");
+        assert_rejected(&disk, "is corrupt at byte");
         let disk = intact.copy();
         disk.corrupt(&segment_name(number), |bytes| {
             let last = bytes.iter().rposition(|&byte| byte != 0).unwrap();
             bytes[last - RECORD_BYTES + 1..].fill(0);
         });
-        assert_rejected(&disk, "does not go on after record");
+        assert_rejected(&disk, "does not continue from record");
     }
 }
 
@@ -187,7 +190,7 @@ async fn corrupt_tail_before_unfinished_segment_stays_rejected() {
     disk.corrupt(&segment_name(1), |bytes| {
         bytes[HEAD_BYTES + 3 * RECORD_BYTES - 1] ^= 1;
     });
-    assert_rejected(&disk, "is damaged at byte");
+    assert_rejected(&disk, "is corrupt at byte");
 }
 
 #[tokio::test]
@@ -271,7 +274,7 @@ async fn bit_rot_in_open_log_poisons_it() {
     assert_eq!(log.read(1, 3, usize::MAX).unwrap(), entries[1..3]);
     let failure = log.read(0, 3, usize::MAX).unwrap_err();
     assert!(
-        failure.to_string().contains("entry 0 is damaged"),
+        failure.to_string().contains("entry 0 is corrupt"),
         "{failure}"
     );
     assert_eq!(log.wait_for_failure().await, failure);

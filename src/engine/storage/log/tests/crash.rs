@@ -140,7 +140,7 @@ impl Harness {
         let has_reordered_callbacks = self.has_reordered_callbacks.load(Ordering::SeqCst);
         assert!(
             !has_reordered_callbacks,
-            "{}: answers out of order",
+            "{}: callbacks ran out of order",
             self.context
         );
     }
@@ -183,7 +183,7 @@ impl Harness {
         let context = &self.context;
         assert!(
             log.synced_sequence() >= self.synced,
-            "{context}: synced went back"
+            "{context}: the sequence number decreased"
         );
         self.synced = log.synced_sequence();
         let durable = self.durable.swap(0, Ordering::SeqCst);
@@ -239,7 +239,7 @@ impl Harness {
             assert_eq!(
                 self.disk.changes(),
                 changes,
-                "{}: tried again",
+                "{}: I/O after poisoning",
                 self.context
             );
         }
@@ -346,7 +346,7 @@ fn faults_never_lose_acknowledged_or_resurrect_truncated_entries() {
             .unwrap();
         let mut harness = Harness::new(seed);
         for run in 0..RESTARTS {
-            harness.context = format!("seed {seed}, life {run}");
+            harness.context = format!("seed {seed}, run {run}");
             runtime.block_on(harness.run_process());
         }
         for (fault, count) in harness.disk.faults() {

@@ -39,7 +39,7 @@ async fn entries_queued_during_fsync_are_readable_and_batched() {
         });
         sleep(Duration::from_secs(1)).await;
     }
-    assert!(rx.is_empty(), "answered before the sync");
+    assert!(rx.is_empty(), "completed before the fsync");
     assert_eq!((read_all(&log).len(), log.synced_sequence()), (5, 0));
     assert_eq!(log.queued_bytes(), 500);
     let changes = disk.changes();
@@ -119,7 +119,7 @@ async fn failed_fsync_or_full_disk_poisons_log() {
         );
         assert_eq!(log.read(0, 1, 1), Err(failure));
         log.close().await;
-        assert_eq!(disk.changes(), changes, "nothing is tried again");
+        assert_eq!(disk.changes(), changes, "I/O after poisoning");
         // The next process recovers what was written and makes it durable.
         let disk = disk.kill();
         let recovered = read_all(&open(&disk).unwrap());

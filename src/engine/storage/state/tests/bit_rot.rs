@@ -39,7 +39,10 @@ fn open_corrupt(sample: &Sample, disk: &SimDisk, context: &str) -> Outcome {
     };
     let result = state.read().and_then(|reader| read_all(&reader));
     let Ok(rows) = result else {
-        assert!(state.read().is_err(), "{context}: it goes on");
+        assert!(
+            state.read().is_err(),
+            "{context}: the state is not poisoned"
+        );
         return Outcome::DetectedOnRead;
     };
     let last = state.applied().unwrap().at.unwrap();
@@ -142,7 +145,7 @@ fn bit_rot_in_open_state_is_detected() {
             Ok(rows) => assert!(rows == sample.history.states[120]),
             Err(error) => {
                 detected += 1;
-                assert!(error.to_string().contains("is damaged"), "{error}");
+                assert!(error.to_string().contains("is corrupt"), "{error}");
             }
         }
     }

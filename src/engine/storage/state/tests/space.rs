@@ -51,7 +51,7 @@ fn spooling_lets_redb_reuse_space() {
     });
     assert!(
         pinned > 4 * baseline,
-        "a reader keeps all: {pinned}, {baseline}"
+        "a reader must pin old pages: {pinned}, {baseline}"
     );
     assert!(spooled <= 2 * baseline, "{spooled}, {baseline}");
 }

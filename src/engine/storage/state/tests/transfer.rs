@@ -124,7 +124,11 @@ fn incremental_snapshot_sends_each_row_once() {
         live_rows.sort();
         live_rows.dedup_by_key(|(key, _)| key);
         assert_eq!(live_rows.len(), count);
-        assert_eq!(history.check(&follower), 300 - behind, "not before all");
+        assert_eq!(
+            history.check(&follower),
+            300 - behind,
+            "nothing changes before the install"
+        );
         install(&leader, &follower).unwrap();
         assert_eq!(history.check(&follower), 300);
     }
@@ -200,7 +204,7 @@ fn pages_of_two_snapshots_are_not_mixed() {
     history.apply(&mut rng, &leader, 200).unwrap();
     let second = leader.read_stored().unwrap();
     let page = second.next_page(&request, 1_000).unwrap().unwrap();
-    assert!(page.is_first, "another moment begins anew");
+    assert!(page.is_first, "another snapshot restarts the transfer");
     let request = follower.stage_page(&page).unwrap();
     // A delayed page of the first snapshot is ignored.
     assert_eq!(follower.stage_page(&late_page).unwrap(), request);

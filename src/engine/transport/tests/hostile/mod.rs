@@ -21,7 +21,7 @@ const PENDING_TIMEOUT: Duration = Duration::from_millis(200);
 async fn with_timeout<T>(work: impl Future<Output = T>) -> T {
     tokio::time::timeout(TEST_TIMEOUT, work)
         .await
-        .expect("in vain")
+        .expect("the test timed out")
 }
 
 async fn assert_pending<T>(work: impl Future<Output = T>) {

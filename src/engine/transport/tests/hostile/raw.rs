@@ -119,7 +119,7 @@ impl RawStream {
         tokio::select! {
             biased;
             result = self.send.write_all(bytes) => result.map_err(|error| error.to_string()),
-            _ = stopped => Err("the other side wants no more".into()),
+            _ = stopped => Err("the peer stopped the stream".into()),
         }
     }
 

@@ -47,7 +47,7 @@ async fn watch(api: &KubeApi, query: &str) -> Events {
 
 /// Returns the type and name of the next event, and the version from which a client would resume.
 async fn next(events: &mut Events) -> (String, String) {
-    let event = events.next().await.expect("the watch goes on");
+    let event = events.next().await.expect("the watch is still open");
     let metadata = &event["object"]["metadata"];
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
     let summary = format!("{} {}", text(&event["type"]), text(&metadata["name"]));
