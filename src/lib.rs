@@ -323,7 +323,7 @@ pub mod backup;
 mod clock;
 #[cfg_attr(feature = "cli", allow(missing_docs))]
 mod codec;
-#[cfg_attr(feature = "cli", allow(missing_docs))]
+#[cfg_attr(feature = "cli", allow(missing_docs, rustdoc::private_intra_doc_links))]
 mod engine;
 mod executor;
 #[cfg(any(test, all(fuzzing, feature = "testing")))]

@@ -129,6 +129,7 @@ pub enum ExclusiveError<T> {
     NetworkDown,
 }
 
+#[doc(hidden)]
 impl<T> From<RequestError> for ExclusiveError<T> {
     fn from(error: RequestError) -> Self {
         match error {

@@ -360,6 +360,7 @@ impl Tasks {
     }
 }
 
+#[doc(hidden)]
 impl TaskService for Tasks {
     type Error = TaskError;
 

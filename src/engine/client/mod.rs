@@ -474,6 +474,7 @@ pub enum RequestError {
 /// Implements `From<RequestError>` for a public error type that has variants of the same names.
 macro_rules! impl_from_request_error {
     ($error:ty) => {
+        #[doc(hidden)]
         impl From<$crate::engine::client::RequestError> for $error {
             fn from(error: $crate::engine::client::RequestError) -> Self {
                 match error {
