@@ -490,7 +490,7 @@ fn token_that_is_short_repetitive_or_open_to_others_is_refused() {
         ("--http 127.0.0.1:0 --http-token-file short", "16 bytes"),
         (
             "--http 127.0.0.1:0 --http-token-file repeated",
-            "no repetition",
+            "without spaces or repetition",
         ),
         ("--http 127.0.0.1:0 --http-token-file open", "chmod 600"),
         ("--http 127.0.0.1:0 --http-token-file none", "none"),

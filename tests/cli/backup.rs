@@ -104,7 +104,7 @@ fn a_backup_becomes_a_new_cluster_that_knows_what_was_decided() {
     );
     std::fs::rename(voter.lab.path("data"), voter.lab.path("old")).unwrap();
     let went = voter.lab.once("restore saved --data-dir data");
-    assert!(went.err.contains("is forgotten"), "{went:?}");
+    assert!(went.err.contains("are lost"), "{went:?}");
     went.expect(0);
     voter.restart_with_new_ticket();
     let lab = &voter.lab;
@@ -131,7 +131,10 @@ fn second_backup_to_the_same_file_is_refused_until_the_first_has_ended() {
     let first = std::fs::File::create(lab.path("saved.new")).unwrap();
     first.lock().unwrap();
     let refused = lab.once("backup saved");
-    assert!(refused.err.contains("another backup writes"), "{refused:?}");
+    assert!(
+        refused.err.contains("another backup is writing"),
+        "{refused:?}"
+    );
     refused.expect(1);
     assert!(lab.path("saved.new").exists());
     // A killed process leaves its file, but no lock.
@@ -178,7 +181,7 @@ fn damage_anywhere_in_a_backup_is_found() {
         std::fs::write(lab.path("bad"), bytes).unwrap();
         let went = lab.once("restore bad --data-dir new");
         assert!(
-            went.err.contains("is damaged, or is not a backup"),
+            went.err.contains("is corrupt or is not a backup"),
             "{went:?}"
         );
         went.expect(1);

@@ -54,7 +54,7 @@ fn first_value_stays(lab: &Lab) {
     // Nobody could take it back.
     let script = "once cell token \"$(no-such-command)\"";
     says(lab.script(script), 64, "the value is empty");
-    says(lab.once("cell token"), 1, "nobody has written");
+    says(lab.once("cell token"), 1, "has no value yet");
     let late = lab.once("cell token --wait --timeout 100ms");
     says(late, 75, "longer --timeout");
 }

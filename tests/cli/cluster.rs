@@ -53,12 +53,12 @@ fn status_names_the_voter_that_the_first_start_waits_for() {
     until("the status says what is missing", || {
         let status = cluster.lab.once("status");
         assert_eq!(status.code, Some(69));
-        let says = "the first start needs all voters once: c (";
+        let says = "reachable to bootstrap; missing: c (";
         status.out.contains(says).then_some(())
     });
     until("a run says it, too", || {
         let run = cluster.lab.once("--answer-within 1ms run k -- true");
-        run.err.contains("the first start needs").then_some(())
+        run.err.contains("to bootstrap; missing").then_some(())
     });
     cluster.serve(2);
     cluster.answers();
@@ -241,6 +241,6 @@ fn cluster_that_does_not_answer_is_named() {
     lab.write_private("ticket", &ticket.expect(0));
     lab.ticket = Some(lab.path("ticket"));
     let refused = lab.once("--answer-within 3s run x -- true");
-    assert!(refused.err.contains("trying again: a: "), "{refused:?}");
+    assert!(refused.err.contains("retrying: a: "), "{refused:?}");
     refused.expect(69);
 }

@@ -82,7 +82,7 @@ fn what_the_system_refuses_to_start_ends_with_126_and_can_run_later() {
     file.unwrap().set_len(64).unwrap();
     let refused = ended(lab.start(["run", "a", "--", "./damaged"]));
     assert!(
-        refused.err.contains("the next call starts it"),
+        refused.err.contains("the next `once run` starts it"),
         "{refused:?}"
     );
     refused.expect(126);

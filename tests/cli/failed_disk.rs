@@ -44,7 +44,7 @@ fn voter_that_starts_on_a_full_disk_says_that_the_disk_is_full() {
     let full = voter
         .lab
         .script(&format!("trap '' XFSZ; ulimit -f 0; once {serve}"));
-    assert!(full.err.contains("make room on the disk"), "{full:?}");
+    assert!(full.err.contains("free disk space"), "{full:?}");
     assert!(!full.err.contains("cannot be used"), "{full:?}");
     full.expect(69);
     voter.restart();

@@ -41,10 +41,10 @@ fn good_files_of_a_folder_are_applied_and_each_bad_one_is_named() {
     let applied = voter.lab.once("jobs apply -f jobs");
     for (file, why) in [
         ("wrong", "schedule:"),
-        ("cut", "not valid JSON"),
+        ("cut", "invalid JSON"),
         ("large", "64 KiB"),
-        ("one", "another file describes the job \"twice\""),
-        ("other", "another file describes the job \"twice\""),
+        ("one", "another file also defines the job \"twice\""),
+        ("other", "another file also defines the job \"twice\""),
     ] {
         let place = format!("jobs/{file}.json: ");
         let line = applied.err.lines().find(|line| line.contains(&place));

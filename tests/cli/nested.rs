@@ -17,10 +17,7 @@ fn nest(lab: &Lab) {
     ] {
         let refused = lab.script(line);
         let told = &refused.err;
-        assert!(
-            told.contains("would wait for itself"),
-            "{line}: {refused:?}"
-        );
+        assert!(told.contains("would deadlock"), "{line}: {refused:?}");
         refused.expect(64);
     }
     for line in [

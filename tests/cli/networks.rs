@@ -79,7 +79,7 @@ fn nothing_runs_while_the_voters_belong_to_different_networks() {
     for (at, own) in voters.list.clone().iter().enumerate() {
         voters.serve(at, own);
     }
-    let words = "belong to different networks, so nothing is done";
+    let words = "belong to different clusters, so nothing is done";
     voters.until_says("status", words);
     for _ in 0..6 {
         let went = voters.lab.once("run deploy -- echo x >> out");
@@ -119,7 +119,7 @@ fn lost_disks_and_a_replaced_network_are_named() {
     (0..3).for_each(|at| voters.lose_disk(at));
     voters.serve_all();
     let went = ended(watch);
-    for words in ["no majority answers", "restored or begun anew"] {
+    for words in ["no majority answers", "restored or bootstrapped again"] {
         assert!(went.err.contains(words), "{went:?}");
     }
     went.expect(69);

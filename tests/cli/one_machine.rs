@@ -227,9 +227,9 @@ fn run_says_that_a_task_keeps_its_ttl() {
     lab.once("create a --ttl 1h").expect(0);
     for _ in 0..2 {
         let other = lab.once("run a --ttl 2h -- true");
-        assert!(other.err.contains("keeps its ttl (1h)"), "{other:?}");
+        assert!(other.err.contains("keeps its TTL (1h)"), "{other:?}");
         let same = lab.once("run a --ttl 1h -- true");
-        assert!(!same.err.contains("keeps its ttl"), "{same:?}");
+        assert!(!same.err.contains("keeps its TTL"), "{same:?}");
     }
 }
 
@@ -461,7 +461,7 @@ fn log_filter_of_the_application_stops_no_command() {
     let run = "RUST_LOG='warn,my_app[req{id=7}]=debug' once run a -- true";
     let warned = lab.script(run);
     assert!(
-        warned.err.contains("ignored here: my_app[req"),
+        warned.err.contains("directives in RUST_LOG: my_app[req"),
         "{warned:?}"
     );
     warned.expect(0);

@@ -239,7 +239,7 @@ fn the_page_says_why_a_job_does_not_run_and_why_a_button_did_nothing() {
     browser.click(&button(id, "run-now"));
     browser.until_shows(".said", "as soon as a worker takes it");
     browser.click(&format!("{}[aria-disabled='false']", button(id, "run-now")));
-    browser.until_shows("#jobs .said", "has already asked for this run");
+    browser.until_shows("#jobs .said", "has already been requested");
 }
 
 #[apply(test_case!)]

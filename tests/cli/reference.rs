@@ -124,7 +124,9 @@ fn options_of_help(help: &str) -> BTreeSet<[String; 3]> {
     let option = |(flag, words): &(&str, String)| {
         let note = |open| between(words, open, "]").next().unwrap_or_default();
         let variable = note("[env: ").trim_end_matches('=');
-        [*flag, note("[default: "), variable].map(String::from)
+        // A default in prose, such as "no limit", is not a value, so it is not compared.
+        let default = Some(note("[default: ")).filter(|value| !value.contains(' '));
+        [*flag, default.unwrap_or_default(), variable].map(String::from)
     };
     entries.iter().map(option).collect()
 }

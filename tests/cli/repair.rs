@@ -53,7 +53,10 @@ fn all_abandoned_tasks_are_listed_and_reset() {
         abandon(&lab, name);
     }
     let told = lab.once("run a -- true");
-    assert!(told.err.contains("has stopped reporting"), "{told:?}");
+    assert!(
+        told.err.contains("has stopped sending heartbeats"),
+        "{told:?}"
+    );
     told.expect(79);
     assert_eq!(
         lab.once("list --abandoned -o name").expect(0),
@@ -93,7 +96,7 @@ fn task_of_a_period_is_not_found_without_it_and_the_error_says_why() {
     lab.once("run mail --every day -- true").expect(0);
     for verb in ["get", "reset"] {
         let went = lab.once(&format!("{verb} mail"));
-        assert!(went.err.contains("has its period in its name"), "{went:?}");
+        assert!(went.err.contains("includes its period"), "{went:?}");
         went.expect(1);
     }
 }
@@ -102,7 +105,7 @@ fn task_of_a_period_is_not_found_without_it_and_the_error_says_why() {
 fn full_name_of_a_period_with_every_is_said_to_be_another_task() {
     let lab = Lab::new();
     let again = lab.once("run mail@2026-12-24 --every day -- true");
-    assert!(again.err.contains("leave out --every"), "{again:?}");
+    assert!(again.err.contains("omit --every"), "{again:?}");
     again.expect(0);
     for name in ["mail", "mail@shop-eu", "ann@example.com"] {
         let went = lab.once(&format!("run {name} --every day -- true"));

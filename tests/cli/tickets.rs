@@ -100,7 +100,7 @@ fn ticket_in_a_file_of_all_is_warned_of() {
             .script(&format!("rm -f out; umask {umask}; {ticket}"))
             .err
     };
-    assert!(said("022").contains("other users can read this file"));
+    assert!(said("022").contains("other users can read it"));
     assert_eq!(said("077"), "");
 }
 

@@ -118,7 +118,7 @@ async fn an_voter_list_that_makes_no_sense() {
     ];
     refused(
         pairs(same),
-        &["two voters are called \"a\"", "make the names differ"],
+        &["two voters are called \"a\"", "give each a unique name"],
     )
     .await;
     let same = [
@@ -174,7 +174,7 @@ async fn an_own_address_that_does_not_resolve_is_refused() {
     let builder = Network::builder("bad").voters(voters).name("a").in_memory();
     let words = [
         "no-such-host.invalid:7400",
-        "does not resolve",
+        "cannot resolve",
         "check the address",
     ];
     let error = refused(builder, &words).await;
@@ -322,7 +322,7 @@ async fn an_address_in_use_is_named_and_the_disk_stays_free() {
     };
     let error = refused(
         builder(),
-        &[&addr.to_string(), "cannot be bound", "another process"],
+        &[&addr.to_string(), "cannot be bound", "no other process"],
     )
     .await;
     assert!(matches!(error, NetworkError::Bind { addr: named, .. } if named == addr));

@@ -236,10 +236,10 @@ fn a_voter_with_an_empty_disk_takes_no_part_until_its_data_is_back() {
     let mut waiting_for = String::new();
     until("c says what it waits for", || {
         waiting_for = cluster.node(2).status().waiting_for;
-        waiting_for.contains("has begun with a, b, and")
+        waiting_for.contains("was bootstrapped with a, b, and")
     });
     assert!(
-        waiting_for.contains("bring its old disk back, or run `once members replace c`"),
+        waiting_for.contains("restore its original disk or run `once members replace c`"),
         "{waiting_for}"
     );
     takes_no_part(cluster.node(2));

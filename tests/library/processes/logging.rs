@@ -10,7 +10,7 @@ use raft_once::{Network, Once};
 
 fn well(name: &str, log: &str) {
     // On a slow machine the voters may not find each other within a second, and say so.
-    let waits = "takes no part yet: the first start needs all voters once";
+    let waits = "not serving yet: every voter must be reachable to bootstrap";
     let expected = [waits, "slow fsync", "new Raft leader"];
     let is_expected = |line: &&str| expected.iter().any(|text| line.contains(text));
     let said: Vec<_> = log.lines().filter(|line| !is_expected(line)).collect();

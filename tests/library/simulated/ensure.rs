@@ -32,7 +32,7 @@ async fn all_nodes_learn_whether_the_task_has_succeeded() {
     let error = ensure(&nodes[0], "bad", Err("no disk")).await.unwrap_err();
     assert_eq!(
         error,
-        "the action failed (no disk): repair the cause, then reset the task"
+        "the action failed (no disk): fix the cause, then reset the task"
     );
     for node in &nodes[1..] {
         ensure_without_start(node, "good").await.unwrap();

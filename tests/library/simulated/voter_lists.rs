@@ -221,7 +221,7 @@ async fn a_voter_that_is_no_member_takes_no_part() {
         ("b", addr(1).to_string()),
     ];
     let outsider = start(&cluster.net, "d", &own).await;
-    waits_for(&outsider, &["a", "b", "the network has begun"]).await;
+    waits_for(&outsider, &["a", "b", "the cluster was bootstrapped"]).await;
     cannot_write(&outsider).await;
     for voter in &cluster.voters {
         assert_eq!(voter.status().voters.len(), 3);
@@ -304,7 +304,7 @@ async fn a_voter_that_lost_its_disk_takes_no_part_and_says_so() {
         let name = NAMES[forgetful];
         // It comes back with the same name, secret and address, and an empty store.
         let again = start(&cluster.net, name, &voter_list(3)).await;
-        waits_for(&again, &["the network has begun", "empty"]).await;
+        waits_for(&again, &["the cluster was bootstrapped", "empty"]).await;
         cannot_write(&again).await;
 
         // The rest is a majority and goes on.
@@ -313,7 +313,7 @@ async fn a_voter_that_lost_its_disk_takes_no_part_and_says_so() {
             cells[round % 2].write(5).await.unwrap();
             assert_eq!(agreed(&cells).await, 5);
             tokio::time::sleep(ms(10_000)).await;
-            waits_for(&again, &["the network has begun", "empty"]).await;
+            waits_for(&again, &["the cluster was bootstrapped", "empty"]).await;
         }
         assert_eq!(agreed(&writers(&cluster.voters, "decided")).await, 1);
         // An observer is not confused by it either.
@@ -363,8 +363,8 @@ async fn two_voters_that_lost_their_disks_are_no_majority() {
     drop(rest);
     let b = start(&cluster.net, "b", &voter_list(3)).await;
     let c = start(&cluster.net, "c", &voter_list(3)).await;
-    waits_for(&b, &["has begun with a, and"]).await;
-    waits_for(&c, &["has begun with a, and"]).await;
+    waits_for(&b, &["was bootstrapped with a, and"]).await;
+    waits_for(&c, &["was bootstrapped with a, and"]).await;
     for node in [&b, &c, &cluster.voters[0]] {
         cannot_write_to(node, "decided").await;
     }

@@ -87,7 +87,10 @@ fn container_outlives_its_killed_client() {
     engine.sh(&kill).expect(0);
     client.wait().expect("it has ended");
     let again = engine.sh(&format!("{host} {binary} run long -- true"));
-    assert!(again.err.contains("nobody knows"), "{again:#?}");
+    assert!(
+        again.err.contains("outcome of the command is unknown"),
+        "{again:#?}"
+    );
     again.expect(79);
     let running = engine.sh("docker ps -q --filter name=$P-long").expect(0);
     assert_eq!(running.lines().count(), 1);

@@ -54,7 +54,7 @@ fn refusals_are_clear(plane: &ControlPlane) {
         ("kubectl get $R a --subresource=status", "NotFound"),
         (
             "kubectl annotate $R a long=$(printf %09000d 0)",
-            "8,192 bytes at most",
+            "at most 8,192 bytes",
         ),
         (
             "seen=$(kubectl get $R a -o 'jsonpath={.metadata.resourceVersion}')

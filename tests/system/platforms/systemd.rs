@@ -32,7 +32,7 @@ fn voter_counts_as_started_when_all_have_answered() {
         for name in ["a", "b"] {
             until(&format!("{name} waits for c"), || {
                 let log = hosts.on(name, "journalctl -o cat -u once").out;
-                log.contains("needs all voters once: c").then_some(())
+                log.contains("to bootstrap; missing: c").then_some(())
             });
             assert_eq!(hosts.property(name, VOTER, "ActiveState"), "activating");
         }
