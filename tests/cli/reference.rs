@@ -257,7 +257,7 @@ Encoded value: codec.rs VALUE_BYTES_CAP
 Value from: bin/once/cell_value.rs BYTES_MAX
 Encoded map key: engine/state_machine/slots.rs SLOT_BYTES_MAX
 Task name: engine/state_machine/task/record.rs NAME_BYTES_MAX
-Executor name: engine/state_machine/task/record.rs WHO_BYTES_MAX
+Executor name: engine/state_machine/task/record.rs ACTOR_BYTES_MAX
 Recorded failure: engine/state_machine/task/record.rs REASON_BYTES_MAX
 Labels: engine/state_machine/task/record.rs METADATA_BYTES_MAX
 Retries of a task: engine/state_machine/task/record.rs RETRIES_MAX
@@ -277,7 +277,7 @@ Namespace name in local: bin/once/local/mod.rs NAMESPACE_BYTES_MAX
 Manifest: bin/once/resource/manifest.rs MANIFEST_BYTES_MAX
 Map name: bin/once/http/parameters.rs NAME_LENGTH_MAX
 HTTP wait: bin/once/http/parameters.rs WAIT_S_MAX
-Waiting HTTP: bin/once/http/permits.rs WAITING_MAX
+Waiting HTTP: bin/once/http/permits.rs LONG_POLLS_MAX
 Items per: bin/once/http/query.rs LIMIT_MAX
 Kubernetes watches: bin/once/http/kube/watch_limit.rs WATCHES_MAX";
 
