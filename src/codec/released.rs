@@ -44,7 +44,8 @@ pub(crate) fn check(file: &str, text: &str, lines: &[Line]) {
     let released = text.lines().filter(|line| !line.starts_with('#'));
     let released = released.map(|line| line.split_once(": ").expect("a name and a sample"));
     let mut released: BTreeMap<&str, &str> = released.collect();
-    let (mut errors, mut missing_lines) = (Vec::new(), String::new());
+    let mut errors = Vec::new();
+    let mut missing_lines = String::new();
     for (name, actual) in lines {
         match released.remove(name.as_str()) {
             Some(expected) if expected == actual => {}

@@ -177,7 +177,8 @@ fn response(rng: &mut StdRng) -> Vec<u8> {
 
 /// Generates an encoded value. The first byte selects its type: see `value.rs`.
 fn value(rng: &mut StdRng) -> Vec<u8> {
-    let (text, number) = ("text".repeat(rng.random_range(0..5)), number(rng));
+    let text = "text".repeat(rng.random_range(0..5));
+    let number = number(rng);
     let named = |value: serde_json::Value| {
         let bytes = self_describing::encode(&value, 999)?;
         Ok(self_describing::body(&bytes).unwrap().to_vec())

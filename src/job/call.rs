@@ -267,7 +267,8 @@ impl ActionRunner {
         if !argv.first().is_some_and(|name| self.rules.allows(name)) {
             return Err(DeliveryError::refused(COMMAND_NOT_ALLOWED));
         }
-        let (mut tail, user) = (OutputTail::default(), self.rules.user.as_deref());
+        let mut tail = OutputTail::default();
+        let user = self.rules.user.as_deref();
         let env = [
             ("ONCE_FAILURE", report.json.as_str()),
             ("ONCE_FAILURE_TEXT", report.text.as_str()),

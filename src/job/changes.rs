@@ -21,7 +21,8 @@ pub(super) fn wait_for_changes(
     after: Version,
 ) -> BoxFuture<'static, Result<JobChanges, RequestError>> {
     Box::pin(async move {
-        let (subscription, group) = (&*client.subscription, client.group());
+        let subscription = &*client.subscription;
+        let group = client.group();
         let mut watcher = KeyWatcher::new(subscription, None);
         loop {
             let query = StateQuery::JobChanges { group, after };

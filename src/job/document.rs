@@ -226,10 +226,8 @@ fn build_policy(job: &mut NewJob) -> Result<Policy> {
         (JobType::AtMostOnce, _) if delay_ms.is_some() => invalid("retryDelay", never_retried),
         (JobType::AtMostOnce, _) => Ok(Policy::AtMostOnce),
         (JobType::AtLeastOnce, retries) => {
-            let (defaults, backoff_first_ms) = (
-                Policy::at_least_once(),
-                delay_ms.unwrap_or(DEFAULT_RETRY_DELAY_MS),
-            );
+            let defaults = Policy::at_least_once();
+            let backoff_first_ms = delay_ms.unwrap_or(DEFAULT_RETRY_DELAY_MS);
             Ok(Policy::AtLeastOnce {
                 retries_max: retries.unwrap_or(defaults.retries()),
                 backoff_first_ms,

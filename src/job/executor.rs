@@ -101,7 +101,8 @@ impl Executor {
     }
 
     async fn skip(&self, skipped: SkippedTicks) -> StepOutcome {
-        let (job, id) = (self.job_handle(), self.client.new_claim_id());
+        let job = self.job_handle();
+        let id = self.client.new_claim_id();
         match retry_while_offline(|| job.skip(id, skipped)).await {
             Ok((row, is_recorded)) => {
                 let SkippedTicks { ticks, last, .. } = skipped;
@@ -125,7 +126,8 @@ impl Executor {
 
     async fn claim(&self, claim: ExecutionClaim) -> StepOutcome {
         let job = self.job_handle();
-        let (id, slot) = (claim.id, claim.slot);
+        let id = claim.id;
+        let slot = claim.slot;
         // If a response is lost, retry with the same claim ID. The next response tells who owns the
         // slot.
         match retry_while_offline(|| job.claim(id, slot, claim.attempt)).await {
@@ -163,7 +165,8 @@ impl Executor {
         let mut result = AttemptResult::failed(format!(
             "claimed {late_s} s too late, not run: no majority answered in time"
         ));
-        let (job, slot) = (self.job_handle(), claim.slot);
+        let job = self.job_handle();
+        let slot = claim.slot;
         if matches!(slot, Slot::Tick(_)) {
             // A retry would be even later.
             result.retry = Some(Retry::Never);
@@ -175,7 +178,8 @@ impl Executor {
             return StepOutcome::Down;
         }
         self.count_execution(|metrics| &metrics.job_executions_missed, "missed");
-        let (id, kind) = (self.job.id, job_type(&self.job));
+        let id = self.job.id;
+        let kind = job_type(&self.job);
         tracing::error!(
             job = self.job.spec.name(),
             "Job {id} ({kind}) was claimed {late_s} s too late for {slot}, not run"
@@ -189,7 +193,8 @@ impl Executor {
 
     /// Runs a claimed attempt while sending heartbeats, and records its outcome.
     pub(super) async fn execute(&self, id: ClaimId, execution: &ExecutionRow) {
-        let (spec, slot) = (&self.job.spec, execution.slot);
+        let spec = &self.job.spec;
+        let slot = execution.slot;
         let key = idempotency_key(&self.job, slot);
         let job = self.job_handle();
         let result = {
@@ -243,7 +248,9 @@ impl Executor {
     }
 
     pub(super) fn log_result(&self, execution: &ExecutionRow, result: &AttemptResult) {
-        let (id, kind, name) = (self.job.id, job_type(&self.job), self.job.spec.name());
+        let id = self.job.id;
+        let kind = job_type(&self.job);
+        let name = self.job.spec.name();
         let outcome_word = match &result.outcome {
             Outcome::Succeeded { .. } => {
                 self.count_execution(|metrics| &metrics.job_executions_succeeded, "succeeded");
@@ -252,7 +259,8 @@ impl Executor {
             }
             Outcome::Failed(_) => {
                 self.count_execution(|metrics| &metrics.job_executions_failed, "failed");
-                let (attempt, reason) = (execution.attempt, result.reason());
+                let attempt = execution.attempt;
+                let reason = result.reason();
                 let is_last = self.is_last_attempt(execution, result);
                 match (self.job.is_at_least_once(), is_last) {
                     (true, false) => tracing::warn!(
@@ -282,7 +290,8 @@ impl Executor {
     fn count_execution(&self, total: impl Fn(&NodeMetrics) -> &Counter, outcome: &'static str) {
         let metrics = &self.client.subscription.network().client().metrics;
         total(metrics).increment();
-        let (group, job) = (self.client.group(), self.job.id.as_u64());
+        let group = self.client.group();
+        let job = self.job.id.as_u64();
         metrics.by_job.increment(group, job, outcome);
     }
 }

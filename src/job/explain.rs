@@ -17,7 +17,8 @@ pub fn display_name(job: &Status) -> String {
 /// Returns sentences for a dashboard or log that describe when a job runs and point out likely
 /// surprises. The wording may change in any release.
 pub fn explain(job: &Status) -> Vec<String> {
-    let (zone, name) = (job.zone(), display_name(job));
+    let zone = job.zone();
+    let name = display_name(job);
     // The weekday reveals a schedule written for a tool that numbers days differently.
     let format_run = |run: &NextRun| {
         let at = Timestamp::try_from(run.at).unwrap_or_default();
@@ -27,7 +28,8 @@ pub fn explain(job: &Status) -> Vec<String> {
     let mut sentences = Vec::new();
     if let Some((first, others)) = job.next_runs(UPCOMING_RUNS_SHOWN).split_first() {
         let frequency = if job.is_recurring() { "next" } else { "once" };
-        let (at, in_utc) = (format_run(first), format_time(first.at).unwrap_or_default());
+        let at = format_run(first);
+        let in_utc = format_time(first.at).unwrap_or_default();
         let mut text = format!(
             "{name} runs {frequency} on {at} {} ({in_utc})",
             job.timezone()

@@ -257,7 +257,8 @@ impl Jobs {
         from: JobId,
         limit: usize,
     ) -> Result<(Vec<Status>, Option<JobId>), JobsError> {
-        let (mut page, mut from) = (Vec::new(), Some(from));
+        let mut page = Vec::new();
+        let mut from = Some(from);
         while let Some(id) = from
             && page.len() < limit
         {
@@ -476,7 +477,8 @@ impl Jobs {
         let action = json.map(document::parse_on_failure).transpose();
         let action = action.map_err(JobsError::Refused)?.map(Arc::new);
         self.client().check_supported(action.as_deref())?;
-        let (id, step) = (self.client().new_claim_id(), JobStep::SetOnFailure(action));
+        let id = self.client().new_claim_id();
+        let step = JobStep::SetOnFailure(action);
         let set = self
             .client()
             .commit_with_retry(id, ALL_JOBS, |_, _| Ok(step.clone()));

@@ -324,7 +324,8 @@ impl JobsClient {
         let mut level_retries = 0..LEVEL_RETRIES_MAX;
         for _ in 0..CONFLICT_RETRIES_MAX {
             let lookup = self.lookup(JobsQuery::Get { job }).await?;
-            let (version, workers) = (lookup.version, lookup.workers.clone());
+            let version = lookup.version;
+            let workers = lookup.workers.clone();
             let status = self.status(lookup);
             let step = step(status.as_ref(), timestamp(workers.now_ms))?;
             let programs = step.programs().collect::<Vec<_>>().join(",");

@@ -96,7 +96,8 @@ impl Notifier {
 
     /// Logs and counts an attempt that failed.
     pub(super) fn log_failure(&self, job: &JobRow, error: &DeliveryError, is_retried: bool) {
-        let (id, name) = (job.id, job.spec.name());
+        let id = job.id;
+        let name = job.spec.name();
         if is_retried {
             self.metrics().job_notifications_retried.increment();
             tracing::warn!(job = name, %error, "notification failed for job {id}, to be retried");

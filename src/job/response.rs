@@ -32,7 +32,8 @@ pub(super) async fn read_failure(response: Response, reason: String) -> AttemptR
             .unwrap_or("")
             .to_owned()
     };
-    let (retry_after, content_type) = (header(RETRY_AFTER), header(CONTENT_TYPE));
+    let retry_after = header(RETRY_AFTER);
+    let content_type = header(CONTENT_TYPE);
     let body = read_body(response).await;
     let body = if content_type.contains("html") {
         strip_html_tags(&body)

@@ -256,7 +256,8 @@ impl Status {
     /// Returns the tick after which the job continues under `spec`. No tick runs twice, unless a
     /// clock was ahead.
     fn continues_after(&self, spec: &JobSpec) -> Option<Tick> {
-        let (schedule, job) = (Schedule::from_spec(spec).ok()?, &self.snapshot.job);
+        let schedule = Schedule::from_spec(spec).ok()?;
+        let job = &self.snapshot.job;
         let now = schedule.tick_at(self.now)?;
         if spec.zone == job.spec.zone && !self.is_ahead(&schedule) {
             Some(now.max(job.last_tick))
@@ -387,7 +388,8 @@ impl Status {
 
     #[doc(hidden)]
     pub fn view(&self) -> JobView {
-        let (job, spec) = (&self.snapshot.job, &self.snapshot.job.spec);
+        let job = &self.snapshot.job;
+        let spec = &self.snapshot.job.spec;
         let format_ms = |ms: u64| duration::format(Duration::from_millis(ms));
         let (call, command) = match &spec.action {
             Action::Call(call) => (Some(call), None),

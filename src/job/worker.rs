@@ -391,7 +391,8 @@ impl Worker {
             }
         };
         tracked.is_busy = true;
-        let (base_version, job) = (tracked.job.changed, tracked.job.clone());
+        let base_version = tracked.job.changed;
+        let job = tracked.job.clone();
         let executor = self.executor(job);
         self.spawn(id, base_version, async move { executor.run(step).await });
     }

@@ -53,7 +53,9 @@ pub(super) fn rebalance(
         Some((name.as_str(), session))
     });
     let holders: BTreeMap<&str, SessionId> = holders.collect();
-    let (mut free, mut held, mut inherited) = (Vec::new(), Vec::new(), Vec::new());
+    let mut free = Vec::new();
+    let mut held = Vec::new();
+    let mut inherited = Vec::new();
     let mut counts = vec![0; members.len()];
     for slot in slots.clone() {
         let Some(session) = holders.get(slot.to_string().as_str()) else {
@@ -71,7 +73,8 @@ pub(super) fn rebalance(
         }
     }
     let quota = |member: usize| {
-        let (slots, members) = (slots.len(), members.len());
+        let slots = slots.len();
+        let members = members.len();
         slots / members + usize::from(member < slots % members)
     };
     let deficit = |member: usize| quota(member).saturating_sub(counts[member]);

@@ -185,7 +185,8 @@ impl Drop for Lease {
         if is_free || state.subscription.is_down() {
             return;
         }
-        let (state, step) = (state.clone(), self.release_step());
+        let state = state.clone();
+        let step = self.release_step();
         let network = state.subscription.network().clone();
         network.spawn_graceful(async move { state.propose_with_retry(step).await });
     }

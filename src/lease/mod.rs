@@ -509,7 +509,8 @@ impl Leases {
         from: &str,
         should_continue: impl Fn(&str) -> bool,
     ) -> Result<(Version, Vec<(String, lease::LeaseRow)>), RequestError> {
-        let (mut rows, mut first_version) = (Vec::new(), None);
+        let mut rows = Vec::new();
+        let mut first_version = None;
         let mut from = Some(from.to_owned());
         while let Some(name) = from {
             let group = self.group_id();

@@ -248,7 +248,8 @@ impl RemoteHolder {
     /// lease.
     async fn renew(&self, session: SessionId) -> Result<bool, LeaseError> {
         let subscription = self.leases.subscription();
-        let (group, query) = (subscription.group(), LeasesQuery::Renew(session));
+        let group = subscription.group();
+        let query = LeasesQuery::Renew(session);
         let RenewResponse(is_alive) = subscription
             .request(RequestBody::Leases { group, query })
             .await?;

@@ -87,7 +87,8 @@ impl Share {
         let member_id = ClaimId(leases.subscription().network().random_id()).to_string();
         let name = member_name(&slots, &member_id);
         let member = leases.acquire_unchecked(&name).await?;
-        let (shared, stop) = (Arc::<SharedSlots>::default(), CancellationToken::new());
+        let shared = Arc::<SharedSlots>::default();
+        let stop = CancellationToken::new();
         let share = Self {
             slots: shared.clone(),
             reported: BTreeMap::new(),

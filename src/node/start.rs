@@ -110,7 +110,8 @@ impl Node {
             rng_seed: config.random,
         });
         let server = store.as_ref().map(|store| {
-            let (state, clock) = (store.state.clone(), config.clock.clone());
+            let state = store.state.clone();
+            let clock = config.clock.clone();
             Server::new(
                 links.clone(),
                 state,
@@ -321,7 +322,8 @@ async fn run_voter(node: Weak<Node>, timing: Timing) {
     let (Some(store), Some(server)) = (strong.store.clone(), strong.server.clone()) else {
         return;
     };
-    let (links, waiting) = (strong.links.clone(), strong.waiting.clone());
+    let links = strong.links.clone();
+    let waiting = strong.waiting.clone();
     let blocking = strong.thread.blocking();
     // Release the strong reference, or a node without handles would never be dropped.
     drop(strong);

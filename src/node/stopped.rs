@@ -205,7 +205,8 @@ impl RestoringVoter {
             };
             let mut steps = Vec::new();
             for run in row.active_executions() {
-                let (claim, slot) = (run.claim, run.slot);
+                let claim = run.claim;
+                let slot = run.slot;
                 match (row.is_at_least_once(), &run.end) {
                     (false, _) => steps.push((claim, JobStep::Abandon { slot })),
                     // Fail it permanently, or a retry could start unattended weeks later.
@@ -233,7 +234,8 @@ impl RestoringVoter {
                     at_ms: Clock::default().now_ms(),
                     step,
                 };
-                let (group, op) = (*group, Op::JobStep(step));
+                let group = *group;
+                let op = Op::JobStep(step);
                 state_machine::apply(&mut rows, version, &Command { group, op })?;
             }
             if !job::get(&rows, *group, *job)?.is_some_and(|job| job.is_paused) {

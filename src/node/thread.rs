@@ -79,7 +79,8 @@ impl Runtimes {
     }
 
     fn handles(&self) -> (Handle, BlockingPool) {
-        let (node, writer) = (self.node.handle(), self.writer.handle());
+        let node = self.node.handle();
+        let writer = self.writer.handle();
         (
             node.clone(),
             BlockingPool::new(node.clone(), writer.clone()),
@@ -89,8 +90,10 @@ impl Runtimes {
 
 impl NodeThread {
     pub(super) async fn start() -> io::Result<Self> {
-        let (stop, exited) = (CancellationToken::new(), CancellationToken::new());
-        let (thread_stop, exit_guard) = (stop.clone(), exited.clone().drop_guard());
+        let stop = CancellationToken::new();
+        let exited = CancellationToken::new();
+        let thread_stop = stop.clone();
+        let exit_guard = exited.clone().drop_guard();
         let (tx, rx) = oneshot::channel();
         // Pin the current subscriber only if there is one, because the program may install a global
         // one later.

@@ -60,7 +60,8 @@ impl SlotWriter<'_> {
             Ok(proposal) => proposal,
             Err(error) => return Err(Error::Encoding(value, error)),
         };
-        let (id, slot) = (proposal.id, self.slot.clone());
+        let id = proposal.id;
+        let slot = self.slot.clone();
         self.load_view().await;
         let op = match self.cached_record() {
             // Only the version can still change, so keep the value out of the log.

@@ -100,7 +100,8 @@ impl When {
                 .await
                 .is_ok()
         };
-        let (shutdown, keep_alive) = (self.view.shutdown_token().clone(), self.keep_alive.clone());
+        let shutdown = self.view.shutdown_token().clone();
+        let keep_alive = self.keep_alive.clone();
         let denied = self.wait_for_denial();
         async move {
             let _keep_alive = keep_alive;
@@ -163,7 +164,8 @@ impl When {
     where
         F: Future<Output = bool> + Send,
     {
-        let (shutdown, keep_alive) = (self.view.shutdown_token().clone(), self.keep_alive.clone());
+        let shutdown = self.view.shutdown_token().clone();
+        let keep_alive = self.keep_alive.clone();
         let denied = self.wait_for_denial();
         async move {
             let _keep_alive = keep_alive;

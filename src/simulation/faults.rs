@@ -114,7 +114,8 @@ impl World {
             "delay" => {
                 let min = [0, 0, 1, 20][self.rng.random_range(0..4)];
                 let max = min + [0, 5, 60, 400][self.rng.random_range(0..4)];
-                let (min, max) = (Duration::from_millis(min), Duration::from_millis(max));
+                let min = Duration::from_millis(min);
+                let max = Duration::from_millis(max);
                 self.net.set_delay(min, max);
                 !max.is_zero()
             }

@@ -101,7 +101,8 @@ impl World {
         let Some(incarnation) = &self.voters[n].incarnation else {
             return false;
         };
-        let (id, network) = (incarnation.network.node_id(), incarnation.network.clone());
+        let id = incarnation.network.node_id();
+        let network = incarnation.network.clone();
         let voters = network.status().voters.into_iter();
         let voters: Vec<_> = voters.map(|voter| (voter.name, voter.addr)).collect();
         // This also completes an unfinished change.

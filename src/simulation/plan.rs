@@ -117,7 +117,8 @@ impl Slowness {
     /// Draws random latencies. `delay` is the base delay of every message.
     pub(super) fn draw(rng: &mut StdRng, delay: Duration) -> Self {
         let mut limit = || [0, 130, SLOW_MS_MAX, SLOW_MS_MAX][rng.random_range(0..4)];
-        let (round_trip_max, sync_max) = (limit(), limit());
+        let round_trip_max = limit();
+        let sync_max = limit();
         let round_trip_max = round_trip_max.saturating_sub(2 * delay.as_millis() as u64);
         // Either everything is at the limit, or each link and disk is somewhere below it.
         let is_uniform = rng.random_bool(0.4);

@@ -71,7 +71,8 @@ impl Held {
         let counts = incarnations
             .iter()
             .map(|incarnation| self.slots.get(incarnation).map_or(0, BTreeSet::len));
-        let (min, max) = (counts.clone().min()?, counts.max()?);
+        let min = counts.clone().min()?;
+        let max = counts.max()?;
         let is_even = held == all && max - min <= 1;
         (!is_even).then(|| format!("slots are not balanced: {:?}", self.slots))
     }

@@ -103,8 +103,10 @@ async fn simulate(plan: &Plan) -> Report {
         let shared = lock_state(&world.state);
         let ended = shared.started.values().filter(|task| task.has_succeeded);
         let ended = ended.count();
-        let (acquired, gained) = (shared.leases.acquired, shared.leases.gained);
-        let (canceled_calls, started) = (shared.canceled_calls, shared.started.len());
+        let acquired = shared.leases.acquired;
+        let gained = shared.leases.gained;
+        let canceled_calls = shared.canceled_calls;
+        let started = shared.started.len();
         (
             canceled_calls,
             started,

@@ -134,7 +134,8 @@ async fn write_and_read(node: &Network, phase: &str) -> Result<(), String> {
 
 async fn run_task(node: &Network) -> Result<(), String> {
     let tasks = Tasks::new(node, "slow");
-    let (task, claim) = (tasks.task("one"), tasks.new_claim_id());
+    let task = tasks.task("one");
+    let claim = tasks.new_claim_id();
     let claimed = retry("claim a task", async || task.claim_as(claim).await.ok()).await?;
     if !matches!(claimed, Claimed::Here(_)) {
         return Err(format!("the only claim of a task is {claimed:?}"));

@@ -174,8 +174,10 @@ impl World {
     /// Spawns the workloads of a newly started node.
     fn spawn_workloads(&mut self, network: Network) -> Incarnation {
         self.last_incarnation += 1;
-        let (number, state) = (self.last_incarnation, &self.state);
-        let (mut clients, mut stream_tasks) = (JoinSet::new(), JoinSet::new());
+        let number = self.last_incarnation;
+        let state = &self.state;
+        let mut clients = JoinSet::new();
+        let mut stream_tasks = JoinSet::new();
         let watcher = StdRng::from_seed(self.rng.random());
         clients.spawn(run_watcher(state.clone(), number, network.clone(), watcher));
         if self.rng.random_bool(0.5) {
@@ -250,7 +252,8 @@ impl World {
         let mut order: Vec<usize> = (0..listed).collect();
         order.shuffle(&mut self.rng);
         let voters = order.iter().map(|n| (NAMES[*n], addr(*n).to_string()));
-        let (started_at, ahead_ms) = (self.started_at, clock.0.clone());
+        let started_at = self.started_at;
+        let ahead_ms = clock.0.clone();
         let clock = move || {
             let ahead_ms = ahead_ms.load(Ordering::Relaxed);
             EPOCH_MS + ahead_ms + started_at.elapsed().as_millis() as u64
@@ -317,7 +320,8 @@ impl World {
     pub(super) fn schedule_crash(&mut self, n: usize) {
         let polls = self.rng.random_range(0..CRASH_POLLS_MAX);
         let cuts_power = self.rng.random_bool(0.5);
-        let (net, disk) = (self.net.clone(), self.voters[n].disk.clone());
+        let net = self.net.clone();
+        let disk = self.voters[n].disk.clone();
         if let Some(incarnation) = &mut self.voters[n].incarnation {
             incarnation.crash = Some(ScheduledCrash::schedule(polls, cuts_power, move || {
                 net.kill(addr(n));
@@ -329,7 +333,8 @@ impl World {
     /// Schedules an observer to crash between two task polls.
     pub(super) fn schedule_observer_crash(&mut self, index: usize) {
         let polls = self.rng.random_range(0..CRASH_POLLS_MAX);
-        let (net, incarnation) = (self.net.clone(), &mut self.observers[index]);
+        let net = self.net.clone();
+        let incarnation = &mut self.observers[index];
         let addr = incarnation.network.local_addr();
         incarnation.crash = Some(ScheduledCrash::schedule(polls, false, move || {
             net.kill(addr)

@@ -94,7 +94,8 @@ impl Drop for ClaimGuard<'_> {
     fn drop(&mut self) {
         let Some(sent) = &self.sent else { return };
         let steps = self.steps.clone();
-        let (claim, seen) = (self.id, sent.seen);
+        let claim = self.id;
+        let seen = sent.seen;
         self.steps.backend.subscription().network().spawn_graceful(async move {
             let result = steps.retry_offline(|| release(&steps, claim, seen)).await;
             if let Err(error) = result {

@@ -169,7 +169,8 @@ async fn has_succeeded(steps: &TaskClient) -> bool {
 /// Checks for a success without the leader, in the state of this node or of a reachable voter.
 async fn has_succeeded_stale(steps: &TaskClient) -> bool {
     let subscription = steps.backend.subscription();
-    let (group, name) = (subscription.group(), steps.name.clone());
+    let group = subscription.group();
+    let name = steps.name.clone();
     let request = subscription.read_monotonic(StateQuery::Task { group, name });
     match timeout(STATUS_TIMEOUT, request).await {
         Ok(Ok(Response::Tasks(TasksResponse::Task {

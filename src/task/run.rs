@@ -179,7 +179,8 @@ where
         Ok(Ok(status)) => status,
         // No quorum responded, or the node has shut down.
         _ => {
-            let (task, claim) = (&steps.name, attempt.claim());
+            let task = &steps.name;
+            let claim = attempt.claim();
             tracing::warn!(task, %claim, "the task's outcome has not been recorded yet");
             None
         }

@@ -65,7 +65,8 @@ pub async fn page_at<L: TaskService>(
     from: &str,
     limit: usize,
 ) -> Result<(Vec<Status>, Option<String>, Version), L::Error> {
-    let (mut page, mut cursor) = (Vec::new(), Some(from.to_string()));
+    let mut page = Vec::new();
+    let mut cursor = Some(from.to_string());
     let mut first_version = None;
     while page.len() < limit
         && let Some(next_name) = cursor.take()
@@ -323,7 +324,8 @@ impl<L: TaskService> TaskClient<L> {
             return Err(TaskError::NotAbandoned(Box::new(status)).into());
         }
         // A resolution applies to this attempt only, so a conflict is not retried.
-        let (id, step) = (self.backend.new_claim_id(), TaskStep::Resolve(outcome));
+        let id = self.backend.new_claim_id();
+        let step = TaskStep::Resolve(outcome);
         let reply = self.commit(id, version, step).await?;
         match (reply.refusal, reply.task) {
             (None, Some(task)) => Ok(self.status_after_commit(task)),

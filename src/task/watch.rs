@@ -89,7 +89,8 @@ impl TaskChanges {
 
     /// Fetches new changes into the buffer. Returns `Continue` with the cursor if there are none.
     pub(crate) async fn fetch(&mut self) -> Result<ControlFlow<(), Version>, TaskError> {
-        let (group, after) = (self.tasks.subscription().group(), self.cursor);
+        let group = self.tasks.subscription().group();
+        let after = self.cursor;
         let query = StateQuery::TaskChanges { group, after };
         match self.tasks.subscription().read_monotonic(query).await? {
             Response::Tasks(TasksResponse::Changes(task::ChangedTasks {

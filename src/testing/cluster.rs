@@ -88,7 +88,8 @@ impl Cluster {
     ///
     /// Fails like `start`, and with [`NetworkError::Bind`] if `net` already has a cluster.
     pub async fn start_on(net: SimNet, voters: usize) -> Result<Self, NetworkError> {
-        let (started_ms, started) = (Clock::default().now_ms(), Instant::now());
+        let started_ms = Clock::default().now_ms();
+        let started = Instant::now();
         let clock = Clock::new(move || started_ms + started.elapsed().as_millis() as u64);
         // One more than any valid list has, so that a huge count is refused without allocating.
         let list = (0..voters.min(6)).map(|voter| (name_of(voter), addr_of(voter).to_string()));

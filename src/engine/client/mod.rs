@@ -241,7 +241,8 @@ impl Client {
         body: &RequestBody,
         deadline: Instant,
     ) -> Result<Response, RequestError> {
-        let (mut in_flight, mut pending_voters) = (FuturesUnordered::new(), BTreeSet::new());
+        let mut in_flight = FuturesUnordered::new();
+        let mut pending_voters = BTreeSet::new();
         let mut backoff = RETRY_BACKOFF;
         let mut attempt_timeout =
             FIRST_ATTEMPT_TIMEOUT + (u32::from(HOPS_MAX) + 2) * body.transfer_time();

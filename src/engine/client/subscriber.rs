@@ -138,7 +138,9 @@ impl Subscriber {
     }
 
     async fn receive_updates(&self, source: &mut Source) -> Option<()> {
-        let (mut failover_at, mut has_warned, mut retry_at) = (None, false, None);
+        let mut failover_at = None;
+        let mut has_warned = false;
+        let mut retry_at = None;
         let mut next_change_at = Instant::now();
         let is_local = matches!(source, Source::Local(..));
         let local_recovered = self.wait_for_local_server(!is_local);

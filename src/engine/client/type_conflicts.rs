@@ -59,10 +59,8 @@ async fn check_empty_cell(client: &Client, view: &View) {
     let Some(name) = view.name.as_ref().filter(|_| view.record().is_none()) else {
         return;
     };
-    let (as_of, query) = (
-        AsOf::AtLeast(Version::ZERO),
-        StateQuery::OtherTypes(name.clone()),
-    );
+    let as_of = AsOf::AtLeast(Version::ZERO);
+    let query = StateQuery::OtherTypes(name.clone());
     let response = client
         .read(as_of, query, Instant::now() + QUORUM_TIMEOUT)
         .await;

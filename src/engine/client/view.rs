@@ -105,7 +105,8 @@ impl View {
             Ok(None) => {
                 self.is_loading.store(true, Ordering::Release);
                 let load = LoadGuard(self.this.clone());
-                let (key, reader) = (self.key.clone(), server.clone());
+                let key = self.key.clone();
+                let reader = server.clone();
                 server
                     .blocking
                     .spawn(move || load.complete(reader.key_state_blocking(&key).ok()));

@@ -192,7 +192,8 @@ impl Views {
     /// Removes and returns the keys that are due to be subscribed, and those to unsubscribe.
     pub(super) fn take_changes(&self) -> (Vec<WatchKey>, Vec<WatchKey>) {
         let mut table = self.table();
-        let (now, added) = (Instant::now(), std::mem::take(&mut table.added));
+        let now = Instant::now();
+        let added = std::mem::take(&mut table.added);
         let (due, not_due): (BTreeMap<_, _>, _) =
             added.into_iter().partition(|(key, opened_at)| {
                 table

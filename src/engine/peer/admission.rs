@@ -53,7 +53,8 @@ pub(super) async fn run_acceptor(links: Arc<Links>) {
                         Ok(Err(error)) => error.to_string(),
                         Err(_) => "admission timed out".into(),
                     };
-                let (key, addr) = (connection.remote_key(), connection.remote_addr());
+                let key = connection.remote_key();
+                let addr = connection.remote_addr();
                 tracing::debug!(?key, ?addr, %reason, "not admitted");
                 // Closing immediately could discard the refusal before the peer has read it.
                 let _ = timeout(REFUSAL_LINGER_TIMEOUT, connection.closed()).await;
@@ -128,7 +129,8 @@ async fn handle_hello(
         return Err(refusal);
     }
     let local_info = links.local_info();
-    let (kind, advertised_network) = (hello.kind, local_info.network);
+    let kind = hello.kind;
+    let advertised_network = local_info.network;
     let mut peer = validate_peer(links, hello.info, connection.remote_key()).await?;
     peer.scope = scope;
     let welcome = Welcome::new(&keys, kind, binding, local_info).ok_or(Refusal::NotReady)?;
@@ -238,7 +240,8 @@ async fn send_hello(links: &Arc<Links>, connection: &Arc<dyn Connection>) -> Res
     let voter = welcome.info.voter.as_ref();
     let synced = voter.map_or(0, |voter| voter.synced);
     let peer = validate_peer(links, welcome.info, connection.remote_key()).await?;
-    let (id, store) = (peer.id, store_for(links, &peer, advertised_network));
+    let id = peer.id;
+    let store = store_for(links, &peer, advertised_network);
     establish_link(
         links,
         peer,

@@ -78,9 +78,11 @@ pub(crate) async fn link_voter(
 ) -> Result<(), LinkError> {
     let mut last_error = Refusal::NotAVoter.into();
     for key in links.voter_keys(name) {
-        let (name, addr) = (name.to_owned(), addr.to_owned());
+        let name = name.to_owned();
+        let addr = addr.to_owned();
         let unresponsive = LinkError::Unresponsive { addr: addr.clone() };
-        let (contact, dialer) = (Contact { name, addr, key }, links.clone());
+        let contact = Contact { name, addr, key };
+        let dialer = links.clone();
         let (tx, rx) = oneshot::channel();
         links.spawn(async move { drop(tx.send(admission::dial(&dialer, &contact).await)) });
         last_error = match timeout(DIAL_TIMEOUT, rx).await {
@@ -113,7 +115,8 @@ pub(crate) async fn is_responsive(links: &Links, node: NodeId) -> bool {
 
 /// Keeps the voter called `name` linked, redialing whenever the link is lost.
 async fn run_redial_loop(links: Arc<Links>, name: String) {
-    let (mut changes, mut identity) = (links.changes(), links.identity());
+    let mut changes = links.changes();
+    let mut identity = links.identity();
     let dials_second = links.is_voter() && links.identity().borrow().name > name;
     let mut backoff_ms = REDIAL_BACKOFF_MS;
     let backoff_ms_max = if links.is_voter() {

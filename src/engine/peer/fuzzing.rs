@@ -232,14 +232,16 @@ pub(crate) mod samples {
         let welcome =
             Welcome::new(&keys, AdmissionKind::Observer, &binding, info(Some(voter))).unwrap();
         let observer = Hello::new(&keys, &binding, info(None)).unwrap();
-        let (welcome, hello) = (encode_response(&Ok(welcome)), hello.to_bytes());
+        let welcome = encode_response(&Ok(welcome));
+        let hello = hello.to_bytes();
         let refused = encode_response(&Err(Refusal::RolledBack {
             actual: 1,
             expected: 2,
         }));
         let mut identity = Identity::with_id("n", "a", NodeId::from_u64(1));
         identity.accept(proposal(), None).unwrap();
-        let (proposal, previous) = (proposal(), None);
+        let proposal = proposal();
+        let previous = None;
         let propose = BootstrapRequest::Propose { proposal, previous };
         let secret = Secret::try_from("correct horse battery").unwrap();
         let ticket = Ticket::new("n", &secret, TicketScope::run(), contacts("abc"));

@@ -29,7 +29,9 @@ const SYNC_REPORT_INTERVAL: Duration = Duration::from_millis(1_000);
 pub(super) async fn run(links: Arc<Links>, link: Arc<Link>) {
     let cancel = CancellationToken::new();
     while let Ok(incoming) = link.connection.incoming().await {
-        let (task_links, link, cancel) = (links.clone(), link.clone(), cancel.clone());
+        let task_links = links.clone();
+        let link = link.clone();
+        let cancel = cancel.clone();
         links.spawn(async move {
             let serving = handle_incoming(&task_links, &link, incoming);
             if let Some(Err(error)) = cancel.run_until_cancelled(serving).await {

@@ -111,7 +111,8 @@ pub(crate) async fn wait_until_network_confirmed(links: &Links) {
 
 async fn confirm_network(links: &Links) {
     wait_for_voter_link(links).await;
-    let (mut changes, mut members) = (links.changes(), links.contacts.members.subscribe());
+    let mut changes = links.changes();
+    let mut members = links.contacts.members.subscribe();
     // If a caller is canceled, the cell reruns this function for the next one. Keep the original
     // start time, or callers with short timeouts would delay everyone queued behind them.
     let started_at = links
@@ -140,10 +141,8 @@ async fn confirm_network(links: &Links) {
 /// Waits until this observer cannot continue because its voters belong to several clusters, or to a
 /// different one than it joined. Returns the reason.
 pub(crate) async fn wait_for_network_mismatch(links: &Links) -> String {
-    let (mut outages, mut members) = (
-        links.outages.by_voter.subscribe(),
-        links.contacts.members.subscribe(),
-    );
+    let mut outages = links.outages.by_voter.subscribe();
+    let mut members = links.contacts.members.subscribe();
     loop {
         outages.mark_unchanged();
         members.mark_unchanged();

@@ -125,7 +125,8 @@ async fn store_in_order(raft: &Raft, page: StatePage) -> Option<PageRequest> {
         // missed.
         let stored = incoming.stored.notified();
         let guard = incoming.transfer_lock.clone().lock_owned().await;
-        let (state, incoming_page) = (raft.state.clone(), page.clone());
+        let state = raft.state.clone();
+        let incoming_page = page.clone();
         let store = move || {
             let _guard = guard;
             match state.next_page_request()? {

@@ -56,7 +56,8 @@ async fn quorum_responds(raft: &Weak<Raft>) -> bool {
     let Some(voter) = raft.upgrade() else {
         return false;
     };
-    let (local_id, links) = (voter.local_id, voter.links.clone());
+    let local_id = voter.local_id;
+    let links = voter.links.clone();
     let members = voter.status.borrow().members.clone();
     drop(voter);
     let ping = async |id: &NodeId| is_responsive(&links, *id).await.then_some(*id);

@@ -265,7 +265,8 @@ fn probe_leader(raft: &Raft) {
     let Some(last) = raft.election.take_unprobed() else {
         return;
     };
-    let (links, timer) = (raft.links.clone(), raft.election.clone());
+    let links = raft.links.clone();
+    let timer = raft.election.clone();
     raft.links.spawn(async move {
         if is_responsive(&links, last.leader).await {
             timer.learn_pause(&mut lock(&timer.state), last.at.elapsed());

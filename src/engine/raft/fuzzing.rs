@@ -60,7 +60,8 @@ pub(crate) mod samples {
 
     /// Returns well-formed frames.
     pub(crate) fn all() -> Vec<Vec<u8>> {
-        let (term, node) = (3, NodeId::from_u64(1));
+        let term = 3;
+        let node = NodeId::from_u64(1);
         let vote = Vote {
             term,
             node,
@@ -129,13 +130,15 @@ pub(crate) mod samples {
             let disk: Arc<dyn Disk> = Arc::new(MemoryDisk::default());
             VoterState::open(&disk, StateConfig::default(), None).unwrap()
         };
-        let (leader, follower) = (open(), open());
+        let leader = open();
+        let follower = open();
         let mut rows = leader.write().unwrap();
         for n in 0..9 {
             rows.put(vec![n], GroupId::from_bytes([n; 32]).as_bytes().to_vec());
         }
         rows.commit(at, None).unwrap();
-        let (mut pages, rows) = (Vec::new(), leader.read_stored().unwrap());
+        let mut pages = Vec::new();
+        let rows = leader.read_stored().unwrap();
         let mut page_request = follower.next_page_request().unwrap();
         while let Some(page) = rows.next_page(&page_request, 100).unwrap() {
             page_request = follower.stage_page(&page).unwrap();

@@ -116,7 +116,8 @@ pub(super) async fn set_voters(
     let lookups = requested
         .iter()
         .map(|(name, addr)| resolve_voter(raft, &members, name, addr));
-    let (mut voters, mut unavailable) = (Vec::new(), Vec::new());
+    let mut voters = Vec::new();
+    let mut unavailable = Vec::new();
     for result in join_all(lookups).await {
         match result {
             Ok(voter) => voters.push(voter),
@@ -291,7 +292,8 @@ async fn change_voters(
     let mut expected_at = members.at;
     for voter in &new_voters {
         if !members.nodes.contains_key(&voter.id) {
-            let (id, member) = (voter.id.as_u64(), voter.clone());
+            let id = voter.id.as_u64();
+            let member = voter.clone();
             let add = |core: OpenRaft| async move { core.add_learner(id, member, false).await };
             let added = timeout_at(deadline, raft.call(add)).await;
             let added = change_result(added.map_err(|_| WriteError::Indeterminate)?)?;

@@ -438,7 +438,8 @@ impl Raft {
     /// take over. Returns whether there was such a voter.
     async fn transfer_leadership_among(&self, is_eligible: impl Fn(NodeId) -> bool) -> bool {
         let metrics = self.core.metrics().borrow_watched().clone();
-        let (members, lags) = (self.status.borrow().members.clone(), self.lagging_members());
+        let members = self.status.borrow().members.clone();
+        let lags = self.lagging_members();
         let followers = metrics.replication.into_iter().flatten();
         let successor = followers
             .filter(|(id, _)| {

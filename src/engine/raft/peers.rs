@@ -115,7 +115,8 @@ impl RaftPeer {
         S: Stream<Item = AppendEntriesRequest<Types>> + Unpin,
     {
         let stream = self.take_or_open_stream().await.map_err(unreachable)?;
-        let (idle, gate) = (self.idle.clone(), self.gate.clone());
+        let idle = self.idle.clone();
+        let gate = self.gate.clone();
         let appends = AppendStream::new(stream, requests, idle, gate);
         Ok(stream::unfold(appends, AppendStream::next))
     }

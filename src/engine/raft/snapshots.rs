@@ -40,7 +40,8 @@ pub(super) async fn run_snapshot_policy(raft: Weak<Raft>, gate: ReplicationGate)
             _ => break,
         }
     }
-    let (mut applied, mut last_applied_at) = (None, Instant::now());
+    let mut applied = None;
+    let mut last_applied_at = Instant::now();
     loop {
         sleep(CHECK_INTERVAL).await;
         let Some(raft) = raft.upgrade() else { return };

@@ -17,7 +17,8 @@ impl SpooledFrames {
         next: impl FnMut() -> Result<Option<Vec<u8>>, E> + Send + 'static,
     ) -> Result<Self, SpoolError> {
         let (writer, reader) = state.spool()?;
-        let (writer_pool, blocking) = (blocking.clone(), blocking.clone());
+        let writer_pool = blocking.clone();
+        let blocking = blocking.clone();
         tokio::spawn(async move {
             // Use the state's writer thread, because this refills redb's cache. Write one frame per
             // call, because the voter may be waiting for that thread.

@@ -89,7 +89,8 @@ impl StateStore {
         if remaining.is_empty() {
             return Ok(());
         }
-        let (state, listener) = (self.state.clone(), self.listener.clone());
+        let state = self.state.clone();
+        let listener = self.listener.clone();
         let applied = self.applied.clone();
         let work = move || apply(&state, &listener, &applied, remaining, None);
         self.blocking.run(work).await?.map(drop)
@@ -108,11 +109,13 @@ pub(super) fn apply(
     let Some((first, _)) = batch.first() else {
         return Ok(batch);
     };
-    let (mut last, started_at) = (position(&first.log_id), Instant::now());
+    let mut last = position(&first.log_id);
+    let started_at = Instant::now();
     let mut batch = batch.into_iter();
     let mut membership = None;
     let mut rows = state.write().map_err(io::Error::other)?;
-    let (mut changes, mut replies) = (Vec::new(), Vec::new());
+    let mut changes = Vec::new();
+    let mut replies = Vec::new();
     // Interns records by the version at which they were decided.
     let mut records: BTreeMap<Version, Arc<Record>> = BTreeMap::new();
     for (entry, responder) in batch.by_ref() {
@@ -199,7 +202,8 @@ impl RaftStateMachine<Types> for StateStore {
     where
         S: Stream<Item = io::Result<EntryResponder<Types>>> + Unpin + OptionalSend,
     {
-        let (mut batch, mut bytes) = (Vec::new(), 0);
+        let mut batch = Vec::new();
+        let mut bytes = 0;
         while let Some(entry) = entries.next().await {
             let (entry, responder) = entry?;
             if let EntryPayload::Normal(command) = &entry.payload {
@@ -233,7 +237,8 @@ impl RaftStateMachine<Types> for StateStore {
         let Some(at) = meta.last_log_id.as_ref().map(position) else {
             return Ok(());
         };
-        let (state, members) = (self.state.clone(), Members::from(&meta.last_membership));
+        let state = self.state.clone();
+        let members = Members::from(&meta.last_membership);
         state.before_sync().await;
         let install = move || state.install(at, &members.encode());
         self.blocking

@@ -30,8 +30,9 @@ fn has_full_queue(raft: &Raft, limits: &Limits) -> bool {
 /// Transfers leadership if this leader's disk stalls. The followers form a quorum without it, so it
 /// would otherwise stay the leader and reject every write.
 pub(super) async fn run_disk_stall_monitor(server: Weak<Server>) {
-    let (mut last_synced, mut last_progress_at, mut transferred_leadership) =
-        (0, Instant::now(), false);
+    let mut last_synced = 0;
+    let mut last_progress_at = Instant::now();
+    let mut transferred_leadership = false;
     loop {
         sleep(CHECK_INTERVAL).await;
         let Some(server) = server.upgrade() else {

@@ -12,7 +12,8 @@ use crate::id::{NodeId, Version};
 /// Executes a sequence of requests against an empty state. Each request has a two-byte length
 /// prefix.
 pub(crate) fn requests(mut bytes: &[u8]) {
-    let (mut rows, mut version) = (BTreeMap::new(), Version::ZERO);
+    let mut rows = BTreeMap::new();
+    let mut version = Version::ZERO;
     while let Some((length, tail)) = bytes.split_first_chunk() {
         let length = usize::from(u16::from_le_bytes(*length)).min(tail.len());
         let (frame, tail) = tail.split_at(length);

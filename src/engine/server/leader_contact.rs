@@ -38,7 +38,8 @@ pub(super) async fn run_contact_monitor(
     contact_tx: Arc<watch::Sender<LeaderContact>>,
     metrics: Arc<NodeMetrics>,
 ) {
-    let (mut status, mut changes) = (raft.status(), links.changes());
+    let mut status = raft.status();
+    let mut changes = links.changes();
     let mut last_leader = None;
     loop {
         changes.mark_unchanged();

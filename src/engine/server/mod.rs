@@ -197,7 +197,8 @@ impl Server {
             .spawn(leader::leases::run_liveness_monitor(Arc::downgrade(self)));
         self.links
             .spawn(backpressure::run_disk_stall_monitor(Arc::downgrade(self)));
-        let (links, contact) = (self.links.clone(), self.leader_contact.clone());
+        let links = self.links.clone();
+        let contact = self.leader_contact.clone();
         let contact_task = leader_contact::run_contact_monitor(
             raft,
             self.local_id,
@@ -449,7 +450,8 @@ impl Server {
         }
         if let Some(command) = &checked.command {
             self.metrics.proposals_of_others.increment();
-            let (peer, hops_left) = (from.id, checked.hops_left);
+            let peer = from.id;
+            let hops_left = checked.hops_left;
             tracing::debug!(group = ?command.group, %command, %peer, hops_left, "asked to commit");
         }
         self.dispatch(checked).await

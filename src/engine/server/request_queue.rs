@@ -206,7 +206,8 @@ impl QueuedRequests {
             self.in_flight
                 .retain(|_, response_tx| !response_tx.is_closed());
         }
-        let (mut batch, mut bytes) = (Vec::new(), 0);
+        let mut batch = Vec::new();
+        let mut bytes = 0;
         while batch.len() < ITEMS_MAX && bytes < FRAME_BYTES && self.in_flight.len() < IN_FLIGHT_MAX
         {
             let Some((frame, response_tx)) = self.waiting.pop_front() else {
@@ -233,7 +234,8 @@ fn expand_response(response: Response, request: &Request) -> Response {
     else {
         return response;
     };
-    let (version, leader) = (*version, *leader);
+    let version = *version;
+    let leader = *leader;
     match Command::decode(command).map(|command| command.op) {
         Ok(Op::Set { proposal, .. }) => {
             let record = Some(Arc::new(Record { proposal, version }));

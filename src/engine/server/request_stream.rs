@@ -115,7 +115,9 @@ async fn try_fast_write(server: &Server, from: &Peer, request: &[u8]) -> Option<
     if !is_eligible || !server.raft()?.is_leader() {
         return None;
     }
-    let (group, peer, hops_left) = (command.group, from.id, request.hops_left);
+    let group = command.group;
+    let peer = from.id;
+    let hops_left = request.hops_left;
     tracing::debug!(?group, %command, %peer, hops_left, "asked to commit");
     let request_timeout = Duration::from_millis(request.timeout_ms).min(REQUEST_TIMEOUT_MAX);
     match timeout(request_timeout, server.try_write_locally(Payload(bytes))).await {
@@ -146,7 +148,8 @@ fn compact_response(response: Response) -> Response {
 
 /// Encodes a frame with at least one response, and as many more as fit.
 fn next_frame(ready: &mut VecDeque<(u64, Response)>) -> Vec<u8> {
-    let (mut responses, mut bytes) = (Vec::new(), 0);
+    let mut responses = Vec::new();
+    let mut bytes = 0;
     while let Some((id, response)) = ready.pop_front() {
         let mut frame = response.encode();
         if frame.len() > RESPONSE_BYTES_MAX {

@@ -71,7 +71,8 @@ pub(super) fn record_first_use(server: &Arc<Server>, scope: &TicketScope) {
     let Ok(permit) = server.ticket_record_permits.clone().try_acquire_owned() else {
         return;
     };
-    let (this, scope) = (server.clone(), scope.clone());
+    let this = server.clone();
+    let scope = scope.clone();
     server.links.spawn(async move {
         // An observer connects to all voters concurrently, so prefer the leader to avoid duplicate
         // proposals.
@@ -93,7 +94,8 @@ pub(super) fn record_first_use(server: &Arc<Server>, scope: &TicketScope) {
 }
 
 async fn commit_use(server: &Server, scope: &TicketScope) -> bool {
-    let (value, random) = (scope.encode(), server.links.random());
+    let value = scope.encode();
+    let random = server.links.random();
     let op = Op::Set {
         slot: used_slot(scope.ticket_name()),
         proposal: Proposal {

@@ -88,7 +88,9 @@ pub(super) fn changes<T: Decode<()>, R: Rows>(
     let mut keys = rows::group_keys(CHANGE, group);
     keys.start = [&change_key(group, after)[..], &[0]].concat();
     let (entries, next) = rows::page(rows, &keys)?;
-    let (mut changes, mut bytes, mut upto) = (Vec::new(), 0, after);
+    let mut changes = Vec::new();
+    let mut bytes = 0;
+    let mut upto = after;
     for (key, name) in entries {
         let version = rows::key_suffix(&key).try_into().map(u64::from_be_bytes);
         let version =

@@ -57,7 +57,8 @@ impl CellName {
     }
 
     fn key(&self) -> Vec<u8> {
-        let (store, type_name) = (self.store.as_bytes(), self.type_name.as_bytes());
+        let store = self.store.as_bytes();
+        let type_name = self.type_name.as_bytes();
         [&[NAME], store, &[0], type_name].concat()
     }
 

@@ -198,7 +198,9 @@ pub(super) fn page<R: Rows>(
     rows: &R,
     range: &KeyRange,
 ) -> Result<Page<KeyedRow, Vec<u8>>, R::Error> {
-    let (mut page, mut bytes, mut next) = (Vec::new(), 0, None);
+    let mut page = Vec::new();
+    let mut bytes = 0;
+    let mut next = None;
     rows.scan(range, &mut |key, value| {
         if page.len() == PAGE_ROWS || bytes >= PAGE_BYTES {
             next = Some(key.to_vec());

@@ -10,7 +10,8 @@ pub(crate) fn frame(bytes: &[u8]) {
     let bytes_max = [0, 1, 100, 64 * 1024, usize::MAX][usize::from(control % 5)];
     let piece_bytes = usize::from(control / 5) + 1;
 
-    let (mut reader, mut remaining) = (FrameReader::default(), stream);
+    let mut reader = FrameReader::default();
+    let mut remaining = stream;
     let mut frames = Vec::new();
     let is_rejected = loop {
         if remaining.is_empty() {

@@ -272,7 +272,8 @@ impl Field {
     fn wraparound_values(&self, part: &str) -> Option<impl Iterator<Item = usize>> {
         let (range, step) = part.split_once('/').unwrap_or((part, "1"));
         let (from, to) = range.split_once('-')?;
-        let (from, to) = (self.number(from)?, self.number(to)?);
+        let from = self.number(from)?;
+        let to = self.number(to)?;
         let step = step.parse().ok().filter(|step| *step > 0)?;
         (from > to).then(|| {
             let numbers = (from..=to + self.count).step_by(step);

@@ -78,7 +78,8 @@ async fn start_listed(builder: NetworkBuilder) -> Result<Network, NetworkError> 
     };
     let other_secret = builder.other_secret.clone().transpose()?;
     let access = Access::Secret(secret.clone(), other_secret.clone());
-    let (network, name) = (builder.network.clone(), builder.name.clone());
+    let network = builder.network.clone();
+    let name = builder.name.clone();
     let is_voter = voter.is_some();
     let make_ticket = move |bound| {
         if let Some(name) = name.filter(|_| is_voter) {

@@ -207,7 +207,8 @@ pub(super) fn mutate(rng: &mut StdRng, operations: &mut Vec<Operation>) {
         }
         2 => {
             let other = rng.random_range(0..operations.len());
-            let (original, other_original) = (operations[index], operations[other]);
+            let original = operations[index];
+            let other_original = operations[other];
             operations[index].invoked = other_original.invoked;
             operations[other].invoked = original.invoked;
             let times = (original.returned, other_original.returned);

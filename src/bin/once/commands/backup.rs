@@ -110,8 +110,10 @@ pub(crate) async fn restore(args: &RestoreArgs, common: &CommonArgs) -> ExitResu
 
 fn print_summary(common: &CommonArgs, backup: &Backup, action: &str) -> ExitResult {
     let at = console::format_time(backup.at);
-    let (name, decided) = (&backup.network, backup.decided);
-    let (tasks, jobs) = (backup.tasks, backup.jobs);
+    let name = &backup.network;
+    let decided = backup.decided;
+    let tasks = backup.tasks;
+    let jobs = backup.jobs;
     let summary = json!({
         "cluster": name,
         "at": at,

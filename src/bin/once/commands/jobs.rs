@@ -123,7 +123,8 @@ async fn create(jobs: &job::Jobs, common: &CommonArgs, document: &Document) -> E
 
 async fn apply(jobs: &job::Jobs, common: &CommonArgs, documents: &[Document]) -> ExitResult {
     wait_for_cluster(common, jobs).await?;
-    let (mut statuses, mut code) = (Vec::new(), 0);
+    let mut statuses = Vec::new();
+    let mut code = 0;
     for Document { path, name, text } in documents {
         let name = name.as_deref().unwrap_or_default();
         let (job, applied) = match retry_change(common, || jobs.apply(name, text)).await {
@@ -377,7 +378,8 @@ fn print_history(common: &CommonArgs, executions: &[Execution]) -> ExitResult {
 /// Reads the valid documents. Prints an error for each invalid one, and returns the exit code for
 /// those errors.
 fn read_all(common: &CommonArgs, paths: &[PathBuf]) -> Result<(Vec<Document>, u8), CliError> {
-    let (mut documents, mut code) = (Vec::new(), 0);
+    let mut documents = Vec::new();
+    let mut code = 0;
     let mut reject = |error: &CliError| {
         console::error(common.json, error);
         code = error.code;
@@ -406,7 +408,8 @@ fn read_all(common: &CommonArgs, paths: &[PathBuf]) -> Result<(Vec<Document>, u8
     documents.retain(|Document { path, name, .. }| {
         let is_unique = files_per_job[name] == 1;
         if !is_unique {
-            let (path, name) = (path.display(), name.as_deref().unwrap_or_default());
+            let path = path.display();
+            let name = name.as_deref().unwrap_or_default();
             let text =
                 format!("{path}: another file also defines the job {name:?}: rename one of them");
             reject(&CliError::usage(text));

@@ -234,14 +234,16 @@ impl<'a> LockWait<'a> {
     /// command that is started in response to the message is served later.
     fn announce(&self) {
         if !self.args.quiet {
-            let (name, holder) = (&self.args.name, &self.holder);
+            let name = &self.args.name;
+            let holder = &self.holder;
             let text = format!("{name}: locked by {holder}; waiting until it is free");
             console::note(self.json, &text);
         }
     }
 
     fn contended_error(&self) -> CliError {
-        let (name, holder) = (&self.args.name, &self.holder);
+        let name = &self.args.name;
+        let holder = &self.holder;
         let message = format!("{name} is locked by {holder}; the command was not started");
         // An empty message is not printed.
         let text = if self.args.quiet { "" } else { &message };
@@ -260,7 +262,8 @@ impl<'a> LockWait<'a> {
 
 /// Returns the ID by which a nested `once` detects a self-deadlock on this lease.
 fn nesting_id(cluster: &Cluster, name: &str, token: Version) -> String {
-    let (id, namespace) = (&cluster.id, &cluster.namespace);
+    let id = &cluster.id;
+    let namespace = &cluster.namespace;
     nesting::id(&format!("{id} {namespace} {name} {token}"))
 }
 

@@ -228,7 +228,9 @@ pub(crate) async fn status(store: &TaskStore, common: &CommonArgs) -> ExitResult
         None => local_view_table(&status),
     };
     let broken = broken.iter().map(|link| {
-        let (from, to, reason) = (&link.from, &link.to, &link.reason);
+        let from = &link.from;
+        let to = &link.to;
+        let reason = &link.reason;
         let advice = if reason.contains("no answer") {
             ". Let UDP packets of 1,228 bytes pass between them, both ways"
         } else {

@@ -173,7 +173,8 @@ impl Runner<'_> {
                         ));
                     }
                     State::Failed => {
-                        let (description, name) = (describe_status(&status), &self.name);
+                        let description = describe_status(&status);
+                        let name = &self.name;
                         let once = self.hint_command();
                         self.print_note(&format!(
                             "{description}; `{once} reset {name}` lets it run again"
@@ -205,7 +206,9 @@ impl Runner<'_> {
     /// Claims the task. A signal aborts the attempt, and a claim that succeeds regardless is
     /// released.
     async fn claim(&mut self, id: ClaimId) -> Result<TaskClaim<HeldClaim>, CliError> {
-        let (store, name, stop) = (self.store, self.name.clone(), CancellationToken::new());
+        let store = self.store;
+        let name = self.name.clone();
+        let stop = CancellationToken::new();
         let claim = store.claim(&name, self.spec, ClaimHolder::Process, id, &stop);
         let mut claim = std::pin::pin!(claim);
         let signal = tokio::select! {
@@ -254,7 +257,9 @@ impl Runner<'_> {
         if !std::mem::replace(&mut self.has_reported_wait, true) {
             self.print_note(&format!("{reason}; waiting for it to finish"));
         }
-        let (store, name, deadline) = (self.store, self.name.clone(), self.deadline);
+        let store = self.store;
+        let name = self.name.clone();
+        let deadline = self.deadline;
         let waiting = async {
             let changed = store.wait_for_change(&name, Some(status.state));
             match deadline {
@@ -281,7 +286,8 @@ impl Runner<'_> {
     }
 
     fn wait_timeout_error(&self, reason: &str) -> CliError {
-        let (name, once) = (&self.name, self.hint_command());
+        let name = &self.name;
+        let once = self.hint_command();
         let message = format!("{name}: {reason}; run `{once} wait {name}` to wait for it");
         CliError::new(RUNNING, message)
     }
@@ -306,7 +312,8 @@ impl Runner<'_> {
         held: &HeldClaim,
         outcome: Outcome,
     ) -> Result<bool, CliError> {
-        let (claim, record_timeout) = (held.attempt.claim, self.args.record_within);
+        let claim = held.attempt.claim;
+        let record_timeout = self.args.record_within;
         let stop = CancellationToken::new();
         let releasing = self
             .store
@@ -331,13 +338,16 @@ impl Runner<'_> {
         environment.extend(child::nested_once_env(self.store, self.common, gets_ticket));
         let lock = held.lock.as_ref();
         let child = child::spawn(&self.program, &environment, gets_ticket, lock)?;
-        let (pid, mut command) = (child.pid(), self.program.command_line());
+        let pid = child.pid();
+        let mut command = self.program.command_line();
         command.truncate(command.floor_char_boundary(Process::COMMAND_BYTES_MAX));
         let process = Process { pid, command };
         if let Some(lock) = lock {
             write_process(lock, &process);
         }
-        let (store, name, json) = (self.store, &self.name, self.common.json);
+        let store = self.store;
+        let name = &self.name;
+        let json = self.common.json;
         let superseded = async {
             store
                 .run_heartbeats(name, held.attempt.claim, process)
@@ -374,7 +384,8 @@ impl Runner<'_> {
                 (Outcome::Failed(failure), None)
             }
         };
-        let (name, json) = (self.name.clone(), self.common.json);
+        let name = self.name.clone();
+        let json = self.common.json;
         let (recorded, is_terminating) = self.record(held.attempt.claim, outcome.clone()).await;
         let status = match recorded {
             Ok(status) => status,
@@ -428,7 +439,8 @@ impl Runner<'_> {
             && termination.is_none()
             && !is_terminating;
         if should_retry {
-            let (number, description) = (held.attempt.number, describe_outcome(&outcome));
+            let number = held.attempt.number;
+            let description = describe_outcome(&outcome);
             self.print_note(&format!("attempt {number} {description}; retrying"));
         }
         let result = RunResult::executed(self.task_path(), &held, &outcome, Some(&status));
@@ -442,7 +454,8 @@ impl Runner<'_> {
         claim: ClaimId,
         outcome: Outcome,
     ) -> (Result<Status, CliError>, bool) {
-        let (store, stop) = (self.store, CancellationToken::new());
+        let store = self.store;
+        let stop = CancellationToken::new();
         let record_timeout = self.args.record_within;
         let record = store.record(&self.name, claim, outcome, record_timeout, &stop);
         let recorded = self.signals.cancel_on_termination(&stop, record).await;

@@ -200,11 +200,9 @@ pub(crate) async fn serve(args: &ServeArgs, common: &CommonArgs) -> ExitResult {
     {
         write_local_ticket(&network)?;
     }
-    let (cluster, addr, port_summary) = (
-        &args.cluster.cluster,
-        network.local_addr(),
-        ports.announce()?,
-    );
+    let cluster = &args.cluster.cluster;
+    let addr = network.local_addr();
+    let port_summary = ports.announce()?;
     let text = format!("voter {name} of {cluster} serves at {addr}{port_summary}");
     console::note(common.json, &text);
     let identity = common.who.as_deref().unwrap_or(name);

@@ -73,7 +73,8 @@ pub(crate) async fn claim(store: &TaskStore, common: &CommonArgs, args: &ClaimAr
                 console::print(&format!("{}\n", held.attempt.claim))
             };
             printed.map_err(|_| {
-                let (name, once) = (&args.name, console::hint_command(common.namespace()));
+                let name = &args.name;
+                let once = console::hint_command(common.namespace());
                 let message = format!(
                     "{name} is claimed, but the claim ID could not be printed: finish it with \
                      `{once} finish {name} --claim {}`",
@@ -254,7 +255,8 @@ pub(crate) async fn get(store: &TaskStore, common: &CommonArgs, args: &GetArgs) 
         return print_all(store, common, &args.shown).await;
     }
     let names = task_names::resolve_all(store, &args.names).await?;
-    let (mut tasks, mut first_error) = (Vec::new(), None);
+    let mut tasks = Vec::new();
+    let mut first_error = None;
     for name in &names {
         match store.status(name).await? {
             Some(status) => tasks.push(status),
@@ -286,7 +288,8 @@ pub(crate) async fn wait(store: &TaskStore, common: &CommonArgs, args: &WaitArgs
         Some(wait_timeout) => timeout(wait_timeout, waiting).await,
     };
     let status = waited.map_err(|_| {
-        let (name, once) = (&args.name, console::hint_command(common.namespace()));
+        let name = &args.name;
+        let once = console::hint_command(common.namespace());
         let message = match store {
             TaskStore::Cluster(cluster) if !cluster.network.can_write() => format!(
                 "the state of {name} is unknown: no majority of the voters answers; run `once \
@@ -337,7 +340,8 @@ pub(crate) async fn history(store: &TaskStore, common: &CommonArgs) -> ExitResul
     }
     let rows = history.into_iter().map(|(entry, is_job)| {
         let action = label(&entry, is_job).into();
-        let (name, by) = (console::escape(&entry.task), console::escape(&entry.by));
+        let name = console::escape(&entry.task);
+        let by = console::escape(&entry.by);
         vec![console::format_time(entry.at), name, action, by]
     });
     console::print(&console::table(
@@ -422,10 +426,8 @@ fn print_change(common: &CommonArgs, status: &Status) -> ExitResult {
     if common.json {
         return console::print_json(&Resource::of(common.namespace(), status));
     }
-    let (name, state) = (
-        console::escape(&status.name),
-        console::colored_state(status.state),
-    );
+    let name = console::escape(&status.name);
+    let state = console::colored_state(status.state);
     let executor = console::escape(status.executor.as_deref().unwrap_or("-"));
     let description = console::escape(
         &status
@@ -470,7 +472,8 @@ pub(crate) async fn apply(common: &CommonArgs, args: &ApplyArgs) -> ExitResult {
     if let Some(requested) = &common.namespace
         && let Some(task) = desired.iter().find(|task| task.namespace != *requested)
     {
-        let (name, declared) = (&task.name, &task.namespace);
+        let name = &task.name;
+        let declared = &task.namespace;
         let text = format!(
             "the namespace {requested} has no effect on {name}: its manifest names {declared}"
         );

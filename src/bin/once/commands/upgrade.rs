@@ -44,7 +44,8 @@ fn text(status: &UpgradeStatus) -> String {
         let level = level.map_or("no answer".into(), |level| level.to_string());
         [name.clone(), level]
     });
-    let (missing, outdated) = (status.missing(), status.outdated());
+    let missing = status.missing();
+    let outdated = status.outdated();
     let advice = if !missing.is_empty() {
         format!(
             "start these voters, or replace them: {}",

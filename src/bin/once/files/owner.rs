@@ -87,7 +87,8 @@ impl OwnedDir {
 
     /// Rewrites an error message to use the path that the operator specified.
     pub(crate) fn explain(&self, mut error: CliError) -> CliError {
-        let (path, display_path) = (self.path.display(), self.display_path.display());
+        let path = self.path.display();
+        let display_path = self.display_path.display();
         error.message = error
             .message
             .replace(&path.to_string(), &display_path.to_string());

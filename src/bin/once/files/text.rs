@@ -31,7 +31,8 @@ pub(crate) fn expand_paths(paths: &[PathBuf], suffixes: &[&str]) -> Result<Vec<P
             }
         }
         if matches.is_empty() {
-            let (suffix, path) = (suffixes[0], path.display());
+            let suffix = suffixes[0];
+            let path = path.display();
             return Err(CliError::usage(format!("no *{suffix} files in {path}")));
         }
         matches.sort();

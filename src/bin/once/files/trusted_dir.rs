@@ -25,7 +25,8 @@ pub(crate) fn check(dir: &Path) -> Result<(), CliError> {
     if is_mount_point(dir, &metadata) {
         return Ok(());
     }
-    let (dir, euid) = (dir.display(), geteuid());
+    let dir = dir.display();
+    let euid = geteuid();
     if metadata.permissions().mode() & 0o002 != 0 {
         return Err(CliError::usage(format!(
             "{dir} is world-writable, so any user can change the voter's data: run `chmod o-w \

@@ -116,7 +116,8 @@ pub(super) fn check_token(headers: &HeaderMap, token: Token) -> Result<(), ApiEr
         None => headers.get(ORIGIN).is_none_or(|origin| {
             let origin = origin.to_str().ok();
             let origin_uri = origin.and_then(|origin| origin.parse::<Uri>().ok());
-            let (authority, host) = (origin_uri.as_ref().and_then(Uri::authority), text(HOST));
+            let authority = origin_uri.as_ref().and_then(Uri::authority);
+            let host = text(HOST);
             authority.is_some_and(|authority| {
                 authority.as_str().eq_ignore_ascii_case(host.unwrap_or(""))
             })

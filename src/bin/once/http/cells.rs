@@ -94,7 +94,8 @@ impl NamedSlot {
     ) -> ApiResult {
         permissions.check(Permission::Read, self.key.group)?;
         let params = Parameters::parse(uri, &["wait"])?;
-        let (wait, network) = (params.wait()?, &api.network);
+        let wait = params.wait()?;
+        let network = &api.network;
         let mut record = self.read_local(network).await?;
         if record.is_none() {
             permit.requeue_for_quorum().await;
@@ -126,7 +127,8 @@ impl NamedSlot {
     ) -> ApiResult {
         permissions.check(Permission::Run, self.key.group)?;
         let params = Parameters::parse(uri, &["id"])?;
-        let (id, network) = (params.name("id")?, &api.network);
+        let id = params.name("id")?;
+        let network = &api.network;
         let too_large = || ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, cell_value::TOO_LARGE);
         let value = body::read(body, BYTES_MAX).await?.ok_or_else(too_large)?;
         cell_value::check(&value).map_err(|message| ApiError::bad_request("", message))?;

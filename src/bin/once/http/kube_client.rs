@@ -79,7 +79,8 @@ impl ApiServer {
                 ))
             })
         };
-        let (host, port) = (variable(HOST_ENV)?, variable(PORT_ENV)?);
+        let host = variable(HOST_ENV)?;
+        let port = variable(PORT_ENV)?;
         let host = if host.contains(':') {
             format!("[{host}]")
         } else {
@@ -170,7 +171,8 @@ impl ApiServer {
         &self,
         selector: &str,
     ) -> Result<BTreeMap<String, NamespacePhase>, ApiServerError> {
-        let (mut namespaces, mut continue_token) = (BTreeMap::new(), String::new());
+        let mut namespaces = BTreeMap::new();
+        let mut continue_token = String::new();
         loop {
             let query = form_urlencoded::Serializer::new(String::new())
                 .append_pair("limit", &PAGE_SIZE.to_string())

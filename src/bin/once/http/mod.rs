@@ -165,10 +165,11 @@ impl Port {
             };
             let tls = self.tls.as_ref().map(|tls| tls.borrow().clone());
             let idle_slot = idle_slots.acquire();
-            let (routes, request_permits) = (routes.clone(), request_permits.clone());
+            let routes = routes.clone();
+            let request_permits = request_permits.clone();
             tokio::spawn(async move {
-                let (request_received, is_streaming) =
-                    (CancellationToken::new(), CancellationToken::new());
+                let request_received = CancellationToken::new();
+                let is_streaming = CancellationToken::new();
                 let signals = RequestSignals {
                     has_asked: request_received.clone(),
                     is_long: is_streaming.clone(),
@@ -236,11 +237,9 @@ async fn serve_connection(
     let service = service_fn(|mut request: Request<Incoming>| {
         request_received.cancel();
         attach_forwarded_user(&mut request, front_proxy.as_deref());
-        let (routes, request_permits, is_streaming) = (
-            routes.clone(),
-            request_permits.clone(),
-            is_streaming.clone(),
-        );
+        let routes = routes.clone();
+        let request_permits = request_permits.clone();
+        let is_streaming = is_streaming.clone();
         let has_body = !request.body().is_end_stream();
         let may_be_sending = may_be_sending.clone();
         async move {

@@ -33,8 +33,10 @@ impl LocalCells<'_> {
             return Ok(existing);
         }
         let id = StoreId::from(name);
-        let (group, encoded) = (GroupId::of_once(&id, CELL_TYPE), encode(value));
-        let (random, local_id) = (rand::random(), NodeId::from_u64(0));
+        let group = GroupId::of_once(&id, CELL_TYPE);
+        let encoded = encode(value);
+        let random = rand::random();
+        let local_id = NodeId::from_u64(0);
         let op = Op::Set {
             slot: SlotKey::new(),
             proposal: Proposal {

@@ -240,7 +240,8 @@ impl Database {
         self.take_first_error()?;
         let output = result?;
         // The commit is not cancelable: it waits only for readers, which finish quickly.
-        let (never_canceled, mut commit_error) = (CancellationToken::new(), None);
+        let never_canceled = CancellationToken::new();
+        let mut commit_error = None;
         let committed = self.retry_while_busy(&never_canceled, || {
             let committed = self.connection.execute_batch("COMMIT");
             committed.inspect_err(|error| {
@@ -283,7 +284,8 @@ impl Database {
         stop: &CancellationToken,
         mut work: impl FnMut() -> rusqlite::Result<T>,
     ) -> Result<T, CliError> {
-        let (started_at, mut backoff) = (Instant::now(), LOCK_BACKOFF.0);
+        let started_at = Instant::now();
+        let mut backoff = LOCK_BACKOFF.0;
         loop {
             let error = match work() {
                 Ok(output) => return Ok(output),

@@ -198,7 +198,8 @@ impl LocalTasks {
         let desired = desired.collect::<Result<Vec<_>, CliError>>()?;
         self.write(|transaction| {
             let applied = desired.iter().map(|(tasks, task)| {
-                let (dir, table) = (transaction.dir, transaction.table);
+                let dir = transaction.dir;
+                let table = transaction.table;
                 let transaction = tasks.transaction(dir, table, transaction.holder);
                 let applied = task.apply(&transaction).now_or_never();
                 applied.unwrap_or(Err(TaskError::Busy.into()))

@@ -288,7 +288,8 @@ fn is_held(path: &Path) -> bool {
 /// Returns whether `path` still refers to the same inode as `file`.
 pub(crate) fn is_same_file(file: &File, path: &Path) -> bool {
     let inode = |metadata: Metadata| (metadata.dev(), metadata.ino());
-    let (locked, current) = (file.metadata().map(inode), path.metadata().map(inode));
+    let locked = file.metadata().map(inode);
+    let current = path.metadata().map(inode);
     matches!((locked, current), (Ok(locked), Ok(current)) if locked == current)
 }
 

@@ -54,7 +54,8 @@ pub(super) struct ChangedLocks {
 
 impl Transaction<'_> {
     fn apply(&self, mut command: Command) -> Result<Reply, LeaderError> {
-        let (mut rows, group) = (self.table, command.group);
+        let mut rows = self.table;
+        let group = command.group;
         let current_version = state_machine::version(&rows, group)?;
         let (Op::Task(step), Some(holder)) = (&mut command.op, self.holder) else {
             // A read-only transaction skips the write, which the next claim makes instead.

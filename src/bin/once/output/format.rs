@@ -50,7 +50,8 @@ impl FromStr for OutputFormat {
 }
 
 fn parse_template(template: &str) -> Result<Vec<TemplatePart>, String> {
-    let (mut parts, mut remaining) = (Vec::new(), template);
+    let mut parts = Vec::new();
+    let mut remaining = template;
     while let Some((text, tail)) = remaining.split_once('{') {
         let (path, tail) = tail.split_once('}').ok_or("missing `}`")?;
         if !text.is_empty() {
@@ -83,7 +84,8 @@ fn parse_path(path: &str) -> Result<Vec<PathStep>, String> {
             "invalid path {path:?}: recursive descent (..) is not supported"
         ));
     }
-    let (mut steps, mut remaining) = (Vec::new(), path);
+    let mut steps = Vec::new();
+    let mut remaining = path;
     while !remaining.is_empty() {
         let (step, tail) = match remaining.strip_prefix('[') {
             Some(inner) => parse_bracket(inner)?,
@@ -98,7 +100,9 @@ fn parse_path(path: &str) -> Result<Vec<PathStep>, String> {
 /// Parses a field name up to the next dot or bracket, and returns the remaining input. `\.` is a
 /// literal dot.
 fn parse_name(text: &str) -> (Option<PathStep>, &str) {
-    let (mut name, mut end, mut is_escaped) = (String::new(), text.len(), false);
+    let mut name = String::new();
+    let mut end = text.len();
+    let mut is_escaped = false;
     for (index, c) in text.char_indices() {
         match c {
             '\\' if !is_escaped => is_escaped = true,

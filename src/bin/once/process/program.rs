@@ -41,7 +41,8 @@ impl Program {
         let path = find_executable(name, args.is_empty())?;
         // An unreadable file can still be executed, but it cannot be a script.
         let Ok(file) = File::open(&path) else {
-            let (name, args) = (name.clone(), args.into());
+            let name = name.clone();
+            let args = args.into();
             return Ok(Self { path, name, args });
         };
         let mut header = Vec::new();
@@ -175,7 +176,9 @@ fn elf_interpreter(elf: &[u8]) -> Option<PathBuf> {
         return None;
     }
     // These are `e_phoff`, `e_phentsize` and `e_phnum` in the ELF header.
-    let (table, size, count) = (read_uint(32, 8)?, read_uint(54, 2)?, read_uint(56, 2)?);
+    let table = read_uint(32, 8)?;
+    let size = read_uint(54, 2)?;
+    let count = read_uint(56, 2)?;
     let segments = (0..count).map(|n| table.checked_add(n * size));
     let segment = segments
         .flatten()

@@ -138,7 +138,8 @@ impl DesiredTask {
         if status.policy == self.spec.policy && allows_ttl {
             return Ok(());
         }
-        let (name, once) = (&self.name, console::hint_command(&self.namespace));
+        let name = &self.name;
+        let once = console::hint_command(&self.namespace);
         let advice = if status.executed() {
             format!("only its TTL can change, and after `{once} delete {name}` it would run again")
         } else {

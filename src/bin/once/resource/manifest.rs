@@ -171,7 +171,9 @@ impl Manifest {
 
 /// Splits YAML text into documents, each including its leading `---` line, if any.
 fn split_documents(text: &str) -> Vec<&str> {
-    let (mut documents, mut start, mut offset) = (Vec::new(), 0, 0);
+    let mut documents = Vec::new();
+    let mut start = 0;
+    let mut offset = 0;
     for line in text.split_inclusive('\n') {
         let is_marker = line.trim_end() == "---" || line.starts_with("--- ");
         if is_marker && offset > start {

@@ -130,7 +130,8 @@ impl Cluster {
     }
 
     async fn run_outage_reporter(&self) -> Infallible {
-        let (mut failed_checks, mut has_reported) = (0, false);
+        let mut failed_checks = 0;
+        let mut has_reported = false;
         loop {
             sleep(SLOW_NOTICE_DELAY).await;
             failed_checks = if self.network.can_write() {

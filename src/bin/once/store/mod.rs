@@ -427,7 +427,8 @@ impl TaskStore {
                     Ok::<_, CliError>(status.map(|status| status.version))
                 };
                 let initial_version = version().await?;
-                let (local_tasks, task) = (tasks.clone(), name.to_owned());
+                let local_tasks = tasks.clone();
+                let task = name.to_owned();
                 // A wait for a file lock cannot be canceled, so it runs on a detached thread that
                 // exits with the process.
                 std::thread::Builder::new()

@@ -159,7 +159,8 @@ impl Ticket {
 
     /// Encodes the body field by field, which keeps the codec's traits off the public type.
     pub(crate) fn encode(&self, version: u8) -> Vec<u8> {
-        let (scope, holder) = (&self.scope, (self.cluster, self.key));
+        let scope = &self.scope;
+        let holder = (self.cluster, self.key);
         codec::encode(
             version,
             &(&self.network, self.id, scope, holder, &self.voters),

@@ -206,8 +206,10 @@ pub(crate) async fn run(
     links: &Arc<Links>,
     wait_tx: &watch::Sender<WaitReason>,
 ) -> Result<BootstrapOutcome, BootstrapError> {
-    let (mut changes, mut identity_rx) = (links.changes(), links.identity());
-    let (started_at, mut last_logged) = (Instant::now(), WaitReason::Nothing);
+    let mut changes = links.changes();
+    let mut identity_rx = links.identity();
+    let started_at = Instant::now();
+    let mut last_logged = WaitReason::Nothing;
     loop {
         changes.mark_unchanged();
         let identity = identity_rx.borrow_and_update().clone();

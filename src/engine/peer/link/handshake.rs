@@ -118,7 +118,8 @@ impl Hello {
         let (length, rest) = rest.split_first_chunk::<2>().ok_or(Refusal::WrongSecret)?;
         let length = usize::from(u16::from_le_bytes(*length));
         let (scope, body) = rest.split_at_checked(length).ok_or(Refusal::WrongSecret)?;
-        let (proof, keys) = (Proof(*proof), keys.for_scope(scope));
+        let proof = Proof(*proof);
+        let keys = keys.for_scope(scope);
         if !keys.verify(&proof, kind, ConnectionSide::Dialer, binding) {
             return Err(Refusal::WrongSecret);
         }

@@ -88,7 +88,8 @@ impl Peer {
         if !self.is_voter() || self.level >= required {
             return Ok(());
         }
-        let (found, supported) = (self.level as u8, required as u8);
+        let found = self.level as u8;
+        let supported = required as u8;
         Err(Refusal::UnknownVersion { found, supported })
     }
 

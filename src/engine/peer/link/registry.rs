@@ -360,7 +360,8 @@ impl Links {
     /// Registers an admitted link. After a simultaneous dial, both ends keep the link dialed by the
     /// lower ID and serve the other for `LINGER_TIMEOUT`.
     pub(in crate::engine::peer) fn add(&self, link: &Arc<Link>) -> Result<(), Refusal> {
-        let (id, is_voter) = (link.peer.id, link.peer.is_voter());
+        let id = link.peer.id;
+        let is_voter = link.peer.is_voter();
         let mut table = self.table();
         self.check_admission(&table, link)?;
         link.raise_limits();

@@ -70,7 +70,8 @@ impl ClusterClock {
     /// next one. A jump means that the clock was set or the machine was suspended; `Instant`
     /// reflects neither.
     pub(crate) fn now_ms(&self) -> Option<u64> {
-        let (local, sample) = (self.clock.now_ms(), self.sample()?);
+        let local = self.clock.now_ms();
+        let sample = self.sample()?;
         if local.abs_diff(sample.local_ms + sample.elapsed_ms()) > SKEW_MS_MAX {
             self.jumped.notify_one();
             return None;
@@ -207,7 +208,8 @@ async fn sync_clock(server: &Server) -> Option<i64> {
 async fn measure_offset(server: &Server, voter: NodeId) -> Option<i64> {
     let requests: &Arc<RequestQueue> = &server.requests;
     let request = Request::new(RequestBody::Clock, 0, Instant::now() + ATTEMPT_TIMEOUT);
-    let (sent_ms, sent_at) = (server.clock.now_ms(), Instant::now());
+    let sent_ms = server.clock.now_ms();
+    let sent_at = Instant::now();
     let response = timeout(ATTEMPT_TIMEOUT, requests.send(voter, &request)).await;
     let one_way_ms = sent_at.elapsed().as_millis() as u64 / 2;
     match response {

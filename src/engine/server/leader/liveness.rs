@@ -199,7 +199,8 @@ impl LivenessTracker {
         if workers.len() >= WORKERS_MAX {
             workers.retain(|_, entry| entry.last_heartbeat.elapsed() < LIVENESS_TIMEOUT);
         }
-        let (key, last_heartbeat) = ((group, worker), Instant::now());
+        let key = (group, worker);
+        let last_heartbeat = Instant::now();
         if workers.len() < WORKERS_MAX || workers.contains_key(&key) {
             workers.insert(
                 key,
@@ -266,7 +267,8 @@ impl LivenessTracker {
         let Some(mut state) = self.in_term(term) else {
             return Vec::new();
         };
-        let (now, mut expired) = (Instant::now(), Vec::new());
+        let now = Instant::now();
+        let mut expired = Vec::new();
         let mut previous = std::mem::take(&mut state.sessions);
         for (group, session, ttl_ms) in sessions {
             let key = (group, session);

@@ -86,7 +86,8 @@ async fn raise_level(leader: &Leader) -> Result<Levels, LeaderError> {
     let Some(common) = current.common().filter(|common| *common > current.network) else {
         return Ok(current);
     };
-    let (group, op) = (GroupId::NETWORK, Op::Level(Raise(common)));
+    let group = GroupId::NETWORK;
+    let op = Op::Level(Raise(common));
     leader.write(Command { group, op }).await?;
     levels(leader).await
 }
@@ -124,7 +125,8 @@ async fn unresponsive_members(leader: &Leader) -> BTreeSet<NodeId> {
 async fn list_members(leader: &Leader) -> Vec<MemberStatus> {
     let unresponsive = unresponsive_members(leader).await;
     let status = leader.raft.status().borrow().clone();
-    let (links, members) = (&leader.links, &status.members);
+    let links = &leader.links;
+    let members = &status.members;
     let peers = links.peers();
     let mut unjoined: Vec<_> = peers
         .iter()

@@ -110,7 +110,8 @@ impl<B: TaskBackend> TaskLeader<'_, B> {
         } else {
             self.0.now_ms()?
         };
-        let (name, id) = (command.task.clone(), command.id);
+        let name = command.task.clone();
+        let id = command.id;
         let op = Op::Task(command);
         let reply = self.0.write(Command { group, op }).await?;
         // A repeated claim changes nothing, but proves that its executor is alive.
@@ -168,14 +169,16 @@ impl<B: TaskBackend> TaskLeader<'_, B> {
         Ok(match query {
             TasksQuery::Get { task: name } => {
                 self.expire_overdue(group, &name).await?;
-                let (rows, now_ms) = (self.0.rows()?, self.0.now_ms()?);
+                let rows = self.0.rows()?;
+                let now_ms = self.0.now_ms()?;
                 let task = task::get(&rows, group, &name)?.filter(|task| !task.is_expired(now_ms));
                 let observed = task.map(|task| Box::new(self.with_liveness(group, &name, task)));
                 let version = state_machine::version(&rows, group)?;
                 TasksResponse::Task { version, observed }
             }
             TasksQuery::Page { from } => {
-                let (rows, now_ms) = (self.0.rows()?, self.0.now_ms()?);
+                let rows = self.0.rows()?;
+                let now_ms = self.0.now_ms()?;
                 let (page, next) = task::page(&rows, group, &from)?;
                 // An expired task keeps its row until it is requested by name.
                 let unexpired = page

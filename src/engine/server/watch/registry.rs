@@ -72,7 +72,8 @@ impl Watches {
     /// Subscribes `feed` to as many of `keys` as the limits allow, and returns how many were
     /// rejected. Adding a key again makes it unconfirmed.
     pub(crate) fn add(&self, feed: &Arc<Feed>, keys: Vec<WatchKey>) -> usize {
-        let (mut subscribers, mut refused) = (lock(&self.subscribers), 0);
+        let mut subscribers = lock(&self.subscribers);
+        let mut refused = 0;
         for key in keys {
             let mut state = lock(&feed.state);
             let is_new = !state.current.remove(&key) && !state.unconfirmed.contains(&key);

@@ -105,7 +105,8 @@ pub(crate) fn command(rng: &mut StdRng) -> JobCommand {
             12 => JobStep::Abandon { slot: slot(rng) },
             13 => JobStep::FinalizeFailures,
             _ => {
-                let (a, b) = (tick(rng), tick(rng));
+                let a = tick(rng);
+                let b = tick(rng);
                 JobStep::Skip(SkippedTicks {
                     first: a.min(b),
                     last: a.max(b),
@@ -129,7 +130,8 @@ pub(crate) fn valid_command(rng: &mut StdRng, index: u64) -> JobCommand {
 
 /// Generates a reachable job by applying random commands.
 pub(crate) fn job(rng: &mut StdRng) -> Arc<JobRow> {
-    let (mut rows, group) = (BTreeMap::new(), GroupId::of_jobs("any"));
+    let mut rows = BTreeMap::new();
+    let group = GroupId::of_jobs("any");
     for index in 1.. {
         let command = valid_command(rng, index);
         let reply = machine::apply(&mut rows, group, Version::new(index), &command);

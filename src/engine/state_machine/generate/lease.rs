@@ -43,7 +43,9 @@ pub(crate) fn valid_command(rng: &mut StdRng, index: u64) -> LeaseCommand {
     let lease = format!("lease {}", rng.random_range(0..3));
     match &mut command.step {
         LeaseStep::Acquire(request) => {
-            let (holder, ttl_ms, seen) = ("host".into(), 15_000, Version::new(index - 1));
+            let holder = "host".into();
+            let ttl_ms = 15_000;
+            let seen = Version::new(index - 1);
             *request = Acquire {
                 name: lease,
                 claim: request.claim,

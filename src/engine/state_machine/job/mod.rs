@@ -350,7 +350,8 @@ pub(crate) fn apply<R: RowsMut>(
             if result == Ok(true) {
                 audit::record(rows, group, version, command, None)?;
             }
-            let (refusal, job) = (result.err(), None);
+            let refusal = result.err();
+            let job = None;
             return Ok(JobReply { refusal, job });
         }
         (job, JobStep::ClaimFailureReport { slot }) => {

@@ -253,7 +253,8 @@ pub(super) fn apply<R: RowsMut>(
     command: &JobCommand,
     notify: &NotifyCommand,
 ) -> Result<Option<JobRefusal>, R::Error> {
-    let (id, now_ms) = (command.id, command.at_ms);
+    let id = command.id;
+    let now_ms = command.at_ms;
     let mut busy = busy_destinations(rows, group, now_ms)?;
     match (&notify.step, find(rows, group, command, notify)?) {
         (NotifyStep::Settle { result, pause_ms }, row) => {

@@ -43,7 +43,8 @@ impl<'a> JobTransition<'a> {
                 failure,
                 retry,
             } => {
-                let (failure, retry) = (failure.clone(), *retry);
+                let failure = failure.clone();
+                let retry = *retry;
                 self.finish(*slot, ExecutionResult::Failed { failure, retry })
             }
             // `Expire` applies to at-least-once jobs and `Abandon` to at-most-once jobs.
@@ -191,7 +192,8 @@ impl<'a> JobTransition<'a> {
     }
 
     fn claim(&self, slot: Slot, attempt: u32) -> JobStepResult {
-        let (job, next) = (self.job, self.new_execution(slot, attempt));
+        let job = self.job;
+        let next = self.new_execution(slot, attempt);
         if let Some(latest) = job.execution(slot) {
             return match job.phase(latest) {
                 ExecutionPhase::Running if latest.claim == self.command.id => Ok(None),

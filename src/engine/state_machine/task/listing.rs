@@ -41,7 +41,8 @@ pub fn delta<R: Rows>(
     if version <= after {
         return Ok(None);
     }
-    let (mut changed, mut upto) = (Vec::new(), after);
+    let mut changed = Vec::new();
+    let mut upto = after;
     while upto < version {
         let page = changes(rows, group, upto)?;
         changed.extend(page.tasks);

@@ -81,7 +81,8 @@ impl LogEntries {
 
     /// Returns the lowest index up to which a purge leaves at most `bytes` of entries.
     pub(super) fn purge_index_retaining(&self, bytes: u64) -> u64 {
-        let (mut index, mut sum) = (self.next_index, 0);
+        let mut index = self.next_index;
+        let mut sum = 0;
         for slot in self.slots.iter().rev() {
             sum += record_bytes(slot.payload_bytes);
             if sum > bytes {

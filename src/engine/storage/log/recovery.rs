@@ -54,7 +54,8 @@ pub(super) fn recover(
     let Replay {
         contents, sequence, ..
     } = replay;
-    let (expected_first, actual_first) = (contents.state.first_index(), contents.entries.first());
+    let expected_first = contents.state.first_index();
+    let actual_first = contents.entries.first();
     if expected_first < actual_first {
         let message = format!(
             "the log lacks the entries from {expected_first} to {}",

@@ -43,7 +43,8 @@ impl<'a> ReadWindow<'a> {
     /// Returns the offset just past the last nonzero byte, or `from` if only zeros follow it.
     pub(super) fn end_of_data(&mut self, from: u64) -> io::Result<u64> {
         const ZEROS: [u8; 4096] = [0; 4096];
-        let (mut offset, mut end) = (from, from);
+        let mut offset = from;
+        let mut end = from;
         while offset < self.file_bytes {
             let bytes = self.read(offset, ZEROS.len())?;
             let page = &bytes[..bytes.len().min(ZEROS.len())];

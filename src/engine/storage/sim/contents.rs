@@ -64,7 +64,8 @@ impl Contents {
 
     /// Flips one durable bit, and the cached bit too unless its page is dirty.
     pub(super) fn flip_bit(&mut self, bit: usize) {
-        let (byte, mask) = (bit / 8, 1 << (bit % 8));
+        let byte = bit / 8;
+        let mask = 1 << (bit % 8);
         self.durable.flip(byte, mask);
         if !self.dirty.contains(&(byte / PAGE_BYTES)) {
             self.cached.flip(byte, mask);

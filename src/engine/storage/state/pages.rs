@@ -181,7 +181,8 @@ pub(super) fn next_page(
 type PageRows = (Vec<(Vec<u8>, Vec<u8>)>, Option<PagePosition>);
 
 fn all_rows(rows: &RowTable, from: &PagePosition, bytes_max: usize) -> Result<PageRows, Error> {
-    let (mut page_rows, mut bytes) = (Vec::new(), 0);
+    let mut page_rows = Vec::new();
+    let mut bytes = 0;
     for row in rows.range(from.key.as_slice()..)? {
         let (key, stored) = row?;
         let key = key.value().to_vec();
@@ -201,7 +202,8 @@ fn changed_rows(
     from: &PagePosition,
     bytes_max: usize,
 ) -> Result<PageRows, Error> {
-    let (mut page_rows, mut bytes) = (Vec::new(), 0);
+    let mut page_rows = Vec::new();
+    let mut bytes = 0;
     for batch in batches.range(from.batch..)? {
         let (version, batch) = batch?;
         let version = version.value();

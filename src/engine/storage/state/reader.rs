@@ -77,7 +77,8 @@ impl StateReader {
         after: Option<Vec<u8>>,
     ) -> Result<Option<Vec<u8>>, StorageError> {
         self.shared.guarded(|| {
-            let (rows, transaction) = (&self.stored.rows, &self.stored.transaction);
+            let rows = &self.stored.rows;
+            let transaction = &self.stored.transaction;
             // The filter also stays off if snapshot pages were staged before this start, because it
             // would lack their keys.
             if after.is_none()

@@ -173,10 +173,8 @@ impl SimNet {
         let Some(existing) = net.links.get(&id) else {
             return;
         };
-        let (a, b) = (
-            existing.end(Side::Dialer).addr,
-            existing.end(Side::Acceptor).addr,
-        );
+        let a = existing.end(Side::Dialer).addr;
+        let b = existing.end(Side::Acceptor).addr;
         let directions = [
             (Side::Acceptor, existing.is_dead || net.is_cut(a, b)),
             (Side::Dialer, existing.is_dead || net.is_cut(b, a)),
@@ -257,7 +255,8 @@ impl SimNet {
         };
         link.end_mut(to).sent += 1;
         let number = link.end(to).sent;
-        let (sender, receiver) = (link.end(to.other()).addr, link.end(to).addr);
+        let sender = link.end(to.other()).addr;
+        let receiver = link.end(to).addr;
         let delay = delay + net.latency(sender, receiver);
         let this = self.clone();
         spawn(async move {
@@ -333,7 +332,8 @@ impl SimNet {
         }
         let (near_end, near_requests) = End::new(from, dialer.id);
         let (far_end, far_requests) = End::new(addr, node.id);
-        let (near_key, far_key) = (dialer.key, node.key);
+        let near_key = dialer.key;
+        let far_key = node.key;
         let accepted_tx = node.accepted_tx.clone();
         net.last_link_id += 1;
         net.counts.connections += 1;
@@ -478,7 +478,8 @@ impl Net {
             self.counts.dropped += 1;
             return;
         };
-        let (from_addr, to_addr) = (existing.end(to.other()).addr, existing.end(to).addr);
+        let from_addr = existing.end(to.other()).addr;
+        let to_addr = existing.end(to).addr;
         let cut = existing.is_dead || self.is_cut(from_addr, to_addr);
         let Some(link) = self.links.get_mut(&id) else {
             return;

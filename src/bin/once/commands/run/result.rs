@@ -103,7 +103,8 @@ pub(crate) fn pid_suffix(status: &Status) -> String {
 
 /// Returns the error for an abandoned task, with the commands that resolve it.
 pub(crate) fn abandoned_error(common: &CommonArgs, status: &Status) -> CliError {
-    let (name, once) = (&status.name, console::hint_command(common.namespace()));
+    let name = &status.name;
+    let once = console::hint_command(common.namespace());
     let host = status.executor.as_deref().unwrap_or("its host");
     let message = format!(
         "{name}: `once` on {host} has stopped sending heartbeats, so the outcome of the command \

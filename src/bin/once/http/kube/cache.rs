@@ -176,7 +176,8 @@ impl TaskCache {
         let namespace = self.namespaces.entry(group).or_default();
         let is_first_read = !(namespace.is_loaded || (self.caches_all && self.is_loaded));
         namespace.version = delta.version;
-        let (mut removed, mut changes) = (Vec::new(), Vec::new());
+        let mut removed = Vec::new();
+        let mut changes = Vec::new();
         for (name, row) in delta.changed {
             let mut status = Status::new(name.clone(), &ObservedTask::from_row(row));
             let mut before = namespace.tasks.remove(&name);

@@ -162,7 +162,8 @@ impl RequestObject {
                 "metadata.resourceVersion must be a number returned by this server",
             )
         })?;
-        let (uid, generate_name) = (text("uid"), text("generateName"));
+        let uid = text("uid");
+        let generate_name = text("generateName");
         let mut warnings = dropped_fields(&body["metadata"]);
         let managers = sent_managers(&body["metadata"], &mut warnings);
         let durations = written_durations(&body["spec"]);
@@ -290,7 +291,8 @@ fn take_unknown<'a>(
     path: &str,
     allowed: impl Iterator<Item = &'a str>,
 ) -> Vec<String> {
-    let (mut unknown, allowed) = (Vec::new(), allowed.collect::<Vec<_>>());
+    let mut unknown = Vec::new();
+    let allowed = allowed.collect::<Vec<_>>();
     let prefix = path.replace('/', "");
     let dot = if prefix.is_empty() { "" } else { "." };
     let fields = body.pointer_mut(path).and_then(Value::as_object_mut);

@@ -155,7 +155,9 @@ fn cells(status: &Status) -> Vec<Value> {
 /// Formats an age as `kubectl` does, with one or two units and less precision for older ages.
 fn format_age(age: Duration) -> String {
     let seconds = age.as_secs();
-    let (minutes, hours, days) = (seconds / 60, seconds / 3_600, seconds / 86_400);
+    let minutes = seconds / 60;
+    let hours = seconds / 3_600;
+    let days = seconds / 86_400;
     let two_units = |large: u64, unit: &str, small: u64, small_unit: &str| match small {
         0 => format!("{large}{unit}"),
         _ => format!("{large}{unit}{small}{small_unit}"),

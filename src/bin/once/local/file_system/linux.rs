@@ -106,7 +106,8 @@ fn find_mount(mounts: &str, mount_id: &str) -> Option<FuseMount> {
     let mut mounts = mounts.lines();
     let mount = mounts.find(|mount| mount.split(' ').next() == Some(mount_id))?;
     let mut fields = mount.split_once(" - ")?.1.split(' ');
-    let (kind, source) = (fields.next()?, fields.next()?);
+    let kind = fields.next()?;
+    let source = fields.next()?;
     let kind = kind.strip_prefix("fuse.").unwrap_or(kind);
     Some((kind.into(), source.into()))
 }
