@@ -1,38 +1,26 @@
 //! Serialization. This is the only module that depends on bincode.
 //!
-//! User values go through serde, into bincode or a [`self_describing`] format. Internal wire and
-//! disk types use bincode's own traits, with a leading version byte and no trailing bytes.
+//! This file encodes user values, which go through serde into bincode or a [`self_describing`]
+//! format. Internal wire and disk types use bincode's own traits: see `wire.rs`.
 
+mod at_most;
 mod extended;
 #[cfg(test)]
 pub(crate) mod released;
 mod round_trip;
 pub(crate) mod self_describing;
+mod wire;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
+pub use at_most::AtMost;
 use bincode::config::{Configuration, Limit, LittleEndian, Varint};
 pub(crate) use bincode::{Decode, Encode};
 pub(crate) use extended::Extended;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-
-/// Implements `encode` and `decode` with a leading format version.
-macro_rules! versioned {
-    ($version:ident: $($type:ty),+) => {$(
-        #[allow(dead_code, reason = "some types are only encoded, or only decoded")]
-        impl $type {
-            pub(crate) fn encode(&self) -> Vec<u8> {
-                $crate::codec::encode($version, self)
-            }
-
-            pub(crate) fn decode(bytes: &[u8]) -> Result<Self, $crate::codec::MalformedError> {
-                $crate::codec::decode($version, bytes)
-            }
-        }
-    )+};
-}
-pub(crate) use versioned;
+pub use wire::{MalformedError, Unused};
+pub(crate) use wire::{decode, encode, versioned};
 
 /// The upper bound on a cell's configurable value size. All commands share one log, so a large
 /// value causes head-of-line blocking.
@@ -60,8 +48,6 @@ pub(crate) const SMALL_VALUE_DECODE_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// Fits most encodings. Growing the buffer incrementally would cost more than the encoding itself.
 const INITIAL_CAPACITY: usize = 256;
 
-const INTERNAL_CONFIG: Configuration<LittleEndian, Varint, Limit<DECODE_BYTES_MAX>> =
-    bincode::config::standard().with_limit::<DECODE_BYTES_MAX>();
 const VALUE_CONFIG: Configuration<LittleEndian, Varint, Limit<VALUE_DECODE_BYTES_MAX>> =
     bincode::config::standard().with_limit::<VALUE_DECODE_BYTES_MAX>();
 const SMALL_VALUE_CONFIG: Configuration<LittleEndian, Varint, Limit<SMALL_VALUE_DECODE_BYTES_MAX>> =
@@ -289,115 +275,6 @@ fn decode_positional<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
     match bytes.len() - consumed {
         0 => Ok(value),
         trailing => Err(format!("{trailing} bytes are left over")),
-    }
-}
-
-/// Why bytes from a peer or from disk could not be decoded.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum MalformedError {
-    #[error("missing version byte")]
-    Empty,
-    #[error("format version {found}, but this build supports {known}")]
-    Version { found: u8, known: u8 },
-    #[error("malformed: {0}")]
-    Body(String),
-    #[error("{0} trailing bytes")]
-    Trailing(usize),
-}
-
-/// Encodes an internal type after a version byte.
-pub(crate) fn encode<T: Encode>(version: u8, body: &T) -> Vec<u8> {
-    let mut bytes = Vec::with_capacity(INITIAL_CAPACITY);
-    bytes.push(version);
-    bincode::encode_into_std_write(body, &mut bytes, INTERNAL_CONFIG)
-        .expect("encoding an internal type into memory cannot fail");
-    bytes
-}
-
-/// Decodes an internal type. Another version or trailing bytes are an error.
-pub(crate) fn decode<T: Decode<()>>(version: u8, bytes: &[u8]) -> Result<T, MalformedError> {
-    let (&found, body) = bytes.split_first().ok_or(MalformedError::Empty)?;
-    if found != version {
-        return Err(MalformedError::Version {
-            found,
-            known: version,
-        });
-    }
-    let (value, consumed) = bincode::decode_from_slice(body, INTERNAL_CONFIG)
-        .map_err(|error| MalformedError::Body(error.to_string()))?;
-    if consumed != body.len() {
-        return Err(MalformedError::Trailing(body.len() - consumed));
-    }
-    Ok(value)
-}
-
-/// Reserves the discriminant of a variant that no release has ever written. Decoding it is an
-/// error.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
-pub enum Unused {}
-
-/// A list of at most `MAX` items. Decoding rejects a greater length before it allocates.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct AtMost<T, const MAX: usize>(Vec<T>);
-
-impl<T, const MAX: usize> AtMost<T, MAX> {
-    /// Wraps `items`.
-    ///
-    /// # Panics
-    ///
-    /// Panics if there are more than `MAX`, because no receiver could decode them.
-    pub(crate) fn new(items: Vec<T>) -> Self {
-        assert!(items.len() <= MAX, "{} of {MAX} items", items.len());
-        Self(items)
-    }
-
-    pub(crate) fn into_vec(self) -> Vec<T> {
-        self.0
-    }
-}
-
-impl<T, const MAX: usize> std::ops::Deref for AtMost<T, MAX> {
-    type Target = [T];
-
-    fn deref(&self) -> &[T] {
-        &self.0
-    }
-}
-
-impl<T: Encode + 'static, const MAX: usize> Encode for AtMost<T, MAX> {
-    fn encode<E: bincode::enc::Encoder>(
-        &self,
-        encoder: &mut E,
-    ) -> Result<(), bincode::error::EncodeError> {
-        self.0.encode(encoder)
-    }
-}
-
-/// Uses the encoding of a `Vec`.
-impl<C, T: Decode<C>, const MAX: usize> Decode<C> for AtMost<T, MAX> {
-    fn decode<D: bincode::de::Decoder<Context = C>>(
-        decoder: &mut D,
-    ) -> Result<Self, bincode::error::DecodeError> {
-        let length = u64::decode(decoder)?;
-        let length = usize::try_from(length).ok().filter(|len| *len <= MAX);
-        let too_long = bincode::error::DecodeError::Other("a list is longer than it may be");
-        let length = length.ok_or(too_long)?;
-        decoder.claim_container_read::<T>(length)?;
-        let mut items = Vec::with_capacity(length);
-        for _ in 0..length {
-            // Undo this item's share of the claim above, because decoding the item claims it again.
-            decoder.unclaim_bytes_read(size_of::<T>());
-            items.push(T::decode(decoder)?);
-        }
-        Ok(Self(items))
-    }
-}
-
-impl<'de, C, T: Decode<C>, const MAX: usize> bincode::BorrowDecode<'de, C> for AtMost<T, MAX> {
-    fn borrow_decode<D: bincode::de::BorrowDecoder<'de, Context = C>>(
-        decoder: &mut D,
-    ) -> Result<Self, bincode::error::DecodeError> {
-        Self::decode(decoder)
     }
 }
 

@@ -179,10 +179,10 @@ pub mod sync {
 }
 
 pub mod task {
-    pub use crate::task::steps::{TaskLinkError, TaskService, history, page_at};
+    pub use crate::task::client::{TaskLinkError, TaskService, history, page_at};
 
-    pub mod steps {
-        pub use crate::task::steps::{TaskClaim, TaskClient};
+    pub mod client {
+        pub use crate::task::client::{TaskClaim, TaskClient};
     }
 }
 

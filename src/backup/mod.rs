@@ -43,7 +43,8 @@ use crate::engine::server::{BackupPages, BackupPiece};
 use crate::engine::storage::StorageError;
 use crate::executor::boxed_in_runtime;
 use crate::id::Version;
-use crate::node::stopped::{RestoringVoter, StoppedVoter};
+use crate::node::restore::RestoringVoter;
+use crate::node::stopped::StoppedVoter;
 use crate::node::{Network, NetworkError};
 
 use format::{BackupContents, BackupWriter, read};

@@ -1,5 +1,6 @@
 //! Limits and malformed input.
 
+use super::wire::INTERNAL_CONFIG;
 use super::*;
 
 #[test]

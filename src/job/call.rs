@@ -4,8 +4,8 @@
 //! retries and never reuses a connection, because a hidden retry would break the at-most-once
 //! guarantee.
 
-use std::error::Error;
-use std::io;
+mod error;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -26,6 +26,7 @@ use super::{crypto, duration, headers, response, webhook};
 use crate::engine::state_machine::job::{Action, Call, JobSpec};
 use crate::engine::state_machine::task::{Failure, Outcome};
 use crate::limits::JobRules;
+use error::describe_error;
 
 const REDIRECTS_MAX: usize = 5;
 
@@ -390,61 +391,6 @@ fn tls_config_with_roots(roots: RootCertStore) -> Result<ClientConfig, rustls::E
     Ok(tls_builder()?
         .with_root_certificates(roots)
         .with_no_client_auth())
-}
-
-/// Describes a request error by its root cause.
-fn describe_error(error: &reqwest::Error) -> String {
-    let mut cause: &(dyn Error + 'static) = error;
-    loop {
-        if let Some(message) = tls_error(cause).and_then(describe_tls_error) {
-            return format!("cannot connect: {message}");
-        }
-        match cause.source() {
-            Some(inner) => cause = inner,
-            None => break,
-        }
-    }
-    let summary = if error.is_connect() {
-        "cannot connect"
-    } else {
-        "the call failed"
-    };
-    format!("{summary}: {cause}")
-}
-
-/// Extracts a TLS error from any number of `io::Error` wrappers, which do not expose it as their
-/// `source`.
-fn tls_error<'a>(cause: &'a (dyn Error + 'static)) -> Option<&'a rustls::Error> {
-    match cause.downcast_ref::<io::Error>() {
-        Some(io) => tls_error(io.get_ref()?),
-        None => cause.downcast_ref(),
-    }
-}
-
-/// Describes the common TLS errors, with a remedy where there is one.
-fn describe_tls_error(error: &rustls::Error) -> Option<&'static str> {
-    use rustls::CertificateError::*;
-    use rustls::Error::*;
-    Some(match error {
-        InvalidCertificate(UnknownIssuer | BadSignature) => {
-            "this machine does not trust the CA of the server's certificate: add it to the CA \
-             certificates of the machine"
-        }
-        InvalidCertificate(Expired | ExpiredContext { .. }) => {
-            "the server's certificate has expired"
-        }
-        InvalidCertificate(NotValidYet | NotValidYetContext { .. }) => {
-            "the server's certificate is not valid yet: check the clock of this machine"
-        }
-        InvalidCertificate(NotValidForName | NotValidForNameContext { .. }) => {
-            "the server's certificate does not match the host name in the URL"
-        }
-        InvalidCertificate(Revoked) => "the server's certificate was revoked",
-        InvalidMessage(_) => {
-            "the server does not speak TLS on this port: use http, or another port"
-        }
-        _ => return None,
-    })
 }
 
 #[cfg(test)]

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use futures::future::BoxFuture;
 
-use super::leader::JobsClient;
+use super::client::JobsClient;
 use crate::engine::client::RequestError;
 use crate::engine::protocol::{JobsResponse, Response, StateQuery};
 use crate::engine::state_machine::job::{self, JobRow};

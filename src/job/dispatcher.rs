@@ -12,9 +12,9 @@ use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::JobsError;
+use super::client::{StepResponse, retry_while_offline};
 use super::delivery::{self, DeliveryError, SEND_INTERVAL};
 use super::failure_report::Incident;
-use super::leader::{StepResponse, retry_while_offline};
 use super::notifier::Notifier;
 use crate::engine::protocol::NotificationPage;
 use crate::engine::state_machine::job::{

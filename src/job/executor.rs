@@ -11,10 +11,10 @@ use tokio::time::sleep;
 
 use super::Slot;
 use super::call::ActionRunner;
+use super::client::{JobsClient, retry_while_offline};
 use super::document::{AT_LEAST_ONCE, AT_MOST_ONCE};
 use super::failure_report::Incident;
 use super::heartbeat::LeaderTime;
-use super::leader::{JobsClient, retry_while_offline};
 use super::notifier::Notifier;
 use super::outcome::AttemptResult;
 use super::tick::{self, ClaimResult, idempotency_key};

@@ -7,7 +7,7 @@ use serde_json::Value;
 use tokio::time::Instant;
 
 use super::call::ActionRunner;
-use super::leader::{CONFLICT_RETRIES_MAX, JobsClient};
+use super::client::{CONFLICT_RETRIES_MAX, JobsClient};
 #[cfg(test)]
 use super::tick;
 use super::view::to_json;

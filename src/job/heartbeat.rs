@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use super::leader::JobsClient;
+use super::client::JobsClient;
 use super::plan::DEFAULT_START_WITHIN_MS;
 use crate::clock::Clock;
 use crate::engine::protocol::{JobWorkers, JobsQuery, JobsResponse};

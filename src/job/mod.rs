@@ -27,6 +27,7 @@
 
 mod call;
 mod changes;
+mod client;
 #[cfg(test)]
 mod cluster;
 #[cfg_attr(not(unix), path = "no_command.rs")]
@@ -46,7 +47,6 @@ mod handle;
 mod headers;
 mod heartbeat;
 pub(crate) mod json;
-mod leader;
 pub(crate) mod new_job;
 mod notifier;
 mod outcome;

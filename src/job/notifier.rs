@@ -12,9 +12,9 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
 
 use super::call::ActionRunner;
+use super::client::{JobsClient, retry_while_offline};
 use super::delivery::{self, DeliveryError};
 use super::failure_report::{FailureReport, Incident};
-use super::leader::{JobsClient, retry_while_offline};
 use super::{JobId, JobsError};
 use crate::engine::client::RequestError;
 use crate::engine::protocol::NotificationPage;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::leader::{JobsClient, StepResponse};
+use super::client::{JobsClient, StepResponse};
 use super::outcome::AttemptResult;
 use super::{JobId, JobsError, Slot};
 use crate::engine::client::RequestError;

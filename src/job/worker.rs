@@ -17,10 +17,10 @@ use tokio_util::sync::CancellationToken;
 
 use super::call::ActionRunner;
 use super::changes::wait_for_changes;
+use super::client::JobsClient;
 use super::dispatcher::run_dispatcher;
 use super::executor::{ExecutionClaim, Executor, StepOutcome, WorkerStep};
 use super::heartbeat::LeaderTime;
-use super::leader::JobsClient;
 use super::notifier::{Notifier, abandoned_incidents};
 use super::plan::{DEFAULT_START_WITHIN_MS, LeaderClock, Plan, plan, start_by_ms};
 use super::schedule::Schedule;

@@ -13,6 +13,7 @@ mod error;
 mod health;
 pub(crate) mod join;
 mod members;
+pub(crate) mod restore;
 mod split_brain;
 mod start;
 mod status;

@@ -13,7 +13,7 @@ use futures::FutureExt;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use crate::engine::peer::bootstrap::WaitReason;
+use crate::engine::peer::bootstrap::wait_reason::WaitReason;
 use crate::engine::peer::{
     Links, set_closed_to_observers, wait_for_rollback_detection, wait_for_split_brain,
     wait_for_split_brain_resolution,

@@ -10,7 +10,7 @@ use super::health::VoterHealth;
 use super::start::Node;
 use super::{MembersError, Network};
 use crate::engine::client::{FromResponse, ReadIndexResponse, RequestError};
-use crate::engine::peer::bootstrap::{
+use crate::engine::peer::bootstrap::wait_reason::{
     QUORUM_LOSS_ADVICE, WaitReason, has_quorum_lost_data, is_bootstrapping, observer_wait_reason,
     unjoined_advice,
 };

@@ -8,7 +8,7 @@ use std::time::Duration;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use super::attempt::Claimed;
-use super::steps::TaskClient;
+use super::client::TaskClient;
 use super::{ClaimId, Outcome, TaskError};
 use crate::engine::client::FromResponse;
 use crate::engine::protocol::{Response, TasksResponse};

@@ -13,9 +13,9 @@ use tokio::time::Instant;
 
 use super::attempt::{Attempt, Here, Ran};
 use super::claim_guard::ClaimGuard;
+use super::client::{RETRY_BACKOFF_MS, TaskClient};
 use super::run::{RunOptions, run};
 use super::status::{State, Status};
-use super::steps::{RETRY_BACKOFF_MS, TaskClient};
 use super::{Outcome, TaskError};
 use crate::engine::protocol::{Response, StateQuery, TasksResponse};
 use crate::executor::{sleep, timeout};

@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use super::attempt::{Attempt, Claimed, Ran};
 use super::claim_guard::ClaimGuard;
+use super::client::TaskClient;
 use super::ensure::{EnsureError, ensure};
 use super::run::{PendingReset, RunOptions, run, single_attempt};
 use super::status::Status;
-use super::steps::TaskClient;
 use super::{ClaimId, Outcome, Policy, TaskError, Tasks};
 use crate::engine::state_machine::task::{TaskSpec, TaskStep};
 

@@ -121,13 +121,13 @@
 
 mod attempt;
 mod claim_guard;
+#[cfg_attr(feature = "cli", allow(missing_docs))]
+pub(crate) mod client;
 mod ensure;
 mod error;
 mod handle;
 mod run;
 mod status;
-#[cfg_attr(feature = "cli", allow(missing_docs))]
-pub(crate) mod steps;
 pub(crate) mod watch;
 
 use std::fmt;
@@ -146,11 +146,11 @@ pub use crate::engine::state_machine::task::{
     ClaimId, ClaimIdError, Failure, HistoryAction, Outcome, Policy,
 };
 pub use attempt::{Attempt, Claimed, Here, Ran};
+pub(crate) use client::{TaskService, history, page_at};
 pub use ensure::EnsureError;
 pub use error::TaskError;
 pub use handle::Task;
 pub use status::{Condition, State, Status};
-pub(crate) use steps::{TaskService, history, page_at};
 pub use watch::{TaskChange, Watch};
 
 /// A handle to a namespace of tasks.

@@ -13,8 +13,8 @@ use tokio_util::sync::DropGuard;
 
 use super::attempt::{Attempt, Claimed, Here, Ran};
 use super::claim_guard::ClaimGuard;
+use super::client::TaskClient;
 use super::status::{State, Status};
-use super::steps::TaskClient;
 use super::{ClaimId, Outcome, Policy, TaskError};
 use crate::engine::server::HEARTBEAT_INTERVAL_MS;
 use crate::engine::state_machine::task::TaskStep;

@@ -123,10 +123,10 @@ fn dispatch(once: &OnceArgs) -> ExitResult {
     match &once.verb {
         OnceCommand::Serve(args) => block_on(true, commands::serve::serve(args, common)),
         OnceCommand::Ticket(args) => commands::tickets::ticket(args, common),
-        OnceCommand::Secret(args) => commands::serve::new_secret(args),
+        OnceCommand::Secret(args) => commands::credentials::new_secret(args),
         OnceCommand::Page(args) => commands::api_port::page(args, common),
         OnceCommand::Kubeconfig(args) => commands::api_port::kubeconfig(args, common),
-        OnceCommand::ApiService(args) => commands::serve::api_service(args, common),
+        OnceCommand::ApiService(args) => commands::api_service::api_service(args, common),
         OnceCommand::Completions { shell } => {
             let mut bytes = Vec::new();
             clap_complete::generate(*shell, &mut OnceArgs::command(), "once", &mut bytes);
@@ -174,7 +174,7 @@ async fn dispatch_with_store(command: &OnceCommand, common: &CommonArgs) -> Exit
         OnceCommand::Cell(args) => commands::cell::cell(&store, common, args).await,
         OnceCommand::Locks => commands::lock::locks(&store, common).await,
         OnceCommand::History => commands::tasks::history(&store, common).await,
-        OnceCommand::Status => commands::members::status(&store, common).await,
+        OnceCommand::Status => commands::status::status(&store, common).await,
         OnceCommand::Members(args) => commands::members::members(&store, common, args).await,
         OnceCommand::Upgrade(args) => commands::upgrade::upgrade(&store, common, args).await,
         OnceCommand::Cells(args) => commands::cells::cells(&store, common, args).await,

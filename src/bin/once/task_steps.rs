@@ -6,7 +6,7 @@ use raft_once::internal::state_machine::task::{
     AttemptResult, REASON_BYTES_MAX, TaskMetadata, TaskRefusal, TaskSpec, TaskStep,
 };
 use raft_once::internal::task::TaskService;
-use raft_once::internal::task::steps::TaskClient;
+use raft_once::internal::task::client::TaskClient;
 use raft_once::task::{ClaimId, Outcome, Status, TaskError};
 use raft_once::{Network, UpgradeError, Version};
 use tokio::time::sleep;

@@ -16,7 +16,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
-use super::bootstrap::{SPLIT_BRAIN_ADVICE, WaitReason};
+use super::bootstrap::wait_reason::{SPLIT_BRAIN_ADVICE, WaitReason};
 use super::contacts::LinkError;
 use super::dial::wait_for_voter_link;
 use super::link::registry::Links;

@@ -10,7 +10,7 @@ use tokio::time::timeout;
 
 use super::permissions::authorize_key;
 use super::watch::session::WatchSession;
-use super::{Server, backup, health, request_queue, request_stream, tickets};
+use super::{Server, backup, health, legacy_batch, request_stream, tickets};
 use crate::engine::peer::{
     FrameStream, Handler, MembershipPosition, Peer, Permission, TicketScope,
 };
@@ -34,8 +34,8 @@ impl Handler for Server {
                     raft.handle_request(&frame).await
                 }
                 (Some(&FRAME), _) => self.handle_frame(&from, &frame, |_| true).await.encode(),
-                (Some(&request_queue::FRAME), _) => {
-                    request_queue::handle_batch(&self, &from, &frame).await
+                (Some(&legacy_batch::FRAME), _) => {
+                    legacy_batch::handle_batch(&self, &from, &frame).await
                 }
                 (Some(&health::FRAME), _) => health::handle_request(&self, &frame).await,
                 // The sender cannot decode an empty frame and retries.

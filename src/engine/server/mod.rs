@@ -19,6 +19,7 @@ mod health;
 mod incoming;
 pub(crate) mod leader;
 mod leader_contact;
+mod legacy_batch;
 #[cfg(feature = "cli")]
 pub(crate) mod local_tasks;
 mod permissions;
@@ -194,7 +195,9 @@ impl Server {
         self.links
             .spawn(leader::cluster_clock::run_clock_sync(Arc::downgrade(self)));
         self.links
-            .spawn(leader::leases::run_liveness_monitor(Arc::downgrade(self)));
+            .spawn(leader::liveness_monitor::run_liveness_monitor(
+                Arc::downgrade(self),
+            ));
         self.links
             .spawn(backpressure::run_disk_stall_monitor(Arc::downgrade(self)));
         let links = self.links.clone();

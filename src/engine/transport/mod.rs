@@ -21,6 +21,7 @@ mod frame;
 pub(crate) mod fuzzing;
 mod multi;
 mod quic;
+mod quic_acceptor;
 mod quic_connection;
 mod quic_endpoint;
 mod quic_stream;

@@ -5,46 +5,25 @@
 //! either side has bound.
 
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use futures::stream::{FuturesUnordered, StreamExt};
 use iroh::endpoint::{
     ConnectError, ConnectOptions, ConnectWithOptsError, ConnectingError, ConnectionError, VarInt,
 };
 use iroh::{EndpointAddr, PublicKey, TransportAddr};
 use tokio::sync::{Mutex as AsyncMutex, mpsc};
-use tokio::time::sleep_until;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::quic_connection::QuicConnection;
-use super::quic_endpoint::{
-    ALPN, CurrentEndpoint, Endpoint, EndpointConfig, EndpointState, quic_config,
-};
+use super::quic_acceptor::{CLOSE_TIMEOUT_MS, OpenConnections, close_endpoint, run_acceptor};
+use super::quic_endpoint::{ALPN, CurrentEndpoint, EndpointConfig, EndpointState, quic_config};
 use super::relay::Relay;
 use super::{
-    AdmissionSlots, Connection, HANDSHAKES_MAX, LinkConfig, NO_ADDRESS, PeerKey, RebindDue,
-    Transport, TransportError, public_key,
+    Connection, HANDSHAKES_MAX, LinkConfig, NO_ADDRESS, PeerKey, RebindDue, Transport,
+    TransportError, public_key,
 };
-
-use crate::sync::lock;
-
-/// How long `close` waits for peers to acknowledge. A live peer does so within a round trip; for a
-/// dead one, QUIC gives up after three probe timeouts.
-const CLOSE_TIMEOUT_MS: u64 = 600;
-
-/// With this many handshakes in progress, a dialer must first validate its address (QUIC Retry).
-const UNVALIDATED_HANDSHAKES_MAX: usize = HANDSHAKES_MAX / 2;
-
-/// How long a handshake is safe from eviction. Meanwhile, further dialers wait in FIFO order.
-const HANDSHAKE_GRACE_PERIOD: Duration = Duration::from_millis(250);
-
-/// Exponential backoff for rebinding. It starts short, for when the OS is still closing the old
-/// socket, and is capped for when the address has disappeared.
-const REBIND_BACKOFF_MS: u64 = 1;
-const REBIND_BACKOFF_MS_MAX: u64 = 100;
 
 /// How long `close` then waits for the socket to be released, which happens once all tasks have
 /// seen their connections close.
@@ -66,31 +45,6 @@ pub(crate) struct IrohTransport {
     config: LinkConfig,
     relay: Option<Arc<Relay>>,
     accepted_rx: AsyncMutex<mpsc::Receiver<Arc<dyn Connection>>>,
-}
-
-/// Tracks all live connections, because each handle keeps the socket open until it is released.
-#[derive(Default)]
-struct OpenConnections(Mutex<Vec<Weak<QuicConnection>>>);
-
-impl OpenConnections {
-    fn add(
-        &self,
-        connection: iroh::endpoint::Connection,
-        remote_addr: Option<SocketAddr>,
-    ) -> Arc<QuicConnection> {
-        let connection = Arc::new(QuicConnection::new(connection, remote_addr));
-        let mut connections = lock(&self.0);
-        connections.retain(|connection| connection.strong_count() > 0);
-        connections.push(Arc::downgrade(&connection));
-        connection
-    }
-
-    fn release(&self) {
-        let connections = std::mem::take(&mut *lock(&self.0));
-        for connection in connections.iter().filter_map(Weak::upgrade) {
-            connection.release();
-        }
-    }
 }
 
 impl IrohTransport {
@@ -289,131 +243,6 @@ impl IrohTransport {
             .iter()
             .flat_map(|endpoint| endpoint.bound_sockets())
             .collect()
-    }
-}
-
-/// Accepts connections until the transport is closed, replacing the endpoint when necessary.
-///
-/// iroh rebinds its socket when the machine's addresses change. If the bound address is missing at
-/// that moment, the endpoint and its connections fail permanently, so a new endpoint is bound when
-/// the address returns. `rebind` also replaces the endpoint.
-async fn run_acceptor(
-    mut endpoint: Endpoint,
-    current: Arc<CurrentEndpoint>,
-    parts: EndpointConfig,
-    connections: Arc<OpenConnections>,
-    accepted_tx: mpsc::Sender<Arc<dyn Connection>>,
-) {
-    let handshake_timeout = Duration::from_millis(parts.config.handshake_timeout_ms);
-    let addr = parts.addrs[0];
-    loop {
-        let accepting = accept_all(
-            &endpoint,
-            handshake_timeout,
-            &current.accepted,
-            &connections,
-            &accepted_tx,
-        );
-        tokio::select! {
-            () = accepting => {
-                if current.is_closed() {
-                    return;
-                }
-                tracing::warn!(
-                    %addr,
-                    "lost the UDP socket; rebinding as soon as the address is available"
-                );
-                current.set(EndpointState::Binding);
-                // Release the old endpoint first, or it would reclaim the address when that
-                // returns.
-                connections.release();
-                close_endpoint(endpoint).await;
-            }
-            never = parts.monitor_relay(&endpoint) => match never {},
-            () = current.wait_for_rebind_request() => {
-                tracing::debug!(%addr, "rebinding the socket");
-                close_endpoint(endpoint).await;
-                connections.release();
-            }
-        }
-        let mut backoff_ms = REBIND_BACKOFF_MS;
-        endpoint = loop {
-            match parts.bind().await {
-                Ok(bound) => break bound,
-                Err(error) => tracing::debug!(%addr, %error, "rebind failed"),
-            }
-            tokio::time::sleep(Duration::from_millis(backoff_ms)).await;
-            backoff_ms = (2 * backoff_ms).min(REBIND_BACKOFF_MS_MAX);
-            if current.is_closed() {
-                return;
-            }
-        };
-        tracing::info!(%addr, "rebound the socket");
-        current.accepted.store(0, Ordering::Relaxed);
-        current.set(EndpointState::Open(endpoint.clone()));
-    }
-}
-
-/// Closes the endpoint and returns whether that finished within the timeout.
-async fn close_endpoint(endpoint: Endpoint) -> bool {
-    // Spawned so that the timeout does not cancel it: iroh neither finishes nor aborts an
-    // interrupted close.
-    let closing = tokio::spawn(async move { endpoint.close().await });
-    let close_timeout = Duration::from_millis(CLOSE_TIMEOUT_MS);
-    tokio::time::timeout(close_timeout, closing).await.is_ok()
-}
-
-/// Runs inbound handshakes concurrently, bounded in number and duration, until the endpoint is
-/// closed.
-async fn accept_all(
-    endpoint: &Endpoint,
-    handshake_timeout: Duration,
-    accepted: &AtomicUsize,
-    connections: &OpenConnections,
-    accepted_tx: &mpsc::Sender<Arc<dyn Connection>>,
-) {
-    let mut handshakes = FuturesUnordered::new();
-    let slots = AdmissionSlots::new(HANDSHAKES_MAX);
-    loop {
-        let next = async {
-            sleep_until(slots.next_available_at(HANDSHAKE_GRACE_PERIOD)).await;
-            endpoint.accept().await
-        };
-        let incoming = tokio::select! {
-            biased;
-            Some(()) = handshakes.next(), if !handshakes.is_empty() => continue,
-            incoming = next => incoming,
-        };
-        let Some(incoming) = incoming else { return };
-        if slots.len() >= UNVALIDATED_HANDSHAKES_MAX && !incoming.remote_addr_validated() {
-            // Fails only for a validated address, which this is not.
-            let _ = incoming.retry();
-            continue;
-        }
-        let remote_addr = match incoming.remote_addr() {
-            iroh::endpoint::IncomingAddr::Ip(addr) => Some(addr),
-            _ => None,
-        };
-        let slot = slots.acquire();
-        handshakes.push(async move {
-            let handshake = async {
-                match tokio::time::timeout(handshake_timeout, incoming).await {
-                    Ok(Ok(connection)) => {
-                        accepted.fetch_add(1, Ordering::Relaxed);
-                        // An error means that the transport was dropped, which also drops the
-                        // connection.
-                        let _ = accepted_tx
-                            .send(connections.add(connection, remote_addr))
-                            .await;
-                    }
-                    Ok(Err(err)) => tracing::debug!(?remote_addr, "handshake failed: {err:#}"),
-                    Err(_) => tracing::debug!(?remote_addr, "handshake timed out"),
-                }
-            };
-            if slot.run_until_evicted(handshake).await.is_none() {
-                tracing::debug!(?remote_addr, "handshake evicted by a newer one");
-            }
-        });
     }
 }
 

@@ -8,7 +8,7 @@ use raft_once::internal::job::view::JobView;
 use raft_once::job::{self, Applied, Execution, JobId, JobsError, Status};
 use serde_json::Value;
 
-use super::serve;
+use super::credentials;
 use crate::args::CommonArgs;
 use crate::args::job::JobsCommand;
 use crate::error::{CliError, ExitResult, FAILED, USAGE};
@@ -36,12 +36,14 @@ pub(crate) async fn jobs(common: &CommonArgs, command: &JobsCommand) -> ExitResu
     };
     let ticket = match load_ticket(common)? {
         Some(ticket) => ticket,
-        None => serve::wait_for_local_ticket_blocking(common.answer_within)?.ok_or_else(|| {
-            CliError::usage(
-                "jobs need a cluster: start one on this machine with `once serve --jobs \
+        None => {
+            credentials::wait_for_local_ticket_blocking(common.answer_within)?.ok_or_else(|| {
+                CliError::usage(
+                    "jobs need a cluster: start one on this machine with `once serve --jobs \
                  default`, or pass a ticket with --ticket-file",
-            )
-        })?,
+                )
+            })?
+        }
     };
     let network = join(ticket, common).await?;
     let jobs = job::Jobs::new(&network, common.namespace()).identity(identity(common));

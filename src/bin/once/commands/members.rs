@@ -1,35 +1,23 @@
-//! `once members` and `once status`: membership changes, voter health and failure tolerance.
+//! `once members`: lists the members of a cluster, and changes or replaces its voters.
 
 use std::convert::Infallible;
 use std::time::Duration;
 
-use raft_once::{BrokenLink, MemberRole, MemberStatus, MembersError, NetworkStatus, VoterHealth};
+use raft_once::{MemberRole, MemberStatus, MembersError, NetworkStatus};
 use serde_json::{Value, json};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::sleep;
 
 use crate::args::CommonArgs;
 use crate::args::cluster::{MembersArgs, MembersCommand, SetVotersArgs};
-use crate::error::{CliError, ExitResult, FAILED, UNAVAILABLE};
-use crate::output::node_status::{StatusView, millis};
+use crate::error::{CliError, ExitResult};
 use crate::output::{confirm, console};
 use crate::store::TaskStore;
 use crate::store::cluster::{Cluster, retry_while_offline};
-
-/// How long `status` waits for a quorum.
-const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// How long `status` waits for the connection error of an unreachable voter.
-const DIAGNOSIS_TIMEOUT: Duration = Duration::from_secs(1);
-
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// How long a membership change may take before a notice explains the delay.
 const SLOW_NOTICE_DELAY: Duration = Duration::from_secs(5);
 
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
-
-/// The prefix of the error that leaders of all releases report for a lagging member.
-const LAGGING_ERROR_PREFIX: &str = "it catches up";
 
 pub(crate) fn require_cluster(store: &TaskStore) -> Result<&Cluster, CliError> {
     match store {
@@ -164,7 +152,7 @@ async fn change_membership(
 
 const MEMBERS_HEADER: [&str; 4] = ["NAME", "ADDRESS", "ROLE", "STATE"];
 
-fn role(member: &MemberStatus) -> &'static str {
+pub(super) fn role(member: &MemberStatus) -> &'static str {
     match member.role {
         MemberRole::Leader => "leader",
         MemberRole::Voter => "voter",
@@ -182,7 +170,7 @@ fn table(members: &[MemberStatus]) -> String {
     console::escaped_table(MEMBERS_HEADER, rows)
 }
 
-fn json(members: &[MemberStatus]) -> Vec<Value> {
+pub(super) fn json(members: &[MemberStatus]) -> Vec<Value> {
     let members = members.iter().map(|member| {
         json!({
             "name": member.name,
@@ -196,225 +184,9 @@ fn json(members: &[MemberStatus]) -> Vec<Value> {
     members.collect()
 }
 
-/// Prints the health and connectivity of the voters. The exit code shows whether the cluster can
-/// tolerate another failure.
-pub(crate) async fn status(store: &TaskStore, common: &CommonArgs) -> ExitResult {
-    let cluster = require_cluster(store)?;
-    let response = timeout(STATUS_TIMEOUT, cluster.network.members()).await;
-    // Afterwards, each voter is either connected or has a known error.
-    wait_for_connection_errors(cluster).await;
-    let (members, status) = with_health(cluster, response.ok().and_then(Result::ok)).await;
-    let broken = broken_pairs(&status, cluster.network.broken_links().await);
-    let (summary, code) = match (&members, &status.failure) {
-        (Some(members), _) => summary(members, &broken, &status),
-        (None, Some(failure)) => (failure.clone(), UNAVAILABLE),
-        (None, None) if !status.waiting_for.is_empty() => (status.waiting_for.clone(), UNAVAILABLE),
-        (None, None) => (unavailable_reason(&status), UNAVAILABLE),
-    };
-    if common.json {
-        let view = StatusView::of(&status);
-        let mut object = serde_json::to_value(view).expect("strings and numbers serialize as JSON");
-        object["majority"] = members.is_some().into();
-        object["members"] = members.map(|members| json(&members)).into();
-        let broken = broken.iter();
-        let broken =
-            broken.map(|link| json!({ "between": [link.from, link.to], "error": link.reason }));
-        object["brokenLinks"] = broken.collect();
-        console::print_json(&object)?;
-        return Ok(code);
-    }
-    let table = match members {
-        Some(members) => leader_view_table(&members, &status),
-        None => local_view_table(&status),
-    };
-    let broken = broken.iter().map(|link| {
-        let from = &link.from;
-        let to = &link.to;
-        let reason = &link.reason;
-        let advice = if reason.contains("no answer") {
-            ". Let UDP packets of 1,228 bytes pass between them, both ways"
-        } else {
-            ""
-        };
-        let text = format!("{from} and {to} do not reach each other: {reason}{advice}");
-        console::escape(&text) + "\n"
-    });
-    let broken: String = broken.collect();
-    console::print(&format!("{table}{broken}{summary}\n"))?;
-    Ok(code)
-}
-
-/// Probes the voters and sets an error on each unhealthy member. Returns no members if the leader
-/// is lost meanwhile, because without it a lagging voter could pass as healthy.
-async fn with_health(
-    cluster: &Cluster,
-    members: Option<Vec<MemberStatus>>,
-) -> (Option<Vec<MemberStatus>>, NetworkStatus) {
-    let network = &cluster.network;
-    let Some(mut members) = members else {
-        return (None, NetworkStatus::refresh(network, true).await);
-    };
-    let Ok(status) = NetworkStatus::probe(network).await else {
-        return (None, network.status());
-    };
-    for member in &mut members {
-        if let Some(health) = health_of(member, &status) {
-            // The leader judges lag by a count of entries, which a busy cluster can exceed.
-            let is_not_lag = |error: &String| !error.starts_with(LAGGING_ERROR_PREFIX);
-            member.error = health.fault().or(member.error.take().filter(is_not_lag));
-        }
-    }
-    (Some(members), status)
-}
-
-fn health_of(member: &MemberStatus, status: &NetworkStatus) -> Option<VoterHealth> {
-    let mut voters = status.voters.iter();
-    voters
-        .find(|voter| voter.node_id == Some(member.node_id))?
-        .health
-}
-
-fn unavailable_reason(status: &NetworkStatus) -> String {
-    let linked = status.voters.iter().filter(|voter| voter.linked).count();
-    if linked > status.voters.len() / 2 {
-        status.with_delays("a quorum is connected, but no leader responds in time")
-    } else {
-        "no majority of the voters answers".into()
-    }
-}
-
-/// Returns one entry for each pair of running voters that cannot reach each other.
-fn broken_pairs(status: &NetworkStatus, links: Vec<BrokenLink>) -> Vec<BrokenLink> {
-    let is_running = |name: &str| {
-        status
-            .voters
-            .iter()
-            .any(|voter| voter.name == name && voter.linked)
-    };
-    let mut pairs: Vec<BrokenLink> = Vec::new();
-    for link in links {
-        let is_duplicate = pairs
-            .iter()
-            .any(|pair| pair.from == link.to && pair.to == link.from);
-        if !is_duplicate && is_running(&link.from) && is_running(&link.to) {
-            pairs.push(link);
-        }
-    }
-    pairs
-}
-
-fn summary(
-    members: &[MemberStatus],
-    broken: &[BrokenLink],
-    status: &NetworkStatus,
-) -> (String, u8) {
-    let is_voter =
-        |member: &&MemberStatus| matches!(member.role, MemberRole::Leader | MemberRole::Voter);
-    let voters = members.iter().filter(is_voter);
-    let total = voters.clone().count();
-    let mut up = Vec::new();
-    let mut down = 0;
-    let mut faults = Vec::new();
-    for voter in voters {
-        let name = voter.name.as_str();
-        match health_of(voter, status) {
-            _ if voter.error.is_none() => up.push(name),
-            Some(health) if health.is_disk_stalled => faults.push(format!("{name} cannot fsync")),
-            Some(health) if health.is_behind => faults.push(format!("{name} is behind")),
-            _ => down += 1,
-        }
-    }
-    if down > 0 {
-        faults.insert(0, format!("{down} of {total} voters down"));
-    } else if !broken.is_empty() {
-        faults.push("not all voters reach each other".into());
-    }
-    let fault_list = console::escape(&faults.join(", "));
-    match total {
-        1 if fault_list.is_empty() => {
-            let text = "all voters are up, and there is only one: its loss stops all writes";
-            (text.into(), 0)
-        }
-        _ if fault_list.is_empty() => ("all voters are up".into(), 0),
-        _ if up.len() <= total / 2 => (format!("{fault_list}: writes are stalled"), FAILED),
-        _ if tolerates_another_failure(total, &up, broken) => {
-            (format!("{fault_list}: writes go on"), 0)
-        }
-        _ => (
-            format!("{fault_list}: the next loss stops all writes"),
-            FAILED,
-        ),
-    }
-}
-
-/// Returns whether, after the loss of any one voter in `up`, some remaining voter could still reach
-/// a quorum.
-fn tolerates_another_failure(voters: usize, up: &[&str], broken: &[BrokenLink]) -> bool {
-    let reaches = |a: &str, b: &str| {
-        let is_between = |link: &BrokenLink| {
-            (link.from == a && link.to == b) || (link.from == b && link.to == a)
-        };
-        !broken.iter().any(is_between)
-    };
-    up.iter().all(|lost| {
-        let survivors = || up.iter().filter(|voter| *voter != lost);
-        survivors()
-            .any(|leader| survivors().filter(|voter| reaches(leader, voter)).count() > voters / 2)
-    })
-}
-
-/// Waits briefly until every unreachable voter has a connection error to display.
-async fn wait_for_connection_errors(cluster: &Cluster) {
-    let deadline = Instant::now() + DIAGNOSIS_TIMEOUT;
-    loop {
-        let status = cluster.network.status();
-        let mut voters = status.voters.iter();
-        let is_pending = voters.any(|voter| !voter.linked && voter.error.is_none());
-        if !is_pending || Instant::now() >= deadline {
-            return;
-        }
-        sleep(POLL_INTERVAL).await;
-    }
-}
-
-const STATUS_HEADER: [&str; 7] = ["NAME", "ADDRESS", "ROLE", "LAG", "RTT", "FSYNC", "STATE"];
-
-fn status_row([name, addr, role, state]: [&str; 4], health: Option<VoterHealth>) -> [String; 7] {
-    let time = |time: Option<Duration>| Some(format!("{:.1}ms", millis(time?)));
-    let [lag, round_trip, fsync] = [
-        health.map(|health| health.lag.to_string()),
-        health.and_then(|health| time(health.round_trip)),
-        health.and_then(|health| time(health.fsync)),
-    ]
-    .map(|cell| cell.unwrap_or_else(|| "-".into()));
-    [name, addr, role, &lag, &round_trip, &fsync, state].map(String::from)
-}
-
-fn leader_view_table(members: &[MemberStatus], status: &NetworkStatus) -> String {
-    let rows = members.iter().map(|member| {
-        let state = member.error.as_deref().unwrap_or("up");
-        let cells = [&*member.name, &member.addr, role(member), state];
-        status_row(cells, health_of(member, status))
-    });
-    console::escaped_table(STATUS_HEADER, rows)
-}
-
-fn local_view_table(status: &NetworkStatus) -> String {
-    let rows = status.voters.iter().map(|voter| {
-        let fault = voter.health.and_then(|health| health.fault());
-        let state = if voter.linked {
-            fault.as_deref().unwrap_or("answers")
-        } else {
-            voter.error.as_deref().unwrap_or("no link")
-        };
-        status_row([&voter.name, &voter.addr, "voter", state], voter.health)
-    });
-    console::escaped_table(STATUS_HEADER, rows)
-}
-
 #[cfg(test)]
 mod tests {
-    use raft_once::internal::fixtures::{broken_link, member};
+    use raft_once::internal::fixtures::member;
 
     use super::*;
 
@@ -442,32 +214,5 @@ mod tests {
             "{}",
             error.message
         );
-    }
-
-    #[test]
-    fn failure_tolerance_accounts_for_broken_links() {
-        let broken = |pairs: &[(&str, &str)]| {
-            let pairs = pairs.iter().map(|(from, to)| broken_link(from, to));
-            pairs.collect::<Vec<_>>()
-        };
-        let three = ["a", "b", "c"];
-        assert!(tolerates_another_failure(3, &three, &[]));
-        assert!(!tolerates_another_failure(3, &three[1..], &[]));
-        assert!(!tolerates_another_failure(
-            3,
-            &three,
-            &broken(&[("a", "b")])
-        ));
-        let five = ["a", "b", "c", "d", "e"];
-        assert!(
-            tolerates_another_failure(5, &five[1..], &[])
-                && !tolerates_another_failure(5, &five[2..], &[])
-        );
-        assert!(tolerates_another_failure(5, &five, &broken(&[("a", "b")])));
-        assert!(!tolerates_another_failure(
-            5,
-            &five[1..],
-            &broken(&[("b", "c"), ("c", "d"), ("b", "d")])
-        ));
     }
 }

@@ -1,15 +1,18 @@
 //! The subcommands.
 
 pub(crate) mod api_port;
+pub(crate) mod api_service;
 pub(crate) mod backup;
 pub(crate) mod cell;
 pub(crate) mod cells;
+pub(crate) mod credentials;
 pub(crate) mod jobs;
 pub(crate) mod lock;
 pub(crate) mod members;
 pub(crate) mod repair;
 pub(crate) mod run;
 pub(crate) mod serve;
+pub(crate) mod status;
 mod task_names;
 mod task_output;
 pub(crate) mod tasks;

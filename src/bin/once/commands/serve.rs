@@ -1,149 +1,37 @@
 //! `once serve`: runs a voter with its job worker and HTTP ports, and shuts it down gracefully.
-//! Also loads and generates the cluster secret.
 
+use std::io;
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::pin::pin;
 use std::time::Duration;
-use std::{fs, io};
 
-use base64::prelude::{BASE64_STANDARD, Engine as _};
 use futures::FutureExt;
 use futures::future::{FusedFuture, select_all};
 use metrics_exporter_prometheus::PrometheusHandle;
 use nix::sys::signal::Signal;
 use nix::unistd::{User, geteuid};
 use raft_once::job::Jobs;
-use raft_once::{
-    JobRules, Limits, Network, NetworkBuilder, NetworkError, Permission, Secret, Ticket,
-    TicketScope,
-};
+use raft_once::{JobRules, Limits, Network, NetworkBuilder, NetworkError};
 use sd_notify::NotifyState;
-use serde_json::json;
 use tokio::signal::unix::{self, SignalKind};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-use super::api_port::{ApiPort, data_dir, wait_for_file_blocking};
+use super::api_port::{ApiPort, data_dir};
+use super::api_service::authority;
+use super::credentials::{builder, ensure_generated_secret, read_local_ticket, write_local_ticket};
 use crate::args::CommonArgs;
-use crate::args::cluster::{ApiServiceArgs, ClusterArgs, SecretArgs, ServeArgs};
-use crate::error::{CliError, ExitResult, FAILED, UNAVAILABLE};
-use crate::files::{secret_file, trusted_dir};
-use crate::http::{self, Aggregator, Api, Authority, Port};
+use crate::args::cluster::ServeArgs;
+use crate::error::{CliError, ExitResult, UNAVAILABLE};
+use crate::files::trusted_dir;
+use crate::http::{self, Aggregator, Api, Port};
 use crate::local::{create_state_dir, state_dir};
 use crate::output::console;
 use crate::process::child::{is_ignored, proc_status_mask, reset_signal_handler};
-use crate::resource::API_VERSION;
-
-/// Holds the cluster secret, as an alternative to a file.
-const SECRET_ENV: &str = "ONCE_SECRET";
-
-/// The secret that a single voter generated, in the state directory.
-const GENERATED_SECRET_FILE: &str = "serve.secret";
-
-/// The ticket with which `once jobs` reaches this user's local voter, in the state directory.
-const LOCAL_TICKET_FILE: &str = "serve.ticket";
-
-const TICKET_BYTES_MAX: u64 = 64 * 1024;
-
-const SECRET_BYTES_MAX: u64 = 4 * 1024;
 
 /// Bounds the shutdown, which a hung disk would otherwise block forever.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(20);
-
-/// Loads the cluster secret from `--secret-file` or `ONCE_SECRET`, falling back to the one that
-/// this user's first `once serve` generated.
-fn load_secret(cluster: &ClusterArgs) -> Result<Secret, CliError> {
-    let text = match configured_secret(cluster)? {
-        Some(text) => text,
-        None => match generated_secret_path()
-            .filter(|path| wait_for_file_blocking(path, path, Duration::ZERO))
-        {
-            Some(path) => secret_file::read_generated(&path, SECRET_BYTES_MAX)?,
-            None => {
-                return Err(CliError::usage(format!(
-                    "the cluster secret is required: pass its file with --secret-file, or set \
-                     {SECRET_ENV}; `once secret` generates one"
-                )));
-            }
-        },
-    };
-    text.parse().map_err(|_| {
-        let reason =
-            "the secret is empty or easy to guess: generate a strong one with `once secret --out \
-             FILE`";
-        CliError::usage(reason)
-    })
-}
-
-fn configured_secret(cluster: &ClusterArgs) -> Result<Option<String>, CliError> {
-    let file = cluster.secret_file.as_ref();
-    let from_file = file.map(|path| secret_file::read(path, SECRET_BYTES_MAX));
-    let from_env = || {
-        std::env::var(SECRET_ENV)
-            .ok()
-            .filter(|text| !text.is_empty())
-    };
-    Ok(from_file.transpose()?.or_else(from_env))
-}
-
-fn generated_secret_path() -> Option<PathBuf> {
-    Some(state_dir().ok()?.join(GENERATED_SECRET_FILE))
-}
-
-/// Generates a secret for a single voter that has none configured, which works because no peer
-/// needs to share it. Returns whether the generated secret is used.
-fn ensure_generated_secret(cluster: &ClusterArgs) -> Result<bool, CliError> {
-    if cluster.voters.len() > 1 || configured_secret(cluster)?.is_some() {
-        return Ok(false);
-    }
-    let dir = state_dir()?;
-    create_state_dir(&dir)?;
-    let path = dir.join(GENERATED_SECRET_FILE);
-    if !path.exists() {
-        secret_file::write_new(&path, &Secret::generate().to_hex())?;
-    }
-    Ok(true)
-}
-
-/// Reads the ticket for this user's voter on this machine, if there is one.
-fn read_local_ticket() -> Result<Option<Ticket>, CliError> {
-    let path = state_dir()?.join(LOCAL_TICKET_FILE);
-    if !path.exists() {
-        return Ok(None);
-    }
-    let text = secret_file::read_generated(&path, TICKET_BYTES_MAX)?;
-    Ok(Some(text.trim().parse()?))
-}
-
-/// Reads the local voter's ticket, first waiting for it if `once serve &` has only just started.
-pub(super) fn wait_for_local_ticket_blocking(
-    startup_window: Duration,
-) -> Result<Option<Ticket>, CliError> {
-    let state = state_dir()?;
-    wait_for_file_blocking(
-        &state.join(LOCAL_TICKET_FILE),
-        &state.join(GENERATED_SECRET_FILE),
-        startup_window,
-    );
-    read_local_ticket()
-}
-
-fn write_local_ticket(network: &Network) -> Result<(), CliError> {
-    let scope = TicketScope::new(Permission::Admin).name("once-jobs");
-    let ticket = network.ticket_for(scope)?;
-    secret_file::replace(&state_dir()?.join(LOCAL_TICKET_FILE), &ticket.to_string())
-}
-
-pub(crate) fn builder(cluster: &ClusterArgs) -> Result<NetworkBuilder, CliError> {
-    let mut builder = Network::builder(&cluster.cluster)
-        .voters(cluster.voters.clone())
-        .secret(load_secret(cluster)?);
-    if let Some(other) = &cluster.other_secret_file {
-        builder = builder.other_secret(secret_file::read(other, SECRET_BYTES_MAX)?);
-    }
-    Ok(builder)
-}
 
 /// Returns this voter's name. `--voter` is optional if there is only one.
 fn local_voter_name(args: &ServeArgs) -> Result<&str, CliError> {
@@ -396,34 +284,6 @@ impl Ports {
     }
 }
 
-/// Derives from the cluster secret the CA that certifies all voters to the Kubernetes API server.
-fn authority(cluster: &ClusterArgs) -> Result<Authority, CliError> {
-    let authority = Authority::new(&load_secret(cluster)?, &cluster.cluster);
-    authority
-        .map_err(|error| CliError::new(FAILED, format!("cannot create a certificate: {error}")))
-}
-
-/// Prints the APIService that routes the group `konductor.io` to the voters, as JSON, which is also
-/// valid YAML.
-pub(crate) fn api_service(args: &ApiServiceArgs, common: &CommonArgs) -> ExitResult {
-    let authority = authority(&args.cluster)?;
-    let (group, version) = API_VERSION.split_once('/').unwrap_or_default();
-    let object = json!({
-        "apiVersion": "apiregistration.k8s.io/v1",
-        "kind": "APIService",
-        "metadata": { "name": format!("{version}.{group}") },
-        "spec": {
-            "group": group,
-            "version": version,
-            "groupPriorityMinimum": 1_000,
-            "versionPriority": 15,
-            "service": { "namespace": common.namespace(), "name": args.service, "port": 443 },
-            "caBundle": BASE64_STANDARD.encode(authority.pem()),
-        },
-    });
-    console::print(&format!("{object}\n"))
-}
-
 /// Sends the readiness notification if systemd started this process.
 fn notify_systemd_ready() {
     let _ = sd_notify::notify(&[NotifyState::Ready]);
@@ -505,18 +365,4 @@ async fn bind(purpose: &str, addr: Option<SocketAddr>) -> Result<Option<Port>, C
             format!("cannot serve {purpose} at {addr}: {error}"),
         )
     })
-}
-
-pub(crate) fn new_secret(args: &SecretArgs) -> ExitResult {
-    let secret = Secret::generate();
-    match &args.out {
-        Some(path) => {
-            let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty());
-            let created = dir.map_or(Ok(()), fs::create_dir_all);
-            created
-                .map_err(|error| CliError::io("cannot create the directory of", path, &error))?;
-            secret_file::write_new(path, &secret.to_hex()).map(|()| 0)
-        }
-        None => console::print(&format!("{}\n", secret.to_hex())),
-    }
 }

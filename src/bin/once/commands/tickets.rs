@@ -6,8 +6,8 @@ use std::time::SystemTime;
 use raft_once::{TicketScope, TicketStatus, TicketsError};
 use serde_json::{Value, json};
 
+use super::credentials;
 use super::members::require_cluster;
-use super::serve;
 use crate::args::CommonArgs;
 use crate::args::cluster::{TicketArgs, TicketsArgs, TicketsCommand};
 use crate::error::{CliError, ExitResult};
@@ -29,7 +29,7 @@ pub(crate) fn ticket(args: &TicketArgs, common: &CommonArgs) -> ExitResult {
         let at = at.ok_or_else(|| CliError::usage("--expires is too far in the future"))?;
         scope = scope.expires_at(at);
     }
-    let ticket = serve::builder(&args.cluster)?.ticket_for(scope)?;
+    let ticket = credentials::builder(&args.cluster)?.ticket_for(scope)?;
     if let ([(_, addr)], Some(_)) = (&*args.cluster.voters, &args.cluster.secret_file)
         && addr.starts_with("127.")
         && io::stderr().is_terminal()

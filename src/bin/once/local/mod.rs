@@ -285,7 +285,7 @@ fn resolve_now<T>(
 mod tests {
     use super::*;
     use raft_once::internal::state_machine::task::{AttemptRow, TaskSpec};
-    use raft_once::internal::task::steps::{TaskClaim, TaskClient};
+    use raft_once::internal::task::client::{TaskClaim, TaskClient};
     use raft_once::task::{Outcome, Policy, State};
 
     fn open(dir: &Path) -> LocalTasks {

@@ -5,7 +5,7 @@ use std::time::SystemTime;
 
 use raft_once::Network;
 use raft_once::internal::state_machine::task::{TaskMetadata, TaskSpec};
-use raft_once::internal::task::steps::TaskClient;
+use raft_once::internal::task::client::TaskClient;
 use raft_once::internal::task::{TaskLinkError, TaskService};
 use raft_once::task::{Status, TaskError};
 

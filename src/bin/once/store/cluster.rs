@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use raft_once::internal::node;
-use raft_once::internal::task::steps::{TaskClaim, TaskClient};
+use raft_once::internal::task::client::{TaskClaim, TaskClient};
 use raft_once::task::{ClaimId, TaskError, Tasks};
 use raft_once::{Network, Ticket};
 use tokio::time::{Instant, sleep, timeout};

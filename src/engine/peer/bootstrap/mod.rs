@@ -15,8 +15,8 @@
 //! identity, and a new proposal replaces one that no voter has joined.
 
 pub(crate) mod messages;
+pub(crate) mod wait_reason;
 
-use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,12 +26,12 @@ use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
 use super::MembershipPosition;
-use super::contacts::LinkError;
-use super::identity::{Identity, Member, NetworkProposal, ProposalRejection};
+use super::identity::{Identity, Member, NetworkProposal};
 use super::link::registry::Links;
 use super::link::{CallError, Peer, kind};
 use crate::id::{NetworkId, NodeId};
 use messages::{BootstrapRequest, BootstrapResponse, BootstrapState};
+use wait_reason::{MissingReason, WaitReason, not_linked_reason};
 
 /// How long a response may take. Accepting a proposal costs two fsyncs, and each retry is a new
 /// proposal, so a timeout that is too short would prevent the bootstrap permanently.
@@ -66,134 +66,6 @@ pub(crate) enum BootstrapError {
     NoIdentity,
     #[error("cannot save this voter's identity: {0}")]
     SaveFailed(#[from] io::Error),
-}
-
-/// What keeps a voter from joining or leading its cluster.
-#[derive(Debug, Clone, Default, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum WaitReason {
-    #[default]
-    #[error("nothing")]
-    Nothing,
-    /// Bootstrap is blocked by these voters.
-    #[error(
-        "every voter must be reachable to bootstrap; missing: {}",
-        format_missing(_0)
-    )]
-    MissingVoters(Vec<(String, MissingReason)>),
-    /// This voter has an empty disk, but the voters in `members` already form a cluster.
-    #[error(
-        "the cluster was bootstrapped with {}, and this voter's data directory is empty; {}",
-        members.join(", "),
-        unjoined_advice(name)
-    )]
-    Unjoined { name: String, members: Vec<String> },
-    /// The voters in `members` already form a cluster, but a quorum of the configured voters,
-    /// including this one, have empty disks.
-    #[error(
-        "the cluster was bootstrapped with {}, and the data directories of most voters are \
-         empty; if they are new, run `once members set`; otherwise {QUORUM_LOSS_ADVICE}",
-        members.join(", ")
-    )]
-    QuorumUnjoined { members: Vec<String> },
-    /// This voter is the only member of its cluster, and these configured voters belong to another.
-    #[error(
-        "split brain: this voter is alone in its cluster and will not lead, because these \
-         configured voters belong to another cluster: {}; {SPLIT_BRAIN_ADVICE}",
-        _0.join(", ")
-    )]
-    SplitBrain(Vec<String>),
-}
-
-fn format_missing(missing: &[(String, MissingReason)]) -> String {
-    let voters = missing
-        .iter()
-        .map(|(name, reason)| format!("{name} ({reason})"));
-    voters.collect::<Vec<_>>().join(", ")
-}
-
-/// Why a particular voter blocks the bootstrap.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum MissingReason {
-    #[error("not connected")]
-    NotLinked,
-    #[error(transparent)]
-    Unreachable(LinkError),
-    #[error("does not respond")]
-    Unresponsive,
-    #[error("was started with the voters {}; start every voter with the same list", _0.join(", "))]
-    ListMismatch(Vec<String>),
-    #[error("has a log but no cluster ID; restore its data directory")]
-    HasLog,
-    #[error("is about to bootstrap the cluster")]
-    IsProposer,
-    #[error("{0}")]
-    Rejected(ProposalRejection),
-}
-
-/// The advice shown for a split brain.
-pub(super) const SPLIT_BRAIN_ADVICE: &str = "keep the data of one cluster, empty the data directories of the other voters, and restart \
-     them: see docs/operations.md#split-brain";
-
-/// The advice shown after quorum loss, when no leader can be elected to replace a voter.
-pub(crate) const QUORUM_LOSS_ADVICE: &str =
-    "most voters have lost their data: see docs/operations.md#quorum-loss";
-
-/// Returns whether a quorum of this node's cluster is running with empty disks.
-pub(crate) fn has_quorum_lost_data(links: &Links) -> bool {
-    let members = links.contacts.members.borrow();
-    let names: BTreeSet<&String> = members.iter().map(|member| &member.name).collect();
-    let is_empty = |name: &&&String| {
-        let peer = links.peer_named(name);
-        peer.is_some_and(|peer| peer.network.is_none() && !is_bootstrapping(links, &peer))
-    };
-    let empty_count = names.iter().filter(is_empty).count();
-    links.identity().borrow().network.is_some() && 2 * empty_count > names.len()
-}
-
-/// Returns whether `peer` agreed to found this cluster and has yet to learn that the bootstrap
-/// succeeded. A voter's ID belongs to its data directory, so one that lost its disk does not match.
-pub(crate) fn is_bootstrapping(links: &Links, peer: &Peer) -> bool {
-    let identity = links.identity().borrow().clone();
-    let mut founders = identity
-        .proposal()
-        .into_iter()
-        .flat_map(|proposal| &proposal.members);
-    peer.network.is_none() && founders.any(|founder| founder.id == peer.id)
-}
-
-/// Returns the advice for a voter with an empty disk in a cluster that is already bootstrapped.
-pub(crate) fn unjoined_advice(name: &str) -> String {
-    format!(
-        "if it is new, run `once members set`; otherwise restore its original disk or run `once \
-         members replace {name}`"
-    )
-}
-
-/// Infers from an observer's links which voters block the bootstrap.
-pub(crate) fn observer_wait_reason(links: &Links) -> WaitReason {
-    let peers = links.peers();
-    let mut voters = peers.iter().filter(|peer| peer.is_voter()).peekable();
-    if voters.peek().is_none() || voters.any(|voter| voter.network.is_some()) {
-        return WaitReason::Nothing;
-    }
-    let configured = links.contacts.configured_names().into_iter();
-    let missing: Vec<_> = configured
-        .filter(|name| links.peer_named(name).is_none())
-        .map(|name| {
-            let reason = not_linked_reason(links, &name);
-            (name, reason)
-        })
-        .collect();
-    if missing.is_empty() {
-        WaitReason::Nothing
-    } else {
-        WaitReason::MissingVoters(missing)
-    }
-}
-
-fn not_linked_reason(links: &Links, voter: &str) -> MissingReason {
-    let error = links.link_error(voter);
-    error.map_or(MissingReason::NotLinked, MissingReason::Unreachable)
 }
 
 /// Drives the bootstrap until this voter belongs to a cluster, returning immediately if it already

@@ -7,9 +7,8 @@ use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
 use super::super::bootstrap::messages::{BootstrapRequest, BootstrapResponse};
-use super::super::bootstrap::{
-    BootstrapError, BootstrapOutcome, InitialMembership, MissingReason, WaitReason, invite, run,
-};
+use super::super::bootstrap::wait_reason::{MissingReason, WaitReason};
+use super::super::bootstrap::{BootstrapError, BootstrapOutcome, InitialMembership, invite, run};
 use super::super::identity::{NetworkProposal, ProposalRejection};
 use super::super::link::kind;
 use super::*;

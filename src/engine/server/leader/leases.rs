@@ -4,21 +4,12 @@
 //! Invariant: the leader starts a TTL no earlier than the holder does, so the holder stops relying
 //! on a lease before it can be granted again.
 
-use std::sync::Weak;
-use std::time::Duration;
-
-use tokio::time::{sleep, timeout};
-
 use super::{Leader, LeaderError};
 use crate::engine::protocol::{LeasesQuery, LeasesResponse, Response};
 use crate::engine::raft::Payload;
-use crate::engine::server::{QUORUM_TIMEOUT, RunningVoter, Server};
 use crate::engine::state_machine::lease::{self, Acquire, LeaseState, LeaseStep, SessionId};
 use crate::engine::state_machine::{self, Command, Op};
-use crate::id::{GroupId, Version};
-
-/// How often the leader checks for expired sessions.
-const EXPIRY_CHECK_INTERVAL: Duration = Duration::from_millis(500);
+use crate::id::GroupId;
 
 pub(crate) struct LeaseLeader<'a>(pub(crate) &'a Leader);
 
@@ -110,7 +101,7 @@ impl LeaseLeader<'_> {
 
     /// Proposes to end every expired session. One that still exists at the next check is proposed
     /// again.
-    async fn end_expired_sessions(&self) -> Result<(), LeaderError> {
+    pub(super) async fn end_expired_sessions(&self) -> Result<(), LeaderError> {
         let term = self.0.term();
         let sessions = lease::sessions(&self.0.rows()?)?;
         let expired = self.0.liveness.expired_sessions(term, sessions);
@@ -133,43 +124,6 @@ impl LeaseLeader<'_> {
 
 fn has_state(response: &LeasesResponse, expected: LeaseState) -> bool {
     matches!(response, LeasesResponse::Acquire { state, .. } if *state == expected)
-}
-
-/// Feeds elections and quorum acknowledgments to the liveness tracker and ends expired sessions,
-/// until the voter is dropped.
-pub(crate) async fn run_liveness_monitor(server: Weak<Server>) {
-    let status = server
-        .upgrade()
-        .and_then(|server| Some(server.raft()?.status()));
-    let Some(mut status) = status else {
-        return;
-    };
-    loop {
-        let term = status.borrow_and_update().term;
-        let Some(server) = server.upgrade() else {
-            return;
-        };
-        if let Some(RunningVoter { leader, raft, .. }) = server.voter.get() {
-            leader.liveness.observe_term(term);
-            // An unreadable state stops this voter, so the error can be ignored here.
-            if raft.is_leader()
-                && let Ok(applied) = server.state.applied()
-            {
-                let applied = Version::new(applied.at.map_or(0, |at| at.index));
-                leader.liveness.on_elected(term, applied);
-                if let Some(at) = raft.last_quorum_ack() {
-                    leader.liveness.record_quorum_ack(at);
-                }
-                // A failure is retried at the next check.
-                let _ = timeout(QUORUM_TIMEOUT, LeaseLeader(leader).end_expired_sessions()).await;
-            }
-        }
-        drop(server);
-        tokio::select! {
-            () = sleep(EXPIRY_CHECK_INTERVAL) => {}
-            changed = status.changed() => if changed.is_err() { return },
-        }
-    }
 }
 
 #[cfg(test)]

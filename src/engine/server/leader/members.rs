@@ -9,7 +9,7 @@ use futures::future::join_all;
 use tokio::time::{Instant, sleep};
 
 use super::{Leader, LeaderError};
-use crate::engine::peer::bootstrap::unjoined_advice;
+use crate::engine::peer::bootstrap::wait_reason::unjoined_advice;
 use crate::engine::peer::is_responsive;
 use crate::engine::protocol::{
     Levels, MemberRole, MemberStatus, MembersRequest, RequestBody, Response,

@@ -5,6 +5,7 @@ pub(crate) mod cluster_clock;
 pub(crate) mod jobs;
 pub(crate) mod leases;
 pub(crate) mod liveness;
+pub(crate) mod liveness_monitor;
 pub(crate) mod members;
 pub(crate) mod tasks;
 

@@ -3,7 +3,7 @@
 use super::super::backup::{BackupHead, BackupPiece};
 use super::super::health::{HealthReport, HealthRequest};
 use super::super::request_stream::NumberedFrames;
-use super::super::{HEARTBEAT_INTERVAL_MS, LIVENESS_TIMEOUT_MS, request_queue, tickets};
+use super::super::{HEARTBEAT_INTERVAL_MS, LIVENESS_TIMEOUT_MS, legacy_batch, tickets};
 use crate::codec::released::{Line, check, hex, line};
 use crate::codec::{self, AtMost};
 use crate::engine::peer::Member;
@@ -535,8 +535,8 @@ fn batch_and_ticket_lines() -> Vec<Line> {
     let queued = line(
         "queued requests",
         &frames,
-        |frames| codec::encode(request_queue::FRAME, frames),
-        |bytes| codec::decode(request_queue::FRAME, bytes),
+        |frames| codec::encode(legacy_batch::FRAME, frames),
+        |bytes| codec::decode(legacy_batch::FRAME, bytes),
     );
     let numbered = NumberedFrames(AtMost::new(vec![(300, vec![1, 2, 3]), (301, vec![])]));
     let won = Response::Won {

@@ -10,7 +10,7 @@ use hyper::header::USER_AGENT;
 use hyper::http::request::Parts;
 use hyper::{HeaderMap, StatusCode};
 use raft_once::internal::state_machine::task::TaskSpec;
-use raft_once::internal::task::steps::TaskClient;
+use raft_once::internal::task::client::TaskClient;
 use raft_once::task::{State, Status, TaskError};
 use rand::seq::IndexedRandom;
 use serde_json::{Value, json};

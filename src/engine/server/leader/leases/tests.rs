@@ -1,9 +1,13 @@
 //! Tests the leader's responses to lease sessions.
 
+use std::time::Duration;
+
+use tokio::time::sleep;
+
 use super::*;
 use crate::engine::protocol::RequestBody;
 use crate::engine::state_machine::task::ClaimId;
-use crate::id::NodeId;
+use crate::id::{NodeId, Version};
 use crate::node::tests::tuned::TunedCluster;
 
 const TTL_MS: u64 = 5_000;

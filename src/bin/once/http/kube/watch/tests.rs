@@ -4,7 +4,7 @@ use futures::stream::BoxStream;
 use hyper::Request;
 use raft_once::Network;
 use raft_once::internal::state_machine::task::{TaskMetadata, TaskSpec};
-use raft_once::internal::task::steps::TaskClient;
+use raft_once::internal::task::client::TaskClient;
 use raft_once::internal::transport::sim::SimNet;
 
 use super::super::tasks;

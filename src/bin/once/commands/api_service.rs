@@ -1,0 +1,43 @@
+//! `once apiservice`: prints the object that registers the voters with the Kubernetes aggregation
+//! layer.
+//!
+//! Its CA is derived from the cluster secret, so it matches the one that every voter derives.
+
+use base64::prelude::{BASE64_STANDARD, Engine as _};
+use serde_json::json;
+
+use super::credentials::load_secret;
+use crate::args::CommonArgs;
+use crate::args::cluster::{ApiServiceArgs, ClusterArgs};
+use crate::error::{CliError, ExitResult, FAILED};
+use crate::http::Authority;
+use crate::output::console;
+use crate::resource::API_VERSION;
+
+/// Derives from the cluster secret the CA that certifies all voters to the Kubernetes API server.
+pub(super) fn authority(cluster: &ClusterArgs) -> Result<Authority, CliError> {
+    let authority = Authority::new(&load_secret(cluster)?, &cluster.cluster);
+    authority
+        .map_err(|error| CliError::new(FAILED, format!("cannot create a certificate: {error}")))
+}
+
+/// Prints the APIService that routes the group `konductor.io` to the voters, as JSON, which is also
+/// valid YAML.
+pub(crate) fn api_service(args: &ApiServiceArgs, common: &CommonArgs) -> ExitResult {
+    let authority = authority(&args.cluster)?;
+    let (group, version) = API_VERSION.split_once('/').unwrap_or_default();
+    let object = json!({
+        "apiVersion": "apiregistration.k8s.io/v1",
+        "kind": "APIService",
+        "metadata": { "name": format!("{version}.{group}") },
+        "spec": {
+            "group": group,
+            "version": version,
+            "groupPriorityMinimum": 1_000,
+            "versionPriority": 15,
+            "service": { "namespace": common.namespace(), "name": args.service, "port": 443 },
+            "caBundle": BASE64_STANDARD.encode(authority.pem()),
+        },
+    });
+    console::print(&format!("{object}\n"))
+}

@@ -1,0 +1,139 @@
+//! The cluster secret and the local admin ticket, and `once secret`.
+//!
+//! The secret comes from a file or the environment. A single voter without either generates one in
+//! the state directory, and saves an admin ticket beside it so that `once jobs` needs no
+//! configuration.
+
+use std::fs;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use raft_once::{Network, NetworkBuilder, Permission, Secret, Ticket, TicketScope};
+
+use super::api_port::wait_for_file_blocking;
+use crate::args::cluster::{ClusterArgs, SecretArgs};
+use crate::error::{CliError, ExitResult};
+use crate::files::secret_file;
+use crate::local::{create_state_dir, state_dir};
+use crate::output::console;
+
+/// Holds the cluster secret, as an alternative to a file.
+const SECRET_ENV: &str = "ONCE_SECRET";
+
+/// The secret that a single voter generated, in the state directory.
+const GENERATED_SECRET_FILE: &str = "serve.secret";
+
+/// The ticket with which `once jobs` reaches this user's local voter, in the state directory.
+const LOCAL_TICKET_FILE: &str = "serve.ticket";
+
+const TICKET_BYTES_MAX: u64 = 64 * 1024;
+
+const SECRET_BYTES_MAX: u64 = 4 * 1024;
+
+/// Loads the cluster secret from `--secret-file` or `ONCE_SECRET`, falling back to the one that
+/// this user's first `once serve` generated.
+pub(super) fn load_secret(cluster: &ClusterArgs) -> Result<Secret, CliError> {
+    let text = match configured_secret(cluster)? {
+        Some(text) => text,
+        None => match generated_secret_path()
+            .filter(|path| wait_for_file_blocking(path, path, Duration::ZERO))
+        {
+            Some(path) => secret_file::read_generated(&path, SECRET_BYTES_MAX)?,
+            None => {
+                return Err(CliError::usage(format!(
+                    "the cluster secret is required: pass its file with --secret-file, or set \
+                     {SECRET_ENV}; `once secret` generates one"
+                )));
+            }
+        },
+    };
+    text.parse().map_err(|_| {
+        let reason =
+            "the secret is empty or easy to guess: generate a strong one with `once secret --out \
+             FILE`";
+        CliError::usage(reason)
+    })
+}
+
+fn configured_secret(cluster: &ClusterArgs) -> Result<Option<String>, CliError> {
+    let file = cluster.secret_file.as_ref();
+    let from_file = file.map(|path| secret_file::read(path, SECRET_BYTES_MAX));
+    let from_env = || {
+        std::env::var(SECRET_ENV)
+            .ok()
+            .filter(|text| !text.is_empty())
+    };
+    Ok(from_file.transpose()?.or_else(from_env))
+}
+
+fn generated_secret_path() -> Option<PathBuf> {
+    Some(state_dir().ok()?.join(GENERATED_SECRET_FILE))
+}
+
+/// Generates a secret for a single voter that has none configured, which works because no peer
+/// needs to share it. Returns whether the generated secret is used.
+pub(super) fn ensure_generated_secret(cluster: &ClusterArgs) -> Result<bool, CliError> {
+    if cluster.voters.len() > 1 || configured_secret(cluster)?.is_some() {
+        return Ok(false);
+    }
+    let dir = state_dir()?;
+    create_state_dir(&dir)?;
+    let path = dir.join(GENERATED_SECRET_FILE);
+    if !path.exists() {
+        secret_file::write_new(&path, &Secret::generate().to_hex())?;
+    }
+    Ok(true)
+}
+
+/// Reads the ticket for this user's voter on this machine, if there is one.
+pub(super) fn read_local_ticket() -> Result<Option<Ticket>, CliError> {
+    let path = state_dir()?.join(LOCAL_TICKET_FILE);
+    if !path.exists() {
+        return Ok(None);
+    }
+    let text = secret_file::read_generated(&path, TICKET_BYTES_MAX)?;
+    Ok(Some(text.trim().parse()?))
+}
+
+/// Reads the local voter's ticket, first waiting for it if `once serve &` has only just started.
+pub(super) fn wait_for_local_ticket_blocking(
+    startup_window: Duration,
+) -> Result<Option<Ticket>, CliError> {
+    let state = state_dir()?;
+    wait_for_file_blocking(
+        &state.join(LOCAL_TICKET_FILE),
+        &state.join(GENERATED_SECRET_FILE),
+        startup_window,
+    );
+    read_local_ticket()
+}
+
+pub(super) fn write_local_ticket(network: &Network) -> Result<(), CliError> {
+    let scope = TicketScope::new(Permission::Admin).name("once-jobs");
+    let ticket = network.ticket_for(scope)?;
+    secret_file::replace(&state_dir()?.join(LOCAL_TICKET_FILE), &ticket.to_string())
+}
+
+pub(crate) fn builder(cluster: &ClusterArgs) -> Result<NetworkBuilder, CliError> {
+    let mut builder = Network::builder(&cluster.cluster)
+        .voters(cluster.voters.clone())
+        .secret(load_secret(cluster)?);
+    if let Some(other) = &cluster.other_secret_file {
+        builder = builder.other_secret(secret_file::read(other, SECRET_BYTES_MAX)?);
+    }
+    Ok(builder)
+}
+
+pub(crate) fn new_secret(args: &SecretArgs) -> ExitResult {
+    let secret = Secret::generate();
+    match &args.out {
+        Some(path) => {
+            let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty());
+            let created = dir.map_or(Ok(()), fs::create_dir_all);
+            created
+                .map_err(|error| CliError::io("cannot create the directory of", path, &error))?;
+            secret_file::write_new(path, &secret.to_hex()).map(|()| 0)
+        }
+        None => console::print(&format!("{}\n", secret.to_hex())),
+    }
+}

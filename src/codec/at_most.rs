@@ -1,0 +1,69 @@
+//! A length-bounded list for messages from peers. It is encoded as a `Vec`, but a forged length
+//! prefix cannot force a large allocation.
+
+use bincode::{Decode, Encode};
+
+/// A list of at most `MAX` items. Decoding rejects a greater length before it allocates.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct AtMost<T, const MAX: usize>(Vec<T>);
+
+impl<T, const MAX: usize> AtMost<T, MAX> {
+    /// Wraps `items`.
+    ///
+    /// # Panics
+    ///
+    /// Panics if there are more than `MAX`, because no receiver could decode them.
+    pub(crate) fn new(items: Vec<T>) -> Self {
+        assert!(items.len() <= MAX, "{} of {MAX} items", items.len());
+        Self(items)
+    }
+
+    pub(crate) fn into_vec(self) -> Vec<T> {
+        self.0
+    }
+}
+
+impl<T, const MAX: usize> std::ops::Deref for AtMost<T, MAX> {
+    type Target = [T];
+
+    fn deref(&self) -> &[T] {
+        &self.0
+    }
+}
+
+impl<T: Encode + 'static, const MAX: usize> Encode for AtMost<T, MAX> {
+    fn encode<E: bincode::enc::Encoder>(
+        &self,
+        encoder: &mut E,
+    ) -> Result<(), bincode::error::EncodeError> {
+        self.0.encode(encoder)
+    }
+}
+
+/// Uses the encoding of a `Vec`.
+impl<C, T: Decode<C>, const MAX: usize> Decode<C> for AtMost<T, MAX> {
+    fn decode<D: bincode::de::Decoder<Context = C>>(
+        decoder: &mut D,
+    ) -> Result<Self, bincode::error::DecodeError> {
+        let length = u64::decode(decoder)?;
+        let length = usize::try_from(length).ok().filter(|len| *len <= MAX);
+        let too_long = bincode::error::DecodeError::Other("a list is longer than it may be");
+        let length = length.ok_or(too_long)?;
+        decoder.claim_container_read::<T>(length)?;
+        let mut items = Vec::with_capacity(length);
+        for _ in 0..length {
+            // Undo this item's share of the claim above, because decoding the item claims it again.
+            decoder.unclaim_bytes_read(size_of::<T>());
+            items.push(T::decode(decoder)?);
+        }
+        Ok(Self(items))
+    }
+}
+
+impl<'de, C, T: Decode<C>, const MAX: usize> bincode::BorrowDecode<'de, C> for AtMost<T, MAX> {
+    fn borrow_decode<D: bincode::de::BorrowDecoder<'de, Context = C>>(
+        decoder: &mut D,
+    ) -> Result<Self, bincode::error::DecodeError> {
+        Self::decode(decoder)
+    }
+}
