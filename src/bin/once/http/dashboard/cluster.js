@@ -1,19 +1,19 @@
-// Tasks, voters and leases.
+// Renders the rows for tasks, voters and leases.
 
 import { h } from "./dom.js";
 import { taskError } from "./alerts.js";
-import { ago, exactly, long, sofar } from "./format.js";
+import { ago, exactTime, duration, elapsed } from "./format.js";
 
-const COLOURS = { succeeded: "good", failed: "bad", abandoned: "bad", running: "wait" };
+const STATE_CLASSES = { succeeded: "good", failed: "bad", abandoned: "bad", running: "wait" };
 
 export function taskRow({ metadata: { name }, status }) {
   const { state, executor, executedAt, endedAt, pid, command, attempt } = status;
-  const runs = state === "running";
-  const took = endedAt && executedAt ? long(Date.parse(endedAt) - Date.parse(executedAt)) : null;
-  const about = taskError(status) ?? command ?? "";
-  const where = [
-    !runs && (endedAt ?? executedAt) && ago(endedAt ?? executedAt),
-    took && `in ${took}`,
+  const isRunning = state === "running";
+  const runTime = endedAt && executedAt ? duration(Date.parse(endedAt) - Date.parse(executedAt)) : null;
+  const detail = taskError(status) ?? command ?? "";
+  const attemptSummary = [
+    !isRunning && (endedAt ?? executedAt) && ago(endedAt ?? executedAt),
+    runTime && `in ${runTime}`,
     executor && `on ${executor}`,
     pid && `process ${pid}`,
     attempt > 1 && `try ${attempt}`,
@@ -21,9 +21,9 @@ export function taskRow({ metadata: { name }, status }) {
   return h("li", { key: name, class: "row task", "data-task": name },
     h("div", { class: "name" },
       h("strong", { class: "line", title: name }, name),
-      about && h("span", { class: "soft line", title: about }, about)),
-    h("div", { class: COLOURS[state] }, runs && executedAt ? `running for ${sofar(executedAt)}` : state),
-    h("div", { class: "soft", title: executedAt && exactly(executedAt) }, where));
+      detail && h("span", { class: "soft line", title: detail }, detail)),
+    h("div", { class: STATE_CLASSES[state] }, isRunning && executedAt ? `running for ${elapsed(executedAt)}` : state),
+    h("div", { class: "soft", title: executedAt && exactTime(executedAt) }, attemptSummary));
 }
 
 export function voterRow(voter, status) {

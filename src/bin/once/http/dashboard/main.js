@@ -1,118 +1,121 @@
-// Asks the API of this voter again and again, and shows what it answers: what is wrong comes first.
+// The dashboard's entry point: polls this voter's API and renders the responses, alerts first.
 
-import { fill, h, headings, plain } from "./dom.js";
+import { render, h, headings, sanitize } from "./dom.js";
 import { leaseRow, taskRow, voterRow } from "./cluster.js";
 import { button, jobRow, nameOf } from "./jobs.js";
-import { hasMajority, putAside, summary, troubleRow, troubles } from "./alerts.js";
-import { capital, code, count, number, now, setClock, since, soon } from "./format.js";
+import { isQuorumAvailable, dismiss, summary, alertRow, collectAlerts } from "./alerts.js";
+import { capitalize, code, count, number, now, syncClock, since, countdown } from "./format.js";
 
-const EVERY_MS = 2000;
-// For the title of a page that is not seen.
-const HIDDEN_EVERY_MS = 30_000;
-// A voter is asked for a fifth of the time at most, however long its answers are.
-const SHARE = 5;
-const PATIENCE_MS = 6000;
-// While nobody leads, the voter itself waits before it answers.
-const PATIENCE_FOR_JOBS_MS = 60_000;
-// Rows stay where they are for so long after somebody has used them.
-const ORDER_HELD_MS = 10_000;
-// How long a page says that a button has worked.
-const SAID_MS = 10_000;
-// A second click that comes so soon is the end of a double click.
-const RUN_AGAIN_MS = 2000;
-const FIND_FROM = 15;
-const FIND_AFTER_MS = 200;
-const HISTORY = 20;
-const SHOWN = { trouble: 6, jobs: 50, tasks: 10 };
-// How many jobs and tasks the voter tells of: one more than is shown, or as many as it may.
-const FIRST = 51;
-const FIRST_MAX = 1000;
-const TOKEN = "once-token";
+const POLL_INTERVAL_MS = 2000;
+// A background tab keeps polling, so that its title stays current.
+const HIDDEN_POLL_INTERVAL_MS = 30_000;
+// The delay between polls is at least this multiple of the last response time, which bounds the load.
+const POLL_BACKOFF_FACTOR = 5;
+const STATUS_TIMEOUT_MS = 6000;
+// Longer, because the voter delays its response while there is no Raft leader.
+const REQUEST_TIMEOUT_MS = 60_000;
+// Job rows keep their order for this long after pointer or keyboard activity.
+const ORDER_FREEZE_MS = 10_000;
+// How long the confirmation of a successful action stays visible.
+const FEEDBACK_TIMEOUT_MS = 10_000;
+// A second click within this time counts as part of a double click.
+const RUN_DEBOUNCE_MS = 2000;
+const SEARCH_JOBS_MIN = 15;
+const SEARCH_DEBOUNCE_MS = 200;
+const HISTORY_PAGE_SIZE = 20;
+const COLLAPSED_ROWS = { trouble: 6, jobs: 50, tasks: 10 };
+// How many jobs and tasks to request: one more than a collapsed list shows, or the API's maximum.
+const OVERVIEW_LIMIT = 51;
+const OVERVIEW_LIMIT_MAX = 1000;
+const TOKEN_KEY = "once-token";
 
-const at = (id) => document.getElementById(id);
+const byId = (id) => document.getElementById(id);
 
-// What was opened, and what came of the last button.
-const page = { opened: null, answer: null, advice: new Set(), all: new Set(), started: new Set() };
+// UI state: what is expanded, and the result of the last action.
+const page = { opened: null, feedback: null, advice: new Set(), all: new Set(), started: new Set() };
 const namespace = new URLSearchParams(location.search).get("namespace");
 
-async function ask(path, method = "GET", patience = PATIENCE_FOR_JOBS_MS) {
-  const token = sessionStorage.getItem(TOKEN);
+async function request(path, method = "GET", timeoutMs = REQUEST_TIMEOUT_MS) {
+  const token = sessionStorage.getItem(TOKEN_KEY);
   const headers = token ? { Authorization: `Bearer ${token}` } : {};
-  let response, told;
+  let response, body;
   try {
-    response = await fetch(path, { method, headers, signal: AbortSignal.timeout(patience) });
-    told = await response.json();
+    response = await fetch(path, { method, headers, signal: AbortSignal.timeout(timeoutMs) });
+    body = await response.json();
   } catch {
-    throw Object.assign(new Error("the voter does not answer"), { isSilent: true });
+    throw Object.assign(new Error("the voter does not answer"), { isUnresponsive: true });
   }
-  if (response.headers.has("Date")) setClock(response.headers.get("Date"));
+  if (response.headers.has("Date")) syncClock(response.headers.get("Date"));
   if (!response.ok) {
-    const error = new Error(told.error?.message ?? `HTTP ${response.status}`);
+    const error = new Error(body.error?.message ?? `HTTP ${response.status}`);
     throw Object.assign(error, { needsToken: response.status === 401, hadToken: token !== null });
   }
-  return told;
+  return body;
 }
 
 const withNamespace = (path) =>
   namespace === null ? path : `${path}${path.includes("?") ? "&" : "?"}namespace=${encodeURIComponent(namespace)}`;
 
-// One of the things that the page asks for. Only the last question counts.
-class Part {
+// Polls one endpoint. Responses to superseded requests are dropped.
+class Poller {
   data = null;
   error = null;
   since = null;
-  #asked = 0;
+  #lastRequestId = 0;
   #timer = 0;
 
-  constructor(path, patience) {
-    Object.assign(this, { path, patience });
+  constructor(path, timeoutMs) {
+    Object.assign(this, { path, timeoutMs });
   }
 
-  lookSoon(ms) {
+  pollAfter(ms) {
     clearTimeout(this.#timer);
-    this.#timer = setTimeout(() => this.look(), ms);
+    this.#timer = setTimeout(() => this.poll(), ms);
   }
 
-  async look() {
+  async poll() {
     clearTimeout(this.#timer);
-    const asked = ++this.#asked;
-    const began = performance.now();
+    const requestId = ++this.#lastRequestId;
+    const startedAt = performance.now();
     let data = null, error = null;
     try {
-      data = await ask(this.path(), "GET", this.patience);
+      data = await request(this.path(), "GET", this.timeoutMs);
     } catch (reason) {
       error = reason;
     }
-    if (asked !== this.#asked) return;
+    if (requestId !== this.#lastRequestId) return;
     this.data = data ?? this.data;
     this.since = error ? this.since ?? new Date(now()).toISOString() : null;
     this.error = error;
     show();
     if (error?.needsToken) return;
-    const pause = Math.max(document.hidden ? HIDDEN_EVERY_MS : EVERY_MS, SHARE * (performance.now() - began));
-    this.lookSoon(pause);
+    const delayMs = Math.max(
+      document.hidden ? HIDDEN_POLL_INTERVAL_MS : POLL_INTERVAL_MS,
+      POLL_BACKOFF_FACTOR * (performance.now() - startedAt),
+    );
+    this.pollAfter(delayMs);
   }
 }
 
-const status = new Part(() => "api/status", PATIENCE_MS);
-// The voter looks at all jobs and tasks. It tells of the first ones, and counts the others.
-const overview = new Part(() => {
-  const words = at("find").value.trim().slice(0, 200);
-  const find = words && `&find=${encodeURIComponent(words)}`;
-  return withNamespace(`api/overview?limit=${page.all.size ? FIRST_MAX : FIRST}${find}`);
+const status = new Poller(() => "api/status", STATUS_TIMEOUT_MS);
+// The voter scans all jobs and tasks, returns the first ones and counts the rest.
+const overview = new Poller(() => {
+  const query = byId("find").value.trim().slice(0, 200);
+  const find = query && `&find=${encodeURIComponent(query)}`;
+  return withNamespace(`api/overview?limit=${page.all.size ? OVERVIEW_LIMIT_MAX : OVERVIEW_LIMIT}${find}`);
 });
-const leases = new Part(() => withNamespace("api/leases"));
-const parts = [status, overview, leases];
-const refusal = () => parts.find((part) => part.error?.needsToken)?.error;
+const leases = new Poller(() => withNamespace("api/leases"));
+const pollers = [status, overview, leases];
+const authError = () => pollers.find((poller) => poller.error?.needsToken)?.error;
 
-async function lookAtHistory() {
+async function loadHistory() {
   const { opened } = page;
   if (!opened) return;
   const before = opened.before.at(-1);
-  const from = before === undefined ? "" : `&before=${before}`;
-  const path = `api/jobs/${opened.id}/history?limit=${HISTORY}${from}`;
+  const cursor = before === undefined ? "" : `&before=${before}`;
+  const path = `api/jobs/${opened.id}/history?limit=${HISTORY_PAGE_SIZE}${cursor}`;
   try {
-    const data = await ask(withNamespace(path));
+    const data = await request(withNamespace(path));
     if (before === opened.before.at(-1)) Object.assign(opened, { data, error: null });
     if (data.explained) opened.explained = data.explained;
   } catch (error) {
@@ -121,28 +124,28 @@ async function lookAtHistory() {
   show();
 }
 
-// ---- What is shown
+// ---- Rendering
 
 let order = [];
-let orderedBy = "";
-let heldUntil = 0;
+let orderQuery = "";
+let frozenUntil = 0;
 for (const type of ["pointermove", "pointerdown", "keydown"]) {
-  at("jobs").addEventListener(type, () => (heldUntil = Date.now() + ORDER_HELD_MS));
+  byId("jobs").addEventListener(type, () => (frozenUntil = Date.now() + ORDER_FREEZE_MS));
 }
 
-// Nothing moves away under a finger or a mouse. `order` has the jobs as they are shown.
-function ordered({ first: told, found }, words) {
-  let list = told;
-  if (Date.now() < heldUntil && orderedBy === words) {
-    const ids = new Set(told.map((job) => job.id));
-    // One that has moved behind the first ones stays, too.
-    const kept = found > told.length ? order.filter((job) => !ids.has(job.id)) : [];
-    const places = new Map(order.map((job, index) => [job.id, index]));
-    const place = (job) => places.get(job.id) ?? Infinity;
-    list = [...told, ...kept];
-    list.sort((one, other) => (place(one) === place(other) ? 0 : place(one) - place(other)));
+// Keeps rows from moving under the pointer. `order` holds the jobs as currently displayed.
+function stableOrder({ first: latest, found }, query) {
+  let list = latest;
+  if (Date.now() < frozenUntil && orderQuery === query) {
+    const ids = new Set(latest.map((job) => job.id));
+    // Also keep a job that has dropped out of the truncated response.
+    const kept = found > latest.length ? order.filter((job) => !ids.has(job.id)) : [];
+    const positions = new Map(order.map((job, index) => [job.id, index]));
+    const position = (job) => positions.get(job.id) ?? Infinity;
+    list = [...latest, ...kept];
+    list.sort((a, b) => (position(a) === position(b) ? 0 : position(a) - position(b)));
   }
-  [order, orderedBy] = [list, words];
+  [order, orderQuery] = [list, query];
   return list;
 }
 
@@ -153,215 +156,215 @@ const HEADINGS = {
   leases: headings("", "Lease", "Holder", "Fencing token"),
 };
 
-// The first of `total`, and a button for the others. What the voter does not tell of is said.
-function first(what, list, total, row) {
-  const isOpen = page.all.has(what) || total <= SHOWN[what] + 1;
-  const shown = isOpen ? list : list.slice(0, SHOWN[what]);
-  const many = total > FIRST_MAX ? `the first ${number(FIRST_MAX)} of` : "all";
-  const all = button("more", `Show ${many} ${number(total)}`, { "data-what": what });
+// Renders the first rows of `total`, then a button that expands the list or a count of omitted rows.
+function showRows(listId, list, total, row) {
+  const isOpen = page.all.has(listId) || total <= COLLAPSED_ROWS[listId] + 1;
+  const shown = isOpen ? list : list.slice(0, COLLAPSED_ROWS[listId]);
+  const extent = total > OVERVIEW_LIMIT_MAX ? `the first ${number(OVERVIEW_LIMIT_MAX)} of` : "all";
+  const all = button("more", `Show ${extent} ${number(total)}`, { "data-what": listId });
   const rest = total - shown.length;
   const more = !isOpen ? all : rest > 0 && h("span", { class: "soft" }, `${number(rest)} more are not shown.`);
-  fill(at(what), HEADINGS[what], shown.map(row), more && h("li", { key: "more", class: "more" }, more));
+  render(byId(listId), HEADINGS[listId], shown.map(row), more && h("li", { key: "more", class: "more" }, more));
 }
 
-const empty = (...words) => h("li", { key: "empty", class: "soft empty" }, words);
+const empty = (...children) => h("li", { key: "empty", class: "soft empty" }, children);
 
 function show() {
-  if (page.answer?.until < Date.now()) page.answer = null;
-  const refused = refusal();
-  hide("data", refused || !parts.some((part) => part.data));
-  const isNew = hide("login", !refused);
-  if (refused) return showLogin(refused, isNew);
-  const found = troubles({
+  if (page.feedback?.until < Date.now()) page.feedback = null;
+  const loginError = authError();
+  setHidden("data", loginError || !pollers.some((poller) => poller.data));
+  const isNew = setHidden("login", !loginError);
+  if (loginError) return showLogin(loginError, isNew);
+  const alerts = collectAlerts({
     status: status.data,
     ...overview.data,
     namespace: namespace ?? status.data?.namespace ?? "default",
   });
-  showNow(found);
-  first("trouble", found.shown, found.total, (trouble) => troubleRow(trouble, page));
+  showSummary(alerts);
+  showRows("trouble", alerts.shown, alerts.total, (entry) => alertRow(entry, page));
   if (status.data) showCluster(status.data);
   if (overview.data) {
     showJobs(overview.data.jobs);
     showTasks(overview.data.tasks);
   }
   if (leases.data) showLeases(leases.data);
-  for (const [id, part] of [["jobs", overview], ["tasks", overview], ["trouble", status]]) {
-    at(id).classList.toggle("old", part.error !== null);
-    if (part !== status) fill(at(`${id}-error`), !status.error && part.error && capital(part.error.message));
+  for (const [id, poller] of [["jobs", overview], ["tasks", overview], ["trouble", status]]) {
+    byId(id).classList.toggle("old", poller.error !== null);
+    if (poller !== status) render(byId(`${id}-error`), !status.error && poller.error && capitalize(poller.error.message));
   }
 }
 
-function hide(id, isHidden) {
-  const changes = at(id).hidden !== Boolean(isHidden);
-  if (changes) at(id).hidden = isHidden;
-  return changes;
+function setHidden(id, isHidden) {
+  const changed = byId(id).hidden !== Boolean(isHidden);
+  if (changed) byId(id).hidden = isHidden;
+  return changed;
 }
 
-// The icon tells it, too, where the page is one of many.
-function colour(how) {
-  if (at("now").className === how) return;
-  at("now").className = how;
-  at("icon").href = how === "ill" ? "unhealthy.svg" : "healthy.svg";
+// Also sets the favicon, so that the health is visible among many tabs.
+function setHealth(health) {
+  if (byId("now").className === health) return;
+  byId("now").className = health;
+  byId("icon").href = health === "ill" ? "unhealthy.svg" : "healthy.svg";
 }
 
 function showLogin({ hadToken }, isNew) {
-  if (isNew) at("token").focus();
-  colour("");
-  fill(at("summary"), hadToken ? "This voter refuses the token" : "This voter asks for its token");
-  fill(at("next"));
+  if (isNew) byId("token").focus();
+  setHealth("");
+  render(byId("summary"), hadToken ? "This voter refuses the token" : "This voter asks for its token");
+  render(byId("next"));
   document.title = "once: log in";
 }
 
-function showNow(found) {
-  const broken = parts.find((part) => part.error);
-  const isSilent = status.error?.isSilent;
-  const isLoaded = parts.every((part) => part.data || part.error);
-  const isWell = !found.total && !broken && isLoaded;
-  const text = isSilent ? `The voter has not answered ${since(status.since)}`
-    : found.total ? summary(found.kinds)
-    : broken ? capital(broken.error.message)
+function showSummary(alerts) {
+  const failedPoller = pollers.find((poller) => poller.error);
+  const isUnresponsive = status.error?.isUnresponsive;
+  const isLoaded = pollers.every((poller) => poller.data || poller.error);
+  const isHealthy = !alerts.total && !failedPoller && isLoaded;
+  const text = isUnresponsive ? `The voter has not answered ${since(status.since)}`
+    : alerts.total ? summary(alerts.kinds)
+    : failedPoller ? capitalize(failedPoller.error.message)
     : isLoaded ? "All is well" : "Asking the voter ..";
-  const next = hasMajority(status.data ?? {}) && overview.data?.jobs.next;
-  colour(isWell ? "well" : isLoaded ? "ill" : "");
-  fill(at("summary"), text);
-  fill(at("next"), isSilent
+  const next = isQuorumAvailable(status.data ?? {}) && overview.data?.jobs.next;
+  setHealth(isHealthy ? "well" : isLoaded ? "ill" : "");
+  render(byId("summary"), text);
+  render(byId("next"), isUnresponsive
     ? "The grey data is old. The page asks again and again."
-    : next && ["next: ", h("strong", null, nameOf(next)), ` ${soon(next.next.at)}`]);
+    : next && ["next: ", h("strong", null, nameOf(next)), ` ${countdown(next.next.at)}`]);
   const cluster = status.data?.cluster ?? "once";
-  document.title = plain(isWell || !isLoaded ? cluster : `${isSilent ? "No answer" : text} - ${cluster}`);
+  document.title = sanitize(isHealthy || !isLoaded ? cluster : `${isUnresponsive ? "No answer" : text} - ${cluster}`);
 }
 
-function showCluster(told) {
-  const { voters } = told;
-  fill(at("cluster"), h("span", { class: "line", title: told.cluster }, told.cluster));
-  const own = voters.find((voter) => voter.nodeId === told.nodeId);
-  fill(at("source"), namespace !== null && `namespace ${namespace}, `, own && `as voter ${own.name} sees it`);
-  fill(at("voters-title"), `${count(voters.length, "voter")}, ${told.leader ?? "none"} leads`);
-  fill(at("voters"), HEADINGS.voters, voters.map((voter) => voterRow(voter, told)));
+function showCluster(clusterStatus) {
+  const { voters } = clusterStatus;
+  render(byId("cluster"), h("span", { class: "line", title: clusterStatus.cluster }, clusterStatus.cluster));
+  const own = voters.find((voter) => voter.nodeId === clusterStatus.nodeId);
+  render(byId("source"), namespace !== null && `namespace ${namespace}, `, own && `as voter ${own.name} sees it`);
+  render(byId("voters-title"), `${count(voters.length, "voter")}, ${clusterStatus.leader ?? "none"} leads`);
+  render(byId("voters"), HEADINGS.voters, voters.map((voter) => voterRow(voter, clusterStatus)));
   const zone = Intl.DateTimeFormat().resolvedOptions().timeZone;
-  fill(at("about"), `once ${told.version ?? ""} · Times are in ${zone}`);
+  render(byId("about"), `once ${clusterStatus.version ?? ""} · Times are in ${zone}`);
 }
 
-function showLeases({ leases: held, total }) {
-  hide("leases-fold", !total);
-  fill(at("leases-title"), count(total, "lease"));
-  fill(at("leases"), HEADINGS.leases, held.map(leaseRow));
+function showLeases({ leases: heldLeases, total }) {
+  setHidden("leases-fold", !total);
+  render(byId("leases-title"), count(total, "lease"));
+  render(byId("leases"), HEADINGS.leases, heldLeases.map(leaseRow));
 }
 
 function showJobs(jobs) {
   const { found, total } = jobs;
-  const words = at("find").value.trim();
-  hide("find", total < FIND_FROM);
-  fill(at("jobs-count"), words ? `${number(found)} of ${number(total)}` : total > 0 && number(total));
-  if (found) first("jobs", ordered(jobs, words), found, (job) => jobRow(job, page));
-  else if (words) fill(at("jobs"), empty("No job has these words."));
-  else fill(at("jobs"), empty("No jobs yet. Create one: ", code("once jobs create -f job.json")));
+  const query = byId("find").value.trim();
+  setHidden("find", total < SEARCH_JOBS_MIN);
+  render(byId("jobs-count"), query ? `${number(found)} of ${number(total)}` : total > 0 && number(total));
+  if (found) showRows("jobs", stableOrder(jobs, query), found, (job) => jobRow(job, page));
+  else if (query) render(byId("jobs"), empty("No job has these words."));
+  else render(byId("jobs"), empty("No jobs yet. Create one: ", code("once jobs create -f job.json")));
 }
 
 function showTasks({ first: list, total }) {
-  fill(at("tasks-count"), total > 0 && number(total));
-  if (total) first("tasks", list, total, taskRow);
-  else fill(at("tasks"), empty("No tasks yet. Run a command once: ", code("once run NAME -- COMMAND")));
+  render(byId("tasks-count"), total > 0 && number(total));
+  if (total) showRows("tasks", list, total, taskRow);
+  else render(byId("tasks"), empty("No tasks yet. Run a command once: ", code("once run NAME -- COMMAND")));
 }
 
-// ---- What the buttons do
+// ---- Actions
 
-const DONE = {
+const SUCCESS_MESSAGES = {
   "run-now": "It runs as soon as a worker takes it.",
   pause: "It is paused.",
   resume: "It is scheduled again.",
 };
 
-async function change(verb, id, place) {
+async function runJobAction(verb, id, section) {
   if (verb === "run-now") page.started.add(id);
-  const tell = (text, isError = false) => {
-    page.answer = { id, place, text, isError, until: isError ? Infinity : Date.now() + SAID_MS };
+  const showFeedback = (text, isError = false) => {
+    page.feedback = { id, place: section, text, isError, until: isError ? Infinity : Date.now() + FEEDBACK_TIMEOUT_MS };
     show();
   };
-  tell("Asking the voter ..");
+  showFeedback("Asking the voter ..");
   try {
-    await ask(withNamespace(`api/jobs/${id}/${verb}`), "POST");
-    tell(DONE[verb]);
+    await request(withNamespace(`api/jobs/${id}/${verb}`), "POST");
+    showFeedback(SUCCESS_MESSAGES[verb]);
   } catch (error) {
-    tell(error.message, true);
+    showFeedback(error.message, true);
   }
-  setTimeout(() => page.started.delete(id) && show(), RUN_AGAIN_MS);
-  overview.look();
+  setTimeout(() => page.started.delete(id) && show(), RUN_DEBOUNCE_MS);
+  overview.poll();
 }
 
 const toggle = (set, item) => (set.has(item) ? set.delete(item) : set.add(item));
 
-const ACTS = {
-  history({ job, place }) {
+const ACTIONS = {
+  history({ job, place: section }) {
     const id = Number(job);
-    const isOpen = page.opened?.id === id && page.opened.place === place;
-    page.opened = isOpen ? null : { id, place, before: [], data: null, error: null };
-    return lookAtHistory();
+    const isOpen = page.opened?.id === id && page.opened.place === section;
+    page.opened = isOpen ? null : { id, place: section, before: [], data: null, error: null };
+    return loadHistory();
   },
   older() {
     const { before, data } = page.opened;
     before.push(data.next);
-    // Once for each page.
+    // Consume the cursor, so that a second click cannot push it again.
     data.next = null;
-    return lookAtHistory();
+    return loadHistory();
   },
   newer() {
     page.opened.before.pop();
-    return lookAtHistory();
+    return loadHistory();
   },
   advice: ({ key }) => toggle(page.advice, key),
-  seen: ({ key }) => putAside(key),
-  more({ what }) {
-    page.all.add(what);
-    return overview.look();
+  seen: ({ key }) => dismiss(key),
+  more({ what: listId }) {
+    page.all.add(listId);
+    return overview.poll();
   },
 };
 
 document.addEventListener("click", (event) => {
   const pressed = event.target.closest("button[data-act]");
   if (!pressed || pressed.getAttribute("aria-disabled") === "true") return;
-  const { act, job, place = "jobs" } = pressed.dataset;
-  if (ACTS[act]) ACTS[act](pressed.dataset);
-  else change(act, Number(job), place);
+  const { act, job, place: section = "jobs" } = pressed.dataset;
+  if (ACTIONS[act]) ACTIONS[act](pressed.dataset);
+  else runJobAction(act, Number(job), section);
   show();
 });
 
-at("find").addEventListener("input", () => overview.lookSoon(FIND_AFTER_MS));
+byId("find").addEventListener("input", () => overview.pollAfter(SEARCH_DEBOUNCE_MS));
 
-// ---- Log in, and begin
+// ---- Login and startup
 
-function look() {
-  for (const part of parts) part.look();
+function pollAll() {
+  for (const poller of pollers) poller.poll();
 }
 
 // http://127.0.0.1:8080/#TOKEN logs in. The token never goes to the server in a URL.
-function takeToken() {
+function readTokenFromHash() {
   if (location.hash.length < 2) return;
-  sessionStorage.setItem(TOKEN, location.hash.slice(1));
+  sessionStorage.setItem(TOKEN_KEY, location.hash.slice(1));
   history.replaceState(null, "", location.pathname + location.search);
 }
 
 addEventListener("hashchange", () => {
-  takeToken();
-  look();
+  readTokenFromHash();
+  pollAll();
 });
 
-at("login").addEventListener("submit", (event) => {
+byId("login").addEventListener("submit", (event) => {
   event.preventDefault();
-  sessionStorage.setItem(TOKEN, at("token").value.trim());
-  at("token").value = "";
-  look();
+  sessionStorage.setItem(TOKEN_KEY, byId("token").value.trim());
+  byId("token").value = "";
+  pollAll();
 });
 
-document.addEventListener("visibilitychange", () => document.hidden || refusal() || look());
+document.addEventListener("visibilitychange", () => document.hidden || authError() || pollAll());
 
-// Countdowns change with the seconds of the clock.
+// Renders on each full second of the voter's clock, to advance the countdowns.
 function tick() {
-  if (!document.hidden && !refusal()) show();
+  if (!document.hidden && !authError()) show();
   setTimeout(tick, 1000 - (now() % 1000));
 }
 
-takeToken();
-look();
+readTokenFromHash();
+pollAll();
 tick();
-setInterval(() => document.hidden || lookAtHistory(), EVERY_MS);
+setInterval(() => document.hidden || loadHistory(), POLL_INTERVAL_MS);
