@@ -1,10 +1,10 @@
-//! The names of the library's key types, which are hashed into the identity of users' maps.
+//! The names of the library's serializable types, which are hashed into the identity of users' maps.
 //!
 //! Moving or renaming one of them would silently open an empty map for every program that uses it.
 
 use std::any::type_name;
 
-use raft_once::{OnceMap, UniqueId, Version};
+use raft_once::{OnceMap, Ticket, UniqueId, Version};
 
 use super::network;
 
@@ -12,6 +12,15 @@ use super::network;
 fn key_types_keep_their_released_names() {
     assert_eq!(type_name::<Version>(), "raft_once::id::Version");
     assert_eq!(type_name::<UniqueId>(), "raft_once::id::UniqueId");
+}
+
+/// A ticket can be a map's value, and the value type's name is hashed too.
+#[test]
+fn ticket_keeps_its_type_name() {
+    assert_eq!(
+        type_name::<Ticket>(),
+        "raft_once::engine::peer::auth::ticket::Ticket"
+    );
 }
 
 #[tokio::test]
