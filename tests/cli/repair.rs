@@ -112,3 +112,12 @@ fn full_name_of_a_period_with_every_is_said_to_be_another_task() {
         assert!(!went.err.contains("--every"), "{went:?}");
     }
 }
+
+#[apply(test_case!)]
+fn error_as_json_escapes_invisible_letters() {
+    let went = Lab::new().once("get a\u{202e}b --json");
+    assert!(!went.err.contains('\u{202e}'), "{went:?}");
+    let error: serde_json::Value = serde_json::from_str(&went.err).unwrap();
+    assert_eq!(error["exitCode"], 1);
+    went.expect(1);
+}

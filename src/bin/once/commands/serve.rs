@@ -217,7 +217,7 @@ fn voter_builder(args: &ServeArgs, common: &CommonArgs) -> Result<NetworkBuilder
     if let Some(links) = args.observer_links_max {
         // Keep the default ratio of subscriptions per observer.
         let limits = Limits::default().observer_links_max(links);
-        let subscriptions = limits.subscriptions_max.max(256 * links);
+        let subscriptions = limits.subscriptions_max.max(links.saturating_mul(256));
         builder = builder.limits(limits.subscriptions_max(subscriptions));
     }
     Ok(builder)

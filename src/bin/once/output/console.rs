@@ -104,7 +104,7 @@ pub(crate) fn hint_command(namespace: &str) -> String {
 pub(crate) fn note(json: bool, text: &str) {
     let mut out = io::stderr().lock();
     let text = if json {
-        serde_json::json!({ "message": text }).to_string()
+        escape_json(&serde_json::json!({ "message": text }).to_string())
     } else {
         format!("once: {}", escape(text))
     };
@@ -119,7 +119,8 @@ pub(crate) fn error(json: bool, error: &CliError) {
     }
     let mut out = io::stderr().lock();
     let text = if json {
-        serde_json::json!({ "error": error.message, "exitCode": error.code }).to_string()
+        let value = serde_json::json!({ "error": error.message, "exitCode": error.code });
+        escape_json(&value.to_string())
     } else {
         // Messages may quote untrusted text from files or peers.
         let lines: Vec<String> = error.message.lines().map(escape).collect();

@@ -167,7 +167,7 @@ fn elf_interpreter(elf: &[u8]) -> Option<PathBuf> {
     const IS_64_BIT: u8 = 2;
     const PT_INTERP: usize = 3;
     let read_uint = |offset: usize, bytes: usize| {
-        let mut number = elf.get(offset..offset + bytes)?.to_vec();
+        let mut number = elf.get(offset..offset.checked_add(bytes)?)?.to_vec();
         number.resize(8, 0);
         let number = u64::from_le_bytes(number.try_into().ok()?);
         usize::try_from(number).ok()
@@ -251,6 +251,13 @@ mod tests {
 
     fn code(command: &str) -> u8 {
         Program::find(&[command.into()]).unwrap_err().code
+    }
+
+    #[test]
+    fn elf_header_with_an_overflowing_offset_has_no_interpreter() {
+        let mut elf = [0xff; 64];
+        elf[..5].copy_from_slice(b"\x7fELF\x02");
+        assert_eq!(elf_interpreter(&elf), None);
     }
 
     #[test]
