@@ -1,4 +1,4 @@
-//! The wall clock. The library reads the time of day only through this module.
+//! The wall clock, which tests can replace.
 
 use std::fmt;
 use std::sync::Arc;

@@ -41,8 +41,8 @@ pub(crate) const VALUE_DECODE_BYTES_MAX: usize = 512 * 1024 * 1024;
 /// The size up to which a value counts as small. Cells are designed for such values.
 pub(crate) const SMALL_VALUE_BYTES_MAX: usize = 512 * 1024;
 
-/// Less than a frame, so that a few bytes in a cell cannot force a large allocation on all of its
-/// readers.
+/// The most memory that decoding a small value may allocate. It is less than a frame, so that a few
+/// bytes in a cell cannot force a large allocation on all of its readers.
 pub(crate) const SMALL_VALUE_DECODE_BYTES_MAX: usize = 16 * 1024 * 1024;
 
 /// Fits most encodings. Growing the buffer incrementally would cost more than the encoding itself.

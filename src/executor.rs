@@ -2,8 +2,8 @@
 //!
 //! tokio's timers, sockets and blocking pool need a runtime's context when they are created, but
 //! not when they are polled. A caller inside a tokio runtime keeps its own, so paused time works.
-//! Any other caller borrows a process-wide runtime that starts on first use. It is not the node's,
-//! because a timer panics if it is polled after its runtime has shut down.
+//! Any other caller borrows a process-wide runtime that starts on first use. The node's runtime is
+//! not used for this, because a timer panics if it is polled after its runtime has shut down.
 
 use std::future::{pending, poll_fn};
 use std::pin::Pin;

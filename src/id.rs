@@ -397,8 +397,10 @@ impl fmt::Display for Version {
 /// An ID is never reused by a later process.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
 pub struct ProposalId {
+    /// Distinguishes this proposal from the others of its process.
     pub random: [u8; 16],
     node: NodeId,
+    /// Identifies the process. Random, and new at each start.
     boot: [u8; 16],
     value_hash: [u8; 32],
 }

@@ -179,7 +179,7 @@ pub mod sync {
 }
 
 pub mod task {
-    pub use crate::task::client::{TaskLinkError, TaskService, history, page_at};
+    pub use crate::task::client::{TaskService, TaskServiceError, history, page_at};
 
     pub mod client {
         pub use crate::task::client::{TaskClaim, TaskClient};

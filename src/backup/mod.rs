@@ -1,7 +1,7 @@
 //! Backup and restore: a cluster's committed state in one file.
 //!
 //! ```no_run
-//! // no_run: it needs voters that run.
+//! // no_run: it needs a running cluster.
 //! use std::fs::File;
 //!
 //! use raft_once::{Network, backup};

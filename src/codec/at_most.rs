@@ -47,7 +47,7 @@ impl<C, T: Decode<C>, const MAX: usize> Decode<C> for AtMost<T, MAX> {
     ) -> Result<Self, bincode::error::DecodeError> {
         let length = u64::decode(decoder)?;
         let length = usize::try_from(length).ok().filter(|len| *len <= MAX);
-        let too_long = bincode::error::DecodeError::Other("a list is longer than it may be");
+        let too_long = bincode::error::DecodeError::Other("a list exceeds its maximum length");
         let length = length.ok_or(too_long)?;
         decoder.claim_container_read::<T>(length)?;
         let mut items = Vec::with_capacity(length);

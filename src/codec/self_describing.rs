@@ -18,7 +18,7 @@ use super::{BoundedWriter, EncodeError};
 
 const PADDING: u8 = 0xFF;
 
-/// Longer than a 32-byte key followed by a float.
+/// The minimum length of the run of `0xFF`: longer than a 32-byte key followed by a float.
 const PADDING_BYTES_MIN: usize = 41;
 
 const SIGNATURE: &[u8] = b"MSGPACK1";

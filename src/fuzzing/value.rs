@@ -54,14 +54,16 @@ fn check_self_describing<T: DeserializeOwned>(body: &[u8]) {
 fn check_round_trip<T: Serialize + DeserializeOwned>(bytes: &[u8]) {
     match decode_value::<T>(bytes) {
         Ok(value) => {
-            let reencoded = encode_value(&value, VALUE_BYTES_CAP).expect("it was a value before");
+            let reencoded =
+                encode_value(&value, VALUE_BYTES_CAP).expect("a decoded value can be encoded");
             let is_shortest =
                 reencoded.len() <= bytes.len() || self_describing::body(bytes).is_some();
             assert!(is_shortest, "the shortest form is written");
-            let value = decode_value::<T>(&reencoded).expect("it was written by us");
+            let value = decode_value::<T>(&reencoded).expect("an encoded value can be decoded");
             // Compare only lengths: values may contain NaN, and a `HashMap` has no stable byte
             // order.
-            let last = encode_value(&value, VALUE_BYTES_CAP).expect("it was a value before");
+            let last =
+                encode_value(&value, VALUE_BYTES_CAP).expect("a decoded value can be encoded");
             assert_eq!(last.len(), reencoded.len());
         }
         Err(error) => assert!(error.to_string().contains("the committed value")),

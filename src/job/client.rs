@@ -39,11 +39,11 @@ const LEVEL_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 const INITIAL_BACKOFF_MS: u64 = 100;
 const BACKOFF_MS_MAX: u64 = 5_000;
 
-/// Sends requests for one namespace to the leader, on behalf of `who`.
+/// Sends requests for one namespace to the leader, on behalf of `identity`.
 #[derive(Clone)]
 pub(super) struct JobsClient {
     pub(super) subscription: Arc<Subscription>,
-    pub(super) who: String,
+    pub(super) identity: String,
     pub(super) namespace: String,
 }
 
@@ -55,10 +55,10 @@ pub(super) enum StepResponse {
     NotYet { wait_ms: u64 },
 }
 
-/// The result of looking up one job. `snapshot` is `None` if the job does not exist.
+/// The result of looking up one job. `observed` is `None` if the job does not exist.
 pub(super) struct JobLookup {
     pub(super) version: Version,
-    pub(super) snapshot: Option<Box<ObservedJob>>,
+    pub(super) observed: Option<Box<ObservedJob>>,
     pub(super) workers: JobWorkers,
 }
 
@@ -71,14 +71,14 @@ impl JobsClient {
         &self,
         job: JobId,
         id: ClaimId,
-        base_version: Version,
+        read_version: Version,
         step: JobStep,
     ) -> JobCommand {
         JobCommand {
             job,
             id,
-            by: self.who.clone(),
-            read_version: base_version,
+            by: self.identity.clone(),
+            read_version,
             at_ms: 0,
             step,
         }
@@ -107,31 +107,30 @@ impl JobsClient {
         match self.query(query).await? {
             JobsResponse::Job {
                 version,
-                observed: snapshot,
+                observed,
                 workers,
             } => Ok(JobLookup {
                 version,
-                snapshot,
+                observed,
                 workers,
             }),
             _ => Err(RequestError::Offline),
         }
     }
 
-    /// Returns whether a connected voter runs the first release.
-    pub(super) fn has_old_voters(&self) -> bool {
+    /// Returns whether a connected voter supports only feature level 1 (release 0.1.0).
+    pub(super) fn has_level_1_voters(&self) -> bool {
         self.subscription.network().client().min_voter_level() == level::INITIAL
     }
 
-    /// Returns the data stored beside a job's row, which is empty while a voter runs the first
-    /// release.
+    /// Returns the data stored beside a job's row, which is empty while a voter runs release 0.1.0.
     pub(super) async fn details(&self, job: JobId) -> Result<JobDetails, RequestError> {
-        if self.has_old_voters() {
+        if self.has_level_1_voters() {
             return Ok(JobDetails::default());
         }
         match self.query(JobsQuery::Details { job }).await {
             Ok(JobsResponse::Details(details)) => Ok(*details),
-            Err(RequestError::Offline) if self.has_old_voters() => Ok(JobDetails::default()),
+            Err(RequestError::Offline) if self.has_level_1_voters() => Ok(JobDetails::default()),
             Err(error) => Err(error),
             Ok(_) => Err(RequestError::Offline),
         }
@@ -180,9 +179,9 @@ impl JobsClient {
 
     /// Refuses an `onFailure` that a connected voter's release could not use.
     pub(super) fn check_supported(&self, action: Option<&Action>) -> Result<(), JobsError> {
-        let oldest = self.subscription.network().client().min_voter_level();
-        let needs_newer = action.is_some_and(Action::has_url_file) && oldest < QUEUE_LEVEL;
-        if needs_newer || self.has_old_voters() {
+        let min_level = self.subscription.network().client().min_voter_level();
+        let needs_newer = action.is_some_and(Action::has_url_file) && min_level < QUEUE_LEVEL;
+        if needs_newer || self.has_level_1_voters() {
             return Err(JobsError::not_finalized());
         }
         Ok(())
@@ -218,7 +217,7 @@ impl JobsClient {
                     .map(StepResponse::Committed)
                     .ok_or(RequestError::Offline)
             }
-            JobStepResponse::NotYet { wait_ms } => Ok(StepResponse::NotYet { wait_ms }),
+            JobStepResponse::RetryAfter { wait_ms } => Ok(StepResponse::NotYet { wait_ms }),
         }
     }
 
@@ -235,11 +234,11 @@ impl JobsClient {
     }
 
     pub(super) fn status(&self, lookup: JobLookup) -> Option<Status> {
-        Some(self.to_status(*lookup.snapshot?, &lookup.workers))
+        Some(self.to_status(*lookup.observed?, &lookup.workers))
     }
 
-    pub(super) fn to_status(&self, snapshot: ObservedJob, workers: &JobWorkers) -> Status {
-        Status::new(snapshot, workers, &self.namespace)
+    pub(super) fn to_status(&self, observed: ObservedJob, workers: &JobWorkers) -> Status {
+        Status::new(observed, workers, &self.namespace)
     }
 
     pub(super) fn parse_document(
@@ -271,6 +270,7 @@ impl JobsClient {
         Ok(created.await?.with_on_failure(document))
     }
 
+    /// Replaces the definition of an existing job with `document`.
     pub(super) async fn change(
         &self,
         id: ClaimId,
@@ -278,11 +278,11 @@ impl JobsClient {
         document: &JobDocument,
     ) -> Result<Status, JobsError> {
         // Keep past failures final, so that a change that adds retries does not run them again.
-        let keep_id = self.new_claim_id();
+        let finalize_id = self.new_claim_id();
         let job = existing.id();
-        let keep = self.command(job, keep_id, Version::ZERO, JobStep::FinalizeFailures);
-        self.commit(keep).await?;
-        // Voters of the first release understand only `Change`.
+        let finalize = self.command(job, finalize_id, Version::ZERO, JobStep::FinalizeFailures);
+        self.commit(finalize).await?;
+        // Voters of release 0.1.0 understand only `Change`.
         let use_legacy_step = document.on_failure.is_none() && !existing.has_on_failure();
         let changed = self.update(id, job, |job, _| {
             let spec = job.ok_or(JobsError::Missing)?.updated_spec(&document.spec);
@@ -297,6 +297,7 @@ impl JobsClient {
         Ok(changed.await?.with_on_failure(document))
     }
 
+    /// Commits a step with `commit_with_retry`, and returns the job's new status.
     pub(super) async fn update(
         &self,
         id: ClaimId,
@@ -304,12 +305,12 @@ impl JobsClient {
         step: impl Fn(Option<&Status>, Timestamp) -> Result<JobStep, JobsError>,
     ) -> Result<Status, JobsError> {
         let (reply, workers) = self.commit_with_retry(id, job, step).await?;
-        let snapshot = ObservedJob {
+        let observed = ObservedJob {
             job: reply.job.ok_or(JobsError::Missing)?,
             // A reply has no heartbeat ages, so assume that running executions are alive.
             heartbeat_ages_ms: Vec::new(),
         };
-        Ok(self.to_status(snapshot, &workers))
+        Ok(self.to_status(observed, &workers))
     }
 
     /// Builds a step from the job's current status and the leader's time, and commits it. If the

@@ -19,8 +19,8 @@ use crate::engine::state_machine::task::{Failure, Outcome};
 /// them.
 const VOTER_ENV_PREFIX: &str = "ONCE_";
 
-/// Set for a command that runs on behalf of a cluster, so that a `once` in it warns if it has no
-/// ticket.
+/// The environment variable that marks a command as running on behalf of a cluster, so that a
+/// nested `once` warns if it has no ticket.
 pub const OUTER_CLUSTER: &str = "ONCE_OUTER_CLUSTER";
 
 /// The first descriptor after the standard streams.

@@ -88,15 +88,18 @@ impl Dispatcher {
         }
     }
 
-    /// Starts a sender for each idle destination with work, and returns when more work is due.
+    /// Starts a sender for each idle destination with work, and returns the time until more work is
+    /// due.
     fn start_due(&mut self, mut queue: NotificationPage) -> Duration {
         self.active.retain(|_, sender| !sender.is_finished());
-        queue.queued.sort_by_key(|entry| entry.row.queued);
+        queue.queued.sort_by_key(|entry| entry.row.queued_version);
         let mut due = BTreeMap::<DestinationId, Vec<DueNotification>>::new();
         let mut next_due = Duration::MAX;
         for QueuedNotification { row, destination } in queue.queued {
-            let age = Duration::from_millis(queue.now_ms.abs_diff(row.queued_ms));
+            let age = Duration::from_millis(queue.now_ms.abs_diff(row.queued_at_ms));
             let has_destination = destination.is_some() || self.notifier.has_fallback();
+            // A notification that cannot be sent stays queued until its TTL ends, and is then
+            // discarded.
             let retry = row.retry.filter(|_| has_destination);
             let wait = match retry {
                 Some(retry) => Duration::from_millis(retry.remaining_ms(queue.now_ms)),
@@ -155,7 +158,7 @@ impl DestinationSender {
                 claim = self.claim(&due) => claim,
                 () = self.wait_for_stop_timeout() => return,
             };
-            let (delay, has_lost) = match claim {
+            let (delay, is_busy) = match claim {
                 Ok(NotificationClaim::Won(id, action, job)) => {
                     (self.attempt(&due, id, &action, &job).await, false)
                 }
@@ -164,7 +167,7 @@ impl DestinationSender {
                 Err(_) => return,
             };
             let delay_elapsed = sleep(delay.min(BUSY_INTERVAL));
-            if self.stop.run_until_cancelled(delay_elapsed).await.is_none() || has_lost {
+            if self.stop.run_until_cancelled(delay_elapsed).await.is_none() || is_busy {
                 return;
             }
         }
@@ -232,8 +235,11 @@ impl DestinationSender {
                 (result, error.retry_after().max(SEND_INTERVAL))
             }
         };
-        let pause_ms = busy_for.as_millis() as u64;
-        let settle = NotifyStep::Settle { result, pause_ms };
+        let cooldown_ms = busy_for.as_millis() as u64;
+        let settle = NotifyStep::Settle {
+            result,
+            cooldown_ms: cooldown_ms,
+        };
         // This fails only if the node shuts down, in which case the claim expires.
         let _ = self.commit(row, id, settle).await;
         busy_for
@@ -248,7 +254,7 @@ impl DestinationSender {
         let client = &self.notifier.client;
         let step = JobStep::Notify(NotifyCommand {
             kind: row.kind,
-            queued: row.queued,
+            queued_version: row.queued_version,
             step,
         });
         let command = client.command(row.job, id, Version::ZERO, step);

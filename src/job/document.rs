@@ -173,13 +173,13 @@ fn build_spec(mut job: NewJob, now: Timestamp) -> Result<JobSpec> {
     if let Some(message) = name.as_deref().and_then(|name| check_name(name).err()) {
         return invalid("name", message);
     }
-    let timeout = TIMEOUT_MS_MIN..=TIMEOUT_MS_MAX;
-    let timeout_ms = duration_ms("timeout", job.timeout.take(), timeout)?;
-    let start_within = 1_000..=START_WITHIN_MS_MAX;
-    let more = JobOptions {
+    let timeout_range = TIMEOUT_MS_MIN..=TIMEOUT_MS_MAX;
+    let timeout_ms = duration_ms("timeout", job.timeout.take(), timeout_range)?;
+    let start_within_range = 1_000..=START_WITHIN_MS_MAX;
+    let extension = JobOptions {
         name: name.unwrap_or_default(),
         overlap: build_overlap(&job)?,
-        start_within_ms: duration_ms("startWithin", job.start_within.take(), start_within)?,
+        start_within_ms: duration_ms("startWithin", job.start_within.take(), start_within_range)?,
     };
     let policy = build_policy(&mut job)?;
     let text = std::mem::take(&mut job.schedule);
@@ -206,10 +206,7 @@ fn build_spec(mut job: NewJob, now: Timestamp) -> Result<JobSpec> {
         description,
         action,
     };
-    let spec = JobSpec {
-        base,
-        extension: more,
-    };
+    let spec = JobSpec { base, extension };
     spec.check().or_else(|message| invalid("", message))?;
     Ok(spec)
 }

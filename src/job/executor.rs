@@ -88,7 +88,7 @@ impl Executor {
                 .lookup(JobsQuery::Get { job: self.job.id })
                 .await
             {
-                Ok(lookup) if lookup.snapshot.is_none() => StepOutcome::Job(None),
+                Ok(lookup) if lookup.observed.is_none() => StepOutcome::Job(None),
                 _ => StepOutcome::RetryAfter(
                     max_delay.min(Duration::from_millis(LIVENESS_TIMEOUT_MS / 3)),
                 ),
@@ -116,7 +116,7 @@ impl Executor {
                     );
                     let reason = format!("ticks missed: {ticks}");
                     let incident = self.incident(FailureKind::Missed, Slot::Tick(last), reason);
-                    return StepOutcome::NotRun(row, self.alert(incident));
+                    return StepOutcome::NotRun(row, self.notify_unless_queued(incident));
                 }
                 StepOutcome::Job(row)
             }
@@ -186,7 +186,7 @@ impl Executor {
         );
         if matches!(slot, Slot::Tick(_)) {
             let incident = self.incident(FailureKind::Failed, slot, result.reason());
-            return StepOutcome::NotRun(Some(row), self.alert(incident));
+            return StepOutcome::NotRun(Some(row), self.notify_unless_queued(incident));
         }
         StepOutcome::Job(Some(row))
     }
@@ -218,7 +218,7 @@ impl Executor {
         let has_failed = matches!(result.outcome, Outcome::Failed(_));
         if recorded == Ok(true) && has_failed && self.is_last_attempt(execution, &result) {
             let incident = self.incident(FailureKind::Failed, slot, result.reason());
-            self.alert(incident).await;
+            self.notify_unless_queued(incident).await;
         }
     }
 
@@ -227,12 +227,12 @@ impl Executor {
             kind,
             slot,
             reason,
-            worker: self.client.who.clone(),
+            worker: self.client.identity.clone(),
         }
     }
 
     /// Returns a future that reports a failure, unless the cluster has queued its notification.
-    pub(super) fn alert(&self, incident: Incident) -> BoxFuture<'static, ()> {
+    pub(super) fn notify_unless_queued(&self, incident: Incident) -> BoxFuture<'static, ()> {
         let notifier = (!self.has_queue).then(|| self.notifier.clone());
         let job = self.job.clone();
         Box::pin(async move {

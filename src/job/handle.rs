@@ -58,13 +58,13 @@ impl Jobs {
     /// [`when`](Self::when).
     pub fn new(network: &Network, namespace: impl AsRef<str>) -> Self {
         let node = network.node_id();
-        let who = network.name_of(node).unwrap_or_else(|| node.to_string());
+        let identity = network.name_of(node).unwrap_or_else(|| node.to_string());
         let namespace = namespace.as_ref().to_owned();
         let key = WatchKey::for_group(GroupId::of_jobs(&namespace));
         let subscription = Arc::new(Subscription::new(network, key));
         Self::from_client(JobsClient {
             subscription,
-            who,
+            identity,
             namespace,
         })
     }
@@ -72,9 +72,9 @@ impl Jobs {
     fn from_client(mut client: JobsClient) -> Self {
         // Sanitize the name: it is printed on terminals, and committed names must satisfy these
         // limits.
-        let who = &mut client.who;
-        who.retain(|c| !c.is_control());
-        who.truncate(who.floor_char_boundary(ACTOR_BYTES_MAX));
+        let identity = &mut client.identity;
+        identity.retain(|c| !c.is_control());
+        identity.truncate(identity.floor_char_boundary(ACTOR_BYTES_MAX));
         let when = When::new(
             client.subscription.view().clone(),
             client.subscription.clone(),
@@ -87,9 +87,9 @@ impl Jobs {
     /// is truncated to 128 bytes and stripped of control characters. It is informational and grants
     /// nothing.
     #[must_use]
-    pub fn identity(&self, who: impl Into<String>) -> Self {
+    pub fn identity(&self, identity: impl Into<String>) -> Self {
         let mut client = self.client().clone();
-        client.who = who.into();
+        client.identity = identity.into();
         Self::from_client(client)
     }
 
@@ -270,7 +270,7 @@ impl Jobs {
                     ..
                 } => {
                     let jobs = jobs.into_iter();
-                    page.extend(jobs.map(|snapshot| self.client().to_status(snapshot, &workers)));
+                    page.extend(jobs.map(|observed| self.client().to_status(observed, &workers)));
                     from = next;
                 }
                 _ => return Err(JobsError::Offline),
@@ -335,9 +335,9 @@ impl Jobs {
     ///
     /// As for [`pause`](Self::pause), and [`JobsError::ClockJumped`].
     pub async fn resume(&self, id: JobId) -> Result<Status, JobsError> {
-        let operation = self.client().new_claim_id();
+        let claim_id = self.client().new_claim_id();
         self.client()
-            .update(operation, id, |job, _| {
+            .update(claim_id, id, |job, _| {
                 let after = job.and_then(Status::resumes_after);
                 let after = after.ok_or(JobsError::Missing)?;
                 Ok(JobStep::ResumeFrom { after })
@@ -379,10 +379,10 @@ impl Jobs {
     /// As for [`pause`](Self::pause), except [`JobsError::Missing`]: deleting a missing job
     /// succeeds.
     pub async fn delete(&self, id: JobId) -> Result<(), JobsError> {
-        let operation = self.client().new_claim_id();
+        let claim_id = self.client().new_claim_id();
         let delete = |_: Option<&Status>, _| Ok(JobStep::Delete);
         self.client()
-            .commit_with_retry(operation, id, delete)
+            .commit_with_retry(claim_id, id, delete)
             .await
             .map(drop)
     }
@@ -486,9 +486,9 @@ impl Jobs {
     }
 
     async fn commit_step(&self, id: JobId, step: JobStep) -> Result<Status, JobsError> {
-        let operation = self.client().new_claim_id();
+        let claim_id = self.client().new_claim_id();
         self.client()
-            .update(operation, id, |_, _| Ok(step.clone()))
+            .update(claim_id, id, |_, _| Ok(step.clone()))
             .await
     }
 }
@@ -498,7 +498,7 @@ impl fmt::Debug for Jobs {
         f.debug_struct("Jobs")
             .field("group", &self.group_id())
             .field("version", &self.version())
-            .field("who", &self.client().who)
+            .field("who", &self.client().identity)
             .finish()
     }
 }

@@ -47,7 +47,7 @@ impl LeaderTime {
         let programs = JobWorkers::advertised_programs(rules.programs_allowed());
         loop {
             let heartbeat = JobsQuery::WorkerHeartbeat {
-                worker: client.who.clone(),
+                worker: client.identity.clone(),
                 programs: programs.clone(),
             };
             match client.query(heartbeat).await {

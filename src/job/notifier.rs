@@ -25,6 +25,7 @@ use crate::id::Version;
 use crate::metrics::NodeMetrics;
 use crate::sync::lock;
 
+/// The minimum time between two notifications of the same kind for one job.
 const QUIET_PERIOD: Duration = Duration::from_millis(REPORT_INTERVAL_MS);
 
 /// How long a direct notification is retried. A graceful shutdown waits for it.
@@ -135,6 +136,7 @@ impl Notifier {
         lock(&self.sent_at).remove(&(job.id, incident.kind));
     }
 
+    /// Returns whether the cluster's queue already covers this kind of failure of the job.
     async fn is_queued(&self, job: JobId, kind: FailureKind) -> bool {
         #[cfg(test)]
         if self.ignores_queue {
@@ -155,7 +157,7 @@ impl Notifier {
     /// Returns whether this worker wins the right to send the notification.
     async fn claim(&self, job: JobId, incident: &Incident) -> bool {
         // Level 2 has one quiet period for each job, which a missed tick must not start.
-        if incident.kind != FailureKind::Missed && !self.client.has_old_voters() {
+        if incident.kind != FailureKind::Missed && !self.client.has_level_1_voters() {
             let id = self.client.new_claim_id();
             let slot = incident.slot;
             let step = JobStep::ClaimFailureReport { slot };
@@ -163,10 +165,11 @@ impl Notifier {
             let commit = || async { Ok(self.client.commit(command.clone()).await?) };
             match retry_while_offline(commit).await.map(|reply| reply.refusal) {
                 Ok(Some(JobRefusal::NotFinalized)) => {}
-                refused => return refused == Ok(None),
+                result => return result == Ok(None),
             }
         }
-        // All workers learn of an abandoned execution, whereas the other kinds have one witness.
+        // The cluster cannot arbitrate, so deduplicate locally. That works for a failure that only
+        // one worker sees, but every worker sees an abandoned execution and would report it.
         if incident.kind == FailureKind::Abandoned {
             return false;
         }

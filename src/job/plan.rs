@@ -43,26 +43,29 @@ pub(super) enum Plan {
     CheckLiveness,
 }
 
+/// Returns the next step for a job. An active execution of an exclusive job comes first, then a
+/// requested manual run, then the schedule.
 pub(super) fn plan(job: &JobRow, schedule: &Schedule, clock: LeaderClock) -> Plan {
-    let open = job.active_executions().next();
-    if let Some(open) = open.filter(|_| job.spec.is_exclusive()) {
-        let is_paused = job.is_paused && matches!(open.slot, Slot::Tick(_));
-        return match job.phase(open) {
+    let active = job.active_executions().next();
+    if let Some(active) = active.filter(|_| job.spec.is_exclusive()) {
+        let is_paused = job.is_paused && matches!(active.slot, Slot::Tick(_));
+        return match job.phase(active) {
             ExecutionPhase::Waiting if is_paused => Plan::Idle,
-            ExecutionPhase::Waiting => Plan::Claim(open.slot, open.attempt + 1),
+            ExecutionPhase::Waiting => Plan::Claim(active.slot, active.attempt + 1),
             _ => Plan::CheckLiveness,
         };
     }
     if let Some(request) = job.pending_manual_run() {
         return Plan::Claim(Slot::Now(request), 1);
     }
-    match (job.is_paused || job.is_exhausted, open) {
+    match (job.is_paused || job.is_exhausted, active) {
         (false, _) => plan_ticks(job, schedule, clock),
         (true, None) => Plan::Idle,
         (true, Some(_)) => Plan::CheckLiveness,
     }
 }
 
+/// Plans the ticks after `last_tick`: waits for the first, claims one, or records some as skipped.
 fn plan_ticks(job: &JobRow, schedule: &Schedule, clock: LeaderClock) -> Plan {
     let ticks = Ticks {
         job,

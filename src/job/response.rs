@@ -99,8 +99,8 @@ fn retry_decision(status: StatusCode, retry_after: &str, now: Timestamp) -> Opti
     if (status.is_client_error() || status.is_redirection()) && !is_transient {
         return Some(Retry::Never);
     }
-    let pause_ms = parse_retry_after_ms(retry_after, now)?;
-    Some(Retry::After { delay_ms: pause_ms })
+    let delay_ms = parse_retry_after_ms(retry_after, now)?;
+    Some(Retry::After { delay_ms })
 }
 
 /// Returns the delay that a response requests in `Retry-After`, or zero.
@@ -153,7 +153,7 @@ mod tests {
     #[test]
     fn status_and_retry_after_determine_retry() {
         let now = "2015-10-21T07:27:00Z".parse().unwrap();
-        let after = |pause_ms| Some(Retry::After { delay_ms: pause_ms });
+        let after = |delay_ms| Some(Retry::After { delay_ms });
         for (status, retry_after, expected) in [
             (503, "", None),
             (503, "120", after(120_000)),

@@ -41,7 +41,7 @@ pub struct NextRun {
 /// A snapshot of a job. All times are by the leader's clock.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Status {
-    snapshot: ObservedJob,
+    observed: ObservedJob,
     /// The data stored beside the job's row. Empty in listings.
     details: JobDetails,
     notification_error: Option<String>,
@@ -51,8 +51,8 @@ pub struct Status {
 }
 
 impl Status {
-    pub(super) fn new(snapshot: ObservedJob, workers: &JobWorkers, namespace: &str) -> Self {
-        let program = snapshot.job.spec.program();
+    pub(super) fn new(observed: ObservedJob, workers: &JobWorkers, namespace: &str) -> Self {
+        let program = observed.job.spec.program();
         let no_worker_note = match (workers.can_run(program), program) {
             (true, _) => None,
             (false, Some(program)) if workers.count > 0 => Some(format!(
@@ -64,7 +64,7 @@ impl Status {
             )),
         };
         Self {
-            snapshot,
+            observed,
             details: JobDetails::default(),
             notification_error: None,
             no_worker_note,
@@ -80,12 +80,12 @@ impl Status {
     /// most severe kind first.
     pub(super) fn add_notification(&mut self, queued: &NotificationRow) {
         let Some(error) = &queued.error else { return };
-        let next = match queued.retry {
+        let disposition = match queued.retry {
             Some(_) => "to be retried",
             None => "given up",
         };
         self.notification_error
-            .get_or_insert_with(|| format!("notification failed, {next}: {error}"));
+            .get_or_insert_with(|| format!("notification failed, {disposition}: {error}"));
     }
 
     /// Returns why a failure notification of this job has not been delivered.
@@ -107,17 +107,17 @@ impl Status {
 
     /// Returns the job's ID, which is never reused.
     pub fn id(&self) -> JobId {
-        self.snapshot.job.id
+        self.observed.job.id
     }
 
     /// Returns the job's name, if it has one.
     pub fn name(&self) -> Option<&str> {
-        self.snapshot.job.spec.name()
+        self.observed.job.spec.name()
     }
 
     /// Returns whether the job has this spec, ignoring when it was created.
     pub(super) fn matches_spec(&self, spec: &JobSpec) -> bool {
-        let current = &self.snapshot.job.spec;
+        let current = &self.observed.job.spec;
         let mut spec = spec.clone();
         spec.base.after = current.after;
         **current == spec
@@ -131,37 +131,37 @@ impl Status {
     pub(super) fn zone(&self) -> TimeZone {
         // The fallback only affects display: this build does not schedule a job whose zone it does
         // not know.
-        TimeZone::get(&self.snapshot.job.spec.zone).unwrap_or(TimeZone::UTC)
+        TimeZone::get(&self.observed.job.spec.zone).unwrap_or(TimeZone::UTC)
     }
 
     /// Returns the parsed schedule, or `None` if this build cannot parse it.
     pub(super) fn schedule(&self) -> Option<Schedule> {
-        Schedule::from_spec(&self.snapshot.job.spec).ok()
+        Schedule::from_spec(&self.observed.job.spec).ok()
     }
 
     /// Returns whether the job is paused. Its ticks do not run until it is resumed.
     pub fn is_paused(&self) -> bool {
-        self.snapshot.job.is_paused
+        self.observed.job.is_paused
     }
 
     /// Returns whether a non-recurring job has run or missed its tick.
     pub fn is_over(&self) -> bool {
-        self.snapshot.job.is_exhausted
+        self.observed.job.is_exhausted
     }
 
     /// Returns the IANA name of the schedule's time zone.
     pub fn timezone(&self) -> &str {
-        &self.snapshot.job.spec.zone
+        &self.observed.job.spec.zone
     }
 
     /// Returns whether the job repeats instead of running once.
     pub fn is_recurring(&self) -> bool {
-        self.snapshot.job.spec.is_recurring
+        self.observed.job.spec.is_recurring
     }
 
     /// Returns up to `limit` upcoming runs, or none if the job is paused or over.
     pub fn next_runs(&self, limit: usize) -> Vec<NextRun> {
-        let job = &self.snapshot.job;
+        let job = &self.observed.job;
         let limit = match (job.is_paused || job.is_exhausted, job.spec.is_recurring) {
             (true, _) => 0,
             (false, true) => limit,
@@ -182,7 +182,7 @@ impl Status {
     /// Explains why a scheduled job is not running: it has no worker, a clock was ahead, or its
     /// only tick passed while it was paused.
     pub fn note(&self) -> Option<String> {
-        let job = &self.snapshot.job;
+        let job = &self.observed.job;
         if job.is_paused || job.is_exhausted {
             return None;
         }
@@ -210,7 +210,7 @@ impl Status {
     /// Returns whether ticks far in the future have already run, which means that a clock was
     /// ahead.
     fn is_ahead(&self, schedule: &Schedule) -> bool {
-        let due = schedule.due(self.snapshot.job.last_tick);
+        let due = schedule.due(self.observed.job.last_tick);
         due.is_some_and(|due| {
             due.as_millisecond() - self.now.as_millisecond() > CLOCK_AHEAD_THRESHOLD_MS
         })
@@ -219,7 +219,7 @@ impl Status {
     /// Returns the spec to store when the job is updated to `spec`. Fails if a new schedule's only
     /// tick has passed.
     pub(super) fn updated_spec(&self, spec: &JobSpec) -> Result<JobSpec, JobError> {
-        let has_same_schedule = !self.is_over() && self.snapshot.job.spec.has_same_schedule(spec);
+        let has_same_schedule = !self.is_over() && self.observed.job.spec.has_same_schedule(spec);
         let mut changed = if has_same_schedule {
             // Skip the checks for new schedules: a past tick may still be waiting for a worker or a
             // retry.
@@ -228,16 +228,17 @@ impl Status {
             document::spec_created_at(spec, self.now)?
         };
         changed.base.after = self.continues_after(spec).unwrap_or(changed.after);
-        // An open tick can block a change of zone. The job would continue after that tick, which
-        // may be hours away in the new zone, and a retry would get a different idempotency key.
-        let has_retries = self.snapshot.job.is_at_least_once();
-        let blocks_zone_change = |open: &job::ExecutionRow| match open.slot {
+        // An active execution of a tick can block a change of zone. The job would continue after
+        // that tick, which may be hours away in the new zone, and a retry would get a different
+        // idempotency key.
+        let has_retries = self.observed.job.is_at_least_once();
+        let blocks_zone_change = |active: &job::ExecutionRow| match active.slot {
             Slot::Tick(tick) => has_retries || tick > changed.after,
             Slot::Now(_) => false,
         };
-        if spec.zone != self.snapshot.job.spec.zone
+        if spec.zone != self.observed.job.spec.zone
             && self
-                .snapshot
+                .observed
                 .job
                 .active_executions()
                 .any(blocks_zone_change)
@@ -257,7 +258,7 @@ impl Status {
     /// clock was ahead.
     fn continues_after(&self, spec: &JobSpec) -> Option<Tick> {
         let schedule = Schedule::from_spec(spec).ok()?;
-        let job = &self.snapshot.job;
+        let job = &self.observed.job;
         let now = schedule.tick_at(self.now)?;
         if spec.zone == job.spec.zone && !self.is_ahead(&schedule) {
             Some(now.max(job.last_tick))
@@ -268,23 +269,23 @@ impl Status {
 
     /// Returns the tick after which the job continues when it is resumed.
     pub(super) fn resumes_after(&self) -> Option<Tick> {
-        self.continues_after(&self.snapshot.job.spec)
+        self.continues_after(&self.observed.job.spec)
     }
 
     /// Explains how the schedule is interpreted, if that may be surprising.
     pub fn hint(&self) -> Option<String> {
-        Schedule::hint(&self.snapshot.job.spec.schedule)
+        Schedule::hint(&self.observed.job.spec.schedule)
     }
 
     /// Returns the version of the job's last change.
     pub fn version(&self) -> Version {
-        self.snapshot.job.changed
+        self.observed.job.changed
     }
 
     /// Returns up to 16 of the latest executions, oldest first. Use
     /// [`Jobs::executions`](super::Jobs::executions) for older ones.
     pub fn history(&self) -> Vec<Execution> {
-        let executions = self.snapshot.job.executions.iter();
+        let executions = self.observed.job.executions.iter();
         executions
             .map(|execution| self.execution(execution))
             .collect()
@@ -325,8 +326,8 @@ impl Status {
     }
 
     fn execution(&self, execution: &job::ExecutionRow) -> Execution {
-        let job = &self.snapshot.job;
-        let heartbeat_ages = self.snapshot.heartbeat_ages_ms.iter();
+        let job = &self.observed.job;
+        let heartbeat_ages = self.observed.heartbeat_ages_ms.iter();
         let is_unresponsive =
             |(slot, ms): &(Slot, u64)| *slot == execution.slot && *ms >= LIVENESS_TIMEOUT_MS;
         let state = match job.phase(execution) {
@@ -388,8 +389,8 @@ impl Status {
 
     #[doc(hidden)]
     pub fn view(&self) -> JobView {
-        let job = &self.snapshot.job;
-        let spec = &self.snapshot.job.spec;
+        let job = &self.observed.job;
+        let spec = &self.observed.job.spec;
         let format_ms = |ms: u64| duration::format(Duration::from_millis(ms));
         let (call, command) = match &spec.action {
             Action::Call(call) => (Some(call), None),

@@ -1,4 +1,5 @@
-//! The worker's protocol for one slot of a job: claim, heartbeat, and record the outcome.
+//! The worker's protocol for one slot of a job (a scheduled tick or a manual run): claim it, send
+//! heartbeats, and record the outcome.
 
 use std::sync::Arc;
 use std::time::Duration;

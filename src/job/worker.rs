@@ -74,7 +74,7 @@ struct Worker {
     /// Direct notifications for ticks that this worker did not run. They do not count toward
     /// `RUNNING_MAX`, or a slow webhook would cause more missed ticks. The quiet period bounds
     /// their number.
-    alerts: JoinSet<()>,
+    notifications: JoinSet<()>,
 }
 
 struct TrackedJob {
@@ -122,7 +122,7 @@ pub(super) async fn run_worker(
     let result = client.subscription.unless_down(working).await;
     // Abort the remaining tasks and wait for them, so that no command outlives this call.
     worker.running.shutdown().await;
-    worker.alerts.shutdown().await;
+    worker.notifications.shutdown().await;
     Ok(result??)
 }
 
@@ -147,7 +147,7 @@ impl Worker {
             steps: JoinSet::new(),
             running: JoinSet::new(),
             running_by_job: BTreeMap::new(),
-            alerts: JoinSet::new(),
+            notifications: JoinSet::new(),
         }
     }
 
@@ -177,7 +177,7 @@ impl Worker {
                         self.untrack_idle();
                         cursor = Version::ZERO;
                     }
-                    changes = self::wait_for_changes(self.client.clone(), cursor);
+                    changes = wait_for_changes(self.client.clone(), cursor);
                 }
                 Some(completed) = self.steps.join_next() => {
                     if let Ok(completed) = completed {
@@ -189,7 +189,7 @@ impl Worker {
                         self.on_execution_finished(id);
                     }
                 }
-                Some(_) = self.alerts.join_next() => {}
+                Some(_) = self.notifications.join_next() => {}
                 () = sleep(sleep_for), if !self.is_stopping => {}
             }
             if !self.is_stopping {
@@ -199,10 +199,10 @@ impl Worker {
         Ok(())
     }
 
-    /// Returns whether all work has drained. Steps and alerts count, because an unconfirmed claim
-    /// may be ours to run and an alert may already be recorded as sent.
+    /// Returns whether all work has drained. Steps and notifications count, because an unconfirmed
+    /// claim may be this worker's to run and a notification may already be recorded as sent.
     fn is_idle(&self) -> bool {
-        self.steps.is_empty() && self.running.is_empty() && self.alerts.is_empty()
+        self.steps.is_empty() && self.running.is_empty() && self.notifications.is_empty()
     }
 
     fn sleep_ms(&self) -> u64 {
@@ -283,7 +283,8 @@ impl Worker {
         let since_ms = self.time.now_ms().saturating_sub(REPORT_INTERVAL_MS);
         for incident in abandoned_incidents(job, base_version, since_ms) {
             let executor = self.executor(Arc::clone(job));
-            self.alerts.spawn(executor.alert(incident));
+            self.notifications
+                .spawn(executor.notify_unless_queued(incident));
         }
     }
 
@@ -343,22 +344,24 @@ impl Worker {
             && self.can_start()
         {
             self.set_due(id, None);
-            self.start(id, due_ms, now_ms);
+            self.evaluate(id, due_ms, now_ms);
         }
     }
 
-    fn start(&mut self, id: JobId, due_ms: u64, now_ms: u64) {
+    /// Plans a job, and either spawns its next step or sets its timer. `due_ms` is 0 if the job has
+    /// just changed.
+    fn evaluate(&mut self, id: JobId, due_ms: u64, now_ms: u64) {
         let Some(tracked) = self.tracked.get_mut(&id).filter(|tracked| !tracked.is_busy) else {
             return;
         };
         let clock = LeaderClock {
             now_ms,
             started_ms: self.started_ms,
-            jitter_ms: jitter_ms(&self.client.who, id),
+            jitter_ms: jitter_ms(&self.client.identity, id),
         };
         let step = match plan(&tracked.job, &tracked.schedule, clock) {
             Plan::Idle => return self.untrack(id),
-            // An execution is open, and its worker may die before the next tick.
+            // An execution is active, and its worker may die before the next tick.
             Plan::WaitUntil(at_ms) if tracked.job.active_executions().next().is_some() => {
                 if due_ms == 0 {
                     return self.set_due(id, Some(at_ms.min(now_ms + LIVENESS_TIMEOUT_MS)));
@@ -394,7 +397,7 @@ impl Worker {
         let base_version = tracked.job.changed;
         let job = tracked.job.clone();
         let executor = self.executor(job);
-        self.spawn(id, base_version, async move { executor.run(step).await });
+        self.spawn_step(id, base_version, async move { executor.run(step).await });
     }
 
     fn executor(&self, job: Arc<JobRow>) -> Executor {
@@ -408,7 +411,7 @@ impl Worker {
         }
     }
 
-    fn spawn(
+    fn spawn_step(
         &mut self,
         id: JobId,
         base_version: Version,
@@ -448,8 +451,8 @@ impl Worker {
                 self.set_due(completed.id, Some(due_ms));
             }
             StepOutcome::Job(None) => self.untrack(completed.id),
-            StepOutcome::NotRun(job, alert) => {
-                self.alerts.spawn(alert);
+            StepOutcome::NotRun(job, notification) => {
+                self.notifications.spawn(notification);
                 let outcome = StepOutcome::Job(job);
                 self.on_step_completed(CompletedStep {
                     outcome,
@@ -510,8 +513,8 @@ async fn catch_step_panic(id: JobId, work: impl Future<Output = StepOutcome>) ->
 }
 
 /// Returns this worker's deterministic claim jitter for a job.
-fn jitter_ms(who: &str, id: JobId) -> u64 {
-    let hash = blake3::hash(format!("{who}/{id}").as_bytes());
+fn jitter_ms(identity: &str, id: JobId) -> u64 {
+    let hash = blake3::hash(format!("{identity}/{id}").as_bytes());
     let [first, second, ..] = *hash.as_bytes();
     u64::from(u16::from_be_bytes([first, second])) * JITTER_MS_MAX / (1 << 16)
 }

@@ -39,12 +39,10 @@ impl Lease {
         leases: &Leases,
         name: &str,
     ) -> Result<ControlFlow<Self, Version>, LeaseError> {
-        let LeaseOptions {
-            identity: who, ttl, ..
-        } = &leases.shared.options;
+        let LeaseOptions { identity, ttl, .. } = &leases.shared.options;
         let ttl_ms = ttl.as_millis().try_into().unwrap_or(u64::MAX);
         check_ttl(ttl_ms).map_err(invalid)?;
-        check_holder(who).map_err(invalid)?;
+        check_holder(identity).map_err(invalid)?;
         let subscription = leases.subscription();
         loop {
             // A node that stopped before the response arrived could not release the lease.
@@ -63,7 +61,7 @@ impl Lease {
             let request = Acquire {
                 name: name.into(),
                 claim: lease.claim,
-                holder: who.clone(),
+                holder: identity.clone(),
                 ttl_ms,
                 read_version: subscription.view().cached_version(),
             };
@@ -91,6 +89,7 @@ impl Lease {
                 let _ = lease.release().await;
                 continue;
             }
+            // The state machine leaves a lease free only if the namespace is full.
             if outcome == LeaseState::Free {
                 return Err(LeaseError::Full);
             }
@@ -99,7 +98,8 @@ impl Lease {
             if outcome == LeaseState::Held {
                 return Ok(ControlFlow::Continue(version));
             }
-            // The lease changed after `seen`. Retry with the version that was just observed.
+            // The lease changed after `read_version`. Retry with the version that was just
+            // observed.
         }
     }
 

@@ -148,7 +148,7 @@ const DEFAULT_TTL: Duration = Duration::from_secs(15);
 /// How often a waiter reads again without a notification, because the voter that serves its
 /// subscription may have stopped applying entries.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(15);
-const WATCH_TIMEOUT: Option<Duration> = Some(RECHECK_INTERVAL);
+const WATCH_POLL_INTERVAL: Option<Duration> = Some(RECHECK_INTERVAL);
 
 /// The backoff before a waiter retries a request that no quorum has confirmed.
 const RETRY_BACKOFF: Duration = Duration::from_millis(50);
@@ -205,8 +205,8 @@ impl Leases {
     }
 
     /// Returns a handle to the same namespace that holds leases under this name or address, which
-    /// others see in [`Holder::identity`]. It is limited to 128 bytes and does not affect who gets
-    /// a lease.
+    /// others see in [`Holder::who`]. It is limited to 128 bytes and does not affect who gets a
+    /// lease.
     #[must_use]
     pub fn identity(&self, identity: impl Into<String>) -> Self {
         self.derive(|options| options.identity = identity.into())

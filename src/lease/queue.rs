@@ -101,7 +101,7 @@ impl<'a> LeaseQueue<'a> {
         self.acquire_queued(entry, identity).await
     }
 
-    /// Joins the queue, retrying while there is no quorum. Whoever joins after this returns is
+    /// Joins the queue, retrying while there is no quorum. Waiters that join after this returns are
     /// served later. Dropping the entry leaves the queue.
     pub async fn enqueue(&self) -> Result<Lease, LeaseError> {
         loop {
@@ -169,8 +169,9 @@ impl<'a> LeaseQueue<'a> {
         }
     }
 
-    /// Continues with the name of the lease or entry to wait for, and a version at which it was
-    /// held.
+    /// Acquires the lease if it is free and the entry with this token is the oldest. Otherwise
+    /// returns `Continue` with the name of the lease or entry to wait for, and a version at which
+    /// it was held.
     ///
     /// The queue is read again after each wait, because a predecessor that is gone may have given
     /// up while earlier waiters remain.
@@ -208,7 +209,8 @@ impl<'a> LeaseQueue<'a> {
             .leases
             .read_pages(as_of, &self.prefix, is_entry)
             .await?;
-        // The leader rejects an acquisition that names a version before the lease's last change.
+        // Record the version for the next acquisition, which is rejected if its `read_version`
+        // predates the lease's last change.
         self.leases.subscription().observe_version(version, None);
         entries.retain(|(name, _)| is_entry(name));
         entries.sort_by_key(|(_, row)| row.changed);

@@ -119,7 +119,7 @@ impl RemoteHolder {
         // leader confirms on renewal.
         let mut as_of = AsOf::AtLeast(Version::ZERO);
         while Instant::now() < deadline {
-            let (seen, current) = self.read_holder(as_of, name).await?;
+            let (read_version, current) = self.read_holder(as_of, name).await?;
             let was_linearizable = std::mem::replace(&mut as_of, AsOf::Now) == AsOf::Now;
             match current {
                 Some((holder, held)) if self.is_current_holder(&held) => {
@@ -141,7 +141,7 @@ impl RemoteHolder {
                     });
                 }
                 _ => {
-                    if let Some(token) = self.acquire(name, seen).await? {
+                    if let Some(token) = self.acquire(name, read_version).await? {
                         return Ok(RemoteLease::held_by_caller(Holder {
                             lease: name.into(),
                             who: self.leases.shared.options.identity.clone(),
@@ -173,7 +173,7 @@ impl RemoteHolder {
     /// `true`, but the lease is not renewed.
     ///
     /// A call that failed or was cancelled may still take effect, and [`hold`](Self::hold) renews
-    /// the old token until it does. Retry the release until it succeeds, or use a new id, before
+    /// the old token until it does. Retry the release until it succeeds, or use a new ID, before
     /// you acquire the lease again.
     ///
     /// # Errors
@@ -256,9 +256,13 @@ impl RemoteHolder {
         Ok(is_alive)
     }
 
-    /// Acquires a lease that, at version `seen`, was free or held by this client with other
+    /// Acquires a lease that, at `read_version`, was free or held by this client with other
     /// settings. Returns the fencing token, or `None` if the lease has changed since.
-    async fn acquire(&self, name: &str, seen: Version) -> Result<Option<Version>, LeaseError> {
+    async fn acquire(
+        &self,
+        name: &str,
+        read_version: Version,
+    ) -> Result<Option<Version>, LeaseError> {
         let subscription = self.leases.subscription();
         let session = SessionId {
             node: self.node,
@@ -270,7 +274,7 @@ impl RemoteHolder {
             claim: ClaimId(subscription.network().random_id()),
             holder: self.leases.shared.options.identity.clone(),
             ttl_ms: ttl_ms(&self.leases),
-            read_version: seen,
+            read_version,
         });
         match subscription
             .commit(Op::Lease(LeaseCommand { session, step }))

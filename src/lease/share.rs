@@ -23,7 +23,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::assignment::{Moves, member_name, rebalance};
 use super::error::invalid;
-use super::{Lease, LeaseError, Leases, WATCH_TIMEOUT};
+use super::{Lease, LeaseError, Leases, WATCH_POLL_INTERVAL};
 use crate::engine::client::RequestError;
 use crate::engine::state_machine::task::ClaimId;
 use crate::executor::sleep;
@@ -240,7 +240,7 @@ impl Rebalancer {
         slots: &Range<u32>,
         member: &Lease,
     ) -> Result<(), LeaseError> {
-        let mut watcher = KeyWatcher::new(&**leases.subscription(), WATCH_TIMEOUT);
+        let mut watcher = KeyWatcher::new(&**leases.subscription(), WATCH_POLL_INTERVAL);
         loop {
             let rebalancing = async {
                 let (version, rows) = leases.read_monotonic(None).await?;

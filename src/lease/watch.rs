@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use futures::stream::{BoxStream, StreamExt, try_unfold};
 
-use super::{LeaseError, Leases, WATCH_TIMEOUT};
+use super::{LeaseError, Leases, WATCH_POLL_INTERVAL};
 use crate::engine::client::RequestError;
 use crate::engine::protocol::AsOf;
 use crate::engine::state_machine::lease::{INTERNAL_PREFIX, LeaseRow};
@@ -80,7 +80,7 @@ impl LeaseChanges {
         only: Option<String>,
     ) -> BoxStream<'static, Result<Vec<Holder>, LeaseError>> {
         let changes = Self {
-            watcher: KeyWatcher::new(leases.subscription().clone(), WATCH_TIMEOUT),
+            watcher: KeyWatcher::new(leases.subscription().clone(), WATCH_POLL_INTERVAL),
             leases,
             only,
             last_item: None,
@@ -118,7 +118,7 @@ pub(super) async fn next_holder(
     name: &str,
     last_token: Option<Version>,
 ) -> Result<Option<Holder>, LeaseError> {
-    let mut watcher = KeyWatcher::new(&**leases.subscription(), WATCH_TIMEOUT);
+    let mut watcher = KeyWatcher::new(&**leases.subscription(), WATCH_POLL_INTERVAL);
     loop {
         // Read linearizably, because `last_token` may come from a node that is ahead of this one.
         let result = leases.read(AsOf::Now, Some(name)).await;

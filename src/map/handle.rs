@@ -429,7 +429,8 @@ where
     {
         let slot = match encode_key(&key) {
             Ok(slot) => slot,
-            // This error has to return a value, so `init` runs.
+            // `ClaimError::Encoding` carries the value, so `init` has to run even though the key is
+            // invalid.
             Err(error) => {
                 let value = init().await.map_err(InitError::Init)?;
                 return Err(InitError::Claim(ClaimError::Encoding(value, error)));

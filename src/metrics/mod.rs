@@ -77,7 +77,7 @@ macro_rules! define_metrics {
                 }
             }
 
-            pub(crate) fn metrics(&self) -> Metrics {
+            pub(crate) fn snapshot(&self) -> Metrics {
                 Metrics {
                     $($field: self.$field.get(),)+
                 }
@@ -247,7 +247,7 @@ impl Default for NodeMetrics {
 
 impl std::fmt::Debug for NodeMetrics {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        self.metrics().fmt(f)
+        self.snapshot().fmt(f)
     }
 }
 
@@ -290,7 +290,7 @@ mod tests {
         metrics.proposals.add(2);
         metrics.subscriptions.add(3);
         metrics.sync_records.record(7);
-        let snapshot = metrics.metrics();
+        let snapshot = metrics.snapshot();
         assert_eq!((snapshot.proposals, snapshot.decisions), (2, 0));
         assert_eq!((snapshot.subscriptions, snapshot.sync_records.sum), (3, 7));
     }

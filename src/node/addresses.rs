@@ -25,7 +25,8 @@ pub(super) async fn for_voter(
 ) -> Result<Vec<SocketAddr>, NetworkError> {
     let resolved = lookup(own_addr).await;
     let selected = select_local(own_addr, resolved, is_local_ip)?;
-    // Names that do not resolve yet cost seconds, so look them up only if it matters.
+    // Names that do not resolve yet cost seconds, so look up the other voters only if a remote one
+    // would change the result. `WILDCARDS` stands in for a remote voter.
     if !is_loopback_only_name(own_addr, &selected, &WILDCARDS) {
         return Ok(selected);
     }

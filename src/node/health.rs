@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::engine::peer::Links;
 use crate::engine::server::{HealthReport, HealthRequest, PROBE_TIMEOUT, Server, health_report};
-use crate::engine::storage::SLOW_SYNC;
+use crate::engine::storage::SLOW_FSYNC_THRESHOLD;
 use crate::id::NodeId;
 use crate::metrics::NodeMetrics;
 use crate::sync::lock;
@@ -61,17 +61,19 @@ impl VoterHealth {
         }
     }
 
+    /// Describes each cause for which this voter may delay writes.
     pub(super) fn delays(&self) -> impl Iterator<Item = String> {
         let slow = |operation: &str, time: Option<Duration>, limit| {
             let time = time.filter(|time| *time >= limit)?;
             Some(format!("{operation} takes {} ms", time.as_millis()))
         };
         let round_trip = slow("a round trip", self.round_trip, SLOW_ROUND_TRIP);
-        let fsync = slow("an fsync", self.fsync, SLOW_SYNC);
+        let fsync = slow("an fsync", self.fsync, SLOW_FSYNC_THRESHOLD);
         [self.fault(), round_trip, fsync].into_iter().flatten()
     }
 }
 
+/// Requests health reports from the voters, and keeps the latest for status snapshots.
 pub(super) struct HealthMonitor {
     links: Arc<Links>,
     server: Option<Arc<Server>>,
@@ -103,11 +105,13 @@ impl HealthMonitor {
     pub(super) async fn run_polls(self: Arc<Self>, metrics: Arc<NodeMetrics>) {
         let Some(server) = &self.server else { return };
         // An earlier poll would find no connections, and leave the first interval without data.
-        let mut contact = server.leader_contact();
-        let connected = contact.wait_for(|contact| contact.is_connected);
+        let mut leader_contact = server.leader_contact();
+        let connected = leader_contact.wait_for(|contact| contact.is_connected);
         let _ = timeout(POLL_INTERVAL, connected).await;
         let mut committed = 0;
         loop {
+            // Voters are compared with the previous round's commit index, so entries that are still
+            // being replicated do not make one count as behind.
             let round = self.collect(committed, false).await;
             committed = round.committed;
             for time in &round.response_times {

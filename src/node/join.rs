@@ -23,7 +23,7 @@ pub async fn briefly(
         (total_timeout / 4).clamp(Duration::from_millis(500), Duration::from_secs(5));
     let mut builder =
         NetworkBuilder::from_ticket(ticket).write_timeout_ms(write_timeout.as_millis() as u64);
-    builder.link_config = LinkConfig::short_lived();
+    builder.link_config = LinkConfig::ephemeral_type();
     builder.relay = relay.map(Ok);
     builder.start().await
 }

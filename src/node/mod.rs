@@ -449,12 +449,12 @@ impl Network {
         &self.node.client
     }
 
-    /// Returns the token that is cancelled when the node has stopped.
+    /// Returns the token that is canceled when the node has stopped.
     pub(crate) fn stop_token(&self) -> &CancellationToken {
         self.node.links.shutdown_token()
     }
 
-    /// Spawns a task that is cancelled when the node stops.
+    /// Spawns a task that is canceled when the node stops.
     pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
         self.node.links.spawn(task);
     }
@@ -465,14 +465,15 @@ impl Network {
         self.spawn(self.node.cleanup_tasks.track_future(task));
     }
 
-    /// Makes a shutdown wait briefly for the returned token. `None` if a shutdown has begun.
+    /// Returns a guard that a graceful shutdown briefly waits for until it is dropped, or `None` if
+    /// a shutdown has begun.
     pub(crate) fn delay_shutdown(&self) -> Option<TaskTrackerToken> {
         // Take the token before the check: a shutdown cancels first, then counts the tokens.
         let token = self.node.cleanup_tasks.token();
         (!self.draining().is_cancelled()).then_some(token)
     }
 
-    /// Returns the token that is cancelled when a graceful shutdown begins, while the node is still
+    /// Returns the token that is canceled when a graceful shutdown begins, while the node is still
     /// connected.
     pub(crate) fn draining(&self) -> &CancellationToken {
         &self.node.draining

@@ -20,7 +20,7 @@ use crate::engine::state_machine::job::{self, JobId, JobStep, Retry, Slot};
 use crate::engine::state_machine::task::{ClaimId, Failure};
 use crate::engine::state_machine::{self, Command, Op};
 use crate::engine::storage::{
-    DataDir, Disk, Log, LogConfig, LogPosition, LogWriter, OpenError, SmallFile, StateConfig,
+    AtomicFile, DataDir, Disk, Log, LogConfig, LogPosition, LogWriterMode, OpenError, StateConfig,
     StatePage, StorageError, Vote, VoterState,
 };
 use crate::engine::transport::PeerKey;
@@ -38,8 +38,8 @@ pub(crate) struct RestoringVoter {
 /// the Unix time, so that fencing tokens never decrease, even across repeated restores.
 const COMMANDS_PER_MS_MAX: u64 = 100;
 
-/// The index gap to use if the clock is wrong: more commands than a cluster commits between two
-/// backups.
+/// How far the log index jumps if the clock is too far behind to advance it: more commands than a
+/// cluster commits between two backups.
 const COMMANDS_SINCE_BACKUP_MAX: u64 = 1 << 36;
 
 impl RestoringVoter {
@@ -109,7 +109,7 @@ impl RestoringVoter {
             network: Some(NetworkId(rand::random())),
             ..Identity::with_id(&head.network_name, name, id)
         };
-        let file = SmallFile::new(self.disk.clone(), IDENTITY);
+        let file = AtomicFile::new(self.disk.clone(), IDENTITY);
         let written = file.replace(&identity.encode());
         written.map_err(|error| NetworkError::from_open_error(&self.dir, error))?;
         self.state.close();
@@ -117,7 +117,7 @@ impl RestoringVoter {
         Ok(())
     }
 
-    /// Closes the open runs of `jobs` and pauses them. Returns the last applied position.
+    /// Ends the active executions of `jobs` and pauses them. Returns the last applied position.
     fn pause_jobs(
         &self,
         mut position: LogPosition,
@@ -143,15 +143,15 @@ impl RestoringVoter {
                 ]
             };
             let mut steps = Vec::new();
-            for run in row.active_executions() {
-                let claim = run.claim;
-                let slot = run.slot;
-                match (row.is_at_least_once(), &run.end) {
+            for execution in row.active_executions() {
+                let claim = execution.claim;
+                let slot = execution.slot;
+                match (row.is_at_least_once(), &execution.end) {
                     (false, _) => steps.push((claim, JobStep::Abandon { slot })),
                     // Fail it permanently, or a retry could start unattended weeks later.
                     (true, None) => steps.push((claim, fail(slot, "given up"))),
                     (true, Some(_)) => {
-                        steps.extend(claim_and_fail(slot, run.attempt + 1, "given up"));
+                        steps.extend(claim_and_fail(slot, execution.attempt + 1, "given up"));
                     }
                 }
             }
@@ -189,7 +189,11 @@ impl RestoringVoter {
     /// Creates an empty log that continues after `position`. Its vote is uncommitted, so the next
     /// leader has a later term.
     async fn create_log(&self, position: LogPosition, id: NodeId) -> Result<(), NetworkError> {
-        let log = Log::open(self.disk.clone(), LogConfig::default(), LogWriter::Thread);
+        let log = Log::open(
+            self.disk.clone(),
+            LogConfig::default(),
+            LogWriterMode::Thread,
+        );
         let log = log.map_err(|error| NetworkError::from_open_error(&self.dir, error))?;
         log.purge(position);
         let vote = Vote {

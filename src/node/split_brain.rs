@@ -41,7 +41,7 @@ fn is_sole_voter(members: &Members, local_id: NodeId) -> bool {
 pub(super) async fn check_before_start(
     links: &Links,
     members: &Members,
-    waiting: &watch::Sender<WaitReason>,
+    wait_tx: &watch::Sender<WaitReason>,
 ) -> Option<String> {
     let local_name = links.local_member().map(|member| member.name);
     let mut others = links.configured_names();
@@ -66,9 +66,9 @@ pub(super) async fn check_before_start(
         tokio::select! {
             biased;
             () = wait_for_rollback_detection(links) => return Some(ROLLED_BACK.into()),
-            () = wait_for_split_brain_resolution(links, waiting) => {}
+            () = wait_for_split_brain_resolution(links, wait_tx) => {}
         }
-        waiting.send_replace(WaitReason::Nothing);
+        wait_tx.send_replace(WaitReason::Nothing);
     }
     set_closed_to_observers(links, false);
     None
@@ -94,7 +94,7 @@ pub(super) async fn wait_for_fatal_conflict(links: &Links, raft: &Raft) -> Strin
         loop {
             wait_for_split_brain(links).await;
             wait_until_sole_voter().await;
-            // They may have joined this cluster in the meantime.
+            // The foreign voters may have joined this cluster in the meantime.
             if let Some(others) = wait_for_split_brain(links).now_or_never() {
                 return WaitReason::SplitBrain(others).to_string();
             }

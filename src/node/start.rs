@@ -34,7 +34,7 @@ use crate::sync::lock;
 /// How long a shutdown waits for cleanup, such as releasing leases and recording task outcomes.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How long a shutdown waits for the disk. A write that hangs in the kernel cannot be cancelled.
+/// How long a shutdown waits for the disk. A write that hangs in the kernel cannot be canceled.
 const DISK_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The stop reason of a voter that is no longer a member.
@@ -57,9 +57,10 @@ pub(super) struct NodeConfig {
     pub(super) clock: Clock,
     pub(super) metrics: Arc<NodeMetrics>,
     pub(super) thread: NodeThread,
-    pub(super) random: [u8; 32],
+    pub(super) rng_seed: [u8; 32],
 }
 
+/// The components of a running node, shared by all its `Network` handles.
 pub(crate) struct Node {
     pub(super) network: String,
     pub(super) links: Arc<Links>,
@@ -74,8 +75,9 @@ pub(crate) struct Node {
     pub(super) job_rules: JobRules,
     /// The random ID of this incarnation, which is part of every proposal ID.
     pub(super) boot_id: [u8; 16],
-    pub(super) waiting: watch::Sender<WaitReason>,
-    /// Cancelled when a graceful shutdown begins.
+    /// What keeps this voter from joining or leading its cluster.
+    pub(super) wait_tx: watch::Sender<WaitReason>,
+    /// Canceled when a graceful shutdown begins.
     pub(super) draining: CancellationToken,
     /// The cleanup that a graceful shutdown waits for.
     pub(super) cleanup_tasks: TaskTracker,
@@ -108,7 +110,7 @@ impl Node {
             limits: config.limits,
             metrics: metrics.clone(),
             clock: config.clock.clone(),
-            rng_seed: config.random,
+            rng_seed: config.rng_seed,
         });
         let server = store.as_ref().map(|store| {
             let state = store.state.clone();
@@ -124,7 +126,7 @@ impl Node {
             )
         });
         if let Some(server) = &server {
-            links.serve(server);
+            links.set_handler(server);
         }
         let (client, subscriber_task) = Client::new(links.clone(), server.clone(), metrics.clone());
         links.spawn(subscriber_task);
@@ -141,7 +143,7 @@ impl Node {
             clock: config.clock,
             #[cfg(feature = "jobs")]
             job_rules: config.job_rules,
-            waiting: watch::Sender::new(WaitReason::Nothing),
+            wait_tx: watch::Sender::new(WaitReason::Nothing),
             draining: CancellationToken::new(),
             cleanup_tasks: TaskTracker::new(),
             ticket: config.ticket,
@@ -290,13 +292,13 @@ fn open_store(
     let Some((name, location)) = &config.voter else {
         return Ok((None, None));
     };
-    let mut random = [0; 8];
-    random.copy_from_slice(&blake3::derive_key("raft-once disk id v1", &config.random)[..8]);
-    let names = VoterName {
+    let mut id_bytes = [0; 8];
+    id_bytes.copy_from_slice(&blake3::derive_key("raft-once disk id v1", &config.rng_seed)[..8]);
+    let voter_name = VoterName {
         network: &config.network,
         name,
     };
-    let (store, identity) = Store::open(location, names, random, config.log_config.clone())?;
+    let (store, identity) = Store::open(location, voter_name, id_bytes, config.log_config.clone())?;
     let store = Arc::new(store);
     let contact = config.voters.iter().find(|voter| voter.name == *name);
     let voter = VoterConfig {
@@ -324,13 +326,13 @@ async fn run_voter(node: Weak<Node>, timing: Timing) {
         return;
     };
     let links = strong.links.clone();
-    let waiting = strong.waiting.clone();
+    let wait_tx = strong.wait_tx.clone();
     let blocking = strong.thread.blocking();
     // Release the strong reference, or a node without handles would never be dropped.
     drop(strong);
-    let bootstrap = bootstrap::run(&links, &waiting).await;
+    let bootstrap = bootstrap::run(&links, &wait_tx).await;
     let reason = match bootstrap {
-        Ok(begin) => run_raft(begin, &links, &store, &server, &waiting, timing, blocking).await,
+        Ok(outcome) => run_raft(outcome, &links, &store, &server, &wait_tx, timing, blocking).await,
         Err(error) => error.to_string(),
     };
     if let Some(node) = node.upgrade() {
@@ -340,16 +342,16 @@ async fn run_voter(node: Weak<Node>, timing: Timing) {
 
 /// Runs Raft, and returns the reason why this voter must stop.
 async fn run_raft(
-    begin: BootstrapOutcome,
+    outcome: BootstrapOutcome,
     links: &Arc<Links>,
     store: &Store,
     server: &Arc<Server>,
-    waiting: &watch::Sender<WaitReason>,
+    wait_tx: &watch::Sender<WaitReason>,
     timing: Timing,
     blocking: BlockingPool,
 ) -> String {
     let members = raft::stored_members(&store.log, &store.state);
-    if let Some(reason) = split_brain::check_before_start(links, &members, waiting).await {
+    if let Some(reason) = split_brain::check_before_start(links, &members, wait_tx).await {
         return reason;
     }
     let started = Raft::start(raft::RaftParts {
@@ -366,10 +368,12 @@ async fn run_raft(
         Err(error) => return error.to_string(),
     };
     server.join(raft.clone());
-    if let Some(initialize) = begin.initialize {
-        tokio::time::sleep(initialize.delay).await;
+    if let Some(membership) = outcome.initialize {
+        tokio::time::sleep(membership.delay).await;
+        // A log means that another founder has initialized Raft and reached this voter during the
+        // delay.
         if !store.has_log() {
-            if let Err(error) = raft.initialize(initialize.members).await {
+            if let Err(error) = raft.initialize(membership.members).await {
                 return error.to_string();
             }
             server.on_bootstrapped();
@@ -380,9 +384,11 @@ async fn run_raft(
         loop {
             let current = status.borrow_and_update().members.clone();
             let voters: Vec<_> = current.target_voters().cloned().collect();
-            let others = current.nodes.values();
-            let others = others.filter(|member| !voters.contains(member)).cloned();
-            links.set_members(&voters, &others.collect::<Vec<_>>());
+            let non_voters = current.nodes.values();
+            let non_voters = non_voters
+                .filter(|member| !voters.contains(member))
+                .cloned();
+            links.set_members(&voters, &non_voters.collect::<Vec<_>>());
             if status.changed().await.is_err() {
                 return;
             }

@@ -225,7 +225,7 @@ fn describe_unjoined(links: &Links, peer: &Peer, name: &str) -> String {
 pub(super) fn snapshot(node: &Node) -> NetworkStatus {
     let links = &node.links;
     let raft = node.server.as_ref().and_then(|server| server.raft());
-    let raft = raft
+    let raft_status = raft
         .map(|raft| raft.status().borrow().clone())
         .unwrap_or_default();
     let leader_contact = node
@@ -271,8 +271,8 @@ pub(super) fn snapshot(node: &Node) -> NetworkStatus {
             });
         }
     });
-    let waiting = match node.server {
-        Some(_) => node.waiting.borrow().clone(),
+    let wait_reason = match node.server {
+        Some(_) => node.wait_tx.borrow().clone(),
         None => observer_wait_reason(links),
     };
     NetworkStatus {
@@ -287,20 +287,22 @@ pub(super) fn snapshot(node: &Node) -> NetworkStatus {
             Some(contact) => contact.is_connected,
             None => !links.linked_voters().is_empty(),
         },
-        waiting_for: match waiting {
+        waiting_for: match wait_reason {
             WaitReason::Nothing if has_lost_quorum => QUORUM_LOSS_ADVICE.into(),
             WaitReason::Nothing => String::new(),
-            waiting => waiting.to_string(),
+            reason => reason.to_string(),
         },
         last_refusal: node.client.last_refusal(),
         failure: node.failure(),
         removed: identity.is_removed,
         voters: voters.collect(),
         observers: links.peers().iter().filter(|peer| !peer.is_voter()).count(),
-        leader: raft.leader.or_else(|| node.client.last_known_leader()),
-        term: raft.term,
+        leader: raft_status
+            .leader
+            .or_else(|| node.client.last_known_leader()),
+        term: raft_status.term,
         cells,
-        metrics: node.metrics.metrics(),
+        metrics: node.metrics.snapshot(),
         limits: node.limits,
     }
 }

@@ -98,7 +98,7 @@ impl NodeThread {
         // Pin the current subscriber only if there is one, because the program may install a global
         // one later.
         let has_subscriber = dispatcher::get_default(|current| !current.is::<NoSubscriber>());
-        let log = has_subscriber.then(without_spans);
+        let dispatch = has_subscriber.then(without_spans);
         let run = move || {
             let _exit_guard = exit_guard;
             // Build the runtimes on this thread, because dropping one inside an async task panics,
@@ -114,8 +114,8 @@ impl NodeThread {
             }
         };
         let thread = std::thread::Builder::new().name("once-node".into());
-        let thread = thread.spawn(move || match log {
-            Some(log) => dispatcher::with_default(&log, run),
+        let thread = thread.spawn(move || match dispatch {
+            Some(dispatch) => dispatcher::with_default(&dispatch, run),
             None => run(),
         })?;
         let handles = rx.await.map_err(io::Error::other)?;
@@ -149,7 +149,7 @@ impl NodeThread {
     }
 
     /// Runs `future` on the node's runtime. On a dedicated thread it continues if this call is
-    /// cancelled. Returns `None` if the thread has exited or the future panicked.
+    /// canceled. Returns `None` if the thread has exited or the future panicked.
     pub(super) async fn run<T: Send + 'static>(
         &self,
         future: impl Future<Output = T> + Send + 'static,

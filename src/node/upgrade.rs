@@ -163,14 +163,14 @@ async fn request(
 /// Returns the feature levels that the voters advertised in their handshakes.
 fn status_from_handshakes(network: &Network) -> UpgradeStatus {
     let links = &network.node.links;
-    let local_name = links.local_member().map(|local_name| local_name.name);
+    let local_name = links.local_member().map(|member| member.name);
     let voters = links.voters().into_iter().map(|voter| {
         let level = if local_name.as_ref() == Some(&voter.name) {
             Some(LEVEL)
         } else {
             let peer = links.peer_named(&voter.name);
-            let member = peer.filter(|info| info.network.is_some());
-            member.map(|info| info.level)
+            let member = peer.filter(|peer| peer.network.is_some());
+            member.map(|peer| peer.level)
         };
         (voter.name, level)
     });

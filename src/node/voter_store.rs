@@ -13,11 +13,12 @@ use tokio::time::sleep;
 use super::NetworkError;
 use crate::engine::peer::{Identity, VoterStore};
 use crate::engine::storage::{
-    DataDir, Disk, Log, LogConfig, LogWriter, MemoryDisk, OpenError, SmallFile, StateConfig,
+    AtomicFile, DataDir, Disk, Log, LogConfig, LogWriterMode, MemoryDisk, OpenError, StateConfig,
     VoterState,
 };
 use crate::id::NodeId;
 
+/// The name of the identity file in a data directory.
 pub(super) const IDENTITY: &str = "identity";
 
 /// The error for a directory that has data but no identity.
@@ -51,10 +52,11 @@ pub(super) struct VoterName<'a> {
     pub(super) name: &'a str,
 }
 
+/// The open storage of a voter.
 pub(super) struct Store {
     pub(super) log: Log,
     pub(super) state: VoterState,
-    identity: SmallFile,
+    identity: AtomicFile,
     disk: Arc<dyn Disk>,
 }
 
@@ -69,17 +71,17 @@ impl DataLocation {
         }
     }
 
-    fn open_disk(&self) -> Result<(Arc<dyn Disk>, LogWriter), OpenError> {
+    fn open_disk(&self) -> Result<(Arc<dyn Disk>, LogWriterMode), OpenError> {
         Ok(match self {
-            Self::Memory => (Arc::new(MemoryDisk::default()), LogWriter::Task),
-            Self::Dir(dir) => (Arc::new(DataDir::open(dir)?), LogWriter::Thread),
+            Self::Memory => (Arc::new(MemoryDisk::default()), LogWriterMode::Task),
+            Self::Dir(dir) => (Arc::new(DataDir::open(dir)?), LogWriterMode::Thread),
             #[cfg(feature = "testing")]
             Self::Aborting(dir, changes) => {
                 let disk = crate::engine::storage::AbortingDir::open(dir, *changes)?;
-                (Arc::new(disk), LogWriter::Thread)
+                (Arc::new(disk), LogWriterMode::Thread)
             }
             #[cfg(any(test, feature = "testing"))]
-            Self::Simulated(disk) => (Arc::new(disk.clone()), LogWriter::Task),
+            Self::Simulated(disk) => (Arc::new(disk.clone()), LogWriterMode::Task),
         })
     }
 }
@@ -89,13 +91,13 @@ impl Store {
     pub(super) fn open(
         location: &DataLocation,
         VoterName { network, name }: VoterName<'_>,
-        random: [u8; 8],
+        id_bytes: [u8; 8],
         config: LogConfig,
     ) -> Result<(Self, Identity), NetworkError> {
         let dir = location.dir();
         let open_error = |error: OpenError| NetworkError::from_open_error(&dir, error);
         let (disk, log_writer) = location.open_disk().map_err(open_error)?;
-        let file = SmallFile::new(disk.clone(), IDENTITY);
+        let file = AtomicFile::new(disk.clone(), IDENTITY);
         let identity = match file.read().map_err(open_error)? {
             Some(bytes) => decode_identity(&dir, &bytes)?,
             None => {
@@ -106,7 +108,7 @@ impl Store {
                 if names.iter().any(|file_name| is_data(file_name)) {
                     return Err(NetworkError::invalid_data(&dir, &UNFINISHED));
                 }
-                let identity = Identity::new(network, name, random);
+                let identity = Identity::new(network, name, id_bytes);
                 file.replace(&identity.encode()).map_err(open_error)?;
                 identity
             }
@@ -139,7 +141,7 @@ impl Store {
         let (disk, log_writer) = DataLocation::Dir(dir.into())
             .open_disk()
             .map_err(open_error)?;
-        let file = SmallFile::new(disk.clone(), IDENTITY);
+        let file = AtomicFile::new(disk.clone(), IDENTITY);
         let identity =
             decode_identity(dir, &file.read().map_err(open_error)?.ok_or_else(no_data)?)?;
         let store = Self::open_on_disk(dir, disk, log_writer, file, LogConfig::default())?;
@@ -149,8 +151,8 @@ impl Store {
     fn open_on_disk(
         dir: &Path,
         disk: Arc<dyn Disk>,
-        log_writer: LogWriter,
-        identity: SmallFile,
+        log_writer: LogWriterMode,
+        identity: AtomicFile,
         config: LogConfig,
     ) -> Result<Self, NetworkError> {
         let open_error = |error: OpenError| NetworkError::from_open_error(dir, error);

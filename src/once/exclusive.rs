@@ -61,7 +61,7 @@ where
         record = view.wait_for_record() => return Ok(record.clone()),
         result = acquire_exclusive(subscription) => match result {
             Ok(acquired) if view.record().is_none() => acquired,
-            // Any error will do, because the slot is decided.
+            // The slot is decided, so `decision_or` returns its record and discards this error.
             Ok(_) => return decision_or(ExclusiveError::Interrupted),
             Err(error) => return decision_or(error),
         },

@@ -29,10 +29,12 @@ where
     let subscription = writer.subscription;
     let view = subscription.view();
     let read_failed = |error: RequestError| InitError::from_read_error(error.into());
-    // Taken before the first await, so that the first caller initializes first, as with tokio.
+    // Try the lock before the first await, so that the first caller initializes first, as with
+    // tokio.
     let uncontended = view.initializing.try_lock();
     view.load().await;
-    // Before waiting for the lock, so that in an outage callers time out together, not in turn.
+    // Read before waiting for the lock, so that during an outage callers time out concurrently
+    // instead of one after another.
     if let Some(record) = read_decision(subscription).await.map_err(read_failed)? {
         return Ok(record);
     }
@@ -44,14 +46,16 @@ where
                 record = view.wait_for_record() => return Ok(record.clone()),
                 guard = subscription.unless_down(view.initializing.lock()) => guard.map_err(read_failed)?,
             };
+            // The previous holder of the lock may have decided the slot.
             if let Some(record) = read_decision(subscription).await.map_err(read_failed)? {
                 return Ok(record);
             }
             guard
         }
     };
-    // `init` may fail because another node was faster, with "already exists" for example. A
-    // subscription reveals that without a request, across which `E` would have to be `Send`.
+    // `init` may fail because another node was faster, for example with "already exists". Subscribe
+    // now, so that the view receives that decision. Querying after the failure would hold `E`
+    // across an await, which would require `E: Send`.
     view.mark_awaited();
     let value = match init().await {
         Ok(value) => value,

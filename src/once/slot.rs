@@ -230,15 +230,16 @@ pub(super) async fn commit(subscription: &Subscription, op: Op) -> Result<Reply,
         reply.version,
         reply.record.clone().filter(|_| !is_whole_map),
     );
-    // The leader responds after applying the write, so its own state has it.
+    // The leader applies a write before it responds. Any other node may lag, so it remembers the
+    // write to provide read-your-writes.
     let network = subscription.network();
     if leader != network.node_id() {
         let state = KeyState {
             version: reply.version,
             record: reply.record.clone().filter(|_| is_cell),
         };
-        let group = WatchKey::for_group(key.group);
-        network.client().remember_write(group, state);
+        let group_key = WatchKey::for_group(key.group);
+        network.client().remember_write(group_key, state);
     }
     Ok(reply)
 }

@@ -8,13 +8,13 @@ use rand::RngExt;
 
 use super::world::{DetachedDisk, Substitute, World};
 use crate::NodeId;
-use crate::engine::storage::{Log, LogConfig, LogWriter, SimDisk};
+use crate::engine::storage::{Log, LogConfig, LogWriterMode, SimDisk};
 
 /// Reads from a disk how many log records it has fsynced, and the counts that it knows for its
 /// peers.
 fn synced_counts(disk: &SimDisk) -> Option<(u64, BTreeMap<NodeId, u64>)> {
     let copy = Arc::new(disk.copy());
-    let log = Log::open(copy, LogConfig::default(), LogWriter::Task).ok()?;
+    let log = Log::open(copy, LogConfig::default(), LogWriterMode::Task).ok()?;
     Some((log.synced_sequence(), log.peers()))
 }
 
@@ -28,6 +28,7 @@ impl World {
         self.voters[n].incarnation.is_some() && !self.voters[n].disk.has_write_fault()
     }
 
+    /// Copies a running voter's disk for a later rollback. Returns whether it did.
     pub(super) fn back_up(&mut self, n: usize) -> bool {
         let voter = &mut self.voters[n];
         let is_possible = voter.incarnation.is_some() && voter.detached.is_none();
@@ -106,9 +107,9 @@ impl World {
         !detached.any(|detached| detached.substitute == Substitute::Copy)
     }
 
-    /// Gives every voter its own disk back.
+    /// Gives every voter its own disk back. Returns whether any disk was restored.
     pub(super) async fn restore_disks(&mut self) -> Result<bool, String> {
-        let mut has_returned = false;
+        let mut has_restored = false;
         for n in 0..self.voters.len() {
             // The substitute has replaced the voter or is about to, so discard the old disk.
             if self.voters[n].detached.is_some() && self.plan.changes_members && self.has_joined(n)
@@ -120,10 +121,10 @@ impl World {
                 self.crash(n, false);
                 self.voters[n].disk = detached.disk.kill();
                 self.power_up(n).await?;
-                has_returned = true;
+                has_restored = true;
             }
         }
-        Ok(has_returned)
+        Ok(has_restored)
     }
 
     /// Reports a voter that has joined with an empty disk. Damage from a rolled-back disk shows up

@@ -11,6 +11,10 @@ use super::world::{Substitute, World, addr};
 
 /// The faults and their weights. Recovery is weighted heavily, so that the cluster can make
 /// progress for most of a run.
+///
+/// The labels are also the keys of the event counts. "doom" schedules a crash between two task
+/// polls, "held disk" stalls fsyncs, "disk away" and "old disk" substitute an empty or a
+/// rolled-back disk, and "power fails at a change" cuts the power during a disk operation.
 const FAULTS: [(&str, u32); 32] = [
     ("kill", 5),
     ("power cut", 5),
@@ -140,7 +144,7 @@ impl World {
                 true
             }
             "clock jump" => {
-                self.set_clock(n);
+                self.jump_clock(n);
                 is_up
             }
             "backup" => self.back_up(n),
@@ -148,7 +152,7 @@ impl World {
             "old disk" => self.swap_disk(n, Substitute::Copy).await?,
             "disk returned" => self.restore_disks().await?,
             "voters set" => self.change_voters(),
-            "voter replaced" => self.replace_disk(),
+            "voter replaced" => self.replace_voter(),
             "observer joins" if self.observers.len() < self.plan.observers => {
                 self.start_observer().await?;
                 true
@@ -173,6 +177,7 @@ impl World {
         Ok(())
     }
 
+    /// Starts a random subset of the voters that are down. Returns whether any were down.
     async fn power_up_some(&mut self) -> Result<bool, String> {
         let down = |n: &usize| self.voters[*n].incarnation.is_none();
         let down: Vec<usize> = (0..self.voters.len()).filter(down).collect();
@@ -230,6 +235,7 @@ impl World {
         self.voters.len() > 1
     }
 
+    /// Ends all partitions, message loss and duplication, and releases stalled fsyncs.
     pub(super) fn heal_links(&mut self) {
         self.net.heal_all();
         self.net.set_loss(0);
@@ -254,8 +260,8 @@ impl World {
         for n in 0..self.voters.len() {
             // A disk that has failed, or is about to, is usable again only after a restart.
             if self.voters[n].disk.has_write_fault() {
-                let power = self.voters[n].disk.is_off();
-                self.crash(n, power);
+                let cuts_power = self.voters[n].disk.is_off();
+                self.crash(n, cuts_power);
             }
         }
         self.reap_stopped_voters();
@@ -286,8 +292,8 @@ impl World {
                 self.wipe_disk(n);
                 continue;
             }
-            let power = self.voters[n].disk.is_off();
-            self.count(if power {
+            let cuts_power = self.voters[n].disk.is_off();
+            self.count(if cuts_power {
                 "power failed at a change"
             } else {
                 "stopped by its disk"
@@ -296,7 +302,7 @@ impl World {
                 self.violations
                     .push(format!("voter {n} stopped with a healthy disk: {failure}"));
             }
-            self.crash(n, power);
+            self.crash(n, cuts_power);
         }
     }
 

@@ -18,8 +18,8 @@ const JOB: &str = r#"{
     "isRecurring": true
 }"#;
 
-/// Half of the executions that a job is sure to remember. Claims whose response was lost are among
-/// those, too.
+/// How many of the latest ticks are checked. It is half of the executions that a job is guaranteed
+/// to retain, because claims whose response was lost also count toward those.
 const CHECKED_TICKS: usize = 50;
 
 pub(super) async fn run_job_worker(state: SharedState, network: Network, mut rng: StdRng) {

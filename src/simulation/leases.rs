@@ -15,10 +15,10 @@ use super::records::SLOTS;
 use crate::Network;
 use crate::lease::{Change, LeaseError, Leases};
 
-/// Short, so that holders are replaced while a run lasts.
+/// The lease TTL. It is short, so that holders are replaced during a run.
 const TTL: Duration = Duration::from_secs(1);
 
-/// Few lease names, to cause contention.
+/// The number of lease names. It is small, to cause contention.
 const NAMES: u32 = 3;
 
 /// Acquires leases and holds them for a while.

@@ -41,7 +41,7 @@ impl World {
     }
 
     /// Starts an operator that replaces a voter, whether or not its disk is actually lost.
-    pub(super) fn replace_disk(&mut self) -> bool {
+    pub(super) fn replace_voter(&mut self) -> bool {
         let detached = self
             .voters
             .iter()

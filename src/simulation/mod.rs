@@ -5,7 +5,7 @@
 //! - `plan`: the parameters that a seed selects
 //! - `world`: the nodes, and how they start and crash
 //! - `faults`, `disks`, `polls`, `slow`: fault injection
-//! - `client`, `follower`, `tasks`, `leases`, `jobs`, `members`: workloads
+//! - `client`, `subscriber`, `tasks`, `leases`, `jobs`, `members`: workloads
 //! - `run`: runs one seed and checks the result
 //!
 //! Start reading at `run::run`.

@@ -8,7 +8,7 @@ use rand::{RngExt, SeedableRng};
 
 pub(super) const NAMES: [&str; 5] = ["a", "b", "c", "d", "e"];
 
-/// The longest round trip and the longest fsync.
+/// The longest round trip and the longest fsync in a slow run, in milliseconds.
 const SLOW_MS_MAX: u64 = 400;
 
 /// How many steps a run takes before it heals. Messages, disk changes, client calls and faults
@@ -106,7 +106,8 @@ impl Plan {
 
 pub(super) const MACHINES: usize = NAMES.len();
 
-/// What is slow in one run. The last row and column of `latency_ms` are for all observers.
+/// The link and disk latencies of a slow run. The last row and column of `latency_ms` apply to all
+/// observers.
 #[derive(Debug, Clone)]
 pub(super) struct Slowness {
     pub(super) latency_ms: [[u64; MACHINES + 1]; MACHINES + 1],

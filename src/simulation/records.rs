@@ -37,7 +37,7 @@ pub(super) struct StartedTick {
 
 /// The leases and slots that the workloads hold.
 #[derive(Default)]
-pub(super) struct Held {
+pub(super) struct HeldLeases {
     /// The current or most recent holders of each lease, with their incarnations.
     pub(super) leases: BTreeMap<u32, Vec<(u64, Arc<Lease>)>>,
     tokens: BTreeMap<String, Version>,
@@ -47,7 +47,7 @@ pub(super) struct Held {
     pub(super) gained: u64,
 }
 
-impl Held {
+impl HeldLeases {
     /// Forgets everything that a dead process held.
     pub(super) fn forget(&mut self, incarnation: u64) {
         for leases in self.leases.values_mut() {

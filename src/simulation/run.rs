@@ -99,10 +99,10 @@ async fn simulate(plan: &Plan) -> Report {
     }
     let mut counts = std::mem::take(&mut world.counts);
     let net = world.net.counts();
-    let (canceled_calls, started, ended, opened, acquired, gained) = {
+    let (canceled_calls, started, succeeded, opened, acquired, gained) = {
         let shared = lock_state(&world.state);
-        let ended = shared.started.values().filter(|task| task.has_succeeded);
-        let ended = ended.count();
+        let succeeded = shared.started.values().filter(|task| task.has_succeeded);
+        let succeeded = succeeded.count();
         let acquired = shared.leases.acquired;
         let gained = shared.leases.gained;
         let canceled_calls = shared.canceled_calls;
@@ -110,7 +110,7 @@ async fn simulate(plan: &Plan) -> Report {
         (
             canceled_calls,
             started,
-            ended,
+            succeeded,
             shared.opened,
             acquired,
             gained,
@@ -126,7 +126,7 @@ async fn simulate(plan: &Plan) -> Report {
         ("simulated seconds", world.started_at.elapsed().as_secs()),
         ("calls given up", canceled_calls),
         ("tasks started", started as u64),
-        ("tasks ended", ended as u64),
+        ("tasks ended", succeeded as u64),
         ("handles opened", u64::from(opened)),
         ("leases acquired", acquired),
         ("slots gained", gained),
@@ -222,17 +222,17 @@ async fn check_recovery(world: &mut World) -> Result<(), String> {
     }
     if world.plan.slow.is_some() {
         wait_for_convergence(world).await?;
-        tracing::info!(target: "simulation", "met while slow");
+        tracing::info!(target: "converged while slow", "met while slow");
         slow::check(world).await?;
     }
     lock_state(&world.state).stopped = true;
     wait_for_convergence(world).await?;
-    tracing::info!(target: "simulation", "met");
+    tracing::info!(target: "converged", "met");
     lease_check::check(world).await?;
     // Check propagation before any further call could trigger it.
     let decided = lock_state(&world.state).history.decided();
     wait_for_propagation(world, &decided).await?;
-    tracing::info!(target: "simulation", "told");
+    tracing::info!(target: "decisions propagated", "told");
     let networks = world.networks();
     let cells = lock_state(&world.state).cells;
     // Write every cell, rotating through the nodes. A quorum is up, so each write must be
@@ -251,11 +251,11 @@ async fn check_recovery(world: &mut World) -> Result<(), String> {
     {
         return Err("a call did not finish after healing".into());
     }
-    tracing::info!(target: "simulation", "ended");
+    tracing::info!(target: "clients finished", "ended");
     for network in &networks {
         let reads = (0..cells).map(|cell| read(&world.state, open(network, cell), cell));
-        let read = futures::future::join_all(reads).await;
-        read.into_iter().collect::<Result<(), String>>()?;
+        let results = futures::future::join_all(reads).await;
+        results.into_iter().collect::<Result<(), String>>()?;
         tasks::check(&world.state, network).await?;
         #[cfg(feature = "jobs")]
         if world.plan.has_jobs {

@@ -17,7 +17,7 @@ use crate::{Network, NetworkStatus, Once};
 /// How long an operation that is retried may take, including an election or two.
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Longer than the default TTL of a lease.
+/// How long the cluster is left idle. It exceeds the default TTL of a lease.
 const IDLE_DELAY: Duration = Duration::from_secs(16);
 
 impl World {
@@ -50,8 +50,8 @@ impl World {
     }
 }
 
-/// All faults have ended, but links and disks are still slow. Stops the clients, and ends with all
-/// voters up and everything fast.
+/// Checks progress after all faults have ended, while links and disks are still slow. Stops the
+/// workloads, and leaves all voters up and all latencies back at their base values.
 pub(super) async fn check(world: &mut World) -> Result<(), String> {
     let networks = world.networks();
     try_join_all(networks.iter().map(|node| write_eventually(node, "first"))).await?;
@@ -74,11 +74,11 @@ pub(super) async fn check(world: &mut World) -> Result<(), String> {
     }
     drop((lease, leases, networks));
 
-    let leads = |n: &usize| {
+    let is_leader = |n: &usize| {
         let incarnation = world.voters[*n].incarnation.as_ref();
         incarnation.is_some_and(|incarnation| Some(incarnation.network.node_id()) == status.leader)
     };
-    let leader = (0..world.voters.len()).find(leads);
+    let leader = (0..world.voters.len()).find(is_leader);
     let killed = leader.filter(|_| world.plan.voters > 1);
     if let Some(leader) = killed {
         world.crash(leader, false);
@@ -94,7 +94,8 @@ pub(super) async fn check(world: &mut World) -> Result<(), String> {
     }
 }
 
-/// A follower may write through the leader before it has learned of the leader's term.
+/// Returns the status with the highest term, because a follower may write through the leader before
+/// it has learned of the leader's term.
 fn latest_status(networks: &[Network]) -> NetworkStatus {
     let statuses = networks.iter().map(Network::status);
     statuses
@@ -121,7 +122,7 @@ async fn write_eventually(node: &Network, name: &str) -> Result<(), String> {
     Ok(())
 }
 
-/// With a stable leader, the first call must succeed.
+/// Writes one cell and reads another without retrying, which must succeed with a stable leader.
 async fn write_and_read(node: &Network, phase: &str) -> Result<(), String> {
     let name = format!("{phase} {}", node.node_id());
     let to_error = |error: &dyn std::fmt::Display| format!("slow and {name}: {error}");

@@ -235,7 +235,7 @@ impl World {
     }
 
     /// Makes a machine's clock jump.
-    pub(super) fn set_clock(&mut self, n: usize) {
+    pub(super) fn jump_clock(&mut self, n: usize) {
         let hours = self.rng.random_range(0..CLOCK_HOURS_MAX);
         self.voters[n].clock.set_hours(hours);
     }

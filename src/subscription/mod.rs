@@ -18,6 +18,7 @@ use crate::node::Network;
 pub(crate) use stream::impl_stream;
 pub(crate) use watcher::KeyWatcher;
 
+/// A handle's subscription to one watch key. It keeps the key's view and the node alive.
 pub struct Subscription {
     // Field order matters: the guard must be dropped before the node can shut down.
     guard: ViewGuard,
@@ -55,6 +56,7 @@ impl Subscription {
         self.view().observe(&KeyState { version, record });
     }
 
+    /// Returns whether the node has been shut down or is stopping.
     pub(crate) fn is_down(&self) -> bool {
         self.network.stop_token().is_cancelled()
     }
@@ -74,8 +76,8 @@ impl Subscription {
         Ok(reply)
     }
 
-    /// Commits an operation within the write timeout and returns the raw response, for operations
-    /// that the leader may resolve without a commit.
+    /// Commits an operation within the write timeout and returns the response as `R`. Unlike
+    /// `propose`, it suits operations that the leader may resolve without a commit.
     pub(crate) async fn commit<R: FromResponse>(&self, op: Op) -> Result<R, RequestError> {
         let client = self.network.client();
         let proposal = client.propose(self.group(), op, self.deadline());

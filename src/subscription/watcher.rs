@@ -48,8 +48,8 @@ impl<H: Deref<Target = Subscription>> KeyWatcher<H> {
             Ok(read_version) => {
                 let baseline = read_version.max(self.last_version);
                 let changed = self.versions.wait_for(|version| *version > baseline);
-                // An inner error is either the poll interval or a shutdown, which the next read
-                // reports.
+                // Ignore the inner result: the poll interval has elapsed, or the node has shut
+                // down, which the next read reports.
                 match self.poll_interval {
                     Some(interval) => drop(
                         self.subscription

@@ -26,41 +26,42 @@ const NOT_STARTED: &str = "cancelled before the action started";
 const LEVEL_POLL_INTERVAL: Duration = Duration::from_millis(100);
 const LEVEL_POLLS_MAX: u32 = 4;
 
-/// Owns a claim ID. Dropping the guard releases the claim in the background if it may hold.
+/// Owns a claim ID. Dropping the guard releases the claim in the background if it has committed or
+/// may still commit.
 pub(super) struct ClaimGuard<'a> {
-    steps: &'a TaskClient,
+    client: &'a TaskClient,
     id: ClaimId,
     sent: Option<SentClaim>,
 }
 
 /// A claim that has committed or may still commit.
 struct SentClaim {
-    /// The version that its latest copy is conditional on.
-    seen: Version,
+    /// The version that the most recent proposal of the claim is conditional on.
+    read_version: Version,
     shutdown_delay: TaskTrackerToken,
 }
 
 impl<'a> ClaimGuard<'a> {
-    pub(super) fn new(steps: &'a TaskClient) -> Self {
+    pub(super) fn new(client: &'a TaskClient) -> Self {
         Self {
-            steps,
-            id: steps.backend.new_claim_id(),
+            client,
+            id: client.backend.new_claim_id(),
             sent: None,
         }
     }
 
     /// Claims the task. After an error, the next call retries the same claim.
     pub(super) async fn claim(&mut self) -> Result<Claimed, TaskError> {
-        let network = self.steps.backend.subscription().network();
-        let before_send = |seen| {
+        let network = self.client.backend.subscription().network();
+        let before_send = |read_version| {
             let shutdown_delay = network.delay_shutdown().ok_or(TaskError::NetworkDown)?;
             self.sent = Some(SentClaim {
-                seen,
+                read_version,
                 shutdown_delay,
             });
             Ok(())
         };
-        let result = self.steps.claim_as(self.id, before_send).await;
+        let result = self.client.claim_as(self.id, before_send).await;
         match &result {
             // An action that starts now would probably outlive the node that records its outcome.
             Ok(Claimed::Here(_)) if network.draining().is_cancelled() => {
@@ -76,7 +77,7 @@ impl<'a> ClaimGuard<'a> {
     /// Hands the claim to an action or to the caller, and continues with a new ID. A shutdown
     /// waits for the returned token.
     pub(super) fn hand_over(&mut self) -> Option<TaskTrackerToken> {
-        self.id = self.steps.backend.new_claim_id();
+        self.id = self.client.backend.new_claim_id();
         self.sent.take().map(|sent| sent.shutdown_delay)
     }
 
@@ -93,31 +94,36 @@ impl<'a> ClaimGuard<'a> {
 impl Drop for ClaimGuard<'_> {
     fn drop(&mut self) {
         let Some(sent) = &self.sent else { return };
-        let steps = self.steps.clone();
+        let client = self.client.clone();
         let claim = self.id;
-        let seen = sent.seen;
-        self.steps.backend.subscription().network().spawn_graceful(async move {
-            let result = steps.retry_offline(|| release(&steps, claim, seen)).await;
+        let read_version = sent.read_version;
+        self.client.backend.subscription().network().spawn_graceful(async move {
+            let result = client.retry_while_offline(|| release(&client, claim, read_version)).await;
             if let Err(error) = result {
-                tracing::warn!(task = steps.name, %claim, %error, "cannot release an unused claim");
+                tracing::warn!(task = client.name, %claim, %error, "cannot release an unused claim");
             }
         });
     }
 }
 
 /// Releases a claim that may still be in flight. Idempotent.
-async fn release(steps: &TaskClient, claim: ClaimId, seen: Version) -> Result<(), TaskError> {
+async fn release(
+    client: &TaskClient,
+    claim: ClaimId,
+    read_version: Version,
+) -> Result<(), TaskError> {
     // A release that overtakes its claim does nothing, and the claim would then block the task.
     // Resending the claim orders the two: once one copy has been applied, the version check rejects
-    // all later ones. At level 1 this could fail a task that would otherwise never be claimed.
-    if supports_release(steps.backend.subscription().network()).await? {
-        match steps.send_claim(claim, seen).await? {
+    // all later ones. Skip this at feature level 1, which records a release as a failure: resending
+    // a lost claim would fail a task that was never claimed.
+    if supports_release(client.backend.subscription().network()).await? {
+        match client.send_claim(claim, read_version).await? {
             Response::Tasks(TasksResponse::RetryAfter { .. }) => return Ok(()),
             response => drop(TaskReply::from_response(response)?),
         }
     }
     let step = TaskStep::Release(Outcome::failed(NOT_STARTED));
-    steps.commit(claim, Version::ZERO, step).await.map(drop)
+    client.commit(claim, Version::ZERO, step).await.map(drop)
 }
 
 /// Returns whether the cluster logs a release as such, rather than as a failure.
@@ -163,9 +169,9 @@ mod tests {
     async fn cluster_at_level_one_does_not_fail_a_task_whose_claim_was_lost() {
         let voters = TunedCluster::not_finalized().await;
         let tasks = Tasks::new(voters.node('a'), "tests");
-        let steps = TaskClient::new(tasks.clone(), "lost".into(), Default::default());
-        let result = release(&steps, tasks.new_claim_id(), Version::ZERO).await;
+        let client = TaskClient::new(tasks.clone(), "lost".into(), Default::default());
+        let result = release(&client, tasks.new_claim_id(), Version::ZERO).await;
         assert_eq!(result, Ok(()));
-        assert_eq!(steps.status().await, Ok(None));
+        assert_eq!(client.status().await, Ok(None));
     }
 }

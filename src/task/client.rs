@@ -20,18 +20,18 @@ use crate::executor::{sleep, timeout};
 use crate::id::Version;
 
 /// How many times a step is tried before conflicts make it fail with `TaskError::Busy`.
-const TRIES_MAX: u32 = 64;
+const CONFLICT_RETRIES_MAX: u32 = 64;
 
 /// The backoff before a failed request is retried, in milliseconds.
 pub(super) const RETRY_BACKOFF_MS: u64 = 200;
 
 /// The error of a task backend: a [`TaskError`], or a failure that only this backend has.
-pub trait TaskLinkError: From<TaskError> + From<RequestError> {
+pub trait TaskServiceError: From<TaskError> + From<RequestError> {
     /// Returns the [`TaskError`], unless the failure is specific to the backend.
     fn as_task_error(&self) -> Option<&TaskError>;
 }
 
-impl TaskLinkError for TaskError {
+impl TaskServiceError for TaskError {
     fn as_task_error(&self) -> Option<&TaskError> {
         Some(self)
     }
@@ -39,7 +39,7 @@ impl TaskLinkError for TaskError {
 
 /// The backend that stores a namespace's tasks: a cluster's leader or the local database.
 pub trait TaskService {
-    type Error: TaskLinkError;
+    type Error: TaskServiceError;
 
     /// Returns the identity that operations are attributed to.
     fn caller(&self) -> &str;
@@ -60,11 +60,11 @@ pub trait TaskService {
 
 /// Returns up to `limit` tasks starting at `from`, the name of the next task, and the version that
 /// the page is at least as recent as.
-pub async fn page_at<L: TaskService>(
-    backend: &L,
+pub async fn page_at<B: TaskService>(
+    backend: &B,
     from: &str,
     limit: usize,
-) -> Result<(Vec<Status>, Option<String>, Version), L::Error> {
+) -> Result<(Vec<Status>, Option<String>, Version), B::Error> {
     let mut page = Vec::new();
     let mut cursor = Some(from.to_string());
     let mut first_version = None;
@@ -79,7 +79,7 @@ pub async fn page_at<L: TaskService>(
             } => {
                 first_version.get_or_insert(version);
                 let statuses = tasks.into_iter();
-                page.extend(statuses.map(|(name, snapshot)| Status::new(name, &snapshot)));
+                page.extend(statuses.map(|(name, observed)| Status::new(name, &observed)));
                 cursor = next;
             }
             _ => return Err(TaskError::Offline.into()),
@@ -92,7 +92,7 @@ pub async fn page_at<L: TaskService>(
     Ok((page, cursor, first_version.unwrap_or_default()))
 }
 
-pub async fn history<L: TaskService>(backend: &L) -> Result<Vec<HistoryEntry>, L::Error> {
+pub async fn history<B: TaskService>(backend: &B) -> Result<Vec<HistoryEntry>, B::Error> {
     match backend.query(TasksQuery::History).await? {
         TasksResponse::History { history, .. } => {
             Ok(history.into_iter().map(HistoryEntry::from_row).collect())
@@ -111,8 +111,8 @@ pub enum TaskClaim<A = task::AttemptRow> {
 
 /// The operations on one named task.
 #[derive(Clone)]
-pub struct TaskClient<L = Tasks> {
-    pub(super) backend: L,
+pub struct TaskClient<B = Tasks> {
+    pub(super) backend: B,
     pub(super) name: String,
     /// Applies only if a step creates the task.
     pub(super) spec: TaskSpec,
@@ -138,7 +138,7 @@ impl TaskClient {
 
     /// Retries an idempotent step until a quorum responds, the node shuts down, or the voters
     /// reject this node permanently.
-    pub(super) async fn retry_offline<T, Fut>(
+    pub(super) async fn retry_while_offline<T, Fut>(
         &self,
         mut step: impl FnMut() -> Fut,
     ) -> Result<T, TaskError>
@@ -189,8 +189,8 @@ impl TaskClient {
     }
 }
 
-impl<L: TaskService> TaskClient<L> {
-    pub fn new(backend: L, name: String, spec: TaskSpec) -> Self {
+impl<B: TaskService> TaskClient<B> {
+    pub fn new(backend: B, name: String, spec: TaskSpec) -> Self {
         Self {
             backend,
             name,
@@ -199,7 +199,7 @@ impl<L: TaskService> TaskClient<L> {
     }
 
     #[cfg(feature = "cli")]
-    pub async fn claim(&self, claim: ClaimId) -> Result<TaskClaim, L::Error> {
+    pub async fn claim(&self, claim: ClaimId) -> Result<TaskClaim, B::Error> {
         self.claim_with(claim, |_| Ok(())).await
     }
 
@@ -209,13 +209,14 @@ impl<L: TaskService> TaskClient<L> {
         &self,
         claim: ClaimId,
         mut before_send: impl FnMut(Version) -> Result<(), TaskError>,
-    ) -> Result<TaskClaim, L::Error> {
+    ) -> Result<TaskClaim, B::Error> {
         self.check()?;
-        for _ in 0..TRIES_MAX {
-            let (version, snapshot) = self.read().await?;
+        for _ in 0..CONFLICT_RETRIES_MAX {
+            let (version, observed) = self.read().await?;
             let is_taken = |current: &&ObservedTask| {
-                // A leader expires such an attempt before it responds, whereas the local backend
-                // does so only when the task is claimed.
+                // An at-least-once attempt that has missed its heartbeats can be taken over. A Raft
+                // leader expires it before responding, whereas the local backend does so only when
+                // the task is claimed.
                 let can_take_over = current.heartbeat_age_ms >= LIVENESS_TIMEOUT_MS
                     && matches!(current.task.spec.policy, Policy::AtLeastOnce { .. });
                 let is_held_by_other = current
@@ -224,8 +225,8 @@ impl<L: TaskService> TaskClient<L> {
                     .is_some_and(|running| running != claim);
                 current.task.has_ended() || (is_held_by_other && !can_take_over)
             };
-            if let Some(snapshot) = snapshot.as_deref().filter(is_taken) {
-                return Ok(TaskClaim::Elsewhere(Box::new(self.status_of(snapshot))));
+            if let Some(observed) = observed.as_deref().filter(is_taken) {
+                return Ok(TaskClaim::Elsewhere(Box::new(self.status_of(observed))));
             }
             before_send(version)?;
             let response = self.send_claim(claim, version).await;
@@ -251,17 +252,17 @@ impl<L: TaskService> TaskClient<L> {
         Err(TaskError::Busy.into())
     }
 
-    /// Proposes a claim that takes effect only if the task has not changed since version `seen`.
+    /// Proposes a claim that takes effect only if the task has not changed since `read_version`.
     pub(super) async fn send_claim(
         &self,
         claim: ClaimId,
-        seen: Version,
-    ) -> Result<Response, L::Error> {
-        let command = self.command(claim, seen, TaskStep::Claim(self.spec));
+        read_version: Version,
+    ) -> Result<Response, B::Error> {
+        let command = self.command(claim, read_version, TaskStep::Claim(self.spec));
         self.backend.commit(command).await
     }
 
-    pub async fn finish(&self, claim: ClaimId, outcome: Outcome) -> Result<Status, L::Error> {
+    pub async fn finish(&self, claim: ClaimId, outcome: Outcome) -> Result<Status, B::Error> {
         let step = TaskStep::Finish(outcome.truncated(REASON_BYTES_MAX));
         let reply = self.commit(claim, Version::ZERO, step).await?;
         match (reply.refusal, reply.task) {
@@ -274,9 +275,9 @@ impl<L: TaskService> TaskClient<L> {
         }
     }
 
-    pub async fn create(&self, create: TaskStep) -> Result<Status, L::Error> {
+    pub async fn create(&self, step: TaskStep) -> Result<Status, B::Error> {
         self.check()?;
-        let reply = self.commit_with_retry(create).await?;
+        let reply = self.commit_with_retry(step).await?;
         match (reply.refusal, reply.task) {
             (None, Some(task)) => Ok(self.status_after_commit(task)),
             (Some(TaskRefusal::Exists), Some(task)) => {
@@ -287,13 +288,13 @@ impl<L: TaskService> TaskClient<L> {
         }
     }
 
-    pub async fn status(&self) -> Result<Option<Status>, L::Error> {
+    pub async fn status(&self) -> Result<Option<Status>, B::Error> {
         self.check()?;
-        let (_, snapshot) = self.read().await?;
-        Ok(snapshot.map(|snapshot| self.status_of(&snapshot)))
+        let (_, observed) = self.read().await?;
+        Ok(observed.map(|observed| self.status_of(&observed)))
     }
 
-    pub async fn reset(&self) -> Result<Status, L::Error> {
+    pub async fn reset(&self) -> Result<Status, B::Error> {
         self.check()?;
         let reply = self.commit_with_retry(TaskStep::Reset).await?;
         match (reply.refusal, reply.task) {
@@ -302,7 +303,7 @@ impl<L: TaskService> TaskClient<L> {
         }
     }
 
-    pub async fn delete(&self) -> Result<bool, L::Error> {
+    pub async fn delete(&self) -> Result<bool, B::Error> {
         self.check()?;
         if self.read().await?.1.is_none() {
             return Ok(false);
@@ -311,16 +312,20 @@ impl<L: TaskService> TaskClient<L> {
         Ok(true)
     }
 
-    /// Records the outcome of an abandoned task. `is_unheld` asserts that no process holds the
-    /// claim, even if the task shows as running.
-    pub async fn resolve(&self, outcome: Outcome, is_unheld: bool) -> Result<Status, L::Error> {
+    /// Records the outcome of an abandoned task. `is_claim_orphaned` asserts that no process holds
+    /// the claim, even if the task shows as running.
+    pub async fn resolve(
+        &self,
+        outcome: Outcome,
+        is_claim_orphaned: bool,
+    ) -> Result<Status, B::Error> {
         self.check()?;
         check_outcome(&outcome).map_err(invalid)?;
-        let (version, snapshot) = self.read().await?;
-        let Some(status) = snapshot.map(|snapshot| self.status_of(&snapshot)) else {
+        let (version, observed) = self.read().await?;
+        let Some(status) = observed.map(|observed| self.status_of(&observed)) else {
             return Err(TaskError::Missing.into());
         };
-        if status.state != State::Abandoned && !is_unheld {
+        if status.state != State::Abandoned && !is_claim_orphaned {
             return Err(TaskError::NotAbandoned(Box::new(status)).into());
         }
         // A resolution applies to this attempt only, so a conflict is not retried.
@@ -343,45 +348,45 @@ impl<L: TaskService> TaskClient<L> {
     }
 
     /// Reads the namespace's version and the task linearizably.
-    async fn read(&self) -> Result<(Version, Option<Box<ObservedTask>>), L::Error> {
+    async fn read(&self) -> Result<(Version, Option<Box<ObservedTask>>), B::Error> {
         let task = self.name.clone();
         match self.backend.query(TasksQuery::Get { task }).await? {
-            TasksResponse::Task {
-                version,
-                observed: snapshot,
-            } => Ok((version, snapshot)),
+            TasksResponse::Task { version, observed } => Ok((version, observed)),
             _ => Err(TaskError::Offline.into()),
         }
     }
 
-    fn command(&self, id: ClaimId, seen: Version, step: TaskStep) -> TaskCommand {
+    fn command(&self, id: ClaimId, read_version: Version, step: TaskStep) -> TaskCommand {
         TaskCommand {
             task: self.name.clone(),
             id,
             by: self.backend.caller().into(),
-            read_version: seen,
+            read_version,
             at_ms: 0,
             step,
         }
     }
 
-    /// Commits a step that the leader never defers. `seen` is the version at which the caller read
-    /// the task.
+    /// Commits a step to which the leader never responds with `RetryAfter`. `read_version` is the
+    /// version at which the caller read the task.
     pub async fn commit(
         &self,
         id: ClaimId,
-        seen: Version,
+        read_version: Version,
         step: TaskStep,
-    ) -> Result<TaskReply, L::Error> {
+    ) -> Result<TaskReply, B::Error> {
         self.check()?;
-        let response = self.backend.commit(self.command(id, seen, step)).await?;
+        let response = self
+            .backend
+            .commit(self.command(id, read_version, step))
+            .await?;
         Ok(TaskReply::from_response(response)?)
     }
 
     /// Commits a step against the task's current version, retrying on conflicts.
-    async fn commit_with_retry(&self, step: TaskStep) -> Result<TaskReply, L::Error> {
+    async fn commit_with_retry(&self, step: TaskStep) -> Result<TaskReply, B::Error> {
         let id = self.backend.new_claim_id();
-        for _ in 0..TRIES_MAX {
+        for _ in 0..CONFLICT_RETRIES_MAX {
             let (version, _) = self.read().await?;
             let reply = self.commit(id, version, step.clone()).await?;
             if reply.refusal != Some(TaskRefusal::Changed) {
@@ -391,8 +396,8 @@ impl<L: TaskService> TaskClient<L> {
         Err(TaskError::Busy.into())
     }
 
-    pub(super) fn status_of(&self, snapshot: &ObservedTask) -> Status {
-        Status::new(self.name.clone(), snapshot)
+    pub(super) fn status_of(&self, observed: &ObservedTask) -> Status {
+        Status::new(self.name.clone(), observed)
     }
 
     /// Returns the status of a task that was just changed, and therefore has no missed heartbeats.

@@ -88,7 +88,7 @@ fn describe_status(status: &Status) -> String {
 }
 
 pub(super) async fn ensure<T, E, F, Fut>(
-    steps: &TaskClient,
+    client: &TaskClient,
     mut options: RunOptions,
     mut action: F,
 ) -> Result<(), EnsureError<E>>
@@ -103,15 +103,15 @@ where
     let has_timed_out = || deadline.is_some_and(|deadline| deadline <= Instant::now());
     // Reuse one claim ID until an action starts, because a claim may commit although its response
     // is lost.
-    let mut guard = ClaimGuard::new(steps);
+    let mut guard = ClaimGuard::new(client);
     let mut has_logged_wait = false;
     let result = loop {
-        if has_succeeded(steps).await {
+        if has_succeeded(client).await {
             return Ok(());
         }
         let remaining = deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()));
         options.timeout = remaining;
-        let result = run(steps, &mut options, &mut guard, &mut action).await;
+        let result = run(client, &mut options, &mut guard, &mut action).await;
         match &result {
             // No action was started, so retry. The voters of a new service may still be starting.
             Err(TaskError::Offline | TaskError::InDoubt(_)) => {}
@@ -120,13 +120,13 @@ where
                 if is_pending(here) && !has_timed_out() && !options.is_single_attempt => {}
             _ => break result,
         }
-        if remaining == Some(Duration::ZERO) || steps.backend.subscription().network().is_refused()
+        if remaining == Some(Duration::ZERO) || client.backend.subscription().network().is_refused()
         {
             break result;
         }
         if !std::mem::replace(&mut has_logged_wait, true) {
-            let reason = steps.backend.subscription().network().status().reason();
-            tracing::warn!(task = steps.name, reason, "waiting for a quorum");
+            let reason = client.backend.subscription().network().status().reason();
+            tracing::warn!(task = client.name, reason, "waiting for a quorum");
         }
         sleep(Duration::from_millis(RETRY_BACKOFF_MS)).await;
     };
@@ -136,7 +136,7 @@ where
             result: Ok(_),
             status: None,
             ..
-        }) if steps.backend.subscription().is_down() => Err(TaskError::NetworkDown.into()),
+        }) if client.backend.subscription().is_down() => Err(TaskError::NetworkDown.into()),
         Ran::Here(here) => here.result.map(drop).map_err(EnsureError::Failed),
         Ran::Elsewhere(status) if status.state == State::Succeeded => Ok(()),
         Ran::Elsewhere(status) => Err(EnsureError::Elsewhere(status)),
@@ -149,13 +149,13 @@ fn is_pending<T, E>(here: &Here<T, E>) -> bool {
 }
 
 /// Checks with the leader whether the task has succeeded, falling back to a stale read.
-async fn has_succeeded(steps: &TaskClient) -> bool {
-    match timeout(STATUS_TIMEOUT, steps.status()).await {
+async fn has_succeeded(client: &TaskClient) -> bool {
+    match timeout(STATUS_TIMEOUT, client.status()).await {
         Ok(Ok(status)) => status.is_some_and(|status| status.state == State::Succeeded),
         _ => {
-            let succeeded = has_succeeded_stale(steps).await;
+            let succeeded = has_succeeded_stale(client).await;
             if succeeded {
-                let name = &steps.name;
+                let name = &client.name;
                 tracing::info!(
                     name,
                     "no majority is reachable, but the task had already succeeded"
@@ -167,20 +167,20 @@ async fn has_succeeded(steps: &TaskClient) -> bool {
 }
 
 /// Checks for a success without the leader, in the state of this node or of a reachable voter.
-async fn has_succeeded_stale(steps: &TaskClient) -> bool {
-    let subscription = steps.backend.subscription();
+async fn has_succeeded_stale(client: &TaskClient) -> bool {
+    let subscription = client.backend.subscription();
     let group = subscription.group();
-    let name = steps.name.clone();
+    let name = client.name.clone();
     let request = subscription.read_monotonic(StateQuery::Task { group, name });
     match timeout(STATUS_TIMEOUT, request).await {
         Ok(Ok(Response::Tasks(TasksResponse::Task {
-            observed: Some(snapshot),
+            observed: Some(observed),
             ..
         }))) => {
-            let is_expired = snapshot
+            let is_expired = observed
                 .task
                 .is_expired(subscription.network().clock().now_ms());
-            !is_expired && steps.status_of(&snapshot).state == State::Succeeded
+            !is_expired && client.status_of(&observed).state == State::Succeeded
         }
         _ => false,
     }

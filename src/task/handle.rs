@@ -31,15 +31,15 @@ use crate::engine::state_machine::task::{TaskSpec, TaskStep};
 /// Methods that claim the task document what happens to their claim.
 #[derive(Clone)]
 pub struct Task {
-    steps: TaskClient,
+    client: TaskClient,
     options: RunOptions,
 }
 
 impl Task {
     pub(super) fn new(tasks: Tasks, name: String) -> Self {
-        let steps = TaskClient::new(tasks, name, TaskSpec::default());
+        let client = TaskClient::new(tasks, name, TaskSpec::default());
         Self {
-            steps,
+            client,
             options: RunOptions::default(),
         }
     }
@@ -59,7 +59,7 @@ impl Task {
     /// Sets the retry policy.
     #[must_use]
     pub fn policy(mut self, policy: Policy) -> Self {
-        self.steps.spec.policy = policy;
+        self.client.spec.policy = policy;
         self
     }
 
@@ -69,7 +69,7 @@ impl Task {
     /// The TTL is measured by the leaders' wall clocks. A task that has not ended never expires.
     #[must_use]
     pub fn ttl(mut self, ttl: Duration) -> Self {
-        self.steps.spec.ttl_ms = Some(ttl.as_millis().try_into().unwrap_or(u64::MAX));
+        self.client.spec.ttl_ms = Some(ttl.as_millis().try_into().unwrap_or(u64::MAX));
         self
     }
 
@@ -98,7 +98,7 @@ impl Task {
 
     /// Returns the task's name within its namespace.
     pub fn name(&self) -> &str {
-        &self.steps.name
+        &self.client.name
     }
 
     /// Runs the action unless another process has run it or is running it. In the latter case,
@@ -132,8 +132,8 @@ impl Task {
         Fut: Future<Output = Result<T, E>>,
         E: fmt::Display,
     {
-        let mut guard = ClaimGuard::new(&self.steps);
-        let result = run(&self.steps, &mut { self.options }, &mut guard, action).await;
+        let mut guard = ClaimGuard::new(&self.client);
+        let result = run(&self.client, &mut { self.options }, &mut guard, action).await;
         result.map_err(|error| guard.hand_over_if_in_doubt(error))
     }
 
@@ -194,7 +194,7 @@ impl Task {
         Fut: Future<Output = Result<T, E>>,
         E: fmt::Display,
     {
-        ensure(&self.steps, self.options, action).await
+        ensure(&self.client, self.options, action).await
     }
 
     /// Works like [`ensure`](Self::ensure) with an action that is called at most once, and can
@@ -251,7 +251,7 @@ impl Task {
     /// If you drop the future, its claim is released in the background. Until then, other callers
     /// see the task as running.
     pub async fn claim(&self) -> Result<Claimed, TaskError> {
-        let mut guard = ClaimGuard::new(&self.steps);
+        let mut guard = ClaimGuard::new(&self.client);
         let result = guard.claim().await;
         if result.is_ok() {
             guard.hand_over();
@@ -276,13 +276,13 @@ impl Task {
     /// earlier call with this ID may have started the action. Call `claim_as` again with the same
     /// ID to learn the result.
     pub async fn claim_as(&self, claim: ClaimId) -> Result<Claimed, TaskError> {
-        self.steps.claim_as(claim, |_| Ok(())).await
+        self.client.claim_as(claim, |_| Ok(())).await
     }
 
     /// Sends a heartbeat for `claim` to the leader. Returns `false` if the claim no longer runs the
     /// task, because the task has ended or was taken over, reset or deleted.
     pub async fn renew(&self, claim: ClaimId) -> Result<bool, TaskError> {
-        self.steps.renew(claim).await
+        self.client.renew(claim).await
     }
 
     /// Records the outcome of the attempt with this claim. The first outcome is final, so the call
@@ -294,7 +294,7 @@ impl Task {
     /// Returns [`TaskError::Superseded`], [`TaskError::Ended`] or [`TaskError::Missing`] if the
     /// outcome was not recorded. After [`TaskError::Offline`] the result is unknown, so retry.
     pub async fn finish(&self, claim: ClaimId, outcome: Outcome) -> Result<Status, TaskError> {
-        self.steps.finish(claim, outcome).await
+        self.client.finish(claim, outcome).await
     }
 
     /// Creates the task without running it.
@@ -305,19 +305,19 @@ impl Task {
     /// the namespace is full, and [`TaskError::Missing`] if the task was concurrently deleted or
     /// reset.
     pub async fn create(&self) -> Result<Status, TaskError> {
-        self.steps.create(TaskStep::Create(self.steps.spec)).await
+        self.client.create(TaskStep::Create(self.client.spec)).await
     }
 
     /// Returns the task's status, or `None` if it does not exist. The read is linearizable: it
     /// reflects everything that was acknowledged before this call.
     pub async fn status(&self) -> Result<Option<Status>, TaskError> {
-        self.steps.status().await
+        self.client.status().await
     }
 
     /// Waits until the task has ended or is abandoned, even if it does not exist yet. There is no
     /// timeout, so this never returns [`TaskError::Offline`].
     pub async fn wait(&self) -> Result<Status, TaskError> {
-        self.steps.wait().await
+        self.client.wait().await
     }
 
     /// Starts a new generation, so that the task can run again. A process that is running the task
@@ -330,13 +330,13 @@ impl Task {
     ///
     /// Returns [`TaskError::Missing`] if the task does not exist.
     pub async fn reset(&self) -> Result<Status, TaskError> {
-        self.steps.reset().await
+        self.client.reset().await
     }
 
     /// Deletes the task in any state, and returns whether it existed. The next claim starts a new
     /// generation, as after a [`reset`](Self::reset).
     pub async fn delete(&self) -> Result<bool, TaskError> {
-        self.steps.delete().await
+        self.client.delete().await
     }
 
     /// Records the outcome of an abandoned task on behalf of its executor, whose own outcome is
@@ -347,15 +347,15 @@ impl Task {
     /// Returns [`TaskError::NotAbandoned`] if the task is not running or its executor is still
     /// sending heartbeats, and [`TaskError::Missing`] if it does not exist.
     pub async fn resolve(&self, outcome: Outcome) -> Result<Status, TaskError> {
-        self.steps.resolve(outcome, false).await
+        self.client.resolve(outcome, false).await
     }
 }
 
 impl fmt::Debug for Task {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Task")
-            .field("name", &self.steps.name)
-            .field("spec", &self.steps.spec)
+            .field("name", &self.client.name)
+            .field("spec", &self.client.spec)
             .finish_non_exhaustive()
     }
 }

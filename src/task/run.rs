@@ -50,17 +50,20 @@ pub(super) enum PendingReset {
 }
 
 /// Performs `reset`, and advances it so that a retry after an error continues where this left off.
-async fn reset_first(steps: &TaskClient, reset: &mut PendingReset) -> Result<(), TaskError> {
+async fn apply_pending_reset(
+    client: &TaskClient,
+    reset: &mut PendingReset,
+) -> Result<(), TaskError> {
     if let PendingReset::IfFailed = reset {
-        let failed = steps
+        let failed = client
             .status()
             .await?
             .filter(|status| status.state == State::Failed);
         *reset = failed.map_or(PendingReset::No, |status| PendingReset::At(status.version));
     }
-    if let PendingReset::At(seen) = *reset {
-        steps
-            .commit(steps.backend.new_claim_id(), seen, TaskStep::Reset)
+    if let PendingReset::At(read_version) = *reset {
+        client
+            .commit(client.backend.new_claim_id(), read_version, TaskStep::Reset)
             .await?;
         *reset = PendingReset::No;
     }
@@ -78,7 +81,7 @@ pub(super) fn single_attempt<Fut>(
 /// Claims the task and runs `action`, or waits for the process that does. On return, `guard` owns
 /// any claim that may have committed although no action was started for it.
 pub(super) async fn run<T, E, F, Fut>(
-    steps: &TaskClient,
+    client: &TaskClient,
     options: &mut RunOptions,
     guard: &mut ClaimGuard<'_>,
     mut action: F,
@@ -88,8 +91,8 @@ where
     Fut: Future<Output = Result<T, E>>,
     E: fmt::Display,
 {
-    steps.check()?;
-    reset_first(steps, &mut options.reset).await?;
+    client.check()?;
+    apply_pending_reset(client, &mut options.reset).await?;
     // A deadline that overflows `Instant` counts as no deadline.
     let new_deadline = || {
         options
@@ -100,7 +103,8 @@ where
     // The result of this process's last attempt, if the task will be retried.
     let mut last_result = None;
     loop {
-        let mut versions = steps.backend.subscription().view().versions();
+        // Subscribe before claiming, so that a change between the claim and the wait is not missed.
+        let mut versions = client.backend.subscription().view().versions();
         versions.mark_unchanged();
         let claimed = match guard.claim().await {
             // The claim committed, but its response was lost and the attempt has since expired.
@@ -117,7 +121,7 @@ where
                 // No await may separate this from the call of the action: a cancellation there
                 // would neither release the claim nor start the action.
                 let _shutdown_delay = guard.hand_over();
-                let (result, will_retry) = run_attempt(steps, attempt, &mut action).await;
+                let (result, will_retry) = run_attempt(client, attempt, &mut action).await;
                 if !will_retry || options.is_single_attempt {
                     return result;
                 }
@@ -125,7 +129,7 @@ where
                 deadline = new_deadline();
                 continue;
             }
-            Claimed::RetryAfter(delay) => match steps.status().await {
+            Claimed::RetryAfter(delay) => match client.status().await {
                 Ok(status) => (delay, status.map(Box::new)),
                 Err(error) => return last_result.unwrap_or(Err(error)),
             },
@@ -149,7 +153,7 @@ where
         }
         let changed = timeout(delay, versions.changed());
         // Whether the wait times out or not, the next iteration reads the task again.
-        if let Err(error) = steps.backend.subscription().unless_down(changed).await {
+        if let Err(error) = client.backend.subscription().unless_down(changed).await {
             return last_result.unwrap_or(Err(error.into()));
         }
     }
@@ -157,7 +161,7 @@ where
 
 /// Runs the action and records its outcome. Also returns whether the task will be retried.
 async fn run_attempt<T, E, F, Fut>(
-    steps: &TaskClient,
+    client: &TaskClient,
     attempt: Attempt,
     action: &mut F,
 ) -> (Result<Ran<T, E>, TaskError>, bool)
@@ -169,9 +173,9 @@ where
     // Declared before the action's future and therefore dropped after it, so that a cancellation
     // is recorded only when the action has stopped.
     let mut running = RunningAttempt {
-        steps,
+        client,
         claim: attempt.claim(),
-        renewal: Some(attempt.spawn_heartbeats()),
+        heartbeats: Some(attempt.spawn_heartbeats()),
     };
     let (action_result, outcome) = attempt.run(action).await;
     let status_rx = running.finish(outcome);
@@ -179,7 +183,7 @@ where
         Ok(Ok(status)) => status,
         // No quorum responded, or the node has shut down.
         _ => {
-            let task = &steps.name;
+            let task = &client.name;
             let claim = attempt.claim();
             tracing::warn!(task, %claim, "the task's outcome has not been recorded yet");
             None
@@ -200,26 +204,26 @@ where
 
 /// An attempt whose action has started. Dropping it unfinished records a cancellation.
 struct RunningAttempt<'a> {
-    steps: &'a TaskClient,
+    client: &'a TaskClient,
     claim: ClaimId,
     /// Keeps the heartbeats going. `None` once the attempt has an outcome.
-    renewal: Option<DropGuard>,
+    heartbeats: Option<DropGuard>,
 }
 
 impl RunningAttempt<'_> {
     /// Records the outcome in a background task, which outlives a cancelled caller.
     fn finish(&mut self, outcome: Outcome) -> oneshot::Receiver<Option<Status>> {
-        let recording = record_outcome(self.steps.clone(), self.claim, outcome);
-        let renewal = self.renewal.take();
+        let recording = record_outcome(self.client.clone(), self.claim, outcome);
+        let heartbeats = self.heartbeats.take();
         let (tx, rx) = oneshot::channel();
-        self.steps
+        self.client
             .backend
             .subscription()
             .network()
             .spawn_graceful(async move {
                 // The caller may be gone.
                 let _ = tx.send(recording.await);
-                drop(renewal);
+                drop(heartbeats);
             });
         rx
     }
@@ -227,19 +231,19 @@ impl RunningAttempt<'_> {
 
 impl Drop for RunningAttempt<'_> {
     fn drop(&mut self) {
-        if self.renewal.is_some() {
+        if self.heartbeats.is_some() {
             drop(self.finish(Outcome::failed(CANCELLED)));
         }
     }
 }
 
 /// Records an outcome, retrying until a quorum responds. Returns `None` if the cluster rejects it.
-async fn record_outcome(steps: TaskClient, claim: ClaimId, outcome: Outcome) -> Option<Status> {
-    let finish = || steps.finish(claim, outcome.clone());
-    match steps.retry_offline(finish).await {
+async fn record_outcome(client: TaskClient, claim: ClaimId, outcome: Outcome) -> Option<Status> {
+    let finish = || client.finish(claim, outcome.clone());
+    match client.retry_while_offline(finish).await {
         Ok(status) => Some(status),
         Err(error) => {
-            tracing::warn!(task = steps.name, %claim, %error, "cannot record the task's outcome");
+            tracing::warn!(task = client.name, %claim, %error, "cannot record the task's outcome");
             None
         }
     }

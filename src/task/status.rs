@@ -69,9 +69,9 @@ pub struct Status {
 
 impl Status {
     #[doc(hidden)]
-    pub fn new(name: String, snapshot: &ObservedTask) -> Self {
-        let task = &snapshot.task;
-        let heartbeat_age = Duration::from_millis(snapshot.heartbeat_age_ms);
+    pub fn new(name: String, observed: &ObservedTask) -> Self {
+        let task = &observed.task;
+        let heartbeat_age = Duration::from_millis(observed.heartbeat_age_ms);
         let attempt = task.attempt.as_ref();
         let end = attempt.and_then(|attempt| attempt.end.as_ref());
         Self {
@@ -86,7 +86,7 @@ impl Status {
             executed_at: attempt.map(|attempt| system_time(attempt.at_ms)),
             claimed: attempt.map(|attempt| attempt.version),
             silent_for: task.running_claim().map(|_| heartbeat_age),
-            process: snapshot.process.clone(),
+            process: observed.process.clone(),
             outcome: end.map(|end| match &end.result {
                 AttemptResult::Ended(outcome) | AttemptResult::Resolved { outcome, .. } => {
                     outcome.clone()

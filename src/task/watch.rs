@@ -117,7 +117,8 @@ impl TaskChanges {
         }
     }
 
-    /// Returns the yielded tasks that no longer exist.
+    /// Returns the yielded tasks that no longer exist. Lists the namespace only if `removed`, the
+    /// version of its latest removal, is newer than the removal cursor.
     async fn find_removed(
         &mut self,
         removed: Version,

@@ -91,14 +91,16 @@ impl Cluster {
         let started_ms = Clock::default().now_ms();
         let started = Instant::now();
         let clock = Clock::new(move || started_ms + started.elapsed().as_millis() as u64);
-        // One more than any valid list has, so that a huge count is refused without allocating.
+        // Cap the list at one more than the largest valid size, so that a huge count is refused
+        // without a huge allocation.
         let list = (0..voters.min(6)).map(|voter| (name_of(voter), addr_of(voter).to_string()));
         let builder = Network::builder("test")
             .voters(list)
             .secret("the secret of every simulated cluster")
             .clock(clock.clone())
             .simulated(&net);
-        // This checks the list even if it is empty.
+        // Creating a ticket validates the voter list, which the loop below would not do if it is
+        // empty.
         builder.ticket()?;
         let mut cluster = Self {
             net,

@@ -106,21 +106,21 @@ fn check_monotonic(cell: &CellHistory) -> Result<(), Violation> {
 /// Checks that the lower and upper bounds on the winning version leave a possible value.
 fn check_decision_version(cell: &CellHistory) -> Result<(), Violation> {
     let winner = cell.value().and_then(|(_, value)| cell.proposer(value));
-    let Some((highest, upper)) = decided_at_or_before(cell, winner) else {
+    let Some((upper_bound, upper)) = decided_at_or_before(cell, winner) else {
         return Ok(());
     };
     // Version 0 is an empty log.
-    if highest == 0 {
+    if upper_bound == 0 {
         return Err(violation(cell, "no command is at 0", upper, upper));
     }
     let lower = decided_after(cell, winner);
-    if let Some((_, lower)) = lower.filter(|(version, _)| *version >= highest) {
+    if let Some((_, lower)) = lower.filter(|(version, _)| *version >= upper_bound) {
         let rule = "the cell was not decided when this was committed";
         return Err(violation(cell, rule, lower, upper));
     }
     // `Won` carries the exact winning version.
     let won = winner.filter(|op| matches!(op.outcome(), Outcome::Won { .. }));
-    if let Some(won) = won.filter(|op| op.version().is_some_and(|version| version > highest)) {
+    if let Some(won) = won.filter(|op| op.version().is_some_and(|version| version > upper_bound)) {
         let rule = "the cell is decided by its first command";
         return Err(violation(cell, rule, won, upper));
     }

@@ -11,7 +11,7 @@ use raft_once::{
     Denied, MembersError, Network, NetworkError, ReadError, TicketError, TicketsError, UpgradeError,
 };
 
-/// The request failed although the command did not, for example because the task is missing or in
+/// The operation failed, or its result is negative, for example because the task is missing or in
 /// another state.
 pub(super) const FAILED: u8 = 1;
 /// Only for `once check`: the task has failed.
@@ -22,9 +22,9 @@ pub(super) const USAGE: u8 = 64;
 pub(super) const NO_TASK: u8 = 66;
 /// There is no quorum, or the local store is unusable. Nothing was claimed.
 pub(super) const UNAVAILABLE: u8 = 69;
-/// Another process is still running the command.
+/// The command is still running elsewhere, the lock is held, or a wait has timed out.
 pub(super) const RUNNING: u8 = 75;
-/// A claim is in doubt or abandoned.
+/// The outcome is unknown: a claim or write may have committed, or the task is abandoned.
 pub(super) const IN_DOUBT: u8 = 79;
 pub(super) const NOT_EXECUTABLE: u8 = 126;
 pub(super) const NOT_FOUND: u8 = 127;

@@ -3,7 +3,7 @@
 //! Without a ticket it runs the cluster's state machine on local storage, so both modes follow the
 //! same rules.
 
-// Steps of a test may take over the name of the step before.
+// Tests may reuse a variable name for unrelated steps.
 #![cfg_attr(not(test), warn(clippy::shadow_unrelated))]
 
 mod args;
@@ -82,7 +82,7 @@ fn main() -> ExitCode {
 /// Parses the arguments and the environment. Empty environment variables count as unset, because
 /// Compose and Kubernetes often produce them.
 fn parse<T: Parser>(args: &[OsString]) -> Result<(T, ArgMatches), clap::Error> {
-    fn without_empty(command: Command) -> Command {
+    fn without_empty_env(command: Command) -> Command {
         let command = command.mut_args(|arg| {
             let value = arg.get_env().and_then(std::env::var_os);
             if value.is_some_and(|value| value.is_empty()) {
@@ -91,9 +91,9 @@ fn parse<T: Parser>(args: &[OsString]) -> Result<(T, ArgMatches), clap::Error> {
                 arg
             }
         });
-        command.mut_subcommands(without_empty)
+        command.mut_subcommands(without_empty_env)
     }
-    let mut command = without_empty(T::command());
+    let mut command = without_empty_env(T::command());
     let matches = command.try_get_matches_from_mut(args)?;
     let parsed = T::from_arg_matches(&matches).map_err(|error| error.format(&mut command))?;
     Ok((parsed, matches))
@@ -118,9 +118,9 @@ fn report_parse_error(error: &clap::Error) -> ExitCode {
 
 fn dispatch(once: &OnceArgs) -> ExitResult {
     let common = &once.common;
-    let default_level = matches!(once.verb, OnceCommand::Serve(_)).then_some(Level::WARN);
+    let default_level = matches!(once.command, OnceCommand::Serve(_)).then_some(Level::WARN);
     log::init(common, default_level);
-    match &once.verb {
+    match &once.command {
         OnceCommand::Serve(args) => block_on(true, commands::serve::serve(args, common)),
         OnceCommand::Ticket(args) => commands::tickets::ticket(args, common),
         OnceCommand::Secret(args) => commands::credentials::new_secret(args),
@@ -136,7 +136,7 @@ fn dispatch(once: &OnceArgs) -> ExitResult {
         OnceCommand::Run(args) => block_on(false, commands::run::run(args, common)),
         OnceCommand::Lock(args) => block_on(false, commands::lock::lock(args, common)),
         OnceCommand::Apply(args) => block_on(false, commands::tasks::apply(common, args)),
-        OnceCommand::Jobs(args) => block_on(false, commands::jobs::jobs(common, &args.verb)),
+        OnceCommand::Jobs(args) => block_on(false, commands::jobs::jobs(common, &args.command)),
         OnceCommand::Backup(args) => block_on(false, commands::backup::backup(args, common)),
         OnceCommand::Restore(args) => block_on(false, commands::backup::restore(args, common)),
         command => block_on(false, dispatch_with_store(command, common)),
@@ -196,7 +196,7 @@ async fn dispatch_with_store(command: &OnceCommand, common: &CommonArgs) -> Exit
             Err(CliError::usage("this subcommand does not use a task store"))
         }
     };
-    let result = result.map_err(|error| store.explain(error));
+    let result = result.map_err(|error| store.with_outage_reason(error));
     store.close().await;
     result
 }

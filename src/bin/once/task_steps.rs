@@ -14,7 +14,8 @@ use tokio::time::sleep;
 /// The feature level of [`TaskStep::Update`].
 const TTL_CHANGE_LEVEL: u32 = 3;
 
-/// A new cluster raises its level shortly after its first election.
+/// How often the feature level is polled, because a new cluster raises it only shortly after its
+/// first election.
 const LEVEL_POLLS_MAX: u32 = 20;
 const LEVEL_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -35,11 +36,11 @@ pub(super) fn expires_at(status: &Status) -> Option<SystemTime> {
     ended_at.checked_add(status.ttl?)
 }
 
-/// Returns a warning if the TTL that a task is about to get has already passed.
+/// Returns a warning if a task would expire immediately under its new TTL.
 pub(super) fn expiry_warning(desired: &Status, now: SystemTime) -> Option<String> {
     let name = &desired.name;
     (expires_at(desired)? <= now).then(|| {
-        format!("{name} ended longer ago than its new TTL, so it expires now and can run again")
+        format!("{name} has already outlived its new TTL, so it expires now and can run again")
     })
 }
 

@@ -14,8 +14,8 @@
 //! 3. If the two sides use different names or types, the replay proves nothing. The value is
 //!    accepted only if it serializes to the same tokens in some order.
 //!
-//! Tuple fields have no names, so step 2 cannot see one that is only written being read as a
-//! neighbor of the same type that is only read.
+//! Tuple fields have no names. Step 2 therefore misses the case in which a field is written but not
+//! read, and its neighbor of the same type is read but not written.
 //!
 //! [`SerdeToken`]: tokens::SerdeToken
 

@@ -35,7 +35,8 @@ pub(super) fn check<T: DeserializeOwned>(trace: &Trace) -> Result<(), Mismatch> 
     by_index
 }
 
-/// Each number is a hash of the discriminant of the identifier that `Deserialize` selected.
+/// How a replay identifies enum variants. `ByIndex` records a hash of the discriminant of each
+/// identifier that `Deserialize` selects, and `ByName` compares against those hashes.
 enum IdentifyVariants {
     ByIndex(Vec<u64>),
     ByName(std::vec::IntoIter<u64>),
@@ -129,7 +130,7 @@ impl<'de> Deserializer<'de> for &mut TraceReplay<'de> {
         deserialize_char: SerdeToken::Char(value) => visit_char(value);
     }
 
-    /// bincode supports none of these either.
+    /// Fails, because bincode does not support self-describing reads either.
     fn deserialize_any<V: Visitor<'de>>(self, _: V) -> Result<V::Value, Mismatch> {
         Err(Mismatch::Shape)
     }
@@ -305,8 +306,8 @@ struct ReplayedParts<'a, 'de> {
 }
 
 impl ReplayedParts<'_, '_> {
-    /// Both sides agree on every field if the written names occur in the reader's order, and the
-    /// reader consumes exactly as many fields as were written.
+    /// Checks that the written names occur in the reader's order. If the reader also consumes
+    /// exactly as many fields as were written, both sides agree on every field.
     fn check_field(&mut self, name: &'static str) -> Result<(), Mismatch> {
         let Some(fields) = self.fields else {
             return Ok(());

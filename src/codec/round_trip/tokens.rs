@@ -7,7 +7,8 @@ use std::fmt::Display;
 
 use serde::{Serialize, de, ser};
 
-/// Bounds a [`Trace`]. Values without content take no bytes, so the size limit of a cell does not.
+/// The maximum number of tokens in a [`Trace`]. A cell's size limit does not bound them, because
+/// values such as `()` are encoded in zero bytes.
 const TRACE_TOKENS_MAX: usize = 8 * 1024 * 1024;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]

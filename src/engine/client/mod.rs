@@ -165,9 +165,9 @@ impl Client {
         let bytes = command.encode();
         // The fast path for slot writes, which the leader need not inspect. It applies if this
         // voter is the leader or can reach it.
-        let is_plain = matches!(command.op, Op::Set { .. } | Op::Touch { .. });
+        let is_slot_write = matches!(command.op, Op::Set { .. } | Op::Touch { .. });
         let fast_path = async {
-            let server = self.server.as_ref().filter(|_| is_plain)?;
+            let server = self.server.as_ref().filter(|_| is_slot_write)?;
             match server.try_write_locally(Payload(bytes.clone())).await {
                 Some(response) => Some(response),
                 None => Box::pin(server.try_forward_write(&bytes, deadline)).await,
@@ -218,16 +218,16 @@ impl Client {
     /// Sends a request, retrying until a voter serves it or the deadline passes.
     pub async fn request(
         &self,
-        request: RequestBody,
+        body: RequestBody,
         deadline: Instant,
     ) -> Result<Response, RequestError> {
         if let Some(scope) = self.links.access().scope() {
             // Only authorize here. The voters report validation errors.
-            let command = request.validate().unwrap_or(None);
-            authorize_request(&request, command.as_ref(), scope).map_err(RequestError::Denied)?;
+            let command = body.validate().unwrap_or(None);
+            authorize_request(&body, command.as_ref(), scope).map_err(RequestError::Denied)?;
         }
         let response =
-            async { timeout_at(deadline, self.request_with_retry(&request, deadline)).await };
+            async { timeout_at(deadline, self.request_with_retry(&body, deadline)).await };
         boxed_in_runtime(response)
             .await
             .unwrap_or(Err(RequestError::Offline))
@@ -244,16 +244,19 @@ impl Client {
         let mut in_flight = FuturesUnordered::new();
         let mut pending_voters = BTreeSet::new();
         let mut backoff = RETRY_BACKOFF;
+        // A large command is transferred once per hop and again for replication. One more transfer
+        // is allowed as a margin.
         let mut attempt_timeout =
             FIRST_ATTEMPT_TIMEOUT + (u32::from(HOPS_MAX) + 2) * body.transfer_time();
         let mut round = self.candidate_voters(body).await?.into_iter();
         loop {
+            // Skip voters that still have an attempt in flight. `None` ends the round.
             let next = round.find(|voter| pending_voters.insert(*voter));
             in_flight.extend(next.map(|voter| async move {
                 let deadline = deadline.min(Instant::now() + attempt_timeout);
                 let response = self.send_to_voter(voter, body, deadline).await;
-                let expired = (Instant::now() >= deadline).then_some(attempt_timeout);
-                (voter, response, expired)
+                let exceeded_timeout = (Instant::now() >= deadline).then_some(attempt_timeout);
+                (voter, response, exceeded_timeout)
             }));
             let next_attempt_due = async {
                 match next {
@@ -271,9 +274,9 @@ impl Client {
                 }
             };
             let response = tokio::select! {
-                Some((voter, response, expired)) = in_flight.next() => {
+                Some((voter, response, exceeded_timeout)) = in_flight.next() => {
                     pending_voters.remove(&voter);
-                    attempt_timeout = attempt_timeout.max(2 * expired.unwrap_or_default());
+                    attempt_timeout = attempt_timeout.max(2 * exceeded_timeout.unwrap_or_default());
                     response
                 }
                 () = next_attempt_due => {
@@ -302,6 +305,8 @@ impl Client {
                     if let Response::Committed { leader, .. } = &response {
                         *lock(&self.leader) = Some(*leader);
                     }
+                    // Split-brain guard: an observer trusts no response until its cluster is
+                    // confirmed.
                     if self.server.is_none() {
                         wait_until_network_confirmed(&self.links).await;
                     }

@@ -21,7 +21,7 @@ pub(crate) trait FromResponse: Sized {
     fn from_response(response: Response) -> Result<Self, RequestError>;
 }
 
-/// Accepts every response, for callers to which an unexpected one is not an error.
+/// Accepts every response, for callers that match on it themselves.
 impl FromResponse for Response {
     fn from_response(response: Response) -> Result<Self, RequestError> {
         Ok(response)
@@ -81,7 +81,7 @@ pub(crate) struct LeasePageResponse {
 pub(crate) enum JobStepResponse {
     Committed(Reply),
     /// The retry backoff has not elapsed, so nothing was proposed.
-    NotYet {
+    RetryAfter {
         wait_ms: u64,
     },
 }
@@ -116,8 +116,8 @@ impl_from_response! {
     TaskReply { Response::Committed { reply: Reply { task: Some(reply), .. }, .. } => *reply }
     LeasesResponse { Response::Leases(response) => response }
     AcquireResponse {
-        Response::Leases(LeasesResponse::Acquire { version, state: standing }) =>
-            Self::Processed(version, standing),
+        Response::Leases(LeasesResponse::Acquire { version, state }) =>
+            Self::Processed(version, state),
         Response::Leases(LeasesResponse::Renewed(_)) => Self::SessionExpired,
     }
     RenewResponse { Response::Leases(LeasesResponse::Renewed(is_alive)) => Self(is_alive) }
@@ -132,6 +132,6 @@ impl_from_response! {
     JobsResponse { Response::Jobs(response) => response }
     JobStepResponse {
         Response::Committed { reply, .. } => Self::Committed(reply),
-        Response::Jobs(JobsResponse::RetryAfter { wait_ms }) => Self::NotYet { wait_ms },
+        Response::Jobs(JobsResponse::RetryAfter { wait_ms }) => Self::RetryAfter { wait_ms },
     }
 }

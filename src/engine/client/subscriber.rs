@@ -68,15 +68,17 @@ impl Source {
                 session.add(added);
             }
             Self::Remote(stream) => {
-                let pages =
-                    |keys: Vec<WatchKey>, frame: fn(AtMost<WatchKey, FRAME_KEYS_MAX>) -> WatchRequest| {
-                        let pages = keys.chunks(FRAME_KEYS_MAX);
-                        pages
-                            .map(|page| frame(AtMost::new(page.to_vec())))
-                            .collect::<Vec<_>>()
-                    };
-                let frames = pages(removed, WatchRequest::Remove).into_iter();
-                for frame in frames.chain(pages(added, WatchRequest::Add)) {
+                let to_frames = |keys: Vec<WatchKey>,
+                                 to_request: fn(
+                    AtMost<WatchKey, FRAME_KEYS_MAX>,
+                ) -> WatchRequest| {
+                    let chunks = keys.chunks(FRAME_KEYS_MAX);
+                    chunks
+                        .map(|chunk| to_request(AtMost::new(chunk.to_vec())))
+                        .collect::<Vec<_>>()
+                };
+                let frames = to_frames(removed, WatchRequest::Remove).into_iter();
+                for frame in frames.chain(to_frames(added, WatchRequest::Add)) {
                     stream.send(frame.encode()).await.ok()?;
                 }
             }
@@ -107,7 +109,7 @@ impl Subscriber {
                 }
             }
             let mut links = self.client.links.changes();
-            // A new link may lead to a voter that is connected to a majority.
+            // A new connection may lead to a voter that can reach a quorum.
             let _ = tokio::time::timeout(RECONNECT_BACKOFF, links.changed()).await;
         }
     }
@@ -116,6 +118,7 @@ impl Subscriber {
     fn voters(&self) -> Vec<NodeId> {
         let mut voters = self.client.links.linked_voters();
         let local_id = self.client.links.local_id().as_u64();
+        // Multiplicative (Fibonacci) hashing of both IDs gives each node its own stable order.
         voters.sort_by_key(|voter| (voter.as_u64() ^ local_id).wrapping_mul(0x9e37_79b9_7f4a_7c15));
         voters
     }
@@ -137,16 +140,18 @@ impl Subscriber {
         }
     }
 
+    /// Applies the source's updates to the views and sends it subscription changes. Returns when
+    /// the source ends or another one should be used.
     async fn receive_updates(&self, source: &mut Source) -> Option<()> {
         let mut failover_at = None;
         let mut has_warned = false;
-        let mut retry_at = None;
+        let mut resubscribe_at = None;
         let mut next_change_at = Instant::now();
         let is_local = matches!(source, Source::Local(..));
         let local_recovered = self.wait_for_local_server(!is_local);
         tokio::pin!(local_recovered);
         loop {
-            let wait_for = async |at: Option<Instant>| match at {
+            let sleep_until_set = async |at: Option<Instant>| match at {
                 Some(at) => tokio::time::sleep_until(at).await,
                 None => std::future::pending().await,
             };
@@ -168,7 +173,7 @@ impl Subscriber {
                     let deadline = failover_at.unwrap_or_else(|| Instant::now() + FAILOVER_TIMEOUT);
                     failover_at = (!is_usable).then_some(deadline);
                     if update.refused > 0 {
-                        retry_at = retry_at.or(Some(Instant::now() + RESUBSCRIBE_BACKOFF));
+                        resubscribe_at = resubscribe_at.or(Some(Instant::now() + RESUBSCRIBE_BACKOFF));
                     }
                     if update.refused > 0 && !has_warned {
                         has_warned = true;
@@ -187,12 +192,12 @@ impl Subscriber {
                     source.update_subscriptions(added, removed).await?;
                     next_change_at = Instant::now() + SUBSCRIBE_INTERVAL;
                 }
-                () = wait_for(retry_at) => {
+                () = sleep_until_set(resubscribe_at) => {
                     source.update_subscriptions(self.client.views.offline_keys(), Vec::new()).await?;
-                    retry_at = None;
+                    resubscribe_at = None;
                 }
                 () = &mut local_recovered => return None,
-                () = wait_for(failover_at) => return None,
+                () = sleep_until_set(failover_at) => return None,
             }
         }
     }

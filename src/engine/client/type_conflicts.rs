@@ -23,7 +23,8 @@ use crate::engine::state_machine::{CellName, Command, Op, Proposal, WatchKey};
 use crate::id::{GroupId, StoreId, Version};
 use crate::sync::lock;
 
-/// At most 100 checks a second. A node that decides cells faster checks a sample of them.
+/// Checks per batch. With `BATCH_INTERVAL` this allows 100 checks a second, so a node that decides
+/// cells faster checks only a sample.
 const BATCH_CHECKS: usize = 10;
 const BATCH_INTERVAL: Duration = Duration::from_millis(100);
 const QUEUED_MAX: usize = 256;
@@ -104,13 +105,13 @@ struct TypeCheckQueue {
 }
 
 impl TypeChecks {
-    /// Queues the check that `make` returns, unless the queue is full or `group` is a map that has
-    /// been checked. Returns a worker for the caller to spawn if none is running.
+    /// Queues the check that `make_check` returns, unless the queue is full or `group` is a map
+    /// that has been checked. Returns a worker for the caller to spawn if none is running.
     pub(crate) fn push<F: FnOnce() -> TypeCheck>(
         client: &Arc<Client>,
         group: GroupId,
         shutdown: &CancellationToken,
-        make: F,
+        make_check: F,
     ) -> Option<BoxFuture<'static, ()>> {
         let mut queue = lock(&client.type_checks.0);
         if queue.checked_maps.len() == MAPS_MAX {
@@ -119,7 +120,7 @@ impl TypeChecks {
         if queue.checks.len() == QUEUED_MAX || group.is_map() && !queue.checked_maps.insert(group) {
             return None;
         }
-        queue.checks.push_back(make());
+        queue.checks.push_back(make_check());
         let has_worker = std::mem::replace(&mut queue.has_worker, true);
         (!has_worker).then(|| run_checks(client.clone(), shutdown.clone()).boxed())
     }
@@ -132,7 +133,8 @@ impl TypeChecks {
     }
 }
 
-/// Ends when the queue is empty, or with one last batch after a shutdown has begun.
+/// Runs the queued checks in rate-limited batches. Returns when the queue is empty, or after one
+/// last batch once a shutdown has begun.
 async fn run_checks(client: Arc<Client>, shutdown: CancellationToken) {
     loop {
         let is_last = shutdown.is_cancelled();
@@ -168,7 +170,8 @@ async fn run_check(client: &Client, check: TypeCheck) {
                 proposal,
                 name: None,
             };
-            // Sent as a plain request, so that it does not count among the program's proposals.
+            // Bypass `Client::propose`, so that the metrics do not count this as a proposal of the
+            // application.
             let group = GroupId::map_types();
             let response = client.request(
                 RequestBody::Commit(Command { group, op }.encode()),

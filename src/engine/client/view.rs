@@ -243,7 +243,7 @@ impl Drop for LoadGuard {
 impl std::fmt::Debug for View {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("View")
-            .field("place", &self.key)
+            .field("key", &self.key)
             .field("version", &self.version())
             .field("decided", &self.record.get().is_some())
             .field("online", &self.is_online())

@@ -19,9 +19,9 @@ use crate::sync::lock;
 /// Most claims finish sooner and cost the voters only a write.
 const SUBSCRIBE_DELAY: Duration = Duration::from_millis(100);
 
-/// The version of a single lease's view once a voter has shown that it cannot report changes of
-/// that lease. Releases before 0.1.2 accept the subscription, take the lease for an empty slot of
-/// version zero, and never send an update.
+/// The sentinel version of a lease's view whose voter cannot report changes of a single lease.
+/// Releases before 0.1.2 accept the subscription, mistake the lease for an empty slot at version
+/// zero, and never send an update.
 pub(crate) const LEASE_UNWATCHABLE: Version = Version::new(u64::MAX);
 
 pub(super) struct Views {
@@ -258,6 +258,8 @@ impl Views {
                 continue;
             };
             view.observe(&key_update.state);
+            // Version zero for a lease is taken as the sign of an older voter: see
+            // `LEASE_UNWATCHABLE`.
             if key_update.state.version == Version::ZERO && view.key.lease_name().is_some() {
                 view.observe(&KeyState {
                     version: LEASE_UNWATCHABLE,

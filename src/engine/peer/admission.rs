@@ -1,4 +1,4 @@
-//! Runs the admission handshake (see `hello`) on a connection, as dialer or acceptor.
+//! Runs the admission handshake (see `link::handshake`) on a connection, as dialer or acceptor.
 //!
 //! A connection becomes a link only after mutual authentication and after the peer has passed the
 //! checks for a rolled-back disk, a duplicate process and a different cluster. Handshakes are
@@ -227,10 +227,13 @@ async fn send_hello(links: &Arc<Links>, connection: &Arc<dyn Connection>) -> Res
         .await?;
     let response = decode_response(&response);
     let response = response.map_err(|error| Refusal::Malformed(error.to_string()))?;
-    if let Err(Refusal::RolledBack { expected: had, .. }) = response {
+    if let Err(Refusal::RolledBack { expected, .. }) = response {
         // This may be a false alarm: a frame on another link can overtake the hello and report a
         // higher record number. Only the local log can confirm a rollback.
-        if links.store().is_some_and(|store| store.synced() >= had) {
+        if links
+            .store()
+            .is_some_and(|store| store.synced() >= expected)
+        {
             return Err(Refusal::NotReady.into());
         }
         links.split_brain.rollback_detected.cancel();
@@ -329,7 +332,7 @@ fn establish_link(
 ) -> Result<(), Refusal> {
     let store = store_for(links, &peer, advertised_network);
     let link = Arc::new(Link {
-        synced: Arc::new(SyncTracker::new(store, peer.id)),
+        sync_tracker: Arc::new(SyncTracker::new(store, peer.id)),
         budget: budget(peer.is_voter(), &links.observer_pool),
         peer: Arc::new(peer),
         connection: connection.clone(),
@@ -341,6 +344,8 @@ fn establish_link(
             OBSERVER_CLIENT_REQUESTS_MAX
         }),
     });
+    // `add` runs the checks that need the link table: the cluster ID, the feature level and the
+    // observer limit.
     if let Err(refusal) = links.add(&link) {
         // Record the mismatch on the accepting side too. This voter may be unable to dial the peer,
         // yet must detect a split brain promptly.
@@ -374,6 +379,7 @@ fn establish_link(
     Ok(())
 }
 
+/// Counts a refused handshake in the metric for its cause.
 fn record_refusal(links: &Links, refusal: &Refusal) {
     let metrics = &links.config.metrics;
     let counter = match refusal {

@@ -24,7 +24,8 @@ pub struct BrokenLink {
 /// The feature level from which voters understand `BootstrapRequest::Unreachable`.
 const REQUIRED_LEVEL: u32 = 2;
 
-/// A killed voter stays linked for a while, and must not delay the report.
+/// How long each voter has to respond. It is short because a killed voter stays linked for a while,
+/// and must not delay the report.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Collects the broken links reported by every linked voter, and by this node if it is a voter.

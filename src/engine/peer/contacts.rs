@@ -71,6 +71,7 @@ impl LinkError {
     }
 }
 
+/// The voters that this node knows, and how to reach them.
 pub(super) struct Contacts {
     /// The voter list that this node was started with.
     configured: Vec<Contact>,

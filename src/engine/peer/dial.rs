@@ -82,9 +82,9 @@ pub(crate) async fn link_voter(
         let addr = addr.to_owned();
         let unresponsive = LinkError::Unresponsive { addr: addr.clone() };
         let contact = Contact { name, addr, key };
-        let dialer = links.clone();
+        let task_links = links.clone();
         let (tx, rx) = oneshot::channel();
-        links.spawn(async move { drop(tx.send(admission::dial(&dialer, &contact).await)) });
+        links.spawn(async move { drop(tx.send(admission::dial(&task_links, &contact).await)) });
         last_error = match timeout(DIAL_TIMEOUT, rx).await {
             Ok(Ok(Ok(()))) => return Ok(()),
             Ok(Ok(Err(error))) => error,

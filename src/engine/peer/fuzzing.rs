@@ -30,8 +30,8 @@ pub(crate) fn admission(bytes: &[u8]) {
     };
     let (keys, binding) = fixture();
     let kind = AdmissionKind::from_u8(1 + selector / 4 % 2).expect("two kinds");
-    let prove = |role| {
-        keys.prove(kind, role, &binding)
+    let prove = |side| {
+        keys.prove(kind, side, &binding)
             .expect("the keys come from the secret")
             .0
     };

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::engine::transport::{Allowance, Budget, Pool};
+use crate::engine::transport::{Allowance, Budget, BytePool};
 
 /// The concurrent streams and receive window granted to a voter.
 const VOTER_ALLOWANCE: Allowance = Allowance {
@@ -46,7 +46,7 @@ pub(super) fn allowance(is_voter: bool) -> Allowance {
 }
 
 /// Creates the memory budget for a new link.
-pub(super) fn budget(is_voter: bool, observer_pool: &Arc<Pool>) -> Arc<Budget> {
+pub(super) fn budget(is_voter: bool, observer_pool: &Arc<BytePool>) -> Arc<Budget> {
     if is_voter {
         Budget::fixed(VOTER_BYTES_MAX)
     } else {

@@ -95,6 +95,7 @@ pub(crate) struct MembershipPosition {
 
 /// Serves requests and streams from other nodes of the cluster.
 pub(crate) trait Handler: Send + Sync + 'static {
+    /// Serves one request, and returns the encoded reply.
     fn handle_request(
         self: Arc<Self>,
         from: Arc<Peer>,
@@ -105,10 +106,12 @@ pub(crate) trait Handler: Send + Sync + 'static {
     fn handle_stream(
         self: Arc<Self>,
         from: Arc<Peer>,
-        handle_stream: FrameStream,
+        stream: FrameStream,
     ) -> BoxFuture<'static, ()>;
 
-    /// Returns whether this voter is a member despite the removal entry with this term and index.
+    /// Returns whether this voter is still a member although a peer announces its removal by the
+    /// membership entry at `at`. That is so if its own membership is newer, its log has diverged
+    /// from the peer's, or it is still starting and cannot tell.
     fn is_member_since(&self, at: MembershipPosition) -> bool;
 
     /// Returns whether the named ticket has been revoked.
@@ -132,6 +135,7 @@ pub(crate) struct VoterConfig {
     pub(crate) store: Arc<dyn VoterStore>,
 }
 
+/// The configuration of the peer layer.
 pub(crate) struct Config {
     /// The cluster name.
     pub(crate) network: String,

@@ -71,7 +71,7 @@ pub(super) async fn run_sync_reports(link: Arc<Link>) {
     let report = async {
         loop {
             tokio::time::sleep(SYNC_REPORT_INTERVAL).await;
-            if link.synced.has_unreported() {
+            if link.sync_tracker.has_unreported() {
                 // The transport closes an unresponsive link, so the result can be ignored.
                 let _ = timeout(READ_TIMEOUT, link.request(kind::PING, Vec::new())).await;
             }
@@ -101,6 +101,7 @@ pub(super) async fn close_on_ticket_expiry(links: Arc<Links>, link: Arc<Link>, s
     }
 }
 
+/// Reads one request or stream opening, dispatches it by its kind, and sends the reply.
 async fn handle_incoming(
     links: &Arc<Links>,
     link: &Link,
@@ -113,7 +114,7 @@ async fn handle_incoming(
         // Reject the frame before reading its trailer, which is not a synced record number.
         return Err(TransportError::Malformed("a frame of an unknown kind"));
     };
-    link.synced.strip_trailer(&mut frame)?;
+    link.sync_tracker.strip_trailer(&mut frame)?;
     // Release a voter's budget early. Otherwise its pending proposals could block the Raft messages
     // needed to commit them.
     let is_voter = link.peer.is_voter();
@@ -130,7 +131,8 @@ async fn handle_incoming(
             let handler = handler.ok_or(TransportError::Reset)?;
             if kind == kind::STREAM {
                 let stream = incoming.into_stream()?;
-                let stream = FrameStream::new(stream, link.synced.clone(), link.budget.clone());
+                let stream =
+                    FrameStream::new(stream, link.sync_tracker.clone(), link.budget.clone());
                 handler.handle_stream(link.peer.clone(), stream).await;
                 return Ok(());
             }
@@ -138,8 +140,10 @@ async fn handle_incoming(
         }
     };
     drop(charge);
-    link.synced.append_trailer(&mut reply);
+    link.sync_tracker.append_trailer(&mut reply);
     let bytes = reply.len();
+    // An observer's reply is charged to its budget until it is sent, because the observer may never
+    // read it.
     let charge_reply = || {
         link.budget
             .try_acquire(bytes)

@@ -156,6 +156,8 @@ pub(crate) async fn wait_for_network_mismatch(links: &Links) -> String {
     }
 }
 
+/// Returns why this observer must stop: a quorum of its voters has moved to another cluster, or its
+/// cluster has a single voter while a configured voter belongs to another.
 fn network_mismatch(links: &Links) -> Option<String> {
     // An observer without a cluster may still find one.
     links.identity().borrow().network?;

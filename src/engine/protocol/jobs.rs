@@ -38,7 +38,8 @@ pub enum JobsQuery {
     GetByCreation { by: ClaimId },
     /// Gets the parts of a job that are stored outside its row.
     Details { job: JobId },
-    /// Lists the undelivered failure notifications of the jobs `from` to `to`. Feature level 3.
+    /// Lists the undelivered failure notifications of the jobs `from` to `to`. Requires feature
+    /// level 3.
     Notifications { from: JobId, to: JobId },
 }
 
@@ -147,7 +148,8 @@ pub enum JobsResponse {
     /// The cluster time, in milliseconds since the Unix epoch.
     Time(u64),
     Details(Box<JobDetails>),
-    /// `None`: the cluster's feature level has no queue.
+    /// A page of undelivered notifications, or `None` if the cluster's feature level is too low for
+    /// the notification queue.
     Notifications(Option<NotificationPage>),
 }
 

@@ -20,7 +20,8 @@ pub enum LeasesResponse {
         version: Version,
         state: LeaseState,
     },
-    /// Whether the session still holds its leases.
+    /// Whether the session still holds its leases. `Renewed(false)` is also the response to an
+    /// acquisition by an expired session.
     Renewed(bool),
     /// A page of the leases that are currently held.
     Page {

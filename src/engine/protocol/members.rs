@@ -53,9 +53,11 @@ impl MembersRequest {
     }
 }
 
-/// What the voters of a network understand. See [`level`](crate::engine::state_machine::level).
+/// The feature levels of a cluster and of its members. See
+/// [`level`](crate::engine::state_machine::level).
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct Levels {
+    /// The feature level that the cluster has committed.
     pub(crate) network: u32,
     /// Each member's name and level, which is `None` if the member is not connected to the leader.
     pub(crate) members: Vec<(String, Option<u32>)>,

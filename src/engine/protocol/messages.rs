@@ -24,8 +24,8 @@ use crate::id::{GroupId, NodeId, Version};
 /// The first byte of every message in this module. It identifies the protocol and its version.
 pub(crate) const FRAME: u8 = 2;
 
-/// How often a request may be forwarded: once to a voter that can reach the leader, and once to the
-/// leader.
+/// How many times a request may be forwarded: once to a voter that can reach the leader, and once
+/// to the leader.
 pub(crate) const HOPS_MAX: u8 = 2;
 
 /// The maximum number of keys in one frame of a watch stream.
@@ -84,6 +84,7 @@ impl RequestBody {
     }
 
     /// Returns the lowest feature level at which a voter understands this request.
+    /// `JobsQuery::Notifications` is not covered, because its sender checks the level itself.
     pub(crate) fn min_level(&self) -> u32 {
         match self {
             Self::Members(MembersRequest::Levels | MembersRequest::RaiseLevel)

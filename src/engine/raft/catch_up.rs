@@ -3,7 +3,7 @@
 //! atomically.
 //!
 //! ```text
-//! leader                 follower
+//! leader            follower
 //! NextPage      ->  reports what it lacks, or where an interrupted transfer resumes
 //! (the leader spools all pages to its own disk)
 //! Page ...      ->  stages each page on disk, in order; several are in flight
@@ -67,9 +67,9 @@ pub(super) async fn send_snapshot(
     state.retain_changes_since(position(&at));
     let pages = SpooledPages::start(state, blocking, rows, page_request);
     let pages = pages.map_err(|error| to_error(&error))?;
-    let request = |request| exchange_page_request(links.clone(), to, request);
+    let send = |send| exchange_page_request(links.clone(), to, send);
     let on_progress = || state.retain_changes_since(position(&at));
-    if let Err(error) = send_pages(pages, request, on_progress).await {
+    if let Err(error) = send_pages(pages, send, on_progress).await {
         if let TransferError::Spool(SpoolError::Full { .. }) = error {
             tracing::error!(%to, %error, "cannot send a snapshot to a lagging voter");
             sleep(DISK_FULL_BACKOFF).await;
@@ -92,7 +92,8 @@ pub(super) async fn send_snapshot(
     }
 }
 
-/// Sends a request to which the follower responds with the page that it wants next.
+/// Sends a request and returns the page that the follower needs next, or `None` if it did not
+/// report one.
 async fn exchange_page_request(
     links: Arc<Links>,
     to: NodeId,

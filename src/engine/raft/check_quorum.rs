@@ -16,7 +16,8 @@ use super::replication_gate::ReplicationGate;
 use crate::engine::peer::is_responsive;
 use crate::id::NodeId;
 
-/// How long a leader goes without a quorum's acknowledgement before it investigates, in leases.
+/// How long a leader may go without a quorum's acknowledgment before it pings the members, as a
+/// multiple of the lease.
 const QUORUM_TIMEOUT_LEASES: u32 = 4;
 
 /// Checks the leader's quorum periodically until the voter is dropped.
@@ -41,7 +42,7 @@ pub(super) async fn run_check_quorum(raft: Weak<Raft>, gate: ReplicationGate, ti
         }
         tracing::info!("this leader has lost its quorum and lets the others elect a new one");
         gate.set_paused(true);
-        // The longest lease, the election timeout, and time for the pre-vote.
+        // Pause for the longest lease, plus the election timeout and time for the pre-vote.
         let resume_at = Instant::now() + timing.lease_max() + 2 * timing.lease();
         while Instant::now() < resume_at && !quorum_responds(&raft).await {
             sleep(timing.lease() / 2).await;

@@ -55,10 +55,12 @@ pub(super) const PAGE_TIMEOUT_MS: u64 = 60_000;
 /// The round trip that the timers are scaled to unless the user gives a hint.
 const ROUND_TRIP_MS: u64 = 25;
 
-/// The longest lease that a follower learns from pauses. It bounds the time to detect a failure.
+/// The limit to which a follower extends its leader's lease after the leader has paused. It bounds
+/// the time to detect a failure.
 const LEASE_MAX: Duration = Duration::from_secs(2);
 
-/// How long an election may take at first, from one saved vote to the next step.
+/// How long a voter waits for a running election before it campaigns again, counted from its last
+/// saved vote. It doubles as further terms fail.
 const ELECTION_DURATION: Duration = Duration::from_secs(1);
 
 /// The initial values of the timers, which [`election`](super::election) adapts.
@@ -92,8 +94,8 @@ impl Timing {
         Duration::from_millis(self.heartbeat_ms)
     }
 
-    /// Returns how long a follower refuses candidates after a heartbeat, unless pauses have taught
-    /// it otherwise. It campaigns itself after one and a half to two leases.
+    /// Returns how long a follower refuses candidates after a heartbeat, unless it has extended the
+    /// lease because the leader paused. It campaigns itself after one and a half to two leases.
     pub(crate) fn lease(self) -> Duration {
         Duration::from_millis(self.lease_ms)
     }

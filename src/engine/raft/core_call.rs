@@ -16,19 +16,19 @@ use super::OpenRaft;
 /// openraft panics in all later ones.
 pub(super) struct CoreCall<T: Send + 'static> {
     call: Option<BoxFuture<'static, T>>,
-    raft: OpenRaft,
+    core: OpenRaft,
     runtime: Handle,
 }
 
 impl<T: Send + 'static> CoreCall<T> {
     pub(super) fn new(
-        raft: OpenRaft,
+        core: OpenRaft,
         runtime: Handle,
         call: impl Future<Output = T> + Send + 'static,
     ) -> Self {
         Self {
             call: Some(Box::pin(call)),
-            raft,
+            core,
             runtime,
         }
     }
@@ -51,7 +51,7 @@ impl<T: Send + 'static> Future for CoreCall<T> {
 
 impl<T: Send + 'static> Drop for CoreCall<T> {
     fn drop(&mut self) {
-        let has_stopped = || self.raft.metrics().borrow_watched().running_state.is_err();
+        let has_stopped = || self.core.metrics().borrow_watched().running_state.is_err();
         if let Some(call) = self.call.take()
             && has_stopped()
         {

@@ -34,10 +34,10 @@ use crate::sync::lock;
 /// The time after which a lease that was extended for pauses has shrunk by half.
 const LEASE_HALF_LIFE: Duration = Duration::from_secs(600);
 
-/// How often the wait for a running election doubles.
+/// The maximum number of times that the wait for a running election doubles.
 const BACKOFF_STEPS_MAX: u32 = 2;
 
-/// Orders rival candidates: by log, then by id.
+/// Orders rival candidates: by last log entry, then by node ID.
 pub(super) type Rank = (Option<LogPosition>, NodeId);
 
 /// The election timer and the lease that this voter grants to its leader.
@@ -61,7 +61,8 @@ struct TimerState {
     /// A voter yields once per term. Otherwise a rival that cannot reach a quorum could hold back
     /// the only voter that can.
     has_yielded: bool,
-    /// The lease that past pauses called for, and when that was determined.
+    /// The lease as extended after the leader's pauses, and when it was extended. It decays from
+    /// then on: see `LEASE_HALF_LIFE`.
     extended_lease: Option<(Duration, Instant)>,
 }
 
@@ -69,6 +70,7 @@ struct TimerState {
 struct Heartbeat {
     leader: NodeId,
     at: Instant,
+    /// Whether the leader has been pinged since this heartbeat.
     is_probed: bool,
 }
 
@@ -159,6 +161,7 @@ impl ElectionTimer {
         state.term == term && state.leaderless_terms > 0
     }
 
+    /// Returns the current lease: the decayed extension, but at least the configured one.
     fn lease(&self, state: &TimerState) -> Duration {
         let extended = state.extended_lease.map(|(lease, since)| {
             let half_lives = since.elapsed().div_duration_f64(LEASE_HALF_LIFE);
@@ -202,7 +205,8 @@ impl ElectionTimer {
         lock(&self.state).deadline <= Instant::now()
     }
 
-    /// Returns the leader's last heartbeat, once.
+    /// Returns the leader's last heartbeat and marks it as probed, or returns `None` if it already
+    /// is.
     fn take_unprobed(&self) -> Option<Heartbeat> {
         let mut state = lock(&self.state);
         let last = state.contact.as_mut().filter(|last| !last.is_probed)?;
@@ -222,6 +226,7 @@ impl ElectionTimer {
     }
 }
 
+/// Returns a random duration between `min` and twice `min`.
 fn random_up_to_twice(min: Duration) -> Duration {
     Runtime::thread_rng().random_range(min..2 * min)
 }
@@ -237,10 +242,10 @@ pub(super) async fn run_election_timer(raft: Weak<Raft>, timer: Arc<ElectionTime
         if !timer.is_due() {
             continue;
         }
-        // The core handles nothing while it syncs a vote. Rounds that queued up behind the fsync
-        // would disrupt the very election that the vote belongs to.
-        let sync = |core: OpenRaft| async move { core.with_raft_state(|_| ()).await };
-        let Some(Ok(())) = raft.call(sync).await else {
+        // Wait for the core, which handles nothing while it fsyncs a vote. Rounds that queued up
+        // behind the fsync would disrupt the very election that the vote belongs to.
+        let wait_for_core = |core: OpenRaft| async move { core.with_raft_state(|_| ()).await };
+        let Some(Ok(())) = raft.call(wait_for_core).await else {
             return;
         };
         if !timer.is_due() {
@@ -280,8 +285,8 @@ fn probe_leader(raft: &Raft) {
 /// A transfer of leadership is openraft's only way to end it. One that names the leader as its own
 /// successor has no other effect here, and none at all if the vote has changed meanwhile.
 async fn end_core_lease(raft: &Raft) {
-    let is_of_other_leader = |vote: &Vote| vote.committed && vote.node != raft.local_id;
-    if let Some(vote) = raft.log.vote().filter(is_of_other_leader) {
+    let is_for_other_leader = |vote: &Vote| vote.committed && vote.node != raft.local_id;
+    if let Some(vote) = raft.log.vote().filter(is_for_other_leader) {
         let request = TransferLeaderRequest::new(to_raft_vote(vote), vote.node.as_u64(), None);
         let transfer = |core: OpenRaft| async move { core.handle_transfer_leader(request).await };
         raft.call(transfer).await;

@@ -79,7 +79,7 @@ impl VoterLogEnds {
 pub(super) struct ConfirmedPrefix {
     end: LogId,
     leader_term: u64,
-    /// Whether openraft has been told that the follower's log ends at `end`.
+    /// Whether a conflict has reported to openraft that the follower's log ends at `end`.
     is_end_reported: bool,
     /// The highest entry that openraft knows to match.
     reported: Option<LogId>,
@@ -109,8 +109,9 @@ impl ConfirmedPrefix {
         let upper_bound = if prev > Some(self.end) {
             // No probe starts in the leader's own term or above a reported conflict, so such a
             // request follows a snapshot.
-            let is_of_own_term = prev.is_some_and(|prev| position(&prev).term == self.leader_term);
-            if is_of_own_term || self.is_end_reported {
+            let is_in_leader_term =
+                prev.is_some_and(|prev| position(&prev).term == self.leader_term);
+            if is_in_leader_term || self.is_end_reported {
                 self.is_searching = false;
                 return None;
             }

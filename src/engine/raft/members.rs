@@ -183,6 +183,7 @@ async fn begin_change(
     }
     let mut status = raft.status.clone();
     let current = status.borrow().members.clone();
+    // Two voter sets mean a joint configuration.
     if let [_, _] = current.voters.as_slice() {
         leave_joint_config(raft, &current, deadline).await?;
     }
@@ -213,9 +214,9 @@ pub(super) async fn change_membership(
     deadline: Instant,
 ) -> Result<(), ChangeError> {
     let change = change.into();
-    let write = raft.call(|raft: OpenRaft| async move {
+    let write = raft.call(|core: OpenRaft| async move {
         // `false`: removed voters are not retained as learners.
-        raft.change_membership(change, false).await
+        core.change_membership(change, false).await
     });
     let result = timeout_at(deadline, write).await;
     let result = result.map_err(|_| WriteError::Indeterminate)?;
@@ -349,6 +350,7 @@ async fn check_availability(
     members: &Members,
     voters: &[Member],
 ) -> Result<(), MembersRefused> {
+    // Refuse to add voters while the leader's configured voter list names only itself.
     if let ([name], 2..) = (raft.links.configured_names().as_slice(), voters.len()) {
         return Err(MembersRefused::SingleVoter { name: name.clone() });
     }
@@ -375,8 +377,8 @@ async fn check_availability(
 
 /// Returns the members that lag by at least `LAG_MAX` entries, with their lag. `None` means that a
 /// member has not reported its match index yet.
-pub(super) fn lagging_members(raft: &OpenRaft) -> BTreeMap<NodeId, Option<u64>> {
-    let metrics = raft.metrics().borrow_watched().clone();
+pub(super) fn lagging_members(core: &OpenRaft) -> BTreeMap<NodeId, Option<u64>> {
+    let metrics = core.metrics().borrow_watched().clone();
     let last = metrics.last_log_index.unwrap_or(0);
     let members = metrics.replication.into_iter().flatten();
     let lags = members.map(|(id, matched)| {

@@ -7,7 +7,8 @@
 //! ```
 //!
 //! Start reading at `Raft::start`. No other module depends on openraft. The timeouts are in
-//! `config.rs`; docs/design.md lists the failure modes and the tests that cover them.
+//! `config.rs`. docs/design.md explains the design under "Raft", and docs/testing.md lists the
+//! tests that cover each guarantee.
 
 mod append_stream;
 mod blocking;
@@ -173,22 +174,22 @@ impl Raft {
             gate: gate.clone(),
         };
         let log_filter = LogFilter::new();
-        let raft = OpenRaft::new(
+        let core = OpenRaft::new(
             local_id.as_u64(),
             Arc::new(config),
             peers,
             log_store,
             state_store,
         );
-        let raft = log_filter
-            .run(raft)
+        let core = log_filter
+            .run(core)
             .await
             .map_err(|error| to_error(&error))?;
-        let (status, publish_status) = status::watch(raft.clone());
+        let (status, publish_status) = status::watch(core.clone());
         tokio::spawn(publish_status);
         let this = Arc::new(Self {
             local_id,
-            core: raft,
+            core,
             state,
             log,
             election: election.clone(),
@@ -202,8 +203,8 @@ impl Raft {
             core_stopped: CancellationToken::new(),
             log_filter,
         });
-        let cancel_when_ended = status::run_core_monitor(Arc::downgrade(&this));
-        tokio::spawn(this.log_filter.run(cancel_when_ended));
+        let core_monitor = status::run_core_monitor(Arc::downgrade(&this));
+        tokio::spawn(this.log_filter.run(core_monitor));
         tokio::spawn(snapshots::run_snapshot_policy(
             Arc::downgrade(&this),
             gate.clone(),
@@ -245,7 +246,7 @@ impl Raft {
             .into_iter()
             .map(|member| (member.id.as_u64(), member));
         let members: std::collections::BTreeMap<_, _> = members.collect();
-        let initialize = |raft: OpenRaft| async move { raft.initialize(members).await };
+        let initialize = |core: OpenRaft| async move { core.initialize(members).await };
         match self.call(initialize).await {
             // `NotAllowed` means that this voter was already initialized before a restart.
             Some(
@@ -284,8 +285,8 @@ impl Raft {
     pub(crate) async fn write(&self, command: Payload) -> Result<Reply, WriteError> {
         let started_at = Instant::now();
         let (responder, completion) = ProgressResponder::complete_only();
-        let send = |raft: OpenRaft| async move {
-            let sent = raft.client_write_ff(command, Some(responder)).await;
+        let send = |core: OpenRaft| async move {
+            let sent = core.client_write_ff(command, Some(responder)).await;
             sent.map_err(RaftError::Fatal)
         };
         let sent = self.call(send).await;
@@ -304,7 +305,7 @@ impl Raft {
 
     /// Appends a command if this voter is the leader in `term`, without waiting for it to commit.
     pub(crate) async fn append_in_term(&self, term: u64, command: Payload) {
-        let append = |raft: OpenRaft| async move { raft.write(command).with_leader(term).await };
+        let append = |core: OpenRaft| async move { core.write(command).with_leader(term).await };
         // An error means that the core has stopped.
         let _ = self.call(append).await;
     }
@@ -312,8 +313,8 @@ impl Raft {
     /// Runs the ReadIndex protocol: returns the index that a voter must apply before it serves a
     /// linearizable read that begins now. Returns `None` if this voter is not the leader.
     pub(crate) async fn read_index(&self) -> Option<u64> {
-        let confirm = |raft: OpenRaft| async move {
-            let confirmed = raft.get_read_linearizer(ReadPolicy::ReadIndex).await;
+        let confirm = |core: OpenRaft| async move {
+            let confirmed = core.get_read_linearizer(ReadPolicy::ReadIndex).await;
             confirmed.ok().map(|read| read.read_log_id().index())
         };
         // Restart the read whenever the membership changes. Otherwise openraft waits for removed
@@ -367,7 +368,7 @@ impl Raft {
     }
 
     /// Returns how many log records this voter has fsynced.
-    pub(crate) fn synced(&self) -> u64 {
+    pub(crate) fn synced_sequence(&self) -> u64 {
         self.log.synced_sequence()
     }
 
@@ -454,7 +455,7 @@ impl Raft {
             return false;
         };
         let transfer =
-            |raft: OpenRaft| async move { raft.trigger().transfer_leader(successor).await };
+            |core: OpenRaft| async move { core.trigger().transfer_leader(successor).await };
         if let Some(Ok(())) = self.call(transfer).await {
             let mut status = self.status.clone();
             let leader_changed = status
@@ -471,9 +472,9 @@ impl Raft {
             self.transfer_leadership().await;
         }
         self.log_filter.mark_stopping();
-        let raft = self.core.clone();
+        let core = self.core.clone();
         // Shut down in a separate task, because the caller may cancel this call: see `CoreCall`.
-        let shutdown = async move { raft.shutdown().await.map_err(|error| error.to_string()) };
+        let shutdown = async move { core.shutdown().await.map_err(|error| error.to_string()) };
         let shutdown = self.log_filter.run(shutdown);
         if let Ok(Err(error)) = self.runtime.spawn(shutdown).await {
             tracing::error!(error, "the Raft core of this voter panicked");
@@ -515,9 +516,9 @@ impl Drop for Raft {
             return;
         }
         self.log_filter.mark_stopping();
-        let raft = self.core.clone();
+        let core = self.core.clone();
         let shutdown = async move {
-            let _ = raft.shutdown().await;
+            let _ = core.shutdown().await;
         };
         self.runtime.spawn(self.log_filter.run(shutdown));
     }

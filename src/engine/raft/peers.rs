@@ -35,7 +35,7 @@ use crate::engine::storage::{Log, VoterState};
 use crate::id::NodeId;
 use crate::sync::lock;
 
-type Rpc<T> = Result<T, RPCError<Types>>;
+type RpcResult<T> = Result<T, RPCError<Types>>;
 
 pub(super) struct RaftPeerFactory {
     pub(super) links: Arc<Links>,
@@ -86,7 +86,8 @@ pub(super) struct RaftPeer {
     state: VoterState,
     blocking: BlockingPool,
     gate: ReplicationGate,
-    /// openraft creates its peers anew for each term, so this never outlives one.
+    /// The log prefix that the follower has confirmed. openraft creates new peers for each term, so
+    /// this never outlives its term.
     confirmed: Option<ConfirmedPrefix>,
     idle: IdleStream,
     is_for_heartbeats: bool,
@@ -110,7 +111,7 @@ impl RaftPeer {
     }
 
     /// Sends `requests` on one stream, and returns their responses.
-    async fn append<S>(&self, requests: S) -> Rpc<impl Stream<Item = AppendResult> + use<S>>
+    async fn append<S>(&self, requests: S) -> RpcResult<impl Stream<Item = AppendResult> + use<S>>
     where
         S: Stream<Item = AppendEntriesRequest<Types>> + Unpin,
     {
@@ -121,11 +122,12 @@ impl RaftPeer {
         Ok(stream::unfold(appends, AppendStream::next))
     }
 
-    /// Returns the response to `probe` if the follower's vote makes it unnecessary to send it.
+    /// Returns a local response to `probe` if the log end in the follower's vote makes sending it
+    /// unnecessary: see `first_append.rs`.
     async fn shorten_search(
         &mut self,
         probe: &AppendEntriesRequest<Types>,
-    ) -> Rpc<Option<StreamAppendResult<Types>>> {
+    ) -> RpcResult<Option<StreamAppendResult<Types>>> {
         let confirmation = self.log_ends.confirmation(&self.log, self.to, probe);
         if probe.entries.is_empty() {
             return Ok(None);
@@ -136,7 +138,8 @@ impl RaftPeer {
             let responses = self.append(stream::iter([request])).await?;
             // Reading to the end returns the stream to `idle`.
             for response in responses.collect::<Vec<_>>().await {
-                // After a refusal the probe is sent as it is, and openraft sees its own refusal.
+                // If the follower rejects the confirmation, the probe is sent unchanged, so that
+                // openraft sees the rejection itself.
                 if response?.is_ok_and(|matching| matching == end) {
                     self.confirmed = end.map(|end| ConfirmedPrefix::new(end, term));
                 }
@@ -146,7 +149,10 @@ impl RaftPeer {
         Ok(confirmed.and_then(|prefix| prefix.respond(probe.prev_log_id)))
     }
 
-    async fn heartbeat(&self, request: AppendEntriesRequest<Types>) -> Rpc<Vec<AppendResult>> {
+    async fn heartbeat(
+        &self,
+        request: AppendEntriesRequest<Types>,
+    ) -> RpcResult<Vec<AppendResult>> {
         let send = || async {
             // Reading to the end returns the stream to `idle`.
             let responses = self.append(stream::iter([request.clone()])).await?;
@@ -155,7 +161,7 @@ impl RaftPeer {
         retransmit(self.timing.heartbeat_interval(), send).await
     }
 
-    async fn call(&self, request: RaftRequest) -> Rpc<RaftResponse> {
+    async fn call(&self, request: RaftRequest) -> RpcResult<RaftResponse> {
         let response =
             send_request(&self.links, self.to, &request, self.timing.rpc_timeout()).await;
         Ok(response.map_err(unreachable)?)
@@ -163,7 +169,7 @@ impl RaftPeer {
 
     /// Fails unless this voter is campaigning. openraft can neither cancel a round of pre-votes nor
     /// be kept from starting its own.
-    fn check_campaigning(&self) -> Rpc<()> {
+    fn check_campaigning(&self) -> RpcResult<()> {
         if self.election.is_campaigning() {
             Ok(())
         } else {
@@ -175,7 +181,7 @@ impl RaftPeer {
         &self,
         request: VoteRequest<Types>,
         pre_vote: bool,
-    ) -> Rpc<VoteResponse<Types>> {
+    ) -> RpcResult<VoteResponse<Types>> {
         let rpc = RaftRequest::Vote {
             vote: from_raft_vote(&request.vote),
             last: request.last_log_id.as_ref().map(position),
@@ -208,7 +214,7 @@ impl RaftNetworkV2<Types> for RaftPeer {
         &mut self,
         _: AppendEntriesRequest<Types>,
         _: RPCOption,
-    ) -> Rpc<AppendEntriesResponse<Types>> {
+    ) -> RpcResult<AppendEntriesResponse<Types>> {
         Err(unreachable("entries are only replicated over a stream").into())
     }
 
@@ -216,7 +222,7 @@ impl RaftNetworkV2<Types> for RaftPeer {
         &'s mut self,
         input: S,
         _: RPCOption,
-    ) -> BoxFuture<'s, Rpc<BoxStream<'s, AppendResult>>>
+    ) -> BoxFuture<'s, RpcResult<BoxStream<'s, AppendResult>>>
     where
         S: Stream<Item = AppendEntriesRequest<Types>> + OptionalSend + Unpin + 'static,
     {
@@ -251,7 +257,7 @@ impl RaftNetworkV2<Types> for RaftPeer {
         &mut self,
         request: VoteRequest<Types>,
         _: RPCOption,
-    ) -> Rpc<VoteResponse<Types>> {
+    ) -> RpcResult<VoteResponse<Types>> {
         // The next term is at least a second away, so retrying pays off: the voter may not be
         // connected yet, or may still honor the old leader's lease.
         let term = from_raft_vote(&request.vote).term;
@@ -268,7 +274,7 @@ impl RaftNetworkV2<Types> for RaftPeer {
         &mut self,
         request: VoteRequest<Types>,
         _: RPCOption,
-    ) -> Rpc<VoteResponse<Types>> {
+    ) -> RpcResult<VoteResponse<Types>> {
         self.check_campaigning()?;
         let response = self.request_vote(request, true).await?;
         self.check_campaigning()?;
@@ -300,7 +306,7 @@ impl RaftNetworkV2<Types> for RaftPeer {
         &mut self,
         request: TransferLeaderRequest<Types>,
         _: RPCOption,
-    ) -> Rpc<TransferLeaderResponse<Types>> {
+    ) -> RpcResult<TransferLeaderResponse<Types>> {
         let rpc = RaftRequest::Transfer {
             from: from_raft_vote(request.from_leader()),
             to: NodeId::from_u64(*request.to_node_id()),

@@ -1,6 +1,6 @@
 //! The async runtime for openraft: tokio, with three differences. Its random numbers can be seeded,
-//! which makes simulated elections deterministic. Its tasks inherit the spawning task's subscriber,
-//! which is the `LogFilter`. It also extends short timeouts.
+//! which makes simulated elections deterministic. Its tasks inherit the spawning task's tracing
+//! subscriber, which is the `LogFilter`. It also extends short timeouts.
 
 use std::cell::RefCell;
 use std::future::Future;

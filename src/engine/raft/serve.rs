@@ -26,15 +26,15 @@ pub(super) async fn handle_request(raft: &Raft, request: RaftRequest) -> RaftRes
                 }
                 election::suspect_leader(raft).await;
             }
-            let ballot = VoteRequest {
+            let vote_request = VoteRequest {
                 vote: to_raft_vote(vote),
                 last_log_id: last.map(log_id),
                 leadership_transfer: transfer,
             };
             let response = if pre_vote {
-                raft.core.pre_vote(ballot).await
+                raft.core.pre_vote(vote_request).await
             } else {
-                raft.core.vote(ballot).await
+                raft.core.vote(vote_request).await
             };
             if pre_vote
                 && response
@@ -76,11 +76,11 @@ pub(super) async fn serve_appends(raft: &Raft, stream: FrameStream) {
     // task would keep the connection and the socket open.
     let (_drop_guard, call_ended) = oneshot::channel::<()>();
     let requests = requests.take_until(call_ended);
-    let mut appended = std::pin::pin!(
+    let mut results = std::pin::pin!(
         raft.core
             .stream_append(requests.filter_map(std::future::ready))
     );
-    while let Some(Ok(result)) = appended.next().await {
+    while let Some(Ok(result)) = results.next().await {
         let response = match result {
             Ok(matched) => Appended::UpTo(matched.as_ref().map(position)),
             Err(StreamAppendError::Conflict(_)) => Appended::Conflict,

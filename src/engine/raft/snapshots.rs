@@ -59,7 +59,7 @@ pub(super) async fn run_snapshot_policy(raft: Weak<Raft>, gate: ReplicationGate)
         if is_large && let Some(snapshot) = metrics.snapshot {
             let purge_index = retention_index.min(snapshot.index());
             let _ = raft
-                .call(|raft| async move { raft.trigger().purge_log(purge_index).await })
+                .call(|core| async move { core.trigger().purge_log(purge_index).await })
                 .await;
             gate.set_min_index(purge_index);
         }
@@ -74,7 +74,7 @@ pub(super) async fn run_snapshot_policy(raft: Weak<Raft>, gate: ReplicationGate)
         let is_first = metrics.snapshot.is_none();
         if metrics.last_applied > metrics.snapshot && (is_idle || is_due || is_first) {
             let _ = raft
-                .call(|raft| async move { raft.trigger().snapshot().await })
+                .call(|core| async move { core.trigger().snapshot().await })
                 .await;
         }
     }

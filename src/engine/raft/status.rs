@@ -35,10 +35,10 @@ pub(crate) fn stored_members(log: &Log, state: &VoterState) -> Members {
 
 /// Returns a status receiver and the task that updates it.
 pub(super) fn watch(
-    raft: OpenRaft,
+    core: OpenRaft,
 ) -> (watch::Receiver<RaftStatus>, impl Future<Output = ()> + Send) {
     let (tx, status) = watch::channel(RaftStatus::default());
-    (status, run_status_publisher(raft, tx))
+    (status, run_status_publisher(core, tx))
 }
 
 /// Cancels `core_stopped` once the core has stopped and its task has been joined.
@@ -59,8 +59,8 @@ pub(super) async fn run_core_monitor(raft: Weak<Raft>) {
     }
 }
 
-async fn run_status_publisher(raft: OpenRaft, tx: watch::Sender<RaftStatus>) {
-    let mut metrics = raft.server_metrics();
+async fn run_status_publisher(core: OpenRaft, tx: watch::Sender<RaftStatus>) {
+    let mut metrics = core.server_metrics();
     loop {
         let current = metrics.borrow_and_update().clone();
         let members = Members::from(&*current.membership_config);
@@ -79,7 +79,7 @@ async fn run_status_publisher(raft: OpenRaft, tx: watch::Sender<RaftStatus>) {
             break;
         }
     }
-    let state = raft.metrics().borrow_watched().running_state.clone();
+    let state = core.metrics().borrow_watched().running_state.clone();
     let reason = match state {
         Err(error) => error.to_string(),
         Ok(()) => "it was shut down".into(),

@@ -39,7 +39,7 @@ pub(super) async fn run_disk_stall_monitor(server: Weak<Server>) {
             return;
         };
         let Some(raft) = server.raft() else { continue };
-        let synced = raft.synced();
+        let synced = raft.synced_sequence();
         let is_stalled =
             synced == last_synced && has_full_queue(raft, &server.limits) && raft.is_leader();
         if !is_stalled {

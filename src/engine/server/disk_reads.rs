@@ -8,20 +8,21 @@ use std::sync::Arc;
 use tokio::sync::Semaphore;
 
 use super::reads;
-use super::watch::session::PAGE_BYTES;
+use super::watch::session::UPDATE_BYTES;
 use crate::engine::protocol::{JobsQuery, KeyState, RequestBody, Response, StateQuery, TasksQuery};
 use crate::engine::raft::BlockingPool;
 use crate::engine::state_machine::{WatchKey, job, task};
 use crate::engine::storage::{RowsInMemory, StateReader, StorageError, VoterState};
 
-/// The most threads that these reads occupy. Applying entries needs the same pool.
+/// The maximum number of threads that these reads occupy, because applying entries needs the same
+/// pool.
 const THREADS_MAX: usize = 4;
 
 #[derive(Clone)]
 pub(super) struct DiskReads {
     state: VoterState,
     blocking: BlockingPool,
-    threads: Arc<Semaphore>,
+    thread_permits: Arc<Semaphore>,
 }
 
 impl DiskReads {
@@ -29,11 +30,12 @@ impl DiskReads {
         Self {
             state,
             blocking,
-            threads: Arc::new(Semaphore::new(THREADS_MAX)),
+            thread_permits: Arc::new(Semaphore::new(THREADS_MAX)),
         }
     }
 
-    /// Returns `None` if the storage has failed or is closed.
+    /// Executes a query from memory if possible, and otherwise on a blocking thread. Returns `None`
+    /// if the storage has failed or is closed.
     pub(super) async fn execute(&self, query: StateQuery) -> Option<Response> {
         // Most reads are of recent or missing rows, and waking a thread would take longer.
         let in_memory = reads::execute(&RowsInMemory(&self.state.read().ok()?), query.clone());
@@ -47,11 +49,11 @@ impl DiskReads {
     pub(super) async fn prefetch_keys(&self, keys: Vec<WatchKey>) {
         let is_in_memory = self.state.read().is_ok_and(|rows| {
             let rows = RowsInMemory(&rows);
-            read_frame(&keys, |key| reads::key_state(&rows, key)).is_ok()
+            read_one_update(&keys, |key| reads::key_state(&rows, key)).is_ok()
         });
         if !is_in_memory {
             let read =
-                move |rows: &StateReader| read_frame(&keys, |key| reads::key_state(rows, key));
+                move |rows: &StateReader| read_one_update(&keys, |key| reads::key_state(rows, key));
             self.run(read).await;
         }
     }
@@ -103,11 +105,12 @@ impl DiskReads {
         };
     }
 
+    /// Runs `read` on a blocking thread. Returns `None` if the storage has failed or is closed.
     pub(super) async fn run<T: Send + 'static>(
         &self,
         read: impl FnOnce(&StateReader) -> Result<T, StorageError> + Send + 'static,
     ) -> Option<T> {
-        let permit = self.threads.clone().acquire_owned().await.ok()?;
+        let permit = self.thread_permits.clone().acquire_owned().await.ok()?;
         let state = self.state.clone();
         let work = move || {
             // The thread stays occupied even if the request has timed out.
@@ -118,7 +121,8 @@ impl DiskReads {
     }
 }
 
-fn read_frame<E>(
+/// Reads keys until their values would fill one watch update, and discards the results.
+fn read_one_update<E>(
     keys: &[WatchKey],
     read: impl Fn(&WatchKey) -> Result<KeyState, E>,
 ) -> Result<(), E> {
@@ -126,7 +130,7 @@ fn read_frame<E>(
     for key in keys {
         let record = read(key)?.record;
         bytes += record.map_or(0, |record| record.proposal.value.len());
-        if bytes >= PAGE_BYTES {
+        if bytes >= UPDATE_BYTES {
             break;
         }
     }

@@ -24,7 +24,8 @@ pub(crate) const PROBE_TIMEOUT: Duration = STALL_TIMEOUT;
 pub(crate) struct HealthRequest {
     /// A committed index. A voter that has not applied it is behind.
     pub(crate) committed: u64,
-    /// Test the disk, and wait for it and for `committed`. Otherwise the response is immediate.
+    /// Whether to test the disk, and to wait for that test and for `committed`. Otherwise the
+    /// response is immediate.
     pub(crate) probe: bool,
 }
 
@@ -34,8 +35,12 @@ pub(crate) struct HealthReport {
     pub(crate) applied: u64,
     pub(crate) is_behind: bool,
     pub(crate) is_disk_stalled: bool,
+    /// The duration of the last fsync, or of the running one if that is longer.
     pub(crate) fsync_us: Option<u64>,
+    /// The round-trip time to the nearest quorum.
     pub(crate) round_trip_us: Option<u64>,
+    /// The bytes of snapshot pages received plus the bytes of log fsynced. It grows while the voter
+    /// catches up.
     pub(crate) received_bytes: u64,
 }
 
@@ -44,7 +49,7 @@ versioned!(FRAME: HealthRequest, HealthReport);
 pub(crate) async fn health_report(server: &Server, request: HealthRequest) -> HealthReport {
     let applied = applied_index(server);
     let Some(raft) = server.raft() else {
-        // It is still starting, for example replaying its log.
+        // The voter is still starting, for example replaying its log.
         return HealthReport {
             applied,
             is_behind: request.committed > 0,
@@ -66,11 +71,11 @@ pub(crate) async fn health_report(server: &Server, request: HealthRequest) -> He
         is_disk_stalled: has_failed_probe || raft.log.is_stalled(),
         fsync_us: raft.log.sync_time().map(micros),
         round_trip_us: lock(&server.round_trip).map(micros),
-        received_bytes: server.state.received_bytes() + server.metrics.metrics().sync_bytes.sum,
+        received_bytes: server.state.received_bytes() + server.metrics.snapshot().sync_bytes.sum,
     }
 }
 
-/// Returns 0 if the state has failed.
+/// Returns the applied index, or 0 if the storage has failed.
 fn applied_index(server: &Server) -> u64 {
     let applied = server.state.applied().ok().and_then(|applied| applied.at);
     applied.map_or(0, |at| at.index)

@@ -23,11 +23,11 @@ const BATCH_REQUESTS_MAX: usize = 64;
 /// included.
 const BATCH_RESPONSE_BYTES_MAX: usize = 1024 * 1024;
 
-type Frames = AtMost<Vec<u8>, BATCH_REQUESTS_MAX>;
+type LegacyBatch = AtMost<Vec<u8>, BATCH_REQUESTS_MAX>;
 
 /// Handles a legacy batch message.
 pub(super) async fn handle_batch(server: &Server, from: &Peer, message: &[u8]) -> Vec<u8> {
-    let Ok(requests) = codec::decode::<Frames>(FRAME, message) else {
+    let Ok(requests) = codec::decode::<LegacyBatch>(FRAME, message) else {
         server.metrics.refused_malformed.increment();
         return Vec::new();
     };
@@ -39,7 +39,7 @@ pub(super) async fn handle_batch(server: &Server, from: &Peer, message: &[u8]) -
         let response = server.handle_frame(from, frame, is_allowed).await;
         budget.admit(response.encode())
     });
-    codec::encode(FRAME, &Frames::new(join_all(responses).await))
+    codec::encode(FRAME, &LegacyBatch::new(join_all(responses).await))
 }
 
 /// The byte budget for the responses to one batch, spent in order of completion.

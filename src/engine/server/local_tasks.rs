@@ -9,13 +9,13 @@ use super::Server;
 use crate::engine::storage::{StateReader, StorageError};
 use crate::id::Version;
 
-/// Subscribes to a signal that follows every change of a task in this voter's state.
+/// Subscribes to a notification that is sent after every change of a task in this voter's state.
 pub fn subscribe_changes(server: &Server) -> watch::Receiver<()> {
     server.task_changes.subscribe()
 }
 
-/// Waits until everything committed before the call is applied here, and returns the index up
-/// to which that is. Returns `None` if no leader confirms the index.
+/// Waits until everything committed before the call is applied here, and returns the read index.
+/// Returns `None` if no leader confirms one.
 pub async fn catch_up(server: &Server) -> Option<Version> {
     let index = server.read_index().await?;
     server.wait_until_applied(index).await?;

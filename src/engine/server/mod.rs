@@ -4,8 +4,8 @@
 //! ```text
 //! request -> Server::handle -> route -> local leader  -> tasks, jobs, leases -> Raft
 //!                                    -> remote leader -> forward
-//! read    -> read_loop (ReadIndex) -> state
-//! watch   -> session <- watches <- applied entries
+//! read    -> read_index (ReadIndex) -> state
+//! watch   -> watch::session <- watch::registry <- applied entries
 //! ```
 //!
 //! Start reading at `Server::handle`.
@@ -22,6 +22,7 @@ mod leader_contact;
 mod legacy_batch;
 #[cfg(feature = "cli")]
 pub(crate) mod local_tasks;
+mod peer_streams;
 mod permissions;
 mod read_index;
 mod reads;
@@ -51,10 +52,10 @@ use backup::BackupPermits;
 use disk_reads::DiskReads;
 use leader::Leader;
 use leader::cluster_clock::ClusterClock;
+use peer_streams::PeerStreams;
 use read_index::ReadLoop;
 use route::ValidatedRequest;
 use watch::registry::Watches;
-use watch::subscribers::PeerStreams;
 
 use crate::clock::Clock;
 use crate::engine::peer::{Links, Member, Peer};
@@ -147,7 +148,7 @@ impl Server {
             backups: BackupPermits::default(),
             leader_contact: Arc::default(),
             task_changes: tokio::sync::watch::Sender::new(()),
-            ticket_record_permits: Arc::new(Semaphore::new(tickets::RECORDS_MAX)),
+            ticket_record_permits: Arc::new(Semaphore::new(tickets::CONCURRENT_RECORDINGS_MAX)),
             limits,
             metrics,
             clock,
@@ -282,39 +283,39 @@ impl Server {
     }
 
     /// Handles a request from this node's own client, forwarding it if necessary.
-    pub(crate) async fn handle(&self, handle: RequestBody, deadline: Instant) -> Response {
-        match handle.validate() {
+    pub(crate) async fn handle(&self, body: RequestBody, deadline: Instant) -> Response {
+        match body.validate() {
             Err(reason) => Response::refused(reason),
             Ok(command) => {
-                let checked = ValidatedRequest {
-                    body: handle,
+                let validated = ValidatedRequest {
+                    body,
                     command,
                     hops_left: HOPS_MAX,
                     deadline,
                     from: None,
                     ticket: None,
                 };
-                self.dispatch(checked).await
+                self.dispatch(validated).await
             }
         }
     }
 
-    async fn dispatch(&self, checked: ValidatedRequest) -> Response {
-        if let RequestBody::Clock = checked.body {
+    async fn dispatch(&self, validated: ValidatedRequest) -> Response {
+        if let RequestBody::Clock = validated.body {
             return Response::Clock(self.clock.now_ms());
         }
         let Some(voter) = self.voter.get() else {
             return Response::Redirect { leader: None };
         };
-        if let RequestBody::Read { as_of, query } = checked.body {
-            return self.read(voter, as_of, query, checked.deadline).await;
+        if let RequestBody::Read { as_of, query } = validated.body {
+            return self.read(voter, as_of, query, validated.deadline).await;
         }
-        if checked.command.is_some() && backpressure::is_overloaded(&voter.raft, &self.limits) {
+        if validated.command.is_some() && backpressure::is_overloaded(&voter.raft, &self.limits) {
             self.metrics.refused_disk_queue.increment();
             // The backlog may clear, so let the client retry until its deadline.
             return Response::Redirect { leader: None };
         }
-        route::to_leader(self, voter, checked).await
+        route::to_leader(self, voter, validated).await
     }
 
     async fn read(
@@ -431,7 +432,7 @@ impl Server {
 
     async fn handle_peer_request(&self, from: &Peer, request: Request) -> Response {
         let request_timeout = Duration::from_millis(request.timeout_ms).min(REQUEST_TIMEOUT_MAX);
-        let mut checked = ValidatedRequest {
+        let mut validated = ValidatedRequest {
             command: match request.body.validate() {
                 Ok(command) => command,
                 Err(reason) => return Response::refused(reason),
@@ -445,19 +446,19 @@ impl Server {
         // Only a peer with the secret may forward on behalf of a ticket. A ticket holder always
         // acts under its own.
         if let Some(scope) = &from.scope {
-            checked.ticket = Some(scope.ticket_name().to_owned());
-            if let Err(reason) = permissions::enforce_scope(&mut checked, scope, from.id) {
+            validated.ticket = Some(scope.ticket_name().to_owned());
+            if let Err(reason) = permissions::enforce_scope(&mut validated, scope, from.id) {
                 self.metrics.refused_incompatible.increment();
                 return Response::Refused { reason };
             }
         }
-        if let Some(command) = &checked.command {
+        if let Some(command) = &validated.command {
             self.metrics.proposals_of_others.increment();
             let peer = from.id;
-            let hops_left = checked.hops_left;
+            let hops_left = validated.hops_left;
             tracing::debug!(group = ?command.group, %command, %peer, hops_left, "asked to commit");
         }
-        self.dispatch(checked).await
+        self.dispatch(validated).await
     }
 }
 

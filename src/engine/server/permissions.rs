@@ -61,18 +61,18 @@ pub(crate) fn authorize_request(
 /// see all session IDs. In an operator command it replaces the sender's name with the ticket name,
 /// so that the audit history cannot be forged.
 pub(super) fn enforce_scope(
-    checked: &mut ValidatedRequest,
+    request: &mut ValidatedRequest,
     scope: &TicketScope,
     node: NodeId,
 ) -> Result<(), String> {
-    let authorization = authorize_request(&checked.body, checked.command.as_ref(), scope);
+    let authorization = authorize_request(&request.body, request.command.as_ref(), scope);
     authorization.map_err(|denied| denied.to_string())?;
     let name = scope.ticket_name();
     let check_session = |session: &SessionId| {
         let reason = || "these leases belong to another node".to_string();
         (session.node == node).then_some(()).ok_or_else(reason)
     };
-    match &checked.body {
+    match &request.body {
         RequestBody::Leases {
             query: LeasesQuery::Renew(session),
             ..
@@ -84,7 +84,7 @@ pub(super) fn enforce_scope(
         ) => tracing::info!(target: super::AUDIT_TARGET, "{change} by {name:?}"),
         _ => {}
     }
-    let Some(command) = &mut checked.command else {
+    let Some(command) = &mut request.command else {
         return Ok(());
     };
     match &mut command.op {
@@ -99,7 +99,7 @@ pub(super) fn enforce_scope(
         }
         _ => return Ok(()),
     }
-    checked.body = RequestBody::Commit(command.encode());
+    request.body = RequestBody::Commit(command.encode());
     Ok(())
 }
 

@@ -35,7 +35,7 @@ impl ReadLoop {
         F: Future<Output = Option<u64>> + Send,
     {
         let (tx, rx) = mpsc::channel(QUEUED_READS_MAX);
-        (Self(tx), run(rx, request_index))
+        (Self(tx), run_read_loop(rx, request_index))
     }
 
     /// Returns the index for a read that begins now, or `None` if no leader has confirmed one.
@@ -46,7 +46,7 @@ impl ReadLoop {
     }
 }
 
-async fn run<F>(mut queue: mpsc::Receiver<IndexSender>, request_index: impl Fn() -> F)
+async fn run_read_loop<F>(mut queue: mpsc::Receiver<IndexSender>, request_index: impl Fn() -> F)
 where
     F: Future<Output = Option<u64>>,
 {
@@ -71,10 +71,10 @@ where
                 let index: Option<u64> = index;
                 // An index is also valid for the reads of all earlier requests. A failure applies
                 // only to its own batch.
-                let first = if index.is_some() { 0 } else { sequence };
-                let served = batches.extract_if(first..=sequence, |_, _| true);
+                let first_sequence = if index.is_some() { 0 } else { sequence };
+                let served = batches.extract_if(first_sequence..=sequence, |_, _| true);
                 for read in served.flat_map(|(_, batch)| batch) {
-                    // The read may have been cancelled.
+                    // The read may have been canceled.
                     let _ = read.send(index);
                 }
             }

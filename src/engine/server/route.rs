@@ -22,16 +22,18 @@ pub(super) struct ValidatedRequest {
     pub(super) command: Option<Command>,
     pub(super) hops_left: u8,
     pub(super) deadline: Instant,
-    /// The sending peer, if any. The request is not offered back to it when the leader is unknown.
+    /// The sending peer, if any. The request is not forwarded back to it when the leader is
+    /// unknown.
     pub(super) from: Option<NodeId>,
     /// The ticket name of the observer that sent the original request.
     pub(super) ticket: Option<String>,
 }
 
+/// Handles a request here if this voter is the leader, and otherwise forwards it.
 pub(super) async fn to_leader(
     server: &Server,
     voter: &RunningVoter,
-    checked: ValidatedRequest,
+    validated: ValidatedRequest,
 ) -> Response {
     let mut contact = server.leader_contact();
     let leader = contact.borrow_and_update().leader;
@@ -39,32 +41,32 @@ pub(super) async fn to_leader(
     let redirect = Response::Redirect {
         leader: raft_leader.filter(|id| *id != server.local_id),
     };
-    if leader != Some(server.local_id) && checked.hops_left == 0 {
+    if leader != Some(server.local_id) && validated.hops_left == 0 {
         return redirect;
     }
     let routing = async {
         if leader == Some(server.local_id) {
-            let prefetch = server.disk_reads.prefetch_listing(&checked.body);
-            if timeout_at(checked.deadline, prefetch).await.is_err() {
+            let prefetch = server.disk_reads.prefetch_listing(&validated.body);
+            if timeout_at(validated.deadline, prefetch).await.is_err() {
                 return Response::Indeterminate;
             }
-            return handle_as_leader(&voter.leader, checked).await;
+            return handle_as_leader(&voter.leader, validated).await;
         }
         let others = || {
             let mut voters = server.links.linked_voters();
-            voters.retain(|id| Some(*id) != checked.from);
+            voters.retain(|id| Some(*id) != validated.from);
             voters
         };
         let mut last_response = redirect;
         for next in leader.map_or_else(others, |id| vec![id]) {
-            last_response = forward(server, next, &checked).await;
+            last_response = forward(server, next, &validated).await;
             if !matches!(last_response, Response::Redirect { .. }) {
                 return last_response;
             }
         }
         if leader.is_none() {
             // Wait for an election, or the client would retry in a tight loop until it finishes.
-            sleep_until(checked.deadline.min(Instant::now() + ATTEMPT_TIMEOUT)).await;
+            sleep_until(validated.deadline.min(Instant::now() + ATTEMPT_TIMEOUT)).await;
         }
         last_response
     };
@@ -76,24 +78,24 @@ pub(super) async fn to_leader(
     }
 }
 
-async fn forward(server: &Server, voter: NodeId, checked: &ValidatedRequest) -> Response {
+async fn forward(server: &Server, voter: NodeId, validated: &ValidatedRequest) -> Response {
     // The client gives each attempt its own deadline.
-    let deadline = checked.deadline;
-    let mut request = Request::new(checked.body.clone(), checked.hops_left - 1, deadline);
-    request.ticket.clone_from(&checked.ticket);
+    let deadline = validated.deadline;
+    let mut request = Request::new(validated.body.clone(), validated.hops_left - 1, deadline);
+    request.ticket.clone_from(&validated.ticket);
     let response = timeout_at(deadline, server.requests.send(voter, &request)).await;
     response.unwrap_or(Response::Indeterminate)
 }
 
-async fn handle_as_leader(leader: &Leader, checked: ValidatedRequest) -> Response {
+async fn handle_as_leader(leader: &Leader, validated: ValidatedRequest) -> Response {
     // Check revocation again, because the forwarding voter may not have applied it yet.
     let is_revoked = |ticket: &String| tickets::is_revoked(&leader.state, ticket);
-    if checked.ticket.as_ref().is_some_and(is_revoked) {
+    if validated.ticket.as_ref().is_some_and(is_revoked) {
         return Response::refused("the ticket was revoked");
     }
-    let deadline = checked.deadline;
+    let deadline = validated.deadline;
     // Without a quorum, the handler would wait indefinitely.
-    match timeout_at(deadline, dispatch(leader, checked)).await {
+    match timeout_at(deadline, dispatch(leader, validated)).await {
         Ok(Ok(response)) => response,
         Ok(Err(LeaderError::Indeterminate)) | Err(_) => Response::Indeterminate,
         // A voter whose storage failed is about to stop, and another one can serve the request.
@@ -103,10 +105,10 @@ async fn handle_as_leader(leader: &Leader, checked: ValidatedRequest) -> Respons
     }
 }
 
-async fn dispatch(leader: &Leader, checked: ValidatedRequest) -> Result<Response, LeaderError> {
-    Ok(match checked.body {
+async fn dispatch(leader: &Leader, validated: ValidatedRequest) -> Result<Response, LeaderError> {
+    Ok(match validated.body {
         RequestBody::Commit(bytes) => {
-            let command = checked.command.ok_or(LeaderError::NotLeader)?;
+            let command = validated.command.ok_or(LeaderError::NotLeader)?;
             return commit(leader, Payload(bytes), command).await;
         }
         RequestBody::ReadIndex => Response::ReadIndex(leader.confirm_leadership().await?),
@@ -120,7 +122,7 @@ async fn dispatch(leader: &Leader, checked: ValidatedRequest) -> Result<Response
             Response::Leases(LeaseLeader(leader).handle_query(group, query).await?)
         }
         RequestBody::Members(request) => {
-            return members::handle_request(leader, request, checked.deadline).await;
+            return members::handle_request(leader, request, validated.deadline).await;
         }
         RequestBody::Read { .. } | RequestBody::Clock => return Err(LeaderError::NotLeader),
     })

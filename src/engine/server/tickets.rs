@@ -18,13 +18,13 @@ use crate::id::{GroupId, ProposalId};
 const TICKETS_MAX: u64 = 10_000;
 
 /// The maximum number of first uses that are being recorded concurrently.
-pub(super) const RECORDS_MAX: usize = 16;
+pub(super) const CONCURRENT_RECORDINGS_MAX: usize = 16;
 
 /// How often a voter checks whether a ticket has been recorded, up to `CHECKS_MAX` times. The
-/// leader records it immediately; other voters do so after `LEADER_CHECKS` checks.
+/// leader records it immediately; other voters do so after `FOLLOWER_WAIT_CHECKS` checks.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const CHECKS_MAX: u32 = 60;
-const LEADER_CHECKS: u32 = 5;
+const FOLLOWER_WAIT_CHECKS: u32 = 5;
 
 /// Slot key prefixes. The ticket name follows.
 const USED: u8 = b'u';
@@ -84,7 +84,7 @@ pub(super) fn record_first_use(server: &Arc<Server>, scope: &TicketScope) {
                 break;
             }
             let is_leader = this.leader_contact.borrow().leader == Some(this.local_id);
-            if (is_leader || check >= LEADER_CHECKS) && commit_use(&this, &scope).await {
+            if (is_leader || check >= FOLLOWER_WAIT_CHECKS) && commit_use(&this, &scope).await {
                 break;
             }
             sleep(CHECK_INTERVAL).await;
@@ -116,7 +116,7 @@ mod tests {
     use super::*;
     use crate::node::tests::tuned::TunedCluster;
 
-    const SETTLE_DELAY: Duration = CHECK_INTERVAL.saturating_mul(2 * LEADER_CHECKS);
+    const SETTLE_DELAY: Duration = CHECK_INTERVAL.saturating_mul(2 * FOLLOWER_WAIT_CHECKS);
 
     async fn listed(voters: &TunedCluster) -> Vec<String> {
         let tickets = voters.node('a').tickets().await.unwrap();

@@ -1,4 +1,5 @@
-//! Per-group bookkeeping: the group's version, and a change index ordered by version.
+//! Per-group bookkeeping: the group's version, and a change index ordered by version. A group is
+//! one cell, one map, or the tasks, jobs or leases of one namespace.
 //!
 //! The index holds only the latest change of each slot, task or job, so it never outgrows the
 //! group. Watchers catch up by scanning it from their last version.
@@ -7,7 +8,8 @@ use super::rows::{self, CHANGE, HEAD, LEVEL, PAGE_BYTES, Rows, RowsMut};
 use crate::codec::{Decode, Encode, MalformedError};
 use crate::id::{GroupId, Version};
 
-/// A group's version and size. A cell has no head row until a write to it decides nothing.
+/// A group's version and size. A cell gets a head row only when a write to it has no effect; until
+/// then its record holds its version.
 #[derive(Default, Encode, Decode)]
 pub(super) struct GroupHead {
     /// The version of the group's last command.
@@ -86,6 +88,7 @@ pub(super) fn changes<T: Decode<()>, R: Rows>(
 ) -> Result<ChangedRows<T>, R::Error> {
     let malformed = |message: &str| MalformedError::Body(message.into());
     let mut keys = rows::group_keys(CHANGE, group);
+    // Appending a zero byte gives the first key after the entry for `after`.
     keys.start = [&change_key(group, after)[..], &[0]].concat();
     let (entries, next) = rows::page(rows, &keys)?;
     let mut changes = Vec::new();
@@ -106,6 +109,8 @@ pub(super) fn changes<T: Decode<()>, R: Rows>(
         }
         upto = version;
     }
+    // On the last page, the list is complete up to the group's version, even if the latest commands
+    // left no index entry.
     if next.is_none() {
         upto = head(rows, group)?.version.max(upto);
     }

@@ -8,7 +8,7 @@
 //! command -> apply -> slots   cells and maps: write-once values
 //!                  -> task    actions that are claimed before they start
 //!                  -> job     actions with a schedule
-//!                  -> lease   names that are held while their holder lives
+//!                  -> lease   named locks with fencing tokens
 //!                             all of them -> rows
 //! ```
 //!
@@ -61,7 +61,8 @@ pub enum Op {
         /// The cell's name, which is recorded if the proposal wins.
         name: Option<Box<CellName>>,
     },
-    /// A write to a slot that its proposer knows to be decided. It carries no value.
+    /// A write to a slot that its proposer knows to be decided. It carries no value and only
+    /// advances the group's version.
     Touch {
         slot: SlotKey,
         id: ProposalId,
@@ -86,9 +87,9 @@ impl fmt::Display for Command {
                 write!(f, "set {:?}, {} bytes", proposal.id, proposal.value.len())
             }
             Op::Touch { id, .. } => write!(f, "touch {id:?}"),
-            Op::Task(step) => write!(f, "task {step}"),
-            Op::JobStep(step) => write!(f, "job {step}"),
-            Op::Lease(step) => write!(f, "lease: {step}"),
+            Op::Task(command) => write!(f, "task {command}"),
+            Op::JobStep(command) => write!(f, "job {command}"),
+            Op::Lease(command) => write!(f, "lease: {command}"),
             Op::Level(raise) => write!(f, "raise the level to {}", raise.0),
             Op::Unused3(never) | Op::Unused4(never) => match *never {},
         }
@@ -149,17 +150,17 @@ pub fn apply<R: RowsMut>(
         Op::Touch { slot, .. } => {
             reply.record = slots::write(rows, group, version, slot, None)?;
         }
-        Op::Task(step) => {
-            reply.task = Some(task::apply(rows, group, version, step)?.into());
+        Op::Task(task_command) => {
+            reply.task = Some(task::apply(rows, group, version, task_command)?.into());
             groups::advance(rows, group, version)?;
         }
-        Op::JobStep(step) => {
-            reply.job = Some(job::apply(rows, group, version, step)?.into());
+        Op::JobStep(job_command) => {
+            reply.job = Some(job::apply(rows, group, version, job_command)?.into());
             groups::advance(rows, group, version)?;
         }
         // The reply is empty because the leader reads the lease afterward.
-        Op::Lease(step) => {
-            if lease::apply(rows, group, version, step)? {
+        Op::Lease(lease_command) => {
+            if lease::apply(rows, group, version, lease_command)? {
                 groups::advance(rows, group, version)?;
             }
         }
@@ -201,9 +202,9 @@ impl Command {
                 name: Some(name), ..
             } if !name.is_valid_for(self.group) => Err("the name does not match the cell"),
             Op::Set { .. } | Op::Touch { .. } | Op::Level(_) => Ok(()),
-            Op::Task(step) => step.check(),
-            Op::JobStep(step) => step.check(),
-            Op::Lease(step) => step.check(),
+            Op::Task(command) => command.check(),
+            Op::JobStep(command) => command.check(),
+            Op::Lease(command) => command.check(),
             Op::Unused3(never) | Op::Unused4(never) => match *never {},
         }
     }

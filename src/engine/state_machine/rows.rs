@@ -1,7 +1,8 @@
 //! The state machine's storage interface and key schema: an ordered map from byte keys to byte
 //! values.
 //!
-//! A key starts with a one-byte table tag. In every table except `NAME`, the group ID follows.
+//! A key starts with a one-byte table tag. In every table except `NAME`, the group ID follows. Each
+//! table's comment reads "rest of the key -> value".
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -46,7 +47,7 @@ tables! {
     /// Name -> job ID.
     JOB_NAME = b'a';
     /// ID, ring index -> an execution evicted from the job's row.
-    JOB_PAST = b'p';
+    JOB_ARCHIVE = b'p';
     /// ID, or 0 for the default -> the on-failure action.
     JOB_ON_FAILURE = b'q';
     /// ID -> the last failure that was reported without the queue.
@@ -165,8 +166,8 @@ pub(super) fn keys_upto(table: u8, group: GroupId, number: u64) -> KeyRange {
     keys
 }
 
-/// Returns the first key after all keys that start with `prefix`. It exists because no table tag is
-/// 0xff.
+/// Returns the first key after all keys that start with `prefix`. There always is one, because no
+/// table tag is 0xff.
 pub(super) fn prefix_end(mut prefix: Vec<u8>) -> Vec<u8> {
     while prefix.pop_if(|last| *last == u8::MAX).is_some() {}
     if let Some(last) = prefix.last_mut() {
@@ -188,6 +189,7 @@ pub(super) fn unpack<T: Decode<()>>(bytes: &[u8]) -> Result<T, MalformedError> {
     codec::decode(VALUE_VERSION, bytes)
 }
 
+/// Reads and decodes the row with this key.
 pub(super) fn find<T: Decode<()>, R: Rows>(rows: &R, key: &[u8]) -> Result<Option<T>, R::Error> {
     let value = rows.get(key)?;
     Ok(value.map(|bytes| unpack(&bytes)).transpose()?)

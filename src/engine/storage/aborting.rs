@@ -63,9 +63,9 @@ impl Disk for AbortingDir {
         self.inner.remove(name)
     }
 
-    fn sync_names(&self) -> io::Result<()> {
+    fn sync_dir(&self) -> io::Result<()> {
         self.countdown.tick(|| {});
-        self.inner.sync_names()
+        self.inner.sync_dir()
     }
 
     fn random_id(&self) -> u64 {

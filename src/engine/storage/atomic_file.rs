@@ -16,12 +16,12 @@ const CONTENTS_BYTES_MAX: usize = 64 * 1024;
 /// ```text
 /// magic 8 | version 1 | zeros 3 | crc 4 | contents
 /// ```
-pub(crate) struct SmallFile {
+pub(crate) struct AtomicFile {
     disk: Arc<dyn Disk>,
     name: &'static str,
 }
 
-impl SmallFile {
+impl AtomicFile {
     pub(crate) fn new(disk: Arc<dyn Disk>, name: &'static str) -> Self {
         Self { disk, name }
     }
@@ -31,7 +31,7 @@ impl SmallFile {
     pub(crate) fn read(&self) -> Result<Option<Vec<u8>>, OpenError> {
         let io_error = OpenError::io(format!("{} cannot be read", self.name));
         // The previous process may have crashed between the rename and the directory fsync.
-        self.disk.sync_names().map_err(&io_error)?;
+        self.disk.sync_dir().map_err(&io_error)?;
         let names = self.disk.list().map_err(&io_error)?;
         if !names.iter().any(|name| name == self.name) {
             return Ok(None);
@@ -79,7 +79,7 @@ impl SmallFile {
         file.write_at(0, &[&header, contents].concat())?;
         file.sync()?;
         self.disk.rename(&temp_name, self.name)?;
-        self.disk.sync_names()
+        self.disk.sync_dir()
     }
 }
 
@@ -99,8 +99,8 @@ mod tests {
     use super::*;
     use crate::engine::storage::SimDisk;
 
-    fn open(disk: &SimDisk) -> SmallFile {
-        SmallFile::new(Arc::new(disk.clone()), "identity")
+    fn open(disk: &SimDisk) -> AtomicFile {
+        AtomicFile::new(Arc::new(disk.clone()), "identity")
     }
 
     #[test]

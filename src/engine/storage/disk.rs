@@ -16,7 +16,7 @@ pub(crate) trait Disk: Send + Sync {
     fn rename(&self, from: &str, to: &str) -> io::Result<()>;
     fn remove(&self, name: &str) -> io::Result<()>;
     /// Fsyncs the directory, which makes all earlier creations, renames and removals durable.
-    fn sync_names(&self) -> io::Result<()>;
+    fn sync_dir(&self) -> io::Result<()>;
     /// Returns an ID that no segment on this disk has had. The disk supplies it so that simulations
     /// control all randomness.
     fn random_id(&self) -> u64;

@@ -14,7 +14,8 @@ use crate::sync::lock;
 const LOCK: &str = "lock";
 const LOG_DIR: &str = "log";
 
-/// The names of a voter's files, up to the first dot. `http.token` belongs to `once serve`.
+/// The names of a voter's files, up to the first dot. `http` is the stem of `http.token`, which
+/// `once serve` writes.
 const OWN_FILE_STEMS: [&str; 5] = [LOCK, LOG_DIR, "identity", "state", "http"];
 
 /// Marks a data directory in a pre-release format, which is refused.
@@ -109,7 +110,7 @@ impl Disk for DataDir {
         fs::remove_file(self.path(name)?)
     }
 
-    fn sync_names(&self) -> io::Result<()> {
+    fn sync_dir(&self) -> io::Result<()> {
         sync_dir(&self.dir.join(LOG_DIR))?;
         sync_dir(&self.dir)
     }
@@ -283,7 +284,7 @@ mod tests {
         }
         disk.rename("log/2", "log/1").unwrap();
         disk.remove("state").unwrap();
-        disk.sync_names().unwrap();
+        disk.sync_dir().unwrap();
         let mut names = disk.list().unwrap();
         names.sort();
         assert_eq!(names, ["lock", "log/1"]);
@@ -340,7 +341,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let disk = DataDir::open(dir.path()).unwrap();
         fs::remove_dir(dir.path().join(LOG_DIR)).unwrap();
-        assert!(disk.sync_names().is_err());
+        assert!(disk.sync_dir().is_err());
     }
 
     /// Linux rejects fsync on a pipe, so the error proves that the system call is made.

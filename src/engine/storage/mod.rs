@@ -24,14 +24,16 @@ use std::sync::Arc;
 
 #[cfg(feature = "testing")]
 pub(crate) use aborting::AbortingDir;
-pub(crate) use atomic_file::SmallFile;
+pub(crate) use atomic_file::AtomicFile;
 pub(crate) use disk::Disk;
 pub(crate) use error::OpenError;
 pub use error::StorageError;
 pub(crate) use files::DataDir;
 #[cfg(any(test, all(fuzzing, feature = "testing")))]
 pub(crate) use log::fuzzing;
-pub(crate) use log::{ENTRY_BYTES_MAX, Log, LogConfig, LogWriter, SLOW_SYNC, STALL_TIMEOUT};
+pub(crate) use log::{
+    ENTRY_BYTES_MAX, Log, LogConfig, LogWriterMode, SLOW_FSYNC_THRESHOLD, STALL_TIMEOUT,
+};
 pub(crate) use memory::MemoryDisk;
 #[cfg(any(test, feature = "testing"))]
 pub(crate) use sim::SimDisk;

@@ -9,13 +9,13 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 /// A bounded pool of bytes. An acquisition that does not fit fails instead of waiting, because
 /// waiters that hold permits could deadlock.
 #[derive(Debug)]
-pub(crate) struct Pool {
+pub(crate) struct BytePool {
     bytes_max: usize,
     available: Arc<Semaphore>,
     peak: AtomicUsize,
 }
 
-impl Pool {
+impl BytePool {
     pub(crate) fn new(bytes_max: usize) -> Arc<Self> {
         Arc::new(Self {
             bytes_max,
@@ -47,10 +47,10 @@ impl Pool {
 #[derive(Debug)]
 pub(crate) struct Budget {
     /// This peer's guaranteed share, which other peers cannot exhaust.
-    reserved: Arc<Pool>,
+    reserved: Arc<BytePool>,
     /// For frames that do not fit `reserved`: this peer's burst limit, and the pool that it shares
     /// with peers of its kind. Both are charged.
-    burst: Option<(Arc<Pool>, Arc<Pool>)>,
+    burst: Option<(Arc<BytePool>, Arc<BytePool>)>,
 }
 
 /// Bytes acquired from a [`Budget`], and released on drop.
@@ -60,7 +60,7 @@ impl Budget {
     /// Creates a budget of `bytes_max`, with no shared pool.
     pub(crate) fn fixed(bytes_max: usize) -> Arc<Self> {
         Arc::new(Self {
-            reserved: Pool::new(bytes_max),
+            reserved: BytePool::new(bytes_max),
             burst: None,
         })
     }
@@ -69,11 +69,11 @@ impl Budget {
     pub(crate) fn with_burst(
         reserved_bytes_max: usize,
         burst_bytes_max: usize,
-        shared: Arc<Pool>,
+        shared: Arc<BytePool>,
     ) -> Arc<Self> {
         Arc::new(Self {
-            reserved: Pool::new(reserved_bytes_max),
-            burst: Some((Pool::new(burst_bytes_max), shared)),
+            reserved: BytePool::new(reserved_bytes_max),
+            burst: Some((BytePool::new(burst_bytes_max), shared)),
         })
     }
 
@@ -93,7 +93,7 @@ mod tests {
 
     #[test]
     fn pool_is_bounded_and_releases_on_drop() {
-        let pool = Pool::new(10);
+        let pool = BytePool::new(10);
         let six = pool.try_acquire(6).unwrap();
         assert!(pool.try_acquire(5).is_none());
         let four = pool.try_acquire(4).unwrap();
@@ -108,7 +108,7 @@ mod tests {
 
     #[test]
     fn partial_acquisition_is_released() {
-        let shared = Pool::new(10);
+        let shared = BytePool::new(10);
         let budget = Budget::with_burst(1, 100, shared.clone());
         assert!(budget.try_acquire(11).is_none());
         let (burst, _) = budget.burst.as_ref().unwrap();
@@ -117,7 +117,7 @@ mod tests {
 
     #[test]
     fn reserved_share_survives_exhausted_shared_pool() {
-        let shared = Pool::new(100);
+        let shared = BytePool::new(100);
         let greedy = Budget::with_burst(10, 60, shared.clone());
         let modest = Budget::with_burst(10, 60, shared.clone());
         // A single peer cannot exhaust the shared pool.

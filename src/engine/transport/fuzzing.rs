@@ -8,7 +8,7 @@ pub(crate) fn frame(bytes: &[u8]) {
         return;
     };
     let bytes_max = [0, 1, 100, 64 * 1024, usize::MAX][usize::from(control % 5)];
-    let piece_bytes = usize::from(control / 5) + 1;
+    let chunk_bytes = usize::from(control / 5) + 1;
 
     let mut reader = FrameReader::default();
     let mut remaining = stream;
@@ -18,7 +18,7 @@ pub(crate) fn frame(bytes: &[u8]) {
             break false;
         }
         let buffer = reader.unfilled();
-        let (chunk, tail) = remaining.split_at(remaining.len().min(buffer.len()).min(piece_bytes));
+        let (chunk, tail) = remaining.split_at(remaining.len().min(buffer.len()).min(chunk_bytes));
         buffer[..chunk.len()].copy_from_slice(chunk);
         remaining = tail;
         match reader.advance(chunk.len(), bytes_max, None) {

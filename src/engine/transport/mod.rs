@@ -37,7 +37,7 @@ mod testing;
 pub(crate) mod tests;
 
 pub use admission_slots::AdmissionSlots;
-pub(crate) use budget::{Budget, Charge, Pool};
+pub(crate) use budget::{Budget, BytePool, Charge};
 pub(crate) use error::{Closed, TransportError};
 #[cfg(any(test, feature = "testing"))]
 pub(crate) use frame::Frame;
@@ -134,7 +134,7 @@ impl LinkConfig {
     /// Returns longer timeouts for a short-lived process, which has no other voter to turn to while
     /// its own machine is overloaded. It may hold a lock, so it must still detect a dead voter
     /// early enough to renew the lock through another.
-    pub(crate) fn short_lived() -> Self {
+    pub(crate) fn ephemeral_type() -> Self {
         Self {
             idle_timeout_ms: 4_000,
             handshake_timeout_ms: ACCEPTED_IDLE_TIMEOUT_MS,

@@ -35,13 +35,14 @@ impl MultiTransport {
         let addrs = [&[first], others].concat();
         if let Some(url) = relay {
             // A relay delivers to one connection per key, so all sockets share one endpoint.
-            let parts = EndpointConfig {
+            let endpoint_config = EndpointConfig {
                 seed,
                 addrs,
-                config,
+                link: config,
                 relay: Some(Arc::new(Relay::new(url).await?)),
             };
-            this.sockets.push(IrohTransport::bind_parts(parts).await?);
+            this.sockets
+                .push(IrohTransport::bind_endpoint(endpoint_config).await?);
             return Ok(this);
         }
         for addr in addrs {

@@ -25,8 +25,8 @@ use super::{
     TransportError, public_key,
 };
 
-/// How long `close` then waits for the socket to be released, which happens once all tasks have
-/// seen their connections close.
+/// How long `close` waits for the socket to be released, which happens once all tasks have seen
+/// their connections close.
 const RELEASE_TIMEOUT_MS: u64 = 200;
 
 const RELEASE_POLL_INTERVAL_MS: u64 = 1;
@@ -54,23 +54,27 @@ impl IrohTransport {
         addr: SocketAddr,
         config: LinkConfig,
     ) -> Result<Self, TransportError> {
-        Self::bind_parts(EndpointConfig {
+        Self::bind_endpoint(EndpointConfig {
             seed,
             addrs: vec![addr],
-            config,
+            link: config,
             relay: None,
         })
         .await
     }
 
-    pub(super) async fn bind_parts(mut parts: EndpointConfig) -> Result<Self, TransportError> {
-        let addr = parts.addrs[0];
+    pub(super) async fn bind_endpoint(
+        mut endpoint_config: EndpointConfig,
+    ) -> Result<Self, TransportError> {
+        let addr = endpoint_config.addrs[0];
         let bind_error = |reason: String| TransportError::Bind { addr, reason };
-        let endpoint = parts.bind().await.map_err(bind_error)?;
+        let endpoint = endpoint_config.bind().await.map_err(bind_error)?;
         // Port 0 is resolved, so that a rebind keeps the port.
-        parts.addrs = endpoint.bound_sockets();
-        parts.addrs.sort_by_key(|bound| bound.ip() != addr.ip());
-        let Some(local_addr) = parts.addrs.first().copied() else {
+        endpoint_config.addrs = endpoint.bound_sockets();
+        endpoint_config
+            .addrs
+            .sort_by_key(|bound| bound.ip() != addr.ip());
+        let Some(local_addr) = endpoint_config.addrs.first().copied() else {
             endpoint.close().await;
             return Err(bind_error("the socket has no address".into()));
         };
@@ -80,7 +84,7 @@ impl IrohTransport {
         let acceptor_loop = run_acceptor(
             endpoint,
             current.clone(),
-            parts.clone(),
+            endpoint_config.clone(),
             connections.clone(),
             accepted_tx,
         );
@@ -89,11 +93,11 @@ impl IrohTransport {
             current,
             acceptor: AsyncMutex::new(Some(acceptor)),
             connections,
-            local_key: public_key(&parts.seed),
+            local_key: public_key(&endpoint_config.seed),
             local_addr,
-            local_addrs: parts.addrs,
-            config: parts.config,
-            relay: parts.relay,
+            local_addrs: endpoint_config.addrs,
+            config: endpoint_config.link,
+            relay: endpoint_config.relay,
             accepted_rx: AsyncMutex::new(accepted_rx),
         })
     }
@@ -183,6 +187,7 @@ impl Transport for IrohTransport {
 
     fn rebind_due(&self) -> RebindDue {
         let accepted = self.current.accepted.load(Ordering::Relaxed);
+        // The quotient is the number of times that the limit has been reached.
         match accepted / self.config.accepted_max.max(1) {
             0 => RebindDue::No,
             1 => RebindDue::WhenIdle,

@@ -66,14 +66,14 @@ impl OpenConnections {
 pub(super) async fn run_acceptor(
     mut endpoint: Endpoint,
     current: Arc<CurrentEndpoint>,
-    parts: EndpointConfig,
+    endpoint_config: EndpointConfig,
     connections: Arc<OpenConnections>,
     accepted_tx: mpsc::Sender<Arc<dyn Connection>>,
 ) {
-    let handshake_timeout = Duration::from_millis(parts.config.handshake_timeout_ms);
-    let addr = parts.addrs[0];
+    let handshake_timeout = Duration::from_millis(endpoint_config.link.handshake_timeout_ms);
+    let addr = endpoint_config.addrs[0];
     loop {
-        let accepting = accept_all(
+        let accepting = run_handshakes(
             &endpoint,
             handshake_timeout,
             &current.accepted,
@@ -95,7 +95,7 @@ pub(super) async fn run_acceptor(
                 connections.release();
                 close_endpoint(endpoint).await;
             }
-            never = parts.monitor_relay(&endpoint) => match never {},
+            never = endpoint_config.monitor_relay(&endpoint) => match never {},
             () = current.wait_for_rebind_request() => {
                 tracing::debug!(%addr, "rebinding the socket");
                 close_endpoint(endpoint).await;
@@ -104,7 +104,7 @@ pub(super) async fn run_acceptor(
         }
         let mut backoff_ms = REBIND_BACKOFF_MS;
         endpoint = loop {
-            match parts.bind().await {
+            match endpoint_config.bind().await {
                 Ok(bound) => break bound,
                 Err(error) => tracing::debug!(%addr, %error, "rebind failed"),
             }
@@ -131,7 +131,7 @@ pub(super) async fn close_endpoint(endpoint: Endpoint) -> bool {
 
 /// Runs inbound handshakes concurrently, bounded in number and duration, until the endpoint is
 /// closed.
-async fn accept_all(
+async fn run_handshakes(
     endpoint: &Endpoint,
     handshake_timeout: Duration,
     accepted: &AtomicUsize,

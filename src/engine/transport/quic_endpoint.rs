@@ -125,7 +125,7 @@ pub(super) struct EndpointConfig {
     pub(super) seed: [u8; 32],
     /// Never empty.
     pub(super) addrs: Vec<SocketAddr>,
-    pub(super) config: LinkConfig,
+    pub(super) link: LinkConfig,
     pub(super) relay: Option<Arc<Relay>>,
 }
 
@@ -138,7 +138,7 @@ impl EndpointConfig {
             .clear_address_lookup()
             .portmapper_config(PortmapperConfig::Disabled)
             .net_report_config(NetReportConfig::minimal())
-            .transport_config(quic_config(&self.config, ACCEPTED_IDLE_TIMEOUT_MS))
+            .transport_config(quic_config(&self.link, ACCEPTED_IDLE_TIMEOUT_MS))
             // Without this the IPv6 wildcard is bound next to an IPv4 address.
             .clear_ip_transports();
         if let Some(relay) = &self.relay {
@@ -175,9 +175,11 @@ impl EndpointConfig {
     }
 }
 
-pub(super) fn quic_config(config: &LinkConfig, idle_timeout_ms: u64) -> QuicTransportConfig {
+/// Returns the QUIC settings for `config`, with its idle timeout raised to at least
+/// `idle_timeout_ms_min`.
+pub(super) fn quic_config(config: &LinkConfig, idle_timeout_ms_min: u64) -> QuicTransportConfig {
     let keep_alive = Duration::from_millis(config.keep_alive_ms);
-    let idle_timeout_ms = idle_timeout_ms.max(config.idle_timeout_ms);
+    let idle_timeout_ms = idle_timeout_ms_min.max(config.idle_timeout_ms);
     let idle = u32::try_from(idle_timeout_ms).unwrap_or(u32::MAX);
     let window = VarInt::from_u32(config.allowance.receive_window_bytes);
     // `ack_frequency_config` stays unset, because noq-proto 1.4 panics when its frame does not fit

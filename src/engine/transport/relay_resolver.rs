@@ -31,8 +31,8 @@ impl SystemResolver {
         let (tx, rx) = oneshot::channel();
         let lookup = rx.shared();
         lookups.insert(host.clone(), lookup.clone());
-        // Not tokio's pool, whose shutdown would wait for a lookup that hangs. If the thread cannot
-        // start, the dropped sender fails the lookup.
+        // Use a detached thread, because a shutdown of tokio's blocking pool would wait for a
+        // lookup that hangs. If the thread cannot start, the dropped sender fails the lookup.
         let _ = std::thread::Builder::new().spawn(move || {
             let result = (host.as_str(), 0).to_socket_addrs();
             let result = result.map(|addrs| addrs.map(|addr| addr.ip()).collect());

@@ -35,13 +35,13 @@ fn both_days<'a>(fields: &[&'a str]) -> Option<[&'a str; 2]> {
 pub(super) fn refusal(text: &str) -> Option<String> {
     let fields = fields(text)?;
     // If either field starts with a star, crontab requires both to match, but Kubernetes does not.
-    if let Some([month, week]) = both_days(&fields)
-        && (month.starts_with('*') || week.starts_with('*'))
+    if let Some([day_of_month, day_of_week]) = both_days(&fields)
+        && (day_of_month.starts_with('*') || day_of_week.starts_with('*'))
     {
         return Some(format!(
-            "crontab runs a job with the days {month:?} and {week:?} only if both match, and \
-             other tools if one matches. For both, write a plus, as in +MON. For the first Monday \
-             of a month, write MON#1"
+            "crontab runs a job with the days {day_of_month:?} and {day_of_week:?} only if both \
+             match, and other tools if one matches. For both, write a plus, as in +MON. For the \
+             first Monday of a month, write MON#1"
         ));
     }
     fields.iter().zip(FIELDS).find_map(|(field, limits)| {
@@ -73,9 +73,10 @@ pub(super) fn hints(text: &str) -> Vec<String> {
     let Some(fields) = fields(text) else {
         return hints;
     };
-    if let Some([month, week]) = both_days(&fields) {
+    if let Some([day_of_month, day_of_week]) = both_days(&fields) {
         hints.push(format!(
-            "it runs on the days {month} and also on {week}; if both must match, write +{week}"
+            "it runs on the days {day_of_month} and also on {day_of_week}; if both must match, \
+             write +{day_of_week}"
         ));
     }
     let has_number = |day: &str| {

@@ -30,10 +30,10 @@ struct Field {
     names: &'static [&'static str],
 }
 
-const SECONDS: Field = Field::numeric(0, 59);
+const SECOND_OR_MINUTE: Field = Field::numeric(0, 59);
 const FIELDS: [Field; 6] = [
-    SECONDS,
-    SECONDS,
+    SECOND_OR_MINUTE,
+    SECOND_OR_MINUTE,
     Field::numeric(0, 23),
     Field::numeric(1, 31),
     Field {
@@ -131,9 +131,9 @@ fn is_date(word: &str) -> bool {
 
 /// Parses a date and time, either civil or with a UTC offset.
 fn parse_single(text: &str, clock: &ZoneClock) -> Result<Tick, String> {
-    let time = text.find('T').map_or(text.len(), |at| at + 1);
-    let offset = text[time..].find(['Z', 'z', '+', '-']);
-    let (civil, offset) = text.split_at(offset.map_or(text.len(), |at| time + at));
+    let time_start = text.find('T').map_or(text.len(), |at| at + 1);
+    let offset = text[time_start..].find(['Z', 'z', '+', '-']);
+    let (civil, offset) = text.split_at(offset.map_or(text.len(), |at| time_start + at));
     let malformed = || format!("invalid date and time {text:?}: write it as 2027-01-01T09:00:00");
     let seconds = if civil.len() == "2027-01-01T09:00".len() {
         ":00"

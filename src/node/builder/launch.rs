@@ -19,10 +19,12 @@ use crate::node::{Network, NetworkError, addresses};
 /// only on loopback.
 const LOOPBACK_SECRET: &[u8] = b"raft-once: loopback, no secret";
 
+/// Starts the node. If its port or data directory is busy while a dropped node of this process is
+/// still closing, waits for that node and retries once.
 pub(super) async fn start(builder: NetworkBuilder) -> Result<Network, NetworkError> {
     // Taken before the attempt, because a node may finish closing while the attempt fails.
-    let closed = dropped_nodes_closed();
-    match (try_start(builder.clone()).await, closed) {
+    let dropped_closed = dropped_nodes_closed();
+    match (try_start(builder.clone()).await, dropped_closed) {
         (Err(NetworkError::Bind { .. } | NetworkError::DataDirInUse { .. }), Some(closed)) => {
             closed.await;
             try_start(builder).await
@@ -72,7 +74,7 @@ async fn start_listed(builder: NetworkBuilder) -> Result<Network, NetworkError> 
         }
         (None, Some(addr)) => return Err(NetworkError::SecretMissing { addr: *addr }),
     };
-    let seed = match &voter {
+    let key_seed = match &voter {
         Some((name, _)) => secret.voter_key_seed(&builder.network, name),
         None => random_bytes(&builder),
     };
@@ -81,9 +83,9 @@ async fn start_listed(builder: NetworkBuilder) -> Result<Network, NetworkError> 
     let network = builder.network.clone();
     let name = builder.name.clone();
     let is_voter = voter.is_some();
-    let make_ticket = move |bound| {
+    let make_ticket = move |bound_addr| {
         if let Some(name) = name.filter(|_| is_voter) {
-            voters.set_bound_addr(&name, bound);
+            voters.set_bound_addr(&name, bound_addr);
         }
         build_ticket(
             &network,
@@ -97,7 +99,7 @@ async fn start_listed(builder: NetworkBuilder) -> Result<Network, NetworkError> 
         builder,
         voter,
         access,
-        EndpointConfig { seed, addrs },
+        EndpointConfig { key_seed, addrs },
         make_ticket,
     )
     .await
@@ -121,12 +123,12 @@ async fn join(builder: NetworkBuilder, ticket: Ticket) -> Result<Network, Networ
     builder.limits.check()?;
     let addrs = addrs_to_bind(&builder, &ticket.voter_list()?).await?;
     let access = Access::Ticket(ticket.key, ticket.scope.clone());
-    let seed = random_bytes(&builder);
+    let key_seed = random_bytes(&builder);
     spawn_node(
         builder,
         None,
         access,
-        EndpointConfig { seed, addrs },
+        EndpointConfig { key_seed, addrs },
         |_| ticket,
     )
     .await
@@ -135,7 +137,7 @@ async fn join(builder: NetworkBuilder, ticket: Ticket) -> Result<Network, Networ
 /// The identity and addresses of a node's transport endpoint.
 struct EndpointConfig {
     /// The seed of the node's key pair.
-    seed: [u8; 32],
+    key_seed: [u8; 32],
     addrs: Vec<SocketAddr>,
 }
 
@@ -145,12 +147,12 @@ async fn spawn_node(
     builder: NetworkBuilder,
     voter: Option<(String, DataLocation)>,
     access: Access,
-    EndpointConfig { seed, addrs }: EndpointConfig,
+    EndpointConfig { key_seed, addrs }: EndpointConfig,
     make_ticket: impl FnOnce(SocketAddr) -> Ticket + Send + 'static,
 ) -> Result<Network, NetworkError> {
     let label = match &voter {
         Some((name, _)) => name.clone(),
-        None => NodeId::of_key(&public_key(&seed).0).to_string(),
+        None => NodeId::of_key(&public_key(&key_seed).0).to_string(),
     };
     // Register the metrics on the caller's thread, because its recorder may be thread-local.
     let metrics = Arc::new(NodeMetrics::new(&builder.network, &label));
@@ -167,8 +169,8 @@ async fn spawn_node(
     };
     let node_thread = thread.clone();
     let start = async move {
-        let transport = bind_at(&builder, seed, &addrs).await?;
-        let random = random_bytes(&builder);
+        let transport = bind_transport(&builder, key_seed, &addrs).await?;
+        let rng_seed = random_bytes(&builder);
         let ticket = make_ticket(transport.local_addr());
         let result = Node::start(NodeConfig {
             network: builder.network,
@@ -185,7 +187,7 @@ async fn spawn_node(
             clock: builder.clock,
             metrics,
             thread: node_thread,
-            random,
+            rng_seed,
         });
         if result.is_err() {
             transport.close().await;
@@ -219,9 +221,9 @@ fn random_bytes(builder: &NetworkBuilder) -> [u8; 32] {
     rand::random()
 }
 
-async fn bind_at(
+async fn bind_transport(
     builder: &NetworkBuilder,
-    seed: [u8; 32],
+    key_seed: [u8; 32],
     addrs: &[SocketAddr],
 ) -> Result<Arc<dyn Transport>, NetworkError> {
     let [first, others @ ..] = addrs else {
@@ -234,14 +236,14 @@ async fn bind_at(
     #[cfg(any(test, feature = "testing"))]
     if let Some(net) = &builder.sim {
         // A simulated node has one address.
-        let bound = net.bind(seed, first).map_err(bind_error)?;
+        let transport = net.bind(key_seed, first).map_err(bind_error)?;
         // Derive election timeouts from the simulation's seed too.
         let [a, b, c, d, e, f, g, h, ..] = net.random();
         crate::engine::raft::seed_elections(u64::from_le_bytes([a, b, c, d, e, f, g, h]));
-        return Ok(Arc::new(bound));
+        return Ok(Arc::new(transport));
     }
-    let bound = MultiTransport::bind(seed, first, others, builder.link_config, relay).await;
-    Ok(Arc::new(bound.map_err(bind_error)?))
+    let transport = MultiTransport::bind(key_seed, first, others, builder.link_config, relay).await;
+    Ok(Arc::new(transport.map_err(bind_error)?))
 }
 
 /// Returns the explicit bind address if there is one, and otherwise a voter's own addresses or an

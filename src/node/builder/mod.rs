@@ -39,6 +39,7 @@ use crate::limits::{JobRules, Limits};
 #[must_use = "a builder does nothing until start() is awaited"]
 pub struct NetworkBuilder {
     network: String,
+    /// The ticket with which an observer joins, instead of a voter list and a secret.
     joins_with: Option<Ticket>,
     voters: Vec<(String, String)>,
     name: Option<String>,

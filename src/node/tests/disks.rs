@@ -12,7 +12,7 @@ use crate::engine::client::RequestError;
 use crate::engine::protocol::RequestBody;
 use crate::engine::raft::fuzzing::samples;
 use crate::engine::storage::{
-    Disk, Log, LogConfig, LogPosition, LogWriter, SimDisk, StateConfig, VoterState,
+    Disk, Log, LogConfig, LogPosition, LogWriterMode, SimDisk, StateConfig, VoterState,
 };
 use crate::once::Once;
 
@@ -25,7 +25,7 @@ fn applied(disk: &SimDisk) -> Option<LogPosition> {
 /// Returns the last index that was purged from the log.
 fn purged(disk: &SimDisk) -> Option<u64> {
     let disk = Arc::new(disk.copy());
-    let log = Log::open(disk, LogConfig::default(), LogWriter::Task).unwrap();
+    let log = Log::open(disk, LogConfig::default(), LogWriterMode::Task).unwrap();
     log.purged().map(|at| at.index)
 }
 

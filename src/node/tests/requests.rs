@@ -104,7 +104,7 @@ async fn timed_out_requests_are_not_sent() {
         }
     });
     assert!(join_all(writes).await.into_iter().all(|failed| failed));
-    let received = || nodes[0].client().metrics.metrics().proposals_of_others;
+    let received = || nodes[0].client().metrics.snapshot().proposals_of_others;
     let before = received();
     tokio::time::sleep(Duration::from_secs(10)).await;
     assert_eq!(received(), before);

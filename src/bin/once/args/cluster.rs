@@ -242,7 +242,7 @@ Examples:
   once tickets revoke web        # all tickets with this name, permanently")]
 pub(crate) struct TicketsArgs {
     #[command(subcommand)]
-    pub(crate) verb: Option<TicketsCommand>,
+    pub(crate) command: Option<TicketsCommand>,
 }
 
 #[derive(Debug, Subcommand)]
@@ -276,7 +276,7 @@ Examples:
   once members replace c        # c lost its disk, and runs with an empty one")]
 pub(crate) struct MembersArgs {
     #[command(subcommand)]
-    pub(crate) verb: Option<MembersCommand>,
+    pub(crate) command: Option<MembersCommand>,
 }
 
 #[derive(Debug, Subcommand)]
@@ -371,7 +371,7 @@ Examples:
   once --ticket-file ticket cells get cluster-seed --raw > value")]
 pub(crate) struct CellsArgs {
     #[command(subcommand)]
-    pub(crate) verb: Option<CellsCommand>,
+    pub(crate) command: Option<CellsCommand>,
 }
 
 #[derive(Debug, Subcommand)]

@@ -12,7 +12,7 @@ use super::{CommonArgs, KoncliCommand, OnceArgs, OnceCommand};
 use crate::output::console;
 use crate::output::format::OutputFormat;
 
-/// An option: its ID in clap, its flag, and its environment variable if it has one.
+/// An option: its ID in clap, its flag, and its environment variable (empty if it has none).
 #[derive(Clone, Copy)]
 struct Setting(&'static str, &'static str, &'static str);
 
@@ -45,8 +45,10 @@ const WORKER_SETTINGS: [Setting; 5] = [
     Setting("drain", "--drain", "ONCE_DRAIN"),
 ];
 
-const CONNECTION: [Setting; 3] = [TICKET_FILE, RELAY, ANSWER_WITHIN];
+/// The options that only a connection to a cluster uses.
+const CONNECTION_SETTINGS: [Setting; 3] = [TICKET_FILE, RELAY, ANSWER_WITHIN];
 
+// Reasons why a setting has no effect.
 const NO_CONNECTION: &str = "this subcommand does not connect to a cluster";
 const NO_NAME: &str = "this subcommand records no name";
 const NO_NAMESPACE: &str = "this subcommand is not limited to a namespace";
@@ -59,20 +61,20 @@ const SHARED_CELLS: &str = "all namespaces share the same cells. To separate the
 /// Warns about each setting that `once` will not use.
 pub(crate) fn report(once: &OnceArgs, matches: &ArgMatches) {
     let check = OptionCheck::new(&once.common, matches);
-    check.global_options(&once.verb);
-    check.own_options(&once.verb);
+    check.check_global_options(&once.command);
+    check.check_dependent_options(&once.command);
 }
 
 /// Warns about each setting that `koncli` will not use.
 pub(crate) fn report_koncli(common: &CommonArgs, command: &KoncliCommand, matches: &ArgMatches) {
     let check = OptionCheck::new(common, matches);
-    check.store();
+    check.check_store();
     match command {
-        KoncliCommand::Check(_) => check.unused(&[WHO], NO_NAME),
-        KoncliCommand::Create(_) | KoncliCommand::Delete(_) => check.operator_name(),
+        KoncliCommand::Check(_) => check.warn_unused(&[WHO], NO_NAME),
+        KoncliCommand::Create(_) | KoncliCommand::Delete(_) => check.check_operator_name(),
         KoncliCommand::List(args) => {
-            check.unused(&[WHO], NO_NAME);
-            check.format(&args.shown);
+            check.warn_unused(&[WHO], NO_NAME);
+            check.check_output_format(&args.output);
         }
     }
 }
@@ -93,16 +95,18 @@ impl<'a> OptionCheck<'a> {
 
     /// Checks the global options. The match is exhaustive, so each new subcommand must declare
     /// which ones it uses.
-    fn global_options(&self, command: &OnceCommand) {
+    fn check_global_options(&self, command: &OnceCommand) {
         match command {
-            OnceCommand::Run(_) | OnceCommand::Lock(_) | OnceCommand::Claim(_) => self.store(),
+            OnceCommand::Run(_) | OnceCommand::Lock(_) | OnceCommand::Claim(_) => {
+                self.check_store()
+            }
             OnceCommand::Create(_)
             | OnceCommand::Delete(_)
             | OnceCommand::Reset(_)
             | OnceCommand::Resolve(_)
             | OnceCommand::Apply(_) => {
-                self.store();
-                self.operator_name();
+                self.check_store();
+                self.check_operator_name();
             }
             OnceCommand::Locks
             | OnceCommand::Finish(_)
@@ -112,142 +116,143 @@ impl<'a> OptionCheck<'a> {
             | OnceCommand::Wait(_)
             | OnceCommand::Watch(_)
             | OnceCommand::History => {
-                self.store();
-                self.unused(&[WHO], NO_NAME);
+                self.check_store();
+                self.warn_unused(&[WHO], NO_NAME);
             }
             OnceCommand::Cell(_) | OnceCommand::Cells(_) => {
-                self.store();
-                self.unused(&[WHO], NO_NAME);
-                self.warn(NAMESPACE, SHARED_CELLS, true);
+                self.check_store();
+                self.warn_unused(&[WHO], NO_NAME);
+                self.warn_if_set(NAMESPACE, SHARED_CELLS, true);
             }
             OnceCommand::Jobs(_) => {
-                self.shadowed_ticket();
-                self.unused(&[WHO], TICKET_NAME);
+                self.check_shadowed_ticket();
+                self.warn_unused(&[WHO], TICKET_NAME);
             }
             OnceCommand::Tickets(_)
             | OnceCommand::Status
             | OnceCommand::Members(_)
             | OnceCommand::Upgrade(_)
             | OnceCommand::Backup(_) => {
-                self.shadowed_ticket();
-                self.unused(&[WHO], NO_NAME);
-                self.unused(&[NAMESPACE], NO_NAMESPACE);
+                self.check_shadowed_ticket();
+                self.warn_unused(&[WHO], NO_NAME);
+                self.warn_unused(&[NAMESPACE], NO_NAMESPACE);
             }
             OnceCommand::Serve(_) => {
-                self.unused(&[TICKET_FILE, ANSWER_WITHIN], "a voter is not a client")
+                self.warn_unused(&[TICKET_FILE, ANSWER_WITHIN], "a voter is not a client")
             }
             // These two wait for a voter that is starting.
             OnceCommand::Page(_) | OnceCommand::Kubeconfig(_) => {
-                self.offline(&[TICKET_FILE, RELAY])
+                self.check_offline(&[TICKET_FILE, RELAY])
             }
             // `once ticket` prints its own note about a relay.
-            OnceCommand::Ticket(_) => self.offline(&[TICKET_FILE, ANSWER_WITHIN]),
-            OnceCommand::ApiService(_) => self.offline(&CONNECTION),
+            OnceCommand::Ticket(_) => self.check_offline(&[TICKET_FILE, ANSWER_WITHIN]),
+            OnceCommand::ApiService(_) => self.check_offline(&CONNECTION_SETTINGS),
             OnceCommand::Secret(_)
             | OnceCommand::Restore(_)
             | OnceCommand::Completions { .. }
             | OnceCommand::Man { .. } => {
-                self.offline(&CONNECTION);
-                self.unused(&[NAMESPACE], NO_NAMESPACE);
+                self.check_offline(&CONNECTION_SETTINGS);
+                self.warn_unused(&[NAMESPACE], NO_NAMESPACE);
             }
         }
     }
 
     /// Checks the options whose effect depends on other options.
-    fn own_options(&self, command: &OnceCommand) {
+    fn check_dependent_options(&self, command: &OnceCommand) {
         match command {
-            OnceCommand::Run(_) => self.passed_ticket(),
+            OnceCommand::Run(_) => self.check_pass_ticket(),
             OnceCommand::Lock(_) => {
-                self.passed_ticket();
+                self.check_pass_ticket();
                 if !self.has_ticket() {
-                    self.unused(&[TTL], "a local lock is released when its command ends");
+                    self.warn_unused(&[TTL], "a local lock is released when its command ends");
                 }
             }
-            OnceCommand::List(args) => self.format(&args.shown),
-            OnceCommand::Get(args) => self.format(&args.shown),
-            OnceCommand::Jobs(args) if matches!(args.verb, JobsCommand::Delete(_)) => {
-                self.unused(&[JSON], NOT_JSON);
+            OnceCommand::List(args) => self.check_output_format(&args.output),
+            OnceCommand::Get(args) => self.check_output_format(&args.output),
+            OnceCommand::Jobs(args) if matches!(args.command, JobsCommand::Delete(_)) => {
+                self.warn_unused(&[JSON], NOT_JSON);
             }
-            OnceCommand::Cells(args) if matches!(&args.verb, Some(CellsCommand::Get(get)) if get.raw) =>
+            OnceCommand::Cells(args) if matches!(&args.command, Some(CellsCommand::Get(get)) if get.raw) =>
             {
-                self.unused(&[JSON], NOT_JSON);
+                self.warn_unused(&[JSON], NOT_JSON);
             }
             OnceCommand::Backup(args) if args.data_dir.is_some() => {
-                self.unused(&CONNECTION, "--data-dir reads a stopped voter");
+                self.warn_unused(&CONNECTION_SETTINGS, "--data-dir reads a stopped voter");
             }
-            OnceCommand::Serve(args) => self.voter(args),
+            OnceCommand::Serve(args) => self.check_serve(args),
             OnceCommand::Page(_) => {
-                self.unused(&[JSON], NOT_JSON);
-                self.unused(&[NAMESPACE], "add ?namespace=NAME to the dashboard's URL");
+                self.warn_unused(&[JSON], NOT_JSON);
+                self.warn_unused(&[NAMESPACE], "add ?namespace=NAME to the dashboard's URL");
             }
             OnceCommand::Ticket(args) => {
-                self.unused(&[JSON], NOT_JSON);
-                self.shadowed_secret(&args.cluster);
+                self.warn_unused(&[JSON], NOT_JSON);
+                self.check_shadowed_secret(&args.cluster);
             }
             OnceCommand::ApiService(args) => {
-                self.unused(&[VOTERS], "the APIService names a Service");
-                self.unused(
+                self.warn_unused(&[VOTERS], "the APIService names a Service");
+                self.warn_unused(
                     &[OTHER_SECRET],
                     "only the main secret signs the certificate",
                 );
-                self.shadowed_secret(&args.cluster);
+                self.check_shadowed_secret(&args.cluster);
             }
             OnceCommand::Secret(_) | OnceCommand::Completions { .. } | OnceCommand::Man { .. } => {
-                self.unused(&[JSON], NOT_JSON);
+                self.warn_unused(&[JSON], NOT_JSON);
             }
             _ => {}
         }
     }
 
-    fn voter(&self, args: &ServeArgs) {
-        self.shadowed_secret(&args.cluster);
+    fn check_serve(&self, args: &ServeArgs) {
+        self.check_shadowed_secret(&args.cluster);
         match &args.jobs {
             None => {
                 for setting in WORKER_SETTINGS {
-                    self.warn(setting, "without --jobs, this voter runs no jobs", true);
+                    self.warn_if_set(setting, "without --jobs, this voter runs no jobs", true);
                 }
                 if args.http.is_none() {
-                    self.unused(&[NAMESPACE, WHO], "it applies only to --jobs and --http");
+                    self.warn_unused(&[NAMESPACE, WHO], "it applies only to --jobs and --http");
                 }
             }
             Some(namespace) => {
                 if args.allow_commands.is_none() {
                     let reason = "without --allow-commands, jobs run no commands";
-                    self.warn(COMMAND_USER, reason, true);
+                    self.warn_if_set(COMMAND_USER, reason, true);
                 }
                 if namespace != self.common.namespace() {
-                    self.unused(&[NAMESPACE], "the namespace of --jobs takes precedence");
+                    self.warn_unused(&[NAMESPACE], "the namespace of --jobs takes precedence");
                 }
             }
         }
     }
 
     /// Checks a subcommand that uses either a cluster or local state.
-    fn store(&self) {
-        self.shadowed_ticket();
+    fn check_store(&self) {
+        self.check_shadowed_ticket();
         if !self.has_ticket() {
-            self.unused(&[ANSWER_WITHIN], NO_TICKET);
+            self.warn_unused(&[ANSWER_WITHIN], NO_TICKET);
         }
     }
 
-    fn offline(&self, settings: &[Setting]) {
-        self.unused(settings, NO_CONNECTION);
-        self.unused(&[WHO], NO_NAME);
+    /// Checks a subcommand that does not connect to a cluster, and therefore ignores `settings`.
+    fn check_offline(&self, settings: &[Setting]) {
+        self.warn_unused(settings, NO_CONNECTION);
+        self.warn_unused(&[WHO], NO_NAME);
     }
 
-    fn operator_name(&self) {
+    fn check_operator_name(&self) {
         if self.has_ticket() {
-            self.unused(&[WHO], TICKET_NAME);
+            self.warn_unused(&[WHO], TICKET_NAME);
         }
     }
 
-    fn passed_ticket(&self) {
+    fn check_pass_ticket(&self) {
         if !self.has_ticket() && self.common.namespace.is_none() {
-            self.unused(&[PASS_TICKET], NO_TICKET);
+            self.warn_unused(&[PASS_TICKET], NO_TICKET);
         }
     }
 
-    fn format(&self, output_args: &OutputArgs) {
+    fn check_output_format(&self, output_args: &OutputArgs) {
         match output_args.output {
             OutputFormat::Table => {}
             OutputFormat::Json if self.common.json => {}
@@ -256,7 +261,7 @@ impl<'a> OptionCheck<'a> {
                  JSON with --json",
             ),
             OutputFormat::Json => {}
-            _ => self.unused(&[JSON], "--output takes precedence"),
+            _ => self.warn_unused(&[JSON], "--output takes precedence"),
         }
     }
 
@@ -267,13 +272,13 @@ impl<'a> OptionCheck<'a> {
 
     /// Warns if both ticket variables are set. A flag overrides a variable as usual, but between
     /// two variables the winner is not obvious.
-    fn shadowed_ticket(&self) {
+    fn check_shadowed_ticket(&self) {
         if self.source(TICKET_FILE.0) == Some(ValueSource::EnvVariable) && is_set("ONCE_TICKET") {
             self.note("ONCE_TICKET has no effect: ONCE_TICKET_FILE takes precedence");
         }
     }
 
-    fn shadowed_secret(&self, cluster: &ClusterArgs) {
+    fn check_shadowed_secret(&self, cluster: &ClusterArgs) {
         if cluster.secret_file.is_some() && is_set("ONCE_SECRET") {
             self.note("ONCE_SECRET has no effect: the secret file takes precedence");
         }
@@ -281,16 +286,18 @@ impl<'a> OptionCheck<'a> {
 
     /// Warns about unused flags. Environment variables are reported only with `-v`, because a shell
     /// exports them for many subcommands.
-    fn unused(&self, settings: &[Setting], reason: &str) {
+    fn warn_unused(&self, settings: &[Setting], reason: &str) {
         for setting in settings {
-            self.warn(*setting, reason, self.common.verbose > 0);
+            self.warn_if_set(*setting, reason, self.common.verbose > 0);
         }
     }
 
-    fn warn(&self, Setting(id, flag, variable): Setting, reason: &str, includes_variable: bool) {
+    /// Warns if the setting was passed as a flag or, with `includes_env`, as an environment
+    /// variable.
+    fn warn_if_set(&self, Setting(id, flag, variable): Setting, reason: &str, includes_env: bool) {
         let name = match self.source(id) {
             Some(ValueSource::CommandLine) => flag,
-            Some(ValueSource::EnvVariable) if includes_variable => variable,
+            Some(ValueSource::EnvVariable) if includes_env => variable,
             _ => return,
         };
         self.note(&format!("{name} has no effect: {reason}"));

@@ -14,7 +14,7 @@ Examples, with one voter on this machine:
   once jobs history report")]
 pub(crate) struct JobsArgs {
     #[command(subcommand)]
-    pub(crate) verb: JobsCommand,
+    pub(crate) command: JobsCommand,
 }
 
 #[derive(Debug, Subcommand)]

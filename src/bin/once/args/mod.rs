@@ -61,7 +61,7 @@ pub(super) struct OnceArgs {
     #[command(flatten)]
     pub(super) common: CommonArgs,
     #[command(subcommand)]
-    pub(super) verb: OnceCommand,
+    pub(super) command: OnceCommand,
 }
 
 #[derive(Debug, Args)]

@@ -243,7 +243,7 @@ pub(crate) struct FinishArgs {
     #[arg(long, value_name = "ID", env = "ONCE_CLAIM_ID")]
     pub(crate) claim: ClaimId,
     #[command(flatten)]
-    pub(crate) ending: OutcomeArgs,
+    pub(crate) outcome: OutcomeArgs,
 }
 
 #[derive(Debug, Args)]
@@ -257,7 +257,7 @@ pub(crate) struct OutcomeArgs {
 }
 
 impl OutcomeArgs {
-    pub(crate) fn outcome(&self) -> Outcome {
+    pub(crate) fn to_outcome(&self) -> Outcome {
         match (&self.failed, self.exit_code) {
             (Some(reason), _) => {
                 // Truncate as a cluster does.
@@ -293,7 +293,7 @@ pub(crate) struct ListArgs {
     #[arg(long, conflicts_with = "watch")]
     pub(crate) abandoned: bool,
     #[command(flatten)]
-    pub(crate) shown: OutputArgs,
+    pub(crate) output: OutputArgs,
 }
 
 /// Show the state of the named tasks, or of all tasks.
@@ -307,7 +307,7 @@ pub(crate) struct GetArgs {
     /// The names of the tasks.
     pub(crate) names: Vec<String>,
     #[command(flatten)]
-    pub(crate) shown: OutputArgs,
+    pub(crate) output: OutputArgs,
 }
 
 #[derive(Debug, Args)]
@@ -352,7 +352,7 @@ pub(crate) struct ResolveArgs {
     #[arg(long, conflicts_with_all = ["failed", "exit_code"])]
     pub(crate) succeeded: bool,
     #[command(flatten)]
-    pub(crate) ending: OutcomeArgs,
+    pub(crate) outcome: OutcomeArgs,
 }
 
 /// Print changes to the tasks in the namespace as they happen.

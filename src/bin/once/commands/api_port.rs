@@ -174,7 +174,7 @@ fn read_dashboard_url(data_dir: &Path, common: &CommonArgs) -> Result<String, Cl
 pub(crate) fn page(args: &PageArgs, common: &CommonArgs) -> ExitResult {
     let data_dir = data_dir(&args.data_dir)?;
     let dir = OwnedDir::enter(&data_dir)?;
-    let explain = |error| dir.explain(error);
+    let explain = |error| dir.restore_display_path(error);
     let dashboard_url = read_dashboard_url(dir.path(), common).map_err(explain)?;
     if args.with_token {
         drop(dir);
@@ -198,7 +198,7 @@ pub(crate) fn page(args: &PageArgs, common: &CommonArgs) -> ExitResult {
 /// Prints a kubeconfig as JSON, which is also valid YAML.
 pub(crate) fn kubeconfig(args: &KubeconfigArgs, common: &CommonArgs) -> ExitResult {
     let dir = OwnedDir::enter(&data_dir(&args.data_dir)?)?;
-    let explain = |error| dir.explain(error);
+    let explain = |error| dir.restore_display_path(error);
     let dashboard_url = read_dashboard_url(dir.path(), common).map_err(explain)?;
     let parts = dashboard_url.trim().strip_prefix("http://");
     let parts = parts.and_then(|parts| parts.split_once("/#"));

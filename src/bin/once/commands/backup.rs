@@ -29,7 +29,8 @@ pub(crate) async fn backup(args: &BackupArgs, common: &CommonArgs) -> ExitResult
         Some(dir) => {
             let dir = OwnedDir::enter(dir)?;
             let saved = backup::save_stopped(dir.path(), &file.file).await;
-            saved.map_err(|error| dir.explain(to_cli_error("write", &file.path, error)))
+            saved
+                .map_err(|error| dir.restore_display_path(to_cli_error("write", &file.path, error)))
         }
         None => save_running(&file, common).await,
     }?;
@@ -94,7 +95,7 @@ pub(crate) async fn restore(args: &RestoreArgs, common: &CommonArgs) -> ExitResu
     backup::check(&file).await.map_err(read_error)?;
     let dir = OwnedDir::enter(&args.data_dir)?;
     let restored = backup::restore(&file, dir.path(), &args.voter).await;
-    let restored = restored.map_err(|error| dir.explain(read_error(error)))?;
+    let restored = restored.map_err(|error| dir.restore_display_path(read_error(error)))?;
     drop(dir);
     print_summary(common, &restored, "restored")?;
     let text = format!(

@@ -67,13 +67,13 @@ fn read_value_arg(argument: &OsStr) -> Result<Vec<u8>, CliError> {
     Ok(value)
 }
 
-fn open(cluster: &Cluster, name: &str) -> Once<CellBytes> {
+fn open_cell(cluster: &Cluster, name: &str) -> Once<CellBytes> {
     let config = OnceConfig::new().type_name(CELL_TYPE);
     Once::writer_with_config(&cluster.network, name, config)
 }
 
 async fn write(cluster: &Cluster, name: &str, value: Vec<u8>) -> Result<Vec<u8>, CliError> {
-    let cell = open(cluster, name);
+    let cell = open_cell(cluster, name);
     let offline = CliError::new(UNAVAILABLE, "no majority of the voters answers");
     let propose = || async {
         let written = cell.write(CellBytes(value.clone())).await;
@@ -94,7 +94,7 @@ async fn write(cluster: &Cluster, name: &str, value: Vec<u8>) -> Result<Vec<u8>,
 }
 
 async fn read(cluster: &Cluster, name: &str) -> Result<Option<Vec<u8>>, CliError> {
-    let cell = open(cluster, name);
+    let cell = open_cell(cluster, name);
     let read_value = || cell.read_linearizable();
     let reading = retry_while_offline(cluster.retry_timeout, ReadError::Offline, read_value);
     let value = cluster
@@ -106,7 +106,7 @@ async fn read(cluster: &Cluster, name: &str) -> Result<Option<Vec<u8>>, CliError
 async fn wait_for_value(store: &TaskStore, name: &str) -> Result<Vec<u8>, CliError> {
     match store {
         TaskStore::Cluster(cluster) => {
-            let cell = open(cluster, name);
+            let cell = open_cell(cluster, name);
             tokio::select! {
                 value = cell.await_value() => Ok(value?.0),
                 error = cluster.report_outages() => Err(error),
@@ -121,7 +121,7 @@ async fn wait_for_value(store: &TaskStore, name: &str) -> Result<Vec<u8>, CliErr
 async fn read_after_timeout(store: &TaskStore, name: &str) -> Result<Vec<u8>, CliError> {
     let value = match store {
         TaskStore::Cluster(cluster) => {
-            let value = open(cluster, name).read_linearizable().await?;
+            let value = open_cell(cluster, name).read_linearizable().await?;
             value.map(|value| value.0)
         }
         TaskStore::Local(local) => LocalCells(local).read(name)?,

@@ -16,7 +16,7 @@ use crate::store::cluster::{Cluster, RETRY_BACKOFF, retry_while_offline};
 
 pub(crate) async fn cells(store: &TaskStore, common: &CommonArgs, args: &CellsArgs) -> ExitResult {
     let cluster = require_cluster(store)?;
-    match &args.verb {
+    match &args.command {
         None => list(cluster, common).await,
         Some(CellsCommand::Get(args)) => get(cluster, common, args).await,
     }
@@ -36,7 +36,7 @@ async fn next_with_retry(
     }
 }
 
-fn proposer(cluster: &Cluster, cell: &DecidedCell) -> String {
+fn proposer_name(cluster: &Cluster, cell: &DecidedCell) -> String {
     let name = cluster.network.name_of(cell.proposer);
     name.unwrap_or_else(|| cell.proposer.to_string())
 }
@@ -47,7 +47,7 @@ fn as_json(cluster: &Cluster, cell: &DecidedCell) -> Value {
         "type": cell.type_name,
         "bytes": cell.bytes,
         "proposedAt": console::format_time(cell.proposed_at),
-        "by": proposer(cluster, cell),
+        "by": proposer_name(cluster, cell),
         "version": cell.version.as_u64(),
     })
 }
@@ -69,7 +69,7 @@ async fn list(cluster: &Cluster, common: &CommonArgs) -> ExitResult {
             "{:<20}  {:<7}  {:<16}  {} ({})",
             console::format_time(cell.proposed_at),
             cell.bytes,
-            proposer(cluster, &cell),
+            proposer_name(cluster, &cell),
             console::escape(&cell.id),
             console::escape(&cell.type_name),
         );
@@ -135,7 +135,7 @@ async fn get(cluster: &Cluster, common: &CommonArgs, args: &GetCellArgs) -> Exit
             console::escape(&cell.id),
             console::escape(&cell.type_name),
             console::format_time(cell.proposed_at),
-            proposer(cluster, cell),
+            proposer_name(cluster, cell),
             cell.version,
             value.len(),
             display_value,

@@ -114,7 +114,8 @@ pub(super) fn write_local_ticket(network: &Network) -> Result<(), CliError> {
     secret_file::replace(&state_dir()?.join(LOCAL_TICKET_FILE), &ticket.to_string())
 }
 
-pub(crate) fn builder(cluster: &ClusterArgs) -> Result<NetworkBuilder, CliError> {
+/// Returns a builder with the cluster's name, voters and secrets.
+pub(crate) fn cluster_builder(cluster: &ClusterArgs) -> Result<NetworkBuilder, CliError> {
     let mut builder = Network::builder(&cluster.cluster)
         .voters(cluster.voters.clone())
         .secret(load_secret(cluster)?);

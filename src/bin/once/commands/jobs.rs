@@ -40,7 +40,7 @@ pub(crate) async fn jobs(common: &CommonArgs, command: &JobsCommand) -> ExitResu
             credentials::wait_for_local_ticket_blocking(common.answer_within)?.ok_or_else(|| {
                 CliError::usage(
                     "jobs need a cluster: start one on this machine with `once serve --jobs \
-                 default`, or pass a ticket with --ticket-file",
+                     default`, or pass a ticket with --ticket-file",
                 )
             })?
         }
@@ -144,13 +144,13 @@ async fn apply(jobs: &job::Jobs, common: &CommonArgs, documents: &[Document]) ->
                 continue;
             }
         };
-        let word = match applied {
+        let label = match applied {
             Applied::Created => "created",
             Applied::Changed => "changed",
             Applied::Unchanged => "unchanged",
         };
         if !common.json {
-            let line = format!("{} {word}\n", console::escape(&display_name(&job)));
+            let line = format!("{} {label}\n", console::escape(&display_name(&job)));
             if let Err(write_error) = console::print(&line) {
                 // Apply the remaining jobs even if standard output is closed.
                 console::error(false, &write_error);
@@ -177,7 +177,7 @@ async fn prune(
 ) -> ExitResult {
     let desired = documents
         .iter()
-        .filter_map(|desired| desired.name.as_deref());
+        .filter_map(|document| document.name.as_deref());
     let desired: BTreeSet<&str> = desired.collect();
     let mut obsolete = request(common, || jobs.list()).await?;
     obsolete.retain(|job| job.name().is_some_and(|name| !desired.contains(name)));

@@ -52,7 +52,7 @@ pub(crate) async fn lock(args: &LockArgs, common: &CommonArgs) -> ExitResult {
         let (store, mut signals) = open_store(&args.name, common).await?;
         store.warn_if_ephemeral(common.json);
         let exit = run_locked(args, common, &store, &program, &mut signals).await;
-        let exit = exit.map_err(|error| store.explain(error));
+        let exit = exit.map_err(|error| store.with_outage_reason(error));
         store.close().await;
         exit
     };
@@ -79,13 +79,13 @@ async fn run_locked(
     program: &Program,
     signals: &mut Signals,
 ) -> Result<CommandExit, CliError> {
-    let acquired = async {
+    let acquiring = async {
         match store {
             TaskStore::Local(_) => acquire_local(args, common).await.map(HeldLock::Local),
             TaskStore::Cluster(cluster) => {
-                let acquired = acquire(args, common, cluster);
+                let acquiring_lease = acquire(args, common, cluster);
                 cluster
-                    .unless_refused(acquired)
+                    .unless_refused(acquiring_lease)
                     .await?
                     .map(HeldLock::Cluster)
             }
@@ -93,7 +93,7 @@ async fn run_locked(
     };
     let held = tokio::select! {
         biased;
-        held = acquired => held?,
+        held = acquiring => held?,
         signal = signals.next() => {
             let message = format!("{}: interrupted by {signal} before the lock was acquired", args.name);
             return Err(CliError::new(signal_exit_code(signal as i32), message));
@@ -152,7 +152,7 @@ async fn run_command(
         }
         // Another process may acquire the lock after a fifth of the TTL, so the grace period is a
         // tenth.
-        let _stopping = terminate(pid, args.ttl / 10);
+        let _kill_guard = terminate(pid, args.ttl / 10);
         let name = &args.name;
         let text = format!(
             "{name}: the lock is lost, because no majority of the voters answers; stopping the \
@@ -250,10 +250,10 @@ impl<'a> LockWait<'a> {
         CliError::new(RUNNING, text)
     }
 
-    async fn until_deadline<T>(&self, locked: impl Future<Output = T>) -> Result<T, CliError> {
+    async fn until_deadline<T>(&self, acquiring: impl Future<Output = T>) -> Result<T, CliError> {
         match self.deadline {
-            None => Ok(locked.await),
-            Some(deadline) => timeout_at(deadline, locked)
+            None => Ok(acquiring.await),
+            Some(deadline) => timeout_at(deadline, acquiring)
                 .await
                 .map_err(|_| self.contended_error()),
         }
@@ -274,9 +274,9 @@ async fn acquire(
 ) -> Result<Lease, CliError> {
     // Append the PID and the time to the holder's name, unless that would exceed the length limit.
     let holder_name = || {
-        let who = identity(common);
-        let detailed = console::process_label(&who);
-        check_holder(&detailed).map_or(who, |()| detailed)
+        let name = identity(common);
+        let detailed = console::process_label(&name);
+        check_holder(&detailed).map_or(name, |()| detailed)
     };
     let leases = Leases::new(&cluster.network, common.namespace()).ttl(args.ttl);
     let leases = leases.identity(holder_name());

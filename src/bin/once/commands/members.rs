@@ -34,16 +34,16 @@ pub(crate) async fn members(
     args: &MembersArgs,
 ) -> ExitResult {
     let cluster = require_cluster(store)?;
-    if let Some(MembersCommand::Set(args)) = &args.verb
+    if let Some(MembersCommand::Set(args)) = &args.command
         && !args.yes
         && confirm::is_interactive()
     {
         check_keeps_running_voters(&cluster.network.members().await?, args)?;
     }
-    let changing = change_membership(cluster, &args.verb);
+    let changing = change_membership(cluster, &args.command);
     let notice = async {
         sleep(SLOW_NOTICE_DELAY).await;
-        if args.verb.is_some() {
+        if args.command.is_some() {
             let text = "new voters must be reachable and receive a copy of all data first; this can \
                  take a while";
             console::note(common.json, text);
@@ -53,14 +53,16 @@ pub(crate) async fn members(
     let members = tokio::select! {
         members = changing => members?,
         never = notice => never,
-        never = print_progress(cluster, &args.verb) => match never {},
+        never = print_progress(cluster, &args.command) => match never {},
     };
-    if let Some(MembersCommand::Set(args)) = &args.verb
+    if let Some(MembersCommand::Set(args)) = &args.command
         && let Some(text) = address_mismatch_warning(&members, args)
     {
         console::note(common.json, &text);
     }
-    console::print_result(common.json, &json(&members), || table(&members))
+    console::print_result(common.json, &members_json(&members), || {
+        members_table(&members)
+    })
 }
 
 /// Prints on standard error how far the replacement voter has caught up, whenever that changes.
@@ -162,7 +164,7 @@ pub(super) fn role(member: &MemberStatus) -> &'static str {
     }
 }
 
-fn table(members: &[MemberStatus]) -> String {
+fn members_table(members: &[MemberStatus]) -> String {
     let rows = members.iter().map(|member| {
         let state = member.error.as_deref().unwrap_or("up");
         [&*member.name, &member.addr, role(member), state].map(String::from)
@@ -170,7 +172,7 @@ fn table(members: &[MemberStatus]) -> String {
     console::escaped_table(MEMBERS_HEADER, rows)
 }
 
-pub(super) fn json(members: &[MemberStatus]) -> Vec<Value> {
+pub(super) fn members_json(members: &[MemberStatus]) -> Vec<Value> {
     let members = members.iter().map(|member| {
         json!({
             "name": member.name,

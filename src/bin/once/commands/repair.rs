@@ -125,15 +125,15 @@ pub(crate) async fn resolve(
     common: &CommonArgs,
     args: &ResolveArgs,
 ) -> ExitResult {
-    let ending = &args.ending;
-    if !args.succeeded && ending.failed.is_none() && ending.exit_code.is_none() {
+    let outcome_args = &args.outcome;
+    if !args.succeeded && outcome_args.failed.is_none() && outcome_args.exit_code.is_none() {
         return Err(CliError::usage(
             "specify the outcome: add --succeeded, --failed REASON or --exit-code N",
         ));
     }
     let name = task_names::resolve(store, &args.name).await?;
     let before = store.status(&name).await?;
-    let status = store.resolve(&name, ending.outcome()).await?;
+    let status = store.resolve(&name, outcome_args.to_outcome()).await?;
     warn_if_still_running(common, before.as_ref());
     print_action(common, &status, "resolved")
 }

@@ -124,7 +124,7 @@ async fn run_task(args: &RunArgs, common: &CommonArgs) -> Result<RunResult, CliE
     };
     let result = runner.run().await;
     drop(runner);
-    let result = result.map_err(|error| store.explain(error));
+    let result = result.map_err(|error| store.with_outage_reason(error));
     store.close().await;
     result
 }
@@ -334,10 +334,14 @@ impl Runner<'_> {
             &self.name,
             &held.attempt,
         )));
-        let gets_ticket = self.args.pass_ticket;
-        environment.extend(child::nested_once_env(self.store, self.common, gets_ticket));
+        let passes_ticket = self.args.pass_ticket;
+        environment.extend(child::nested_once_env(
+            self.store,
+            self.common,
+            passes_ticket,
+        ));
         let lock = held.lock.as_ref();
-        let child = child::spawn(&self.program, &environment, gets_ticket, lock)?;
+        let child = child::spawn(&self.program, &environment, passes_ticket, lock)?;
         let pid = child.pid();
         let mut command = self.program.command_line();
         command.truncate(command.floor_char_boundary(Process::COMMAND_BYTES_MAX));
@@ -469,8 +473,8 @@ impl Runner<'_> {
         error: &io::Error,
     ) -> Result<(RunResult, bool), CliError> {
         let outcome = Outcome::Failed(Failure::Exit(NOT_EXECUTABLE.into()));
-        let is_free = self.release_claim(held, outcome.clone()).await?;
-        let advice = if is_free {
+        let is_claimable = self.release_claim(held, outcome.clone()).await?;
+        let advice = if is_claimable {
             "the next `once run` starts it".into()
         } else {
             format!("then run `{} reset {}`", self.hint_command(), self.name)
@@ -479,7 +483,8 @@ impl Runner<'_> {
             "the command could not be started: {error}. Fix the cause; {advice}"
         ));
         let mut result = RunResult::executed(self.task_path(), held, &outcome, None);
-        result.report["ran"] = (!is_free).into();
+        // If the claim could not be released, the task counts as executed.
+        result.report["ran"] = (!is_claimable).into();
         Ok((result, false))
     }
 

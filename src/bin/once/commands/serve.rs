@@ -20,7 +20,9 @@ use tokio_util::sync::CancellationToken;
 
 use super::api_port::{ApiPort, data_dir};
 use super::api_service::authority;
-use super::credentials::{builder, ensure_generated_secret, read_local_ticket, write_local_ticket};
+use super::credentials::{
+    cluster_builder, ensure_generated_secret, read_local_ticket, write_local_ticket,
+};
 use crate::args::CommonArgs;
 use crate::args::cluster::ServeArgs;
 use crate::error::{CliError, ExitResult, UNAVAILABLE};
@@ -94,11 +96,11 @@ pub(crate) async fn serve(args: &ServeArgs, common: &CommonArgs) -> ExitResult {
     let text = format!("voter {name} of {cluster} serves at {addr}{port_summary}");
     console::note(common.json, &text);
     let identity = common.who.as_deref().unwrap_or(name);
-    run(args, common, &network, &ports, signals, identity).await
+    run_voter(args, common, &network, &ports, signals, identity).await
 }
 
 /// Runs until the voter stops or a signal arrives, then shuts down gracefully.
-async fn run(
+async fn run_voter(
     args: &ServeArgs,
     common: &CommonArgs,
     network: &Network,
@@ -203,7 +205,7 @@ impl StopSignals {
 
 /// Configures a voter from the command line.
 fn voter_builder(args: &ServeArgs, common: &CommonArgs) -> Result<NetworkBuilder, CliError> {
-    let mut builder = builder(&args.cluster)?.job_rules(job_rules(args, common)?);
+    let mut builder = cluster_builder(&args.cluster)?.job_rules(job_rules(args, common)?);
     if let Some(addr) = args.bind {
         builder = builder.bind(addr);
     }
@@ -214,10 +216,10 @@ fn voter_builder(args: &ServeArgs, common: &CommonArgs) -> Result<NetworkBuilder
         let ms = round_trip.as_millis().try_into().unwrap_or(u64::MAX);
         builder = builder.round_trip_ms(ms);
     }
-    if let Some(links) = args.observer_links_max {
+    if let Some(links_max) = args.observer_links_max {
         // Keep the default ratio of subscriptions per observer.
-        let limits = Limits::default().observer_links_max(links);
-        let subscriptions = limits.subscriptions_max.max(links.saturating_mul(256));
+        let limits = Limits::default().observer_links_max(links_max);
+        let subscriptions = limits.subscriptions_max.max(links_max.saturating_mul(256));
         builder = builder.limits(limits.subscriptions_max(subscriptions));
     }
     Ok(builder)
@@ -266,7 +268,7 @@ impl Ports {
         let serve_health = async {
             if let Some(port) = &self.health {
                 let aggregator = self.api.as_ref().and_then(ApiPort::aggregator);
-                http::serve_probes(port, network, &self.metrics, aggregator).await;
+                http::serve_health_checks(port, network, &self.metrics, aggregator).await;
             }
         };
         let serve_api = async {
@@ -307,7 +309,7 @@ fn job_rules(args: &ServeArgs, common: &CommonArgs) -> Result<JobRules, CliError
         }
     }
     if let Some(user) = &args.command_user {
-        if !may_act_as(user) {
+        if !can_run_as(user) {
             return Err(CliError::usage(format!(
                 "only root can run commands as {user}: start the voter as root, or omit \
                  --command-user"
@@ -345,7 +347,7 @@ fn job_rules(args: &ServeArgs, common: &CommonArgs) -> Result<JobRules, CliError
 
 /// Returns whether this process can run commands as `user`. Switching users needs root or
 /// `CAP_SETUID`.
-fn may_act_as(user: &str) -> bool {
+fn can_run_as(user: &str) -> bool {
     const CAP_SETUID: u64 = 1 << 7;
     let euid = geteuid();
     let is_same_user =

@@ -9,7 +9,7 @@ use raft_once::{BrokenLink, MemberRole, MemberStatus, NetworkStatus, VoterHealth
 use serde_json::json;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::members::{json, require_cluster, role};
+use super::members::{members_json, require_cluster, role};
 use crate::args::CommonArgs;
 use crate::error::{ExitResult, FAILED, UNAVAILABLE};
 use crate::output::console;
@@ -25,7 +25,8 @@ const DIAGNOSIS_TIMEOUT: Duration = Duration::from_secs(1);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// The prefix of the error that leaders of all releases report for a lagging member.
+/// The prefix of the error that the leader reports for a lagging member. It is the same in all
+/// releases.
 const LAGGING_ERROR_PREFIX: &str = "it catches up";
 
 /// Prints the health and connectivity of the voters. The exit code shows whether the cluster can
@@ -38,7 +39,7 @@ pub(crate) async fn status(store: &TaskStore, common: &CommonArgs) -> ExitResult
     let (members, status) = with_health(cluster, response.ok().and_then(Result::ok)).await;
     let broken = broken_pairs(&status, cluster.network.broken_links().await);
     let (summary, code) = match (&members, &status.failure) {
-        (Some(members), _) => summary(members, &broken, &status),
+        (Some(members), _) => summarize_health(members, &broken, &status),
         (None, Some(failure)) => (failure.clone(), UNAVAILABLE),
         (None, None) if !status.waiting_for.is_empty() => (status.waiting_for.clone(), UNAVAILABLE),
         (None, None) => (unavailable_reason(&status), UNAVAILABLE),
@@ -47,7 +48,7 @@ pub(crate) async fn status(store: &TaskStore, common: &CommonArgs) -> ExitResult
         let view = StatusView::of(&status);
         let mut object = serde_json::to_value(view).expect("strings and numbers serialize as JSON");
         object["majority"] = members.is_some().into();
-        object["members"] = members.map(|members| json(&members)).into();
+        object["members"] = members.map(|members| members_json(&members)).into();
         let broken = broken.iter();
         let broken =
             broken.map(|link| json!({ "between": [link.from, link.to], "error": link.reason }));
@@ -106,6 +107,7 @@ fn health_of(member: &MemberStatus, status: &NetworkStatus) -> Option<VoterHealt
         .health
 }
 
+/// Explains why no leader responded, based on this node's own connections.
 fn unavailable_reason(status: &NetworkStatus) -> String {
     let linked = status.voters.iter().filter(|voter| voter.linked).count();
     if linked > status.voters.len() / 2 {
@@ -135,7 +137,8 @@ fn broken_pairs(status: &NetworkStatus, links: Vec<BrokenLink>) -> Vec<BrokenLin
     pairs
 }
 
-fn summary(
+/// Returns the last line of `once status`, and its exit code.
+fn summarize_health(
     members: &[MemberStatus],
     broken: &[BrokenLink],
     status: &NetworkStatus,
@@ -231,6 +234,7 @@ fn leader_view_table(members: &[MemberStatus], status: &NetworkStatus) -> String
     console::escaped_table(STATUS_HEADER, rows)
 }
 
+/// Renders the voters as this node sees them, for when no leader responds.
 fn local_view_table(status: &NetworkStatus) -> String {
     let rows = status.voters.iter().map(|voter| {
         let fault = voter.health.and_then(|health| health.fault());

@@ -18,7 +18,7 @@ use crate::store::cluster::RETRY_BACKOFF;
 
 pub(super) const PREFIX: &str = "once/";
 
-/// How long a warning may delay a subcommand.
+/// How long the lookup for a warning may delay a subcommand.
 const WARNING_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Returns the name of the task that an argument refers to.
@@ -26,8 +26,8 @@ pub(super) async fn resolve(store: &TaskStore, argument: &str) -> Result<String,
     resolve_among(store, argument, &[]).await
 }
 
-/// Warns if a literal name is about to create a second task beside the listed one that it
-/// resembles.
+/// Warns if `once/NAME`, taken literally, is about to create a second task beside the existing task
+/// `NAME`.
 pub(super) async fn warn_if_prefixed(store: &TaskStore, argument: &str, json: bool) {
     // Without a quorum, the subcommand reports the outage itself.
     if let Ok(Ok(listed)) = timeout(WARNING_TIMEOUT, resolve(store, argument)).await
@@ -48,7 +48,7 @@ pub(super) async fn resolve_through_outage(
 ) -> Result<String, CliError> {
     loop {
         match resolve(store, argument).await {
-            Err(error) if error.code == UNAVAILABLE && !store.is_refused() => {
+            Err(error) if error.code == UNAVAILABLE && !store.is_permanently_unavailable() => {
                 sleep(RETRY_BACKOFF).await;
             }
             resolved => return resolved,

@@ -50,7 +50,7 @@ pub(crate) async fn claim(store: &TaskStore, common: &CommonArgs, args: &ClaimAr
     };
     store.warn_if_ephemeral(common.json);
     task_names::warn_if_prefixed(store, &args.name, common.json).await;
-    warn_if_ttl_is_fixed(store, common, args).await?;
+    warn_if_ttl_ignored(store, common, args).await?;
     match store
         .claim(
             &args.name,
@@ -106,7 +106,7 @@ pub(crate) async fn claim(store: &TaskStore, common: &CommonArgs, args: &ClaimAr
 }
 
 /// Warns if `--ttl` differs from the TTL that the task was created with, which it keeps.
-async fn warn_if_ttl_is_fixed(
+async fn warn_if_ttl_ignored(
     store: &TaskStore,
     common: &CommonArgs,
     args: &ClaimArgs,
@@ -128,7 +128,7 @@ pub(crate) async fn finish(
     common: &CommonArgs,
     args: &FinishArgs,
 ) -> ExitResult {
-    let outcome = args.ending.outcome();
+    let outcome = args.outcome.to_outcome();
     let name = task_names::resolve(store, &args.name).await?;
     let status = store.finish(&name, args.claim, outcome.clone()).await?;
     // The first recorded outcome wins.
@@ -156,8 +156,8 @@ pub(crate) fn print_action(common: &CommonArgs, status: &Status, action: &str) -
     }
 }
 
-/// Prints whether a task has been executed, in the exact words that konductor scripts match. A
-/// running task counts as executed.
+/// Prints whether a task has been executed, in the exact words that koncli scripts match. A running
+/// task counts as executed.
 pub(crate) async fn koncli_check(store: &TaskStore, common: &CommonArgs, name: &str) -> ExitResult {
     let name = task_names::resolve(store, name).await?;
     let status = store.status(&name).await?;
@@ -212,10 +212,10 @@ pub(crate) async fn create(
 pub(crate) async fn list(store: &TaskStore, common: &CommonArgs, args: &ListArgs) -> ExitResult {
     if args.abandoned {
         let tasks = list_abandoned(store).await?;
-        let format = output_format(common, &args.shown);
+        let format = output_format(common, &args.output);
         return task_output::print(common.namespace(), &tasks, &format, true);
     }
-    print_all(store, common, &args.shown).await
+    print_all(store, common, &args.output).await
 }
 
 pub(crate) async fn list_abandoned(store: &TaskStore) -> Result<Vec<Status>, CliError> {
@@ -252,7 +252,7 @@ fn output_format(common: &CommonArgs, output_args: &OutputArgs) -> OutputFormat 
 
 pub(crate) async fn get(store: &TaskStore, common: &CommonArgs, args: &GetArgs) -> ExitResult {
     if args.names.is_empty() {
-        return print_all(store, common, &args.shown).await;
+        return print_all(store, common, &args.output).await;
     }
     let names = task_names::resolve_all(store, &args.names).await?;
     let mut tasks = Vec::new();
@@ -264,12 +264,12 @@ pub(crate) async fn get(store: &TaskStore, common: &CommonArgs, args: &GetArgs) 
         }
     }
     if !tasks.is_empty() {
-        let format = output_format(common, &args.shown);
+        let format = output_format(common, &args.output);
         task_output::print(common.namespace(), &tasks, &format, args.names.len() > 1)?;
     }
     match first_error {
         Some(error) => Err(error),
-        None if args.shown.watch => watch_names(store, common, &names).await,
+        None if args.output.watch => watch_names(store, common, &names).await,
         None => Ok(0),
     }
 }

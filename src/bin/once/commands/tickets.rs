@@ -29,7 +29,7 @@ pub(crate) fn ticket(args: &TicketArgs, common: &CommonArgs) -> ExitResult {
         let at = at.ok_or_else(|| CliError::usage("--expires is too far in the future"))?;
         scope = scope.expires_at(at);
     }
-    let ticket = credentials::builder(&args.cluster)?.ticket_for(scope)?;
+    let ticket = credentials::cluster_builder(&args.cluster)?.ticket_for(scope)?;
     if let ([(_, addr)], Some(_)) = (&*args.cluster.voters, &args.cluster.secret_file)
         && addr.starts_with("127.")
         && io::stderr().is_terminal()
@@ -52,7 +52,7 @@ pub(crate) async fn tickets(
 ) -> ExitResult {
     let cluster = require_cluster(store)?;
     let network = &cluster.network;
-    if let Some(TicketsCommand::Revoke { name }) = &args.verb {
+    if let Some(TicketsCommand::Revoke { name }) = &args.command {
         let revoke = || network.revoke_ticket(name);
         retry_while_offline(cluster.retry_timeout, TicketsError::Offline, revoke).await?;
         let list = || network.tickets();
@@ -68,7 +68,7 @@ pub(crate) async fn tickets(
     }
     let list = || network.tickets();
     let tickets = retry_while_offline(cluster.retry_timeout, TicketsError::Offline, list).await?;
-    let entries: Vec<Value> = tickets.iter().map(json).collect();
+    let entries: Vec<Value> = tickets.iter().map(to_json).collect();
     console::print_result(common.json, &entries, || table(&tickets))
 }
 
@@ -100,7 +100,7 @@ fn table(tickets: &[TicketStatus]) -> String {
     console::escaped_table(header, rows)
 }
 
-fn json(ticket: &TicketStatus) -> Value {
+fn to_json(ticket: &TicketStatus) -> Value {
     json!({
         "name": ticket.name,
         "may": ticket.scope.as_ref().map(ToString::to_string),

@@ -36,10 +36,10 @@ pub(crate) async fn upgrade(
     let status = cluster
         .unless_refused(cluster.with_slow_notice(response))
         .await??;
-    console::print_result(common.json, &json(&status), || text(&status))
+    console::print_result(common.json, &to_json(&status), || to_text(&status))
 }
 
-fn text(status: &UpgradeStatus) -> String {
+fn to_text(status: &UpgradeStatus) -> String {
     let rows = status.voters.iter().map(|(name, level)| {
         let level = level.map_or("no answer".into(), |level| level.to_string());
         [name.clone(), level]
@@ -71,7 +71,7 @@ fn text(status: &UpgradeStatus) -> String {
     )
 }
 
-fn json(status: &UpgradeStatus) -> Value {
+fn to_json(status: &UpgradeStatus) -> Value {
     let voters = status.voters.iter();
     let voters = voters.map(|(name, level)| json!({ "name": name, "level": level }));
     json!({

@@ -86,7 +86,7 @@ impl OwnedDir {
     }
 
     /// Rewrites an error message to use the path that the operator specified.
-    pub(crate) fn explain(&self, mut error: CliError) -> CliError {
+    pub(crate) fn restore_display_path(&self, mut error: CliError) -> CliError {
         let path = self.path.display();
         let display_path = self.display_path.display();
         error.message = error

@@ -1,5 +1,5 @@
-//! The voter as an aggregated API server: tracks which client certificate is that of the Kubernetes
-//! API server, and whether the voter can serve it.
+//! The voter as an aggregated API server: polls the Kubernetes API server for the settings that
+//! identify its client certificate, and tracks whether the voter is ready to serve it.
 
 use std::path::Path;
 use std::sync::Mutex;
@@ -26,26 +26,33 @@ const REFUSAL_LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The limit on open files to request. Each watch is a connection, and container runtimes may
 /// default to 1,024.
-const OPEN_FILES: u64 = 8_192;
+const OPEN_FILES_LIMIT: u64 = 8_192;
 
 pub(crate) struct Aggregator {
     pub(super) api_server: ApiServer,
     /// The operator's replacement for `requestheader-allowed-names`.
-    proxy_names: Vec<String>,
+    front_proxy_names: Vec<String>,
     /// Why the voter cannot serve the API server.
     failure: Mutex<Option<String>>,
 }
 
 impl Aggregator {
-    /// `account` is the directory of the service account.
-    pub(crate) fn new(account: &Path, proxy_names: &[String]) -> Result<Self, CliError> {
+    /// Creates the aggregator, and raises this process's limit on open files.
+    pub(crate) fn new(
+        service_account_dir: &Path,
+        front_proxy_names: &[String],
+    ) -> Result<Self, CliError> {
         if let Ok((soft, hard)) = getrlimit(Resource::RLIMIT_NOFILE) {
             // If this fails, the voter accepts fewer watches.
-            let _ = setrlimit(Resource::RLIMIT_NOFILE, OPEN_FILES.clamp(soft, hard), hard);
+            let _ = setrlimit(
+                Resource::RLIMIT_NOFILE,
+                OPEN_FILES_LIMIT.clamp(soft, hard),
+                hard,
+            );
         }
         Ok(Self {
-            api_server: ApiServer::new(account)?,
-            proxy_names: proxy_names.into(),
+            api_server: ApiServer::new(service_account_dir)?,
+            front_proxy_names: front_proxy_names.into(),
             failure: Mutex::new(Some("the API server has not responded yet".into())),
         })
     }
@@ -90,10 +97,10 @@ impl Aggregator {
     /// of the API server, which would otherwise find no endpoint when it returns.
     async fn refresh(&self, port: &Port, settings: &mut Value) -> Result<(), String> {
         let trust_result = self.trust_front_proxy(port, settings).await;
-        let namespaces = self.api_server.check_namespace_access().await;
-        let is_denied = matches!(namespaces, Err(ApiServerError::Forbidden(_)));
-        let namespaces = namespaces.map_err(|error| format!("cannot list namespaces: {error}"));
-        let result = trust_result.and(namespaces);
+        let access = self.api_server.check_namespace_access().await;
+        let is_denied = matches!(access, Err(ApiServerError::Forbidden(_)));
+        let access = access.map_err(|error| format!("cannot list namespaces: {error}"));
+        let result = trust_result.and(access);
         let mut failure = lock(&self.failure);
         if result.is_ok() || is_denied || failure.is_some() {
             *failure = result.clone().err();
@@ -101,11 +108,15 @@ impl Aggregator {
         result
     }
 
+    /// Reads the front proxy settings, and installs them on `port` if they differ from `settings`.
     async fn trust_front_proxy(&self, port: &Port, settings: &mut Value) -> Result<(), String> {
         let current = self.api_server.front_proxy().await;
         let current = current.map_err(|error| error.to_string())?;
         if current != *settings || settings.is_null() {
-            port.trust(FrontProxy::from_config_map(&current, &self.proxy_names)?)?;
+            port.trust(FrontProxy::from_config_map(
+                &current,
+                &self.front_proxy_names,
+            )?)?;
             *settings = current;
         }
         Ok(())

@@ -30,7 +30,7 @@ pub(crate) struct Api {
     /// The default namespace.
     pub(super) namespace: String,
     /// The identity recorded for changes to tasks and jobs.
-    pub(super) who: String,
+    pub(super) identity: String,
     /// Set if this voter serves the API server of a Kubernetes cluster.
     pub(super) aggregator: Option<Arc<Aggregator>>,
     /// Limits concurrent long-poll requests.
@@ -40,11 +40,11 @@ pub(crate) struct Api {
 pub(super) type ApiResult = Result<Response, ApiError>;
 
 impl Api {
-    pub(crate) fn new(network: &Network, namespace: &str, who: &str) -> Self {
+    pub(crate) fn new(network: &Network, namespace: &str, identity: &str) -> Self {
         Self {
             network: network.clone(),
             namespace: namespace.into(),
-            who: who.into(),
+            identity: identity.into(),
             aggregator: None,
             long_polls: Arc::new(Semaphore::new(LONG_POLLS_MAX)),
         }
@@ -116,7 +116,7 @@ pub(super) async fn tasks(
     let namespace = api.namespace(&query.namespace);
     let tasks = Tasks::new(&api.network, namespace);
     permissions.check(Permission::Read, tasks.group_id())?;
-    let page = tasks.page(&query.from, query.limit).await;
+    let page = tasks.page(&query.cursor, query.limit).await;
     let (page, next) = page.map_err(ApiError::offline)?;
     ok(&TasksView {
         tasks: page.iter().map(|task| resource(namespace, task)).collect(),

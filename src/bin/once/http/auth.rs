@@ -94,7 +94,8 @@ async fn run_with_ticket(
         tokio::select! {
             biased;
             response = &mut handling => {
-                // The data may have been written after the revocation. A write keeps its response.
+                // A read may return data that was written after the revocation, so check again. A
+                // write has already taken effect, so its response is always returned.
                 if is_read {
                     recheck()?;
                 }

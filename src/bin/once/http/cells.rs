@@ -76,7 +76,7 @@ impl NamedSlot {
         let query = StateQuery::Key(self.key.clone());
         match network.client().read(as_of, query, deadline).await {
             Ok(VoterResponse::Key(state)) => Ok(state.record),
-            _ => Err(offline()),
+            _ => Err(offline_error()),
         }
     }
 
@@ -105,16 +105,16 @@ impl NamedSlot {
             let subscription = Subscription::new(network, self.key.clone());
             let decided = subscription.unless_down(subscription.view().wait_for_record());
             let result = permit.long_poll(&api.long_polls, wait, decided).await?;
-            record = result.transpose().map_err(|_| offline())?.cloned();
+            record = result.transpose().map_err(|_| offline_error())?.cloned();
             if record.is_none() {
                 // The quorum may have been lost during the wait, and only a quorum can confirm that
                 // the cell is empty.
                 record = self.query(network, AsOf::Now).await?;
             }
         }
-        let missing =
+        let message =
             "the value has not been written yet: write it with PUT, or wait for it with ?wait=30s";
-        let record = record.ok_or_else(|| ApiError::new(StatusCode::NOT_FOUND, missing))?;
+        let record = record.ok_or_else(|| ApiError::new(StatusCode::NOT_FOUND, message))?;
         Ok(value_response(&record))
     }
 
@@ -152,12 +152,12 @@ impl NamedSlot {
         id: Option<&str>,
     ) -> Result<Arc<Record>, ApiError> {
         let random_id = || network.proposal_id(encoded);
-        let client_id =
+        let id_from_client =
             |id| ProposalId::new(proposal_nonce(id), network.node_id(), [0; 16], encoded);
         let op = Op::Set {
             slot: self.key.slot.clone(),
             proposal: Proposal {
-                id: id.map_or_else(random_id, client_id),
+                id: id.map_or_else(random_id, id_from_client),
                 value: encoded.into(),
                 proposed_at_ms: network.clock().now_ms(),
             },
@@ -166,8 +166,8 @@ impl NamedSlot {
         let deadline = Instant::now() + network.write_timeout();
         let proposed = network.client().propose(self.key.group, op, deadline);
         match proposed.await {
-            Ok(VoterResponse::Committed { reply, .. }) => reply.record.ok_or_else(offline),
-            _ => Err(offline()),
+            Ok(VoterResponse::Committed { reply, .. }) => reply.record.ok_or_else(offline_error),
+            _ => Err(offline_error()),
         }
     }
 }
@@ -179,7 +179,7 @@ fn proposal_nonce(client_id: &str) -> [u8; 16] {
     *hash.first_chunk().expect("a BLAKE3 hash has 32 bytes")
 }
 
-fn offline() -> ApiError {
+fn offline_error() -> ApiError {
     ApiError::offline(
         "no majority of the voters responded: retry, or try another voter; a value that you sent \
          may still win",

@@ -48,7 +48,8 @@ impl CertificateRefusals {
     }
 }
 
-/// Admits clients without a certificate, which then need the API token.
+/// Verifies client certificates against the front proxy's CAs. Clients without a certificate are
+/// admitted, and need the API token.
 #[derive(Debug)]
 pub(super) struct ProxyVerifier {
     webpki: Arc<dyn ClientCertVerifier>,
@@ -90,16 +91,19 @@ impl ProxyVerifier {
         if now > validity.not_after.timestamp() {
             return Err(CertificateError::Expired.into());
         }
-        let signed = certificate.tbs_certificate.as_ref();
+        let signed_bytes = certificate.tbs_certificate.as_ref();
         let signature = &certificate.signature_value.data;
-        let has_signed = |authority: X509Certificate<'_>| {
+        let is_issuer = |authority: X509Certificate<'_>| {
             let key = &authority.public_key().subject_public_key.data;
             let mut algorithms = self.algorithms.all.iter();
             authority.subject().as_raw() == certificate.issuer().as_raw()
-                && algorithms
-                    .any(|algorithm| algorithm.verify_signature(key, signed, signature).is_ok())
+                && algorithms.any(|algorithm| {
+                    algorithm
+                        .verify_signature(key, signed_bytes, signature)
+                        .is_ok()
+                })
         };
-        if self.authorities.iter().filter_map(parse).any(has_signed) {
+        if self.authorities.iter().filter_map(parse).any(is_issuer) {
             Ok(ClientCertVerified::assertion())
         } else {
             Err(CertificateError::UnknownIssuer.into())
@@ -124,7 +128,7 @@ impl ClientCertVerifier for ProxyVerifier {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        let verified = match version_1(certificate) {
+        let verified = match parse_version_1(certificate) {
             Some(parsed) => self.verify_version_1(&parsed, now),
             None => self
                 .webpki
@@ -150,7 +154,7 @@ impl ClientCertVerifier for ProxyVerifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        match version_1(certificate) {
+        match parse_version_1(certificate) {
             Some(parsed) => {
                 let key = parsed.public_key().raw.into();
                 verify_tls13_signature_with_raw_key(message, &key, signature, &self.algorithms)
@@ -170,7 +174,7 @@ pub(super) fn parse<'a>(certificate: &'a CertificateDer<'_>) -> Option<X509Certi
     Some(X509Certificate::from_der(certificate).ok()?.1)
 }
 
-fn version_1<'a>(certificate: &'a CertificateDer<'_>) -> Option<X509Certificate<'a>> {
+fn parse_version_1<'a>(certificate: &'a CertificateDer<'_>) -> Option<X509Certificate<'a>> {
     let is_version_1 = |parsed: &X509Certificate<'_>| {
         parsed.version() == X509Version::V1 && parsed.extensions().is_empty()
     };

@@ -37,8 +37,8 @@ impl FrontProxy {
             let list = serde_json::from_str::<Vec<String>>(text);
             list.map_err(|error| format!("{name} is not a list of names: {error}"))
         };
-        let authority = data["requestheader-client-ca-file"].as_str().unwrap_or("");
-        let authorities = CertificateDer::pem_slice_iter(authority.as_bytes());
+        let ca_pem = data["requestheader-client-ca-file"].as_str().unwrap_or("");
+        let authorities = CertificateDer::pem_slice_iter(ca_pem.as_bytes());
         let authorities = authorities.collect::<Result<Vec<_>, _>>();
         let authorities =
             authorities.map_err(|error| format!("requestheader-client-ca-file: {error}"))?;

@@ -44,8 +44,8 @@ pub(crate) fn install_metrics_recorder() -> Option<PrometheusHandle> {
     builder.ok()?.install_recorder().ok()
 }
 
-/// Serves the probes and metrics forever.
-pub(crate) async fn serve_probes(
+/// Serves the health checks and metrics forever.
+pub(crate) async fn serve_health_checks(
     port: &Port,
     network: &Network,
     metrics: &Option<PrometheusHandle>,
@@ -56,9 +56,9 @@ pub(crate) async fn serve_probes(
         let rendered = exporter.as_ref().map(PrometheusHandle::render);
         std::future::ready(text(StatusCode::OK, rendered.unwrap_or_default()))
     };
-    let ready = move |voter| {
+    let ready = move |state| {
         readiness(
-            voter,
+            state,
             aggregator
                 .as_ref()
                 .and_then(|aggregator| aggregator.failure()),

@@ -45,7 +45,7 @@ fn open_jobs(
 ) -> Result<Jobs, ApiError> {
     let jobs = Jobs::new(&api.network, api.namespace(namespace));
     permissions.check(Permission::Admin, jobs.group_id())?;
-    Ok(jobs.identity(permissions.ticket_name().unwrap_or(&api.who)))
+    Ok(jobs.identity(permissions.ticket_name().unwrap_or(&api.identity)))
 }
 
 /// The path parameter that identifies a job.
@@ -156,13 +156,13 @@ pub(super) async fn create(
 ) -> ApiResult {
     let query = Query::for_item(&uri)?;
     let jobs = open_jobs(&api, &permissions, &query.namespace)?;
-    let job = read_document(&headers, body).await?;
+    let document = read_document(&headers, body).await?;
     let created = match (
         headers.contains_key(IDEMPOTENCY_KEY),
         header_text(&headers, IDEMPOTENCY_KEY),
     ) {
-        (false, _) => jobs.create(&job).await?,
-        (true, Some(key)) => jobs.create_once(key, &job).await?,
+        (false, _) => jobs.create(&document).await?,
+        (true, Some(key)) => jobs.create_once(key, &document).await?,
         (true, None) => {
             return Err(ApiError::bad_request(
                 IDEMPOTENCY_KEY,
@@ -173,12 +173,12 @@ pub(super) async fn create(
     Ok(created_response(&created, &uri))
 }
 
-fn created_response(job: &Status, request: &Uri) -> axum::response::Response {
+fn created_response(job: &Status, uri: &Uri) -> axum::response::Response {
     // The only parameter is the namespace.
-    let query = request.query().map(|query| format!("?{query}"));
+    let query = uri.query().map(|query| format!("?{query}"));
     let location = format!("/api/jobs/{}{}", job.id(), query.unwrap_or_default());
-    let job = response::json(StatusCode::CREATED, &explained_view(job));
-    ([(LOCATION, location)], job).into_response()
+    let response = response::json(StatusCode::CREATED, &explained_view(job));
+    ([(LOCATION, location)], response).into_response()
 }
 
 fn header_text<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
@@ -280,11 +280,11 @@ pub(super) async fn show(job: NamedJob) -> ApiResult {
 pub(super) async fn apply(job: NamedJob, uri: Uri, headers: HeaderMap, body: Body) -> ApiResult {
     /// Only the name is needed here. `Jobs::apply` validates the other fields.
     #[derive(Deserialize)]
-    struct Named {
+    struct DocumentName {
         name: Option<String>,
     }
     let document = read_document(&headers, body).await?;
-    let named = serde_json::from_str::<Named>(&document).ok();
+    let named = serde_json::from_str::<DocumentName>(&document).ok();
     if named
         .and_then(|named| named.name)
         .is_some_and(|name| name != job.name)

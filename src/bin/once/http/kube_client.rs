@@ -153,8 +153,8 @@ impl ApiServer {
         Ok(self.list_namespaces("").await?.into_keys().collect())
     }
 
-    /// Returns `None` if the namespace does not exist. This lists instead of getting, which is all
-    /// that the role of earlier releases allows.
+    /// Returns the phase of a namespace, or `None` if it does not exist. This uses a list request,
+    /// because the RBAC role of earlier releases does not allow `get`.
     pub(super) async fn namespace_phase(
         &self,
         name: &str,

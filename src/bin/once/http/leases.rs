@@ -115,9 +115,9 @@ impl NamedLease {
     }
 
     fn id(&self) -> Result<&str, ApiError> {
-        let missing = "id is required: pass ?id= with a value unique to your client";
+        let message = "id is required: pass ?id= with a value unique to your client";
         let id = self.params.name("id")?;
-        id.ok_or_else(|| ApiError::bad_request("id", missing))
+        id.ok_or_else(|| ApiError::bad_request("id", message))
     }
 
     fn token(&self) -> Result<Option<Version>, ApiError> {
@@ -219,16 +219,16 @@ pub(super) async fn hold(
     let id = lease.id()?;
     let is_strict = lease.params.flag("strict")?;
     let body = body::read(body, BODY_BYTES_MAX).await.unwrap_or_default();
-    let who = body.and_then(|body| String::from_utf8(body).ok());
-    let who = who.filter(|who| !who.is_empty() && check_holder(who).is_ok());
-    let who = who.ok_or_else(|| {
+    let holder = body.and_then(|body| String::from_utf8(body).ok());
+    let holder = holder.filter(|holder| !holder.is_empty() && check_holder(holder).is_ok());
+    let holder = holder.ok_or_else(|| {
         let message =
             "the body must identify the holder, such as by its address, in 1 to 128 bytes \
              without control characters";
         ApiError::bad_request("", message)
     })?;
     let ttl = lease.params.duration("ttl")?.unwrap_or(DEFAULT_TTL);
-    let leases = lease.leases.identity(who).ttl(ttl);
+    let leases = lease.leases.identity(holder).ttl(ttl);
     let state = RemoteHolder::new(&leases, id).hold(&lease.name).await?;
     if is_strict && !state.is_mine {
         let other = LeaseHolderView::new(lease.name, state.holder, Some(false));

@@ -1,9 +1,9 @@
 //! The voter's HTTP server: health checks, the API and the dashboard.
 //!
 //! ```text
-//! connection -> Port::serve (limits) -> axum -> probes.rs
-//!                                            -> guard.rs (who asks?) -> api.rs, jobs.rs, kube
-//!                                                                    -> cells.rs, leases.rs
+//! connection -> Port::serve (limits) -> axum -> health.rs
+//!                                            -> auth.rs -> api.rs, cells.rs, leases.rs, jobs.rs
+//!                                            -> kube/
 //! ```
 //!
 //! The API server of a Kubernetes cluster may forward requests: see `front_proxy.rs`.
@@ -58,7 +58,7 @@ use tower::ServiceExt;
 pub(super) use aggregator::Aggregator;
 pub(super) use api::Api;
 pub(super) use certificate_authority::Authority;
-pub(super) use health::{install_metrics_recorder, serve_probes};
+pub(super) use health::{install_metrics_recorder, serve_health_checks};
 pub(super) use routes::serve_api;
 pub(super) use tls::{CERTIFIED_NAME, Certificate};
 pub(super) use token::Token;
@@ -97,11 +97,11 @@ pub(super) struct Timeouts {
 }
 
 impl Timeouts {
-    /// Waits until the connection's time is up. `is_streaming` is cancelled for a
-    /// [`StreamingResponse`], which extends it.
-    async fn wait_for_expiry(self, is_streaming: &CancellationToken) {
+    /// Waits until the connection times out. If `streaming_started` has fired by then, the timeout
+    /// is extended for a [`StreamingResponse`].
+    async fn wait_for_expiry(self, streaming_started: &CancellationToken) {
         sleep(self.total).await;
-        if is_streaming.is_cancelled() {
+        if streaming_started.is_cancelled() {
             // A watch cannot enforce its own deadline while its client is not reading.
             sleep(Duration::from_secs(WATCH_S_MAX)).await;
         }
@@ -169,10 +169,10 @@ impl Port {
             let request_permits = request_permits.clone();
             tokio::spawn(async move {
                 let request_received = CancellationToken::new();
-                let is_streaming = CancellationToken::new();
+                let streaming_started = CancellationToken::new();
                 let signals = RequestSignals {
-                    has_asked: request_received.clone(),
-                    is_long: is_streaming.clone(),
+                    request_received: request_received.clone(),
+                    streaming_started: streaming_started.clone(),
                 };
                 let mut connection = Box::pin(serve_connection(
                     stream,
@@ -194,7 +194,7 @@ impl Port {
                     // A client that is too slow is disconnected without a response.
                     tokio::select! {
                         () = connection => {}
-                        () = timeouts.wait_for_expiry(&is_streaming) => {}
+                        () = timeouts.wait_for_expiry(&streaming_started) => {}
                     }
                 }
             });
@@ -202,14 +202,15 @@ impl Port {
     }
 }
 
-/// Reports the progress of a connection's request to the task that enforces its timeouts.
+/// Reports the progress of a connection's request to the task that enforces its timeouts. Each
+/// token is a one-shot flag: canceling it signals the event.
 struct RequestSignals {
-    has_asked: CancellationToken,
-    is_long: CancellationToken,
+    request_received: CancellationToken,
+    streaming_started: CancellationToken,
 }
 
-/// Serves one connection. Cancels `request_received` once the request head has arrived, and
-/// `is_streaming` if the response is a [`StreamingResponse`].
+/// Serves one connection. Fires `request_received` once the request head has arrived, and
+/// `streaming_started` if the response is a [`StreamingResponse`].
 async fn serve_connection(
     stream: TcpStream,
     tls: Option<Tls>,
@@ -217,8 +218,8 @@ async fn serve_connection(
     routes: Router,
     request_permits: RequestPermits,
     RequestSignals {
-        has_asked: request_received,
-        is_long: is_streaming,
+        request_received,
+        streaming_started,
     }: RequestSignals,
 ) {
     let is_tls = match &tls {
@@ -233,15 +234,16 @@ async fn serve_connection(
         },
         _ => (Either::Right(stream), None),
     };
-    let may_be_sending = CancellationToken::new();
+    // Fires if a request with a body is rejected, in which case the client may still be sending.
+    let needs_linger = CancellationToken::new();
     let service = service_fn(|mut request: Request<Incoming>| {
         request_received.cancel();
         attach_forwarded_user(&mut request, front_proxy.as_deref());
         let routes = routes.clone();
         let request_permits = request_permits.clone();
-        let is_streaming = is_streaming.clone();
+        let streaming_started = streaming_started.clone();
         let has_body = !request.body().is_end_stream();
-        let may_be_sending = may_be_sending.clone();
+        let needs_linger = needs_linger.clone();
         async move {
             let permit =
                 RequestPermit::acquire(request_permits, request.method(), request.uri().path())
@@ -250,10 +252,10 @@ async fn serve_connection(
             request.extensions_mut().insert(permit.clone());
             let response = routes.oneshot(request).await?;
             if response.extensions().get::<StreamingResponse>().is_some() {
-                is_streaming.cancel();
+                streaming_started.cancel();
             }
             if has_body && !response.status().is_success() {
-                may_be_sending.cancel();
+                needs_linger.cancel();
             }
             Ok::<_, Infallible>(response)
         }
@@ -271,7 +273,7 @@ async fn serve_connection(
     let _ = http
         .serve_connection(TokioIo::new(&mut stream), service)
         .await;
-    if may_be_sending.is_cancelled() {
+    if needs_linger.is_cancelled() {
         // Closing with unread data resets the connection, which can destroy the error response.
         let _ = timeout(LINGER_TIMEOUT, copy(&mut stream, &mut sink())).await;
     }
@@ -291,16 +293,16 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn unread_watch_times_out() {
-        let (second, is_streaming) = (Duration::from_secs(1), CancellationToken::new());
+        let (second, streaming_started) = (Duration::from_secs(1), CancellationToken::new());
         let timeouts = Timeouts {
             head: second,
             total: second,
         };
-        is_streaming.cancel();
+        streaming_started.cancel();
         let started_at = tokio::time::Instant::now();
         let expiry = timeout(
             Duration::from_secs(2 * WATCH_S_MAX),
-            timeouts.wait_for_expiry(&is_streaming),
+            timeouts.wait_for_expiry(&streaming_started),
         );
         assert_eq!(expiry.await, Ok(()));
         assert!(started_at.elapsed() >= Duration::from_secs(WATCH_S_MAX));

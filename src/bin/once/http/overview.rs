@@ -43,8 +43,7 @@ struct JobsOverview {
     first: Vec<JobView>,
     /// The job that runs next, regardless of `find`.
     next: Option<JobView>,
-    /// The number of unhealthy jobs by kind: `DISK_STALL_TIMEOUT`, `UNREPORTED`, or the status of
-    /// the last run.
+    /// The number of unhealthy jobs by kind: `STUCK`, `UNREPORTED`, or the status of the last run.
     trouble: BTreeMap<&'static str, usize>,
     /// Jobs that cannot run, grouped by reason, largest group first.
     stuck: Vec<StuckJobs>,
@@ -97,9 +96,9 @@ pub(super) async fn overview(
 ) -> ApiResult {
     let query = Query::for_list(&uri, "find")?;
     let namespace = api.namespace(&query.namespace);
-    let handle = Jobs::new(&api.network, namespace);
-    permissions.check(Permission::Admin, handle.group_id())?;
-    let statuses = handle.list().await?;
+    let job_client = Jobs::new(&api.network, namespace);
+    permissions.check(Permission::Admin, job_client.group_id())?;
+    let statuses = job_client.list().await?;
     let mut jobs = Vec::with_capacity(statuses.len());
     for job in statuses {
         jobs.push(JobSummary::new(job));
@@ -111,7 +110,7 @@ pub(super) async fn overview(
     let tasks = tasks.page("", usize::MAX).await;
     let (tasks, _) = tasks.map_err(ApiError::offline)?;
     ok(&OverviewView {
-        jobs: summarize_jobs(jobs, &query.from, query.limit),
+        jobs: summarize_jobs(jobs, &query.cursor, query.limit),
         tasks: summarize_tasks(namespace, tasks, query.limit),
     })
 }
@@ -202,11 +201,11 @@ fn summarize_jobs(mut jobs: Vec<JobSummary>, find: &str, limit: usize) -> JobsOv
 
 fn summarize_tasks(namespace: &str, mut tasks: Vec<task::Status>, limit: usize) -> TasksOverview {
     tasks.sort_by_cached_key(|task| {
-        let changed = task
+        let changed_at = task
             .ended_at
             .or(task.executed_at)
             .unwrap_or(task.created_at);
-        (task.state != task::State::Running, Reverse(changed))
+        (task.state != task::State::Running, Reverse(changed_at))
     });
     let mut unhealthy_counts = BTreeMap::new();
     let mut failed = Vec::new();
@@ -231,10 +230,10 @@ fn summarize_tasks(namespace: &str, mut tasks: Vec<task::Status>, limit: usize) 
 /// Returns whether a job contains all `words`, which must be lowercase.
 fn has_words(job: &JobView, words: &[&str]) -> bool {
     let id = job.id.to_string();
-    let call = [&job.name, &job.api, &job.method].into_iter().flatten();
+    let optional_fields = [&job.name, &job.api, &job.method].into_iter().flatten();
     let texts = [&id, &job.description, &job.schedule]
         .into_iter()
-        .chain(call);
+        .chain(optional_fields);
     let texts = texts.chain(job.command.iter().flatten());
     let texts = texts.map(String::as_str).chain([job.state]);
     let text = texts.collect::<Vec<_>>().join(" ").to_lowercase();

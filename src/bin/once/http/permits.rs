@@ -20,8 +20,8 @@ const REQUESTS_MAX: usize = 64;
 /// Path prefixes whose reads a voter serves from its local state.
 const LOCAL_PATHS: [&str; 3] = ["/api/cells/", "/api/maps/", "/api/status"];
 
-/// Local reads have their own permits, so that they do not queue behind requests that are stuck
-/// without a quorum.
+/// The request semaphores of a port. Local reads have their own, so that they do not queue behind
+/// requests that are stuck without a quorum.
 #[derive(Clone)]
 pub(super) struct RequestPermits {
     local: Arc<Semaphore>,

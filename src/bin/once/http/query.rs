@@ -13,7 +13,7 @@ const LIMIT_MAX: usize = 1_000;
 pub(super) const EMPTY_NAMESPACE: &str = "the namespace must not be empty";
 
 /// The maximum length of a page cursor, in characters.
-const FROM_LENGTH_MAX: usize = 200;
+const CURSOR_LENGTH_MAX: usize = 200;
 
 /// The `namespace` query parameter.
 #[derive(IntoParams)]
@@ -28,8 +28,9 @@ pub(super) struct NamespaceParam {
 /// The parsed query string.
 pub(super) struct Query {
     pub(super) namespace: Option<String>,
-    /// The page cursor, which is empty for the first page.
-    pub(super) from: String,
+    /// The page cursor, which is empty for the first page. For the overview, it holds the search
+    /// words.
+    pub(super) cursor: String,
     pub(super) limit: usize,
 }
 
@@ -47,7 +48,7 @@ impl Query {
     fn parse(uri: &Uri, cursor_param: Option<&str>) -> Result<Self, ApiError> {
         let mut query = Self {
             namespace: None,
-            from: String::new(),
+            cursor: String::new(),
             limit: DEFAULT_LIMIT,
         };
         let invalid = |name: &str, message| Err(ApiError::bad_request(name, message));
@@ -58,10 +59,10 @@ impl Query {
                     query.namespace = Some(value.into_owned());
                 }
                 "namespace" => return invalid(&name, EMPTY_NAMESPACE),
-                name if Some(name) == cursor_param && length > FROM_LENGTH_MAX => {
+                name if Some(name) == cursor_param && length > CURSOR_LENGTH_MAX => {
                     return invalid(name, "the value exceeds 200 characters");
                 }
-                name if Some(name) == cursor_param => query.from = value.into_owned(),
+                name if Some(name) == cursor_param => query.cursor = value.into_owned(),
                 "limit" if cursor_param.is_some() => match value.parse() {
                     Ok(limit @ 1..=LIMIT_MAX) => query.limit = limit,
                     _ => return invalid(&name, "limit must be an integer from 1 to 1000"),
@@ -74,10 +75,10 @@ impl Query {
 
     /// Parses the cursor as a number. It must fit in an `i64`, the type that generated clients use.
     pub(super) fn numeric_cursor(&self, cursor_param: &str) -> Result<Option<u64>, ApiError> {
-        if self.from.is_empty() {
+        if self.cursor.is_empty() {
             return Ok(None);
         }
-        let number = self.from.parse().ok();
+        let number = self.cursor.parse().ok();
         let number = number.filter(|number| i64::try_from(*number).is_ok());
         let message = format!("{cursor_param} must be an integer: `next` of the previous page");
         number

@@ -21,7 +21,8 @@ const TIMEOUTS: Timeouts = Timeouts {
     total: Duration::from_secs(60),
 };
 
-/// Below these paths, 404 means that a value has not been written.
+/// The path prefixes under which an unmatched route gets a 400, because a client would mistake a
+/// 404 for a missing value.
 const NAMED_PATHS: [&str; 3] = ["/api/cells/", "/api/maps/", "/api/leases/"];
 
 /// Serves the API and the dashboard forever.
@@ -39,7 +40,7 @@ pub(crate) async fn serve_api(api: Api, port: &Port, token: Token) {
         .fallback(not_found)
         .method_not_allowed_fallback(not_allowed)
         .layer(from_fn_with_state((token, api.clone()), auth::authenticate))
-        .layer(map_response(uncached))
+        .layer(map_response(disable_caching))
         .with_state(api);
     let routes = dashboard_routes()
         .merge(authenticated)
@@ -48,8 +49,9 @@ pub(crate) async fn serve_api(api: Api, port: &Port, token: Token) {
     tokio::join!(server, kube.run_feed());
 }
 
-/// A cache would serve a stale lease holder, or 404 for a cell that has since been written.
-async fn uncached(response: Response) -> Response {
+/// Forbids caching, because a cache would serve a stale lease holder, or 404 for a cell that has
+/// since been written.
+async fn disable_caching(response: Response) -> Response {
     ([(CACHE_CONTROL, "no-store")], response).into_response()
 }
 
@@ -71,7 +73,7 @@ async fn not_allowed() -> ApiError {
     ApiError::new(StatusCode::METHOD_NOT_ALLOWED, message)
 }
 
-const PAGE: &str = include_str!("dashboard/index.html");
+const INDEX_HTML: &str = include_str!("dashboard/index.html");
 const STYLE: &str = include_str!("dashboard/style.css");
 
 const ICONS: [(&str, &str); 2] = [
@@ -79,7 +81,7 @@ const ICONS: [(&str, &str); 2] = [
     ("/unhealthy.svg", include_str!("dashboard/unhealthy.svg")),
 ];
 
-/// `main.js` loads the others.
+/// The dashboard's scripts. `main.js` loads the others.
 const SCRIPTS: [(&str, &str); 6] = [
     ("/main.js", include_str!("dashboard/main.js")),
     ("/cluster.js", include_str!("dashboard/cluster.js")),
@@ -95,7 +97,10 @@ const DASHBOARD_CSP: &str = "default-src 'none'; script-src 'self'; connect-src 
 
 fn dashboard_routes() -> Router {
     let router = Router::new()
-        .route("/", get(|| static_file("text/html; charset=utf-8", PAGE)))
+        .route(
+            "/",
+            get(|| static_file("text/html; charset=utf-8", INDEX_HTML)),
+        )
         .route(
             "/style.css",
             get(|| static_file("text/css; charset=utf-8", STYLE)),

@@ -137,15 +137,15 @@ impl Tls {
     ) -> std::io::Result<(TlsStream<TcpStream>, Option<Arc<FrontProxy>>)> {
         let stream = self.acceptor.accept(stream).await?;
         let certificates = stream.get_ref().1.peer_certificates();
-        let client = self
+        let front_proxy = self
             .front_proxy
             .filter(|proxy| proxy.matches_client(certificates));
-        if let (None, Some([certificate, ..])) = (&client, certificates) {
+        if let (None, Some([certificate, ..])) = (&front_proxy, certificates) {
             let cause = "its common name is not allowed; if this is the API server, add the name \
                          to --front-proxy-names";
             self.refusals.report(certificate, cause);
         }
-        Ok((stream, client))
+        Ok((stream, front_proxy))
     }
 }
 

@@ -20,7 +20,7 @@ impl LocalCells<'_> {
         let group = GroupId::of_once(StoreId::from(name), CELL_TYPE);
         let record = self.0.read(|transaction| {
             let table = transaction.table;
-            or_fail(&table, slots::record(&table, group, &[]))
+            to_cli_result(&table, slots::record(&table, group, &[]))
         })?;
         let record = record.flatten();
         Ok(record.map(|record| decode(&record.proposal.value)))
@@ -49,16 +49,16 @@ impl LocalCells<'_> {
         let command = Command { group, op };
         let record = self.0.write(|transaction| {
             let mut table = transaction.table;
-            let current_version = or_fail(&table, state_machine::version(&table, group))?;
+            let current_version = to_cli_result(&table, state_machine::version(&table, group))?;
             let version = Version::new(current_version.as_u64() + 1);
             let applied = state_machine::apply(&mut table, version, &command);
-            Ok(or_fail(&table, applied)?.record)
+            Ok(to_cli_result(&table, applied)?.record)
         })?;
         let record = record.ok_or(TaskError::Offline)?;
         Ok(decode(&record.proposal.value))
     }
 }
 
-fn or_fail<T>(table: &Table, result: Result<T, StorageError>) -> Result<T, CliError> {
-    result.map_err(|error| table.describe(error))
+fn to_cli_result<T>(table: &Table, result: Result<T, StorageError>) -> Result<T, CliError> {
+    result.map_err(|error| table.to_cli_error(error))
 }

@@ -79,7 +79,7 @@ pub(super) fn release(dir: &StateDir, claim: ClaimId) {
 /// process that has just recorded its outcome is not mistaken for dead.
 pub(super) fn has_died(dir: &StateDir, claim: ClaimId) -> bool {
     match File::open(claim_path(dir, claim)) {
-        Ok(file) => is_free(&file) && !is_script(&file),
+        Ok(file) => is_unlocked(&file) && !is_script(&file),
         Err(error) => error.kind() == ErrorKind::NotFound,
     }
 }
@@ -87,10 +87,10 @@ pub(super) fn has_died(dir: &StateDir, claim: ClaimId) -> bool {
 /// Returns whether a process holds the claim's lock.
 pub(super) fn is_held(dir: &StateDir, claim: ClaimId) -> bool {
     let file = File::open(claim_path(dir, claim));
-    file.is_ok_and(|file| !is_free(&file))
+    file.is_ok_and(|file| !is_unlocked(&file))
 }
 
-fn is_free(file: &File) -> bool {
+fn is_unlocked(file: &File) -> bool {
     match file.try_lock_shared() {
         Ok(()) => true,
         // After an error the state is unknown, so assume that the command is still running.
@@ -120,7 +120,7 @@ pub(super) fn sweep(dir: &StateDir) {
     let files = fs::read_dir(claims_dir(dir)).into_iter().flatten();
     for entry in files.flatten() {
         let file = File::open(entry.path());
-        if file.is_ok_and(|file| is_free(&file) && !is_script(&file)) {
+        if file.is_ok_and(|file| is_unlocked(&file) && !is_script(&file)) {
             let _ = fs::remove_file(entry.path());
         }
     }

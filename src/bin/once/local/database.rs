@@ -40,7 +40,7 @@ const SCHEMA: &str = "
 /// milliseconds.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How long SQLite itself waits for a lock. A request to stop goes unnoticed meanwhile.
+/// How long SQLite itself waits for a lock. Cancellation is not noticed during this wait.
 const BUSY_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// `once` 0.1.0 created an empty file and then added the schema. An empty file older than this will
@@ -69,7 +69,7 @@ impl Database {
             return Ok(None);
         }
         let database = Self::open(path)?;
-        database.wait_for_schema(stop)?;
+        database.wait_for_schema_blocking(stop)?;
         Ok(Some(database))
     }
 
@@ -84,7 +84,7 @@ impl Database {
             repaired => repaired.map_err(|error| CliError::io("cannot write", &path, &error))?,
         }
         let database = Self::open(path)?;
-        database.wait_for_schema(stop)?;
+        database.wait_for_schema_blocking(stop)?;
         // TRUNCATE avoids creating and deleting the journal for each write. PERSIST would be faster
         // still, but a user who cannot read the journal would mistake it for a hot journal of a
         // crashed process.
@@ -165,7 +165,7 @@ impl Database {
     }
 
     /// Blocks until the schema exists, because `once` 0.1.0 may be creating the file right now.
-    fn wait_for_schema(&self, stop: &CancellationToken) -> Result<(), CliError> {
+    fn wait_for_schema_blocking(&self, stop: &CancellationToken) -> Result<(), CliError> {
         let started_at = Instant::now();
         while !self.has_schema(stop)? {
             let modified_at = fs::metadata(&self.path).and_then(|metadata| metadata.modified());
@@ -355,7 +355,7 @@ pub(super) struct Table<'a>(&'a Database);
 
 impl Table<'_> {
     /// Returns the message and exit code for a storage error in this transaction.
-    pub(super) fn describe(&self, error: StorageError) -> CliError {
+    pub(super) fn to_cli_error(&self, error: StorageError) -> CliError {
         storage_error(&self.0.path, error)
     }
 

@@ -1,7 +1,7 @@
 //! The error of task operations that may run against SQLite.
 
 use raft_once::internal::client::RequestError;
-use raft_once::internal::task::TaskLinkError;
+use raft_once::internal::task::TaskServiceError;
 use raft_once::task::TaskError;
 
 use crate::error::CliError;
@@ -15,7 +15,7 @@ pub(crate) enum TaskStoreError {
     Local(CliError),
 }
 
-impl TaskLinkError for TaskStoreError {
+impl TaskServiceError for TaskStoreError {
     fn as_task_error(&self) -> Option<&TaskError> {
         match self {
             Self::Task(error) => Some(error),

@@ -3,8 +3,8 @@
 //! ```text
 //! LocalTasks -> tasks.rs: one transaction of the state machine
 //!                 -> database.rs: rows in SQLite
-//!                 -> locks.rs: liveness of claims
-//!            -> place.rs: the state directory and its permissions
+//!                 -> claim_locks.rs: liveness of claims
+//!            -> state_dir.rs: the state directory and its permissions
 //! once lock  -> name_lock.rs
 //! ```
 //!
@@ -57,12 +57,12 @@ pub(super) struct LocalTasks {
     holder: ClaimHolder,
     /// Cancels a wait for the database lock.
     stop: CancellationToken,
-    last_step: Arc<Mutex<LastStep>>,
+    last_write: Arc<Mutex<LastWrite>>,
 }
 
-/// Side results of the last step that `TaskService` cannot return.
+/// The result of the last write transaction that `TaskService` has no way to return.
 #[derive(Debug, Default)]
-struct LastStep {
+struct LastWrite {
     /// The lock of a successful claim. The claim is alive until this is dropped and the command
     /// that inherits it has exited.
     lock: Option<File>,
@@ -86,7 +86,7 @@ impl LocalTasks {
             identity: identity.into(),
             holder: ClaimHolder::Process,
             stop: CancellationToken::new(),
-            last_step: Arc::default(),
+            last_write: Arc::default(),
         })
     }
 
@@ -95,14 +95,14 @@ impl LocalTasks {
         Self {
             holder,
             stop: stop.clone(),
-            last_step: Arc::default(),
+            last_write: Arc::default(),
             ..self.clone()
         }
     }
 
     /// Takes the lock of the most recent claim.
     pub(super) fn take_lock(&self) -> Option<File> {
-        lock(&self.last_step).lock.take()
+        lock(&self.last_write).lock.take()
     }
 
     /// Describes the state directory's file system if it is ephemeral.
@@ -165,7 +165,7 @@ impl LocalTasks {
             Ok(_) => {
                 let freed = locks.freed.into_iter();
                 freed.for_each(|claim| claim_locks::release(&dir, claim));
-                lock(&self.last_step).lock = locks.held.map(|(_, lock)| lock);
+                lock(&self.last_write).lock = locks.held.map(|(_, lock)| lock);
             }
             // The claim may have been committed, so keep its file.
             Err(error) if error.code == IN_DOUBT => {}
@@ -177,8 +177,8 @@ impl LocalTasks {
         result
     }
 
-    /// Runs `work` on a blocking thread, because it may wait for the database lock. An error is
-    /// saved for `explain`.
+    /// Runs `work` on a blocking thread, because it may wait for the database lock. A panic is
+    /// reported as `IN_DOUBT`.
     async fn run_blocking<T: Send + 'static>(
         &self,
         work: impl FnOnce(&Self) -> Result<T, CliError> + Send + 'static,
@@ -210,18 +210,18 @@ impl LocalTasks {
 
     fn running_claim(transaction: &Transaction, name: &str) -> Result<Option<ClaimId>, CliError> {
         let task = task::get(&transaction.table, transaction.group, name);
-        let task = task.map_err(|error| transaction.table.describe(error))?;
+        let task = task.map_err(|error| transaction.table.to_cli_error(error))?;
         Ok(task.and_then(|task| task.running_claim()))
     }
 
     /// Returns whether a task is claimed but no process holds its lock, which is always true of a
     /// script's claim.
-    pub(super) fn is_free(&self, name: &str) -> Result<bool, CliError> {
-        let is_free = self.read(|transaction| {
+    pub(super) fn is_unheld(&self, name: &str) -> Result<bool, CliError> {
+        let is_unheld = self.read(|transaction| {
             let running = Self::running_claim(transaction, name)?;
             Ok(running.is_some_and(|claim| !claim_locks::is_held(transaction.dir, claim)))
         });
-        Ok(is_free?.unwrap_or(false))
+        Ok(is_unheld?.unwrap_or(false))
     }
 
     /// Blocks until the executor of a running task exits. Returns immediately if there is no
@@ -366,12 +366,12 @@ mod tests {
         a.finish(first, Outcome::SUCCESS).await.unwrap();
         expect_claimed(&b).await;
         drop(tasks.take_lock());
-        let is_free = tasks.is_free("b").unwrap();
-        b.resolve(Outcome::SUCCESS, is_free).await.unwrap();
+        let is_unheld = tasks.is_unheld("b").unwrap();
+        b.resolve(Outcome::SUCCESS, is_unheld).await.unwrap();
         assert_eq!(state(&a).await, State::Succeeded);
         assert_eq!(state(&b).await, State::Succeeded);
-        let is_free = tasks.is_free("a").unwrap();
-        assert!(a.resolve(Outcome::SUCCESS, is_free).await.is_err());
+        let is_unheld = tasks.is_unheld("a").unwrap();
+        assert!(a.resolve(Outcome::SUCCESS, is_unheld).await.is_err());
     }
 
     #[tokio::test]

@@ -78,9 +78,9 @@ pub(crate) fn create_state_dir(dir: &Path) -> Result<(), CliError> {
 fn sync_ancestors(dir: &Path) {
     let ancestors = dir.ancestors().take(4);
     for parent in ancestors.filter(|path| !path.as_os_str().is_empty()) {
-        if let Ok(opened) = File::open(parent) {
+        if let Ok(file) = File::open(parent) {
             // This may fail for a directory of another user, which existed already.
-            let _ = opened.sync_all();
+            let _ = file.sync_all();
         }
     }
 }
@@ -227,5 +227,5 @@ fn needs_chmod(metadata: &fs::Metadata, mode: u32) -> bool {
 pub(super) fn ephemeral_storage(dir: &Path) -> Option<&'static str> {
     let path = std::path::absolute(dir).ok()?;
     let mut ancestors = path.ancestors();
-    ancestors.find_map(|ancestor| file_system::short_lived(ancestor).ok())?
+    ancestors.find_map(|ancestor| file_system::ephemeral_type(ancestor).ok())?
 }

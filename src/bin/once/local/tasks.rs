@@ -93,7 +93,7 @@ impl Transaction<'_> {
 
     fn to_error(&self, failure: LeaderError) -> TaskStoreError {
         match failure {
-            LeaderError::Storage(error) => TaskStoreError::Local(self.table.describe(error)),
+            LeaderError::Storage(error) => TaskStoreError::Local(self.table.to_cli_error(error)),
             _ => TaskError::Offline.into(),
         }
     }

@@ -173,8 +173,8 @@ pub(crate) fn state_label(state: State) -> (&'static str, u8) {
 }
 
 /// Returns the label of a state, colored if standard output is a terminal.
-pub(crate) fn colored_state(colored_state: State) -> String {
-    let (label, color) = state_label(colored_state);
+pub(crate) fn colored_state(state: State) -> String {
+    let (label, color) = state_label(state);
     if io::stdout().is_terminal() && colors_enabled() && color > 0 {
         format!("\x1b[{color}m{label}\x1b[0m")
     } else {
@@ -226,11 +226,11 @@ pub(crate) fn escape_json(json: &str) -> String {
 }
 
 /// Escapes a name only on a terminal, so that a script can pass it to another `once` verbatim.
-pub(crate) fn escape_on_terminal(escape_on_terminal: &str) -> String {
+pub(crate) fn escape_on_terminal(name: &str) -> String {
     if io::stdout().is_terminal() {
-        escape(escape_on_terminal)
+        escape(name)
     } else {
-        escape_on_terminal.into()
+        name.into()
     }
 }
 

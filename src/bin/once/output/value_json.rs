@@ -1,7 +1,7 @@
 //! Shows a value in the self-describing format as JSON, without knowing its type.
 //!
-//! What JSON lacks is approximated: byte strings become arrays, NaN and infinities become `null`,
-//! and a non-string map key becomes its JSON text.
+//! Types that JSON lacks are approximated: byte strings become arrays, NaN and infinities become
+//! `null`, and a non-string map key becomes its JSON text.
 
 use std::fmt;
 
@@ -9,7 +9,7 @@ use raft_once::internal::codec::{decode_value, is_self_describing};
 use serde::de::{Deserialize, Deserializer, MapAccess, SeqAccess, Visitor};
 use serde_json::{Map, Value};
 
-/// Returns a stored value as JSON, or `None` if only its type could decode it.
+/// Returns a stored value as JSON, or `None` if it cannot be decoded without knowing its type.
 pub(crate) fn to_json(encoded: &[u8]) -> Option<Value> {
     let decoded = is_self_describing(encoded).then(|| decode_value::<AnyJson>(encoded))?;
     decoded.ok().map(|json| json.0)
@@ -62,7 +62,8 @@ impl<'de> Visitor<'de> for AnyJsonVisitor {
                 Value::String(text) => text,
                 other => other.to_string(),
             };
-            // Each level of maps within keys doubles the escapes of the level below.
+            // Bound the key, because each level of maps nested in keys doubles the number of
+            // escapes.
             if key.len() > raft_once::internal::codec::VALUE_BYTES_CAP {
                 return Err(serde::de::Error::custom("a map key is too long to show"));
             }

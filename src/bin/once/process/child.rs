@@ -140,7 +140,7 @@ impl Signals {
         None
     }
 
-    /// Runs `work` to its end, and cancels `stop` if a terminating signal arrives meanwhile.
+    /// Runs `work` to completion, and cancels `stop` if a termination signal arrives meanwhile.
     pub(crate) async fn cancel_on_termination<T>(
         &mut self,
         stop: &CancellationToken,
@@ -241,7 +241,7 @@ fn inherited_store_env(store: &TaskStore, common: &CommonArgs) -> Vec<(&'static 
 pub(crate) fn spawn(
     program: &Program,
     environment: &[(&str, String)],
-    gets_ticket: bool,
+    passes_ticket: bool,
     lock: Option<&File>,
 ) -> io::Result<Child> {
     let mut command = Command::new(&program.path);
@@ -249,7 +249,7 @@ pub(crate) fn spawn(
         .arg0(&program.name)
         .args(&program.args)
         .envs(environment.iter().map(|(name, value)| (name, value)));
-    if !gets_ticket {
+    if !passes_ticket {
         for name in CREDENTIAL_ENV_VARS {
             command.env_remove(name);
         }
@@ -310,7 +310,7 @@ impl Child {
                 "the thread that waits for the command has exited",
             ))
         };
-        let command_outcome = outcome(exit_status.unwrap_or_else(|_| reaper_gone()));
+        let command_outcome = to_outcome(exit_status.unwrap_or_else(|_| reaper_gone()));
         let fatal_signal = match command_outcome {
             Outcome::Failed(Failure::Signal(number)) => Signal::try_from(number).ok(),
             _ => None,
@@ -342,7 +342,7 @@ fn wait_for_exit_blocking(command: rustix::process::Pid) -> io::Result<ExitStatu
     }
 }
 
-fn outcome(exit_status: io::Result<ExitStatus>) -> Outcome {
+fn to_outcome(exit_status: io::Result<ExitStatus>) -> Outcome {
     match exit_status.map(|status| (status.code(), status.signal())) {
         Ok((Some(0), _)) => Outcome::SUCCESS,
         Ok((Some(code), _)) => Outcome::Failed(Failure::Exit(code)),
@@ -355,8 +355,8 @@ fn outcome(exit_status: io::Result<ExitStatus>) -> Outcome {
 }
 
 /// Terminates this process with the signal that terminated the command, because a shell continues
-/// its script after Ctrl-C if the process merely exits. Returns for other than termination signals,
-/// or if the signal has no effect, as in PID 1.
+/// its script after Ctrl-C if the process merely exits. Returns if `signal` is not a termination
+/// signal, or if it has no effect, as in PID 1.
 pub(crate) fn reraise(signal: Signal) {
     if !is_termination(signal) {
         return;

@@ -79,7 +79,7 @@ impl Program {
 }
 
 /// Returns whether `env` treats this byte specially.
-fn is_special(byte: &u8) -> bool {
+fn is_special_to_env(byte: &u8) -> bool {
     b"=$\\'\"".contains(byte)
 }
 
@@ -106,7 +106,8 @@ fn check_script(path: &Path, header: &[u8]) -> Result<(), CliError> {
     // Also check the program in `#!/usr/bin/env python3`, because cron has a short PATH.
     if interpreter.file_name() == Some(OsStr::new("env")) {
         let program = words.find(|word| !word.is_empty() && *word != b"-S");
-        let is_plain = |word: &&[u8]| !word.starts_with(b"-") && !word.iter().any(is_special);
+        let is_plain =
+            |word: &&[u8]| !word.starts_with(b"-") && !word.iter().any(is_special_to_env);
         let program = program.filter(is_plain);
         let program = program.map(OsStr::from_bytes);
         if let Some(program) = program.filter(|program| find_executable(program, false).is_err()) {
@@ -176,10 +177,10 @@ fn elf_interpreter(elf: &[u8]) -> Option<PathBuf> {
         return None;
     }
     // These are `e_phoff`, `e_phentsize` and `e_phnum` in the ELF header.
-    let table = read_uint(32, 8)?;
-    let size = read_uint(54, 2)?;
-    let count = read_uint(56, 2)?;
-    let segments = (0..count).map(|n| table.checked_add(n * size));
+    let table_offset = read_uint(32, 8)?;
+    let entry_size = read_uint(54, 2)?;
+    let entry_count = read_uint(56, 2)?;
+    let segments = (0..entry_count).map(|n| table_offset.checked_add(n * entry_size));
     let segment = segments
         .flatten()
         .find(|offset| read_uint(*offset, 4) == Some(PT_INTERP))?;

@@ -16,14 +16,17 @@ pub(super) fn is_from_terminal(origin: &Origin) -> bool {
     is_in_foreground() && may_be_terminal(sender)
 }
 
-/// A terminal signals only its foreground process group.
+/// Returns whether this process is in the terminal's foreground process group, the only one that
+/// the terminal signals.
 fn is_in_foreground() -> bool {
     File::open("/dev/tty").is_ok_and(|terminal| tcgetpgrp(&terminal) == Ok(getpgrp()))
 }
 
-/// macOS has no `SI_KERNEL`. It names the process that wrote the key to the terminal as the sender:
-/// a terminal emulator or sshd, which is alive and outside this session. The built-in `kill` of a
-/// shell in another terminal looks the same, so its SIGINT is not forwarded.
+/// Returns whether a signal from `sender` may have come from the terminal.
+///
+/// macOS has no `SI_KERNEL`. It reports the process that wrote the keystroke to the terminal as the
+/// sender: a terminal emulator or sshd, which is alive and outside this session. The built-in
+/// `kill` of a shell in another terminal looks the same, so its SIGINT is not forwarded.
 fn may_be_terminal(sender: Option<Pid>) -> bool {
     let Some(sender) = sender.filter(|pid| pid.as_raw() > 0) else {
         return true;

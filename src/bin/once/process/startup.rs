@@ -12,8 +12,8 @@ pub(crate) async fn open_store(
     name: &str,
     common: &CommonArgs,
 ) -> Result<(TaskStore, Signals), CliError> {
-    // Reading blocks this thread if the ticket file is a pipe, so it comes before signals are
-    // caught.
+    // Read the ticket before catching signals: if its file is a pipe, the read blocks this thread
+    // and must remain interruptible.
     let ticket = load_ticket(common)?;
     let mut signals = Signals::catch()?;
     let store = tokio::select! {

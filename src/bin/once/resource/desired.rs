@@ -6,7 +6,7 @@ use std::time::SystemTime;
 use raft_once::Network;
 use raft_once::internal::state_machine::task::{TaskMetadata, TaskSpec};
 use raft_once::internal::task::client::TaskClient;
-use raft_once::internal::task::{TaskLinkError, TaskService};
+use raft_once::internal::task::{TaskService, TaskServiceError};
 use raft_once::task::{Status, TaskError};
 
 use super::kube_fields::KubeFields;
@@ -60,7 +60,7 @@ impl DesiredTask {
             return Ok(AppliedTask::Created);
         };
         self.check_spec(status)?;
-        let desired = self.desired(status);
+        let desired = self.merged_status(status);
         Ok(if desired == *status {
             AppliedTask::Unchanged
         } else {
@@ -103,7 +103,7 @@ impl DesiredTask {
                     Err(error) => return Err(error.into()),
                 },
                 Some(status) if applied != AppliedTask::Unchanged => {
-                    let desired = self.desired(&status);
+                    let desired = self.merged_status(&status);
                     if update(&task, &status, &desired).await?.is_some() {
                         return Ok(applied);
                     }
@@ -115,7 +115,7 @@ impl DesiredTask {
 
     /// Merges the desired state into `status`. Labels and annotations that other tools added are
     /// kept.
-    fn desired(&self, status: &Status) -> Status {
+    fn merged_status(&self, status: &Status) -> Status {
         let mut desired = status.clone();
         desired.ttl = ttl_of(self.spec);
         let metadata = &mut desired.metadata;
@@ -134,8 +134,8 @@ impl DesiredTask {
     /// the TTL of a task that has run, because deleting that task to resolve the conflict would run
     /// it again.
     fn check_spec(&self, status: &Status) -> Result<(), CliError> {
-        let allows_ttl = status.executed() || status.ttl == ttl_of(self.spec);
-        if status.policy == self.spec.policy && allows_ttl {
+        let is_ttl_allowed = status.executed() || status.ttl == ttl_of(self.spec);
+        if status.policy == self.spec.policy && is_ttl_allowed {
             return Ok(());
         }
         let name = &self.name;

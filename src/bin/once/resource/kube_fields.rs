@@ -13,7 +13,7 @@ pub(crate) const ANNOTATION: &str = "konductor.io/server-fields";
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub(crate) struct KubeFields {
-    /// One less than `metadata.generation`.
+    /// How often the spec has changed, which is `metadata.generation` minus one.
     pub(crate) spec_changes: u32,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) generate_name: Option<String>,
@@ -70,7 +70,7 @@ impl KubeFields {
 }
 
 /// Returns the annotations that users have set.
-pub(super) fn visible(annotations: &BTreeMap<String, String>) -> BTreeMap<String, String> {
+pub(super) fn user_annotations(annotations: &BTreeMap<String, String>) -> BTreeMap<String, String> {
     let mut visible = annotations.clone();
     visible.remove(ANNOTATION);
     visible

@@ -79,7 +79,7 @@ impl Metadata {
             name: status.name.clone(),
             namespace: Some(namespace.into()),
             labels: status.metadata.labels.clone(),
-            annotations: kube_fields::visible(&status.metadata.annotations),
+            annotations: kube_fields::user_annotations(&status.metadata.annotations),
             ..Self::default()
         }
     }
@@ -88,7 +88,7 @@ impl Metadata {
     pub(super) fn to_task_metadata(&self) -> task::TaskMetadata {
         task::TaskMetadata {
             labels: self.labels.clone(),
-            annotations: kube_fields::visible(&self.annotations),
+            annotations: kube_fields::user_annotations(&self.annotations),
         }
     }
 }

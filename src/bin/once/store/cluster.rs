@@ -33,8 +33,8 @@ const IN_DOUBT_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long an exiting process may take to release what it holds.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How long voters then get to acknowledge that their connections are closed. A live voter needs
-/// one round trip, and a dead one is not worth waiting for.
+/// How long the voters get to acknowledge the closed connections after the node has stopped. A live
+/// voter needs one round trip, and a dead one is not worth waiting for.
 const CLOSE_ACK_TIMEOUT: Duration = Duration::from_millis(50);
 
 /// Joins the ticket's cluster. Fails immediately if the voters reject the ticket.
@@ -55,14 +55,14 @@ pub(crate) async fn join(ticket: Ticket, common: &CommonArgs) -> Result<Network,
 
 /// Leaves the cluster gracefully before this process exits.
 pub(crate) async fn leave(network: &Network) {
-    let released = async {
+    let closed = async {
         network.stopped().await;
         sleep(CLOSE_ACK_TIMEOUT).await;
     };
     let shutdown = async {
         tokio::select! {
             () = network.shutdown() => {}
-            () = released => {}
+            () = closed => {}
         }
     };
     // Whatever is not released in time expires on its own.
@@ -94,7 +94,7 @@ pub(crate) struct Cluster {
     pub(crate) network: Network,
     pub(crate) tasks: Tasks,
     pub(crate) namespace: String,
-    /// Identifies the cluster, because names are not unique.
+    /// The cluster's ID, derived from its secret. Cluster names are not unique.
     pub(crate) id: String,
     /// How long requests are retried (`--answer-within`).
     pub(crate) retry_timeout: Duration,

@@ -27,7 +27,7 @@ use crate::output::console;
 use crate::resource::desired::{AppliedTask, DesiredTask};
 use crate::task_steps::{new_claim_id, release};
 use cluster::{Cluster, RETRY_BACKOFF, join, leave};
-use outbox::{SAVE_DELAY, deliver, deliver_or_save};
+use outbox::{SAVE_DELAY, deliver_or_save, deliver_saved};
 
 /// Holds the ticket, as an alternative to a file.
 const TICKET_ENV: &str = "ONCE_TICKET";
@@ -143,7 +143,7 @@ impl TaskStore {
         let cluster_id = data_encoding::HEXLOWER.encode(&ticket.cluster);
         let network = join(ticket, common).await?;
         let tasks = Tasks::new(&network, common.namespace()).identity(executor);
-        deliver(&network, &cluster_id).await;
+        deliver_saved(&network, &cluster_id).await;
         let namespace = common.namespace().to_owned();
         Ok(Self::Cluster(Box::new(Cluster {
             network,
@@ -157,7 +157,7 @@ impl TaskStore {
     }
 
     /// Appends why the voters are unreachable to an error, if that is its cause.
-    pub(super) fn explain(&self, error: CliError) -> CliError {
+    pub(super) fn with_outage_reason(&self, error: CliError) -> CliError {
         match self {
             Self::Local(_) => error,
             Self::Cluster(cluster) => error.with_reason(&cluster.network),
@@ -272,12 +272,13 @@ impl TaskStore {
             Duration::MAX
         };
         let task = self.task(name);
-        if let Ok(Ok(is_free)) =
+        if let Ok(Ok(is_claimable)) =
             timeout(release_timeout, release(&task, claim, outcome.clone())).await
         {
-            return Ok(is_free);
+            return Ok(is_claimable);
         }
-        // Voters of the first release do not support this request.
+        // The release has failed or timed out. Voters of the first release do not support it at
+        // all.
         match self
             .record(name, claim, outcome, record_timeout, stop)
             .await
@@ -387,11 +388,11 @@ impl TaskStore {
 
     pub(super) async fn resolve(&self, name: &str, outcome: Outcome) -> Result<Status, CliError> {
         let task = self.task(name);
-        let is_free = match self {
-            Self::Local(tasks) => tasks.is_free(name)?,
+        let is_unheld = match self {
+            Self::Local(tasks) => tasks.is_unheld(name)?,
             Self::Cluster(_) => false,
         };
-        self.change(name, task.resolve(outcome, is_free)).await
+        self.change(name, task.resolve(outcome, is_unheld)).await
     }
 
     pub(super) async fn history(&self) -> Result<Vec<(HistoryEntry, IsJob)>, CliError> {
@@ -472,7 +473,7 @@ impl TaskStore {
         loop {
             let status = match self.status(name).await {
                 // The quorum may recover.
-                Err(error) if error.code == UNAVAILABLE && !self.is_refused() => {
+                Err(error) if error.code == UNAVAILABLE && !self.is_permanently_unavailable() => {
                     sleep(RETRY_BACKOFF).await;
                     continue;
                 }
@@ -497,7 +498,7 @@ impl TaskStore {
 
     /// Returns whether an `UNAVAILABLE` error is permanent: the voters reject the ticket, or the
     /// store is local.
-    pub(super) fn is_refused(&self) -> bool {
+    pub(super) fn is_permanently_unavailable(&self) -> bool {
         match self {
             Self::Cluster(cluster) => cluster.network.is_refused(),
             Self::Local(_) => true,

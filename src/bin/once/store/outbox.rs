@@ -26,13 +26,13 @@ use crate::output::console;
 pub(super) const SAVE_DELAY: Duration = Duration::from_secs(1);
 
 /// The maximum number of saved outcomes. Reaching it indicates a long, unnoticed outage.
-const RECORDS_MAX: usize = 10_000;
+const SAVED_OUTCOMES_MAX: usize = 10_000;
 
 /// The maximum number of outcomes that one invocation delivers, to bound its startup time.
 const DELIVERY_BATCH_MAX: usize = 100;
 
 /// The size limit for a saved outcome.
-const RECORD_BYTES_MAX: u64 = 16 * 1024;
+const SAVED_OUTCOME_BYTES_MAX: u64 = 16 * 1024;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
@@ -44,12 +44,12 @@ pub(super) struct SavedOutcome {
     namespace: String,
     task: String,
     claim: String,
-    outcome: SavedEnd,
+    outcome: SavedExit,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-enum SavedEnd {
+enum SavedExit {
     ExitCode(i32),
     Signal(i32),
     Error(String),
@@ -64,20 +64,20 @@ impl SavedOutcome {
             task: task.into(),
             claim: claim.to_string(),
             outcome: match outcome {
-                Outcome::Succeeded { code } => SavedEnd::ExitCode(*code),
-                Outcome::Failed(Failure::Exit(code)) => SavedEnd::ExitCode(*code),
-                Outcome::Failed(Failure::Signal(signal)) => SavedEnd::Signal(*signal),
-                Outcome::Failed(Failure::Error(reason)) => SavedEnd::Error(reason.clone()),
+                Outcome::Succeeded { code } => SavedExit::ExitCode(*code),
+                Outcome::Failed(Failure::Exit(code)) => SavedExit::ExitCode(*code),
+                Outcome::Failed(Failure::Signal(signal)) => SavedExit::Signal(*signal),
+                Outcome::Failed(Failure::Error(reason)) => SavedExit::Error(reason.clone()),
             },
         }
     }
 
     fn outcome(&self) -> Outcome {
         match &self.outcome {
-            SavedEnd::ExitCode(0) => Outcome::SUCCESS,
-            SavedEnd::ExitCode(code) => Outcome::Failed(Failure::Exit(*code)),
-            SavedEnd::Signal(signal) => Outcome::Failed(Failure::Signal(*signal)),
-            SavedEnd::Error(reason) => Outcome::Failed(Failure::Error(reason.clone())),
+            SavedExit::ExitCode(0) => Outcome::SUCCESS,
+            SavedExit::ExitCode(code) => Outcome::Failed(Failure::Exit(*code)),
+            SavedExit::Signal(signal) => Outcome::Failed(Failure::Signal(*signal)),
+            SavedExit::Error(reason) => Outcome::Failed(Failure::Error(reason.clone())),
         }
     }
 
@@ -85,13 +85,13 @@ impl SavedOutcome {
     fn save(&self) -> Result<PathBuf, CliError> {
         // A network file system is acceptable here: no lock is needed, and users with a remote home
         // have no other directory.
-        let state = state_dir()?;
-        create_private_dir(&state)?;
+        let state_path = state_dir()?;
+        create_private_dir(&state_path)?;
         // This directory belongs to root even if the state directory belongs to another user.
         let dir = outbox_dir()?;
         if !dir.is_dir() {
             permissions::create_dir(&dir)
-                .and_then(|()| File::open(&state)?.sync_all())
+                .and_then(|()| File::open(&state_path)?.sync_all())
                 .map_err(|error| CliError::io("cannot create the directory", &dir, &error))?;
         }
         let path = dir.join(&self.claim);
@@ -101,7 +101,7 @@ impl SavedOutcome {
     }
 
     fn write(&self, dir: &Path, path: &Path) -> io::Result<()> {
-        if fs::read_dir(dir)?.count() >= RECORDS_MAX {
+        if fs::read_dir(dir)?.count() >= SAVED_OUTCOMES_MAX {
             return Err(io::Error::other(
                 "10,000 saved outcomes are already waiting for the cluster",
             ));
@@ -145,15 +145,16 @@ fn outbox_dir() -> Result<PathBuf, CliError> {
 
 /// Delivers the outcomes that are saved for this cluster. Those that fail stay for a later
 /// invocation.
-pub(super) async fn deliver(network: &Network, cluster: &str) {
-    let (Ok(outbox), Ok(state)) = (outbox_dir(), state_dir()) else {
+pub(super) async fn deliver_saved(network: &Network, cluster_id: &str) {
+    let (Ok(outbox), Ok(state_path)) = (outbox_dir(), state_dir()) else {
         return;
     };
     // Early builds used one directory for all users.
-    let entries = [outbox, state.join("undelivered")].map(fs::read_dir);
+    let entries = [outbox, state_path.join("undelivered")].map(fs::read_dir);
     let id = network.network_id().map(|id| id.to_string());
-    let is_ours =
-        |record: &SavedOutcome| record.cluster == cluster || (id.is_some() && record.network == id);
+    let is_ours = |record: &SavedOutcome| {
+        record.cluster == cluster_id || (id.is_some() && record.network == id)
+    };
     let files = entries.into_iter().flatten().flatten().flatten();
     let records = files.filter_map(|entry| {
         let path = entry.path();
@@ -268,8 +269,9 @@ async fn retry_delivery<T, F: Future<Output = Result<T, TaskError>>>(
     }
 }
 
+/// Reads a saved outcome. Returns `None` for a temporary, oversized or malformed file.
 fn read_saved(path: &Path) -> Option<SavedOutcome> {
-    if path.extension().is_some() || fs::metadata(path).ok()?.len() > RECORD_BYTES_MAX {
+    if path.extension().is_some() || fs::metadata(path).ok()?.len() > SAVED_OUTCOME_BYTES_MAX {
         return None;
     }
     let text = fs::read(path).ok()?;

@@ -88,6 +88,7 @@ impl AdmissionKeys {
     }
 
     /// Derives the keys that a holder of the secret uses to authenticate a ticket with this scope.
+    /// An empty scope stands for a peer that has the secret too, and yields this node's own keys.
     pub(crate) fn for_scope(&self, scope: &[u8]) -> Self {
         if scope == self.scope {
             return self.clone();

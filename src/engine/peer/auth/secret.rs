@@ -117,6 +117,7 @@ impl Secret {
     }
 }
 
+/// Derives the key of tickets with this encoded scope from the cluster's observer key.
 pub(crate) fn ticket_key(observer_key: &[u8; 32], scope: &[u8]) -> [u8; 32] {
     let parts = length_prefixed(&[observer_key, scope]);
     blake3::derive_key("raft-once ticket key v1", &parts)

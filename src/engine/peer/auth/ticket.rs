@@ -111,8 +111,8 @@ impl Ticket {
         scope: TicketScope,
         voters: Vec<Contact>,
     ) -> Self {
-        let root = secret.observer_key(network);
-        let derived = blake3::derive_key("raft-once cluster fingerprint v1", &root);
+        let observer_key = secret.observer_key(network);
+        let derived = blake3::derive_key("raft-once cluster fingerprint v1", &observer_key);
         let mut cluster = [0; 16];
         cluster.copy_from_slice(&derived[..16]);
         Self {
@@ -160,10 +160,16 @@ impl Ticket {
     /// Encodes the body field by field, which keeps the codec's traits off the public type.
     pub(crate) fn encode(&self, version: u8) -> Vec<u8> {
         let scope = &self.scope;
-        let holder = (self.cluster, self.key);
+        let fingerprint_and_key = (self.cluster, self.key);
         codec::encode(
             version,
-            &(&self.network, self.id, scope, holder, &self.voters),
+            &(
+                &self.network,
+                self.id,
+                scope,
+                fingerprint_and_key,
+                &self.voters,
+            ),
         )
     }
 

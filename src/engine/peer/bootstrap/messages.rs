@@ -109,15 +109,12 @@ fn handle_voter_request(
         BootstrapRequest::Unreachable => {
             return BootstrapResponse::Rejected(ProposalRejection::Retry);
         }
-        BootstrapRequest::Propose {
-            proposal,
-            previous: over,
-        } => {
+        BootstrapRequest::Propose { proposal, previous } => {
             let names = proposal.members.iter().map(|member| &member.name);
             let matches_configured = names.eq(&links.contacts.configured_names());
             links.update_identity(|identity| {
                 if matches_configured && !has_log(links, identity) {
-                    identity.accept(proposal, over)
+                    identity.accept(proposal, previous)
                 } else {
                     rejection
                 }
@@ -129,6 +126,8 @@ fn handle_voter_request(
                 .network
                 .filter(|_| is_member)
                 .ok_or(ProposalRejection::Retry)?;
+            // Only an empty disk may join. A voter that has already joined this cluster accepts the
+            // invitation again, which makes it idempotent.
             if !has_log(links, identity) {
                 identity.join(network);
                 links.set_members(&[], &members);

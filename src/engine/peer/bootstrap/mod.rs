@@ -155,13 +155,13 @@ async fn try_bootstrap(
     if !members.is_empty() {
         members.sort_unstable();
         let configured = links.contacts.configured_names();
-        let is_empty = |name: &&String| {
+        let has_empty_disk = |name: &&String| {
             let peer = links.peer_named(name);
             **name == local.name || peer.is_some_and(|peer| peer.network.is_none())
         };
         let name = local.name.clone();
         return Ok(Some(
-            if 2 * configured.iter().filter(is_empty).count() > configured.len() {
+            if 2 * configured.iter().filter(has_empty_disk).count() > configured.len() {
                 WaitReason::QuorumUnjoined { members }
             } else {
                 WaitReason::Unjoined { name, members }
@@ -183,6 +183,7 @@ async fn try_bootstrap(
             Err(reason) => missing.push(reason),
         }
     }
+    // Only the first voter by name proposes, which avoids competing proposals.
     if let Some(first) = configured.first().filter(|_| missing.is_empty()) {
         if *first != local.name {
             missing.push((first.clone(), MissingReason::IsProposer));
@@ -240,7 +241,7 @@ async fn propose(
     let requests = others.into_iter().map(|(peer, previous)| {
         let proposal = proposal.clone();
         async move {
-            let missing = match send_request(
+            let reason = match send_request(
                 links,
                 peer.id,
                 BootstrapRequest::Propose { proposal, previous },
@@ -251,7 +252,7 @@ async fn propose(
                 Some(BootstrapResponse::Rejected(reason)) => MissingReason::Rejected(reason),
                 _ => MissingReason::Unresponsive,
             };
-            Some((peer.name().unwrap_or_default().to_owned(), missing))
+            Some((peer.name().unwrap_or_default().to_owned(), reason))
         }
     });
     let missing: Vec<_> = join_all(requests).await.into_iter().flatten().collect();

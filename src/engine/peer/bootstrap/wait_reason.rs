@@ -85,11 +85,11 @@ pub(crate) const QUORUM_LOSS_ADVICE: &str =
 pub(crate) fn has_quorum_lost_data(links: &Links) -> bool {
     let members = links.contacts.members.borrow();
     let names: BTreeSet<&String> = members.iter().map(|member| &member.name).collect();
-    let is_empty = |name: &&&String| {
+    let has_empty_disk = |name: &&&String| {
         let peer = links.peer_named(name);
         peer.is_some_and(|peer| peer.network.is_none() && !is_bootstrapping(links, &peer))
     };
-    let empty_count = names.iter().filter(is_empty).count();
+    let empty_count = names.iter().filter(has_empty_disk).count();
     links.identity().borrow().network.is_some() && 2 * empty_count > names.len()
 }
 

@@ -119,9 +119,10 @@ pub(crate) enum CallError {
     NotJoined(NodeId),
     /// The request may or may not have been delivered.
     #[error(transparent)]
-    Link(#[from] TransportError),
+    Transport(#[from] TransportError),
 }
 
+/// An admitted connection, with the peer's identity and resource limits.
 pub(super) struct Link {
     pub(super) peer: Arc<Peer>,
     pub(super) connection: Arc<dyn Connection>,
@@ -130,7 +131,7 @@ pub(super) struct Link {
     pub(super) dialer: NodeId,
     /// The cluster ID that this node advertised in the handshake.
     pub(super) advertised_network: Option<NetworkId>,
-    pub(super) synced: Arc<SyncTracker>,
+    pub(super) sync_tracker: Arc<SyncTracker>,
     /// Bounds the memory that the peer can consume on this node.
     pub(super) budget: Arc<Budget>,
     /// Limits concurrent client requests, reserving the other streams for Raft. Otherwise requests
@@ -166,7 +167,7 @@ impl Link {
         kind: u8,
         mut frame: Vec<u8>,
     ) -> Result<Vec<u8>, TransportError> {
-        self.synced.append_trailer(&mut frame);
+        self.sync_tracker.append_trailer(&mut frame);
         frame.push(kind);
         let reply_bytes_max = if self.peer.is_voter() {
             FRAME_BYTES_MAX
@@ -177,19 +178,20 @@ impl Link {
             .connection
             .request(frame, reply_bytes_max + SYNCED_BYTES);
         let mut reply = reply.await?;
-        self.synced.strip_trailer(&mut reply)?;
+        self.sync_tracker.strip_trailer(&mut reply)?;
         Ok(reply)
     }
 
+    /// Opens a long-lived stream. Its first frame is empty apart from the trailer.
     pub(super) async fn open(&self) -> Result<FrameStream, TransportError> {
         let mut stream = self.connection.open().await?;
-        let mut first = Vec::with_capacity(TRAILER_BYTES_MAX);
-        self.synced.append_trailer(&mut first);
-        first.push(kind::STREAM);
-        stream.sender.send(first).await?;
+        let mut first_frame = Vec::with_capacity(TRAILER_BYTES_MAX);
+        self.sync_tracker.append_trailer(&mut first_frame);
+        first_frame.push(kind::STREAM);
+        stream.sender.send(first_frame).await?;
         Ok(FrameStream::new(
             stream,
-            self.synced.clone(),
+            self.sync_tracker.clone(),
             self.budget.clone(),
         ))
     }

@@ -16,6 +16,7 @@ const WARN_DELAY: Duration = Duration::from_secs(5);
 /// The most distinct errors logged per outage. A voter with two addresses alternates between two.
 const REASONS_MAX: usize = 8;
 
+/// The current outage of each voter that is not linked, by name.
 #[derive(Default)]
 pub(crate) struct Outages {
     pub(crate) by_voter: watch::Sender<BTreeMap<String, Outage>>,

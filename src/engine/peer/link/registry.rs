@@ -26,7 +26,7 @@ use crate::engine::peer::identity::{Identity, Member};
 use crate::engine::peer::limits::{OBSERVER_POOL_BYTES_MAX, OPERATOR_LINKS_MAX};
 use crate::engine::peer::refusal::Refusal;
 use crate::engine::peer::{Access, Config, Handler, VoterStore};
-use crate::engine::transport::{AdmissionSlots, PeerKey, Pool};
+use crate::engine::transport::{AdmissionSlots, BytePool, PeerKey};
 use crate::id::NodeId;
 use crate::sync::lock;
 
@@ -41,6 +41,8 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(2_000);
 /// connection evicts the oldest.
 pub(crate) const HANDSHAKES_MAX: usize = 128;
 
+/// The shared state of the peer layer: this node's identity, its links, and the tasks that maintain
+/// them.
 pub(crate) struct Links {
     pub(crate) config: Config,
     /// Every accepted set of keys. This node authenticates itself with the first.
@@ -61,7 +63,7 @@ pub(crate) struct Links {
     required_level: AtomicU32,
     rng: Mutex<StdRng>,
     /// The memory that observers can borrow beyond their own shares.
-    pub(crate) observer_pool: Arc<Pool>,
+    pub(crate) observer_pool: Arc<BytePool>,
     /// Slots for handshakes in progress: index 0 for unauthenticated peers, index 1 for holders of
     /// a voter's TLS key.
     pub(crate) admission_slots: [Arc<AdmissionSlots>; 2],
@@ -97,7 +99,7 @@ impl Links {
             handler: OnceLock::new(),
             required_level: AtomicU32::new(0),
             rng: Mutex::new(rng),
-            observer_pool: Pool::new(OBSERVER_POOL_BYTES_MAX),
+            observer_pool: BytePool::new(OBSERVER_POOL_BYTES_MAX),
             admission_slots: [(); 2].map(|()| AdmissionSlots::new(HANDSHAKES_MAX)),
             runtime: tokio::runtime::Handle::current(),
             tasks: TaskTracker::new(),
@@ -297,7 +299,7 @@ impl Links {
     // Requests and streams.
 
     /// Installs the handler for incoming requests and streams. Only a weak reference is kept.
-    pub(crate) fn serve<H: Handler>(&self, handler: &Arc<H>) {
+    pub(crate) fn set_handler<H: Handler>(&self, handler: &Arc<H>) {
         let handler: Weak<H> = Arc::downgrade(handler);
         let is_first = self.handler.set(handler).is_ok();
         assert!(is_first, "the handler must be installed only once");
@@ -420,6 +422,7 @@ impl Links {
             self.identity
                 .send_modify(|identity| identity.network = link.peer.network);
         }
+        // An observer that replaces its own link does not count against the limit.
         let observers = table.values().filter(|other| !other.peer.is_voter());
         // Reserve room for operators, who must be able to revoke a ticket that uses up all links.
         let reserved = usize::from(link.peer.is_operator()) * OPERATOR_LINKS_MAX;

@@ -10,12 +10,12 @@ use tokio_util::sync::CancellationToken;
 use super::outages::Outages;
 use crate::engine::peer::refusal::Refusal;
 
-/// What this node has established about being in the only cluster of its voter list.
+/// What this node has learned about split brain and about a rollback of its own disk.
 #[derive(Default)]
 pub(crate) struct SplitBrainGuard {
     /// Canceled when another voter reports that this voter's disk was rolled back.
     pub(crate) rollback_detected: CancellationToken,
-    /// Set while the split-brain guard has not allowed this voter to lead.
+    /// Set while this voter is the only member of its cluster and has not ruled out a split brain.
     pub(crate) is_closed_to_observers: AtomicBool,
     /// Initialized once an observer has ruled out a split brain.
     pub(crate) network_confirmed: OnceCell<()>,

@@ -46,6 +46,7 @@ impl SyncTracker {
         self.synced() > self.max_sent.load(Ordering::Relaxed)
     }
 
+    /// Appends this voter's synced record number to the frame.
     pub(crate) fn append_trailer(&self, frame: &mut Vec<u8>) {
         let synced = self.synced();
         self.max_sent.fetch_max(synced, Ordering::Relaxed);
@@ -78,14 +79,14 @@ pub(crate) struct FrameStream {
 /// The sending half of a stream. Dropping it without calling `finish` resets the stream.
 pub(crate) struct FrameSender {
     sender: transport::WireSender,
-    synced: Arc<SyncTracker>,
+    sync_tracker: Arc<SyncTracker>,
     budget: Arc<Budget>,
 }
 
 /// The receiving half of a stream. As a `Stream`, it ends at the first error.
 pub(crate) struct FrameReceiver {
     receiver: transport::WireReceiver,
-    synced: Arc<SyncTracker>,
+    sync_tracker: Arc<SyncTracker>,
     budget: Arc<Budget>,
     /// The budget charged for the last frame, held until the next one is requested.
     charge: Option<Charge>,
@@ -94,18 +95,18 @@ pub(crate) struct FrameReceiver {
 impl FrameStream {
     pub(crate) fn new(
         stream: transport::WireStream,
-        synced: Arc<SyncTracker>,
+        sync_tracker: Arc<SyncTracker>,
         budget: Arc<Budget>,
     ) -> Self {
         Self {
             sender: FrameSender {
                 sender: stream.sender,
-                synced: synced.clone(),
+                sync_tracker: sync_tracker.clone(),
                 budget: budget.clone(),
             },
             receiver: FrameReceiver {
                 receiver: stream.receiver,
-                synced,
+                sync_tracker,
                 budget,
                 charge: None,
             },
@@ -139,7 +140,7 @@ impl FrameSender {
     ///
     /// Not cancel safe: dropping the future breaks the stream.
     pub(crate) async fn send(&mut self, mut frame: Vec<u8>) -> Result<(), TransportError> {
-        self.synced.append_trailer(&mut frame);
+        self.sync_tracker.append_trailer(&mut frame);
         self.sender.send(frame).await
     }
 
@@ -179,7 +180,11 @@ impl FrameReceiver {
             return Poll::Ready(Ok(None));
         };
         self.charge = charge;
-        Poll::Ready(self.synced.strip_trailer(&mut frame).map(|()| Some(frame)))
+        Poll::Ready(
+            self.sync_tracker
+                .strip_trailer(&mut frame)
+                .map(|()| Some(frame)),
+        )
     }
 }
 

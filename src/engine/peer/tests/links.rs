@@ -108,7 +108,7 @@ async fn client_requests_leave_streams_for_votes() {
     let client = start_voter(&net, "a", &a, "ab");
     let busy = Arc::<LeaderlessHandler>::default();
     let server = start(voter_config(&net, ("b", addr_of("b")), &b, "ab"));
-    server.serve(&busy);
+    server.set_handler(&busy);
     wait_for_full_mesh(&[client.clone(), server.clone()]).await;
     let requests = (0..1_000).map(|_| client.call_for_client(id(2), b"wait".to_vec()));
     let requests = tokio::spawn(futures::future::join_all(requests));
@@ -428,7 +428,7 @@ async fn required_level_excludes_old_voter_but_not_observer() {
         let mut config = voter_config(&net, (name, addr_of(name)), &disk, "abc");
         config.level = level;
         let links = start(config);
-        links.serve(echo());
+        links.set_handler(echo());
         links
     };
     let (new, old) = (start_at("a", 1, 2), start_at("b", 2, 1));

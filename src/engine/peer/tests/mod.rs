@@ -184,7 +184,7 @@ pub(super) fn voter_config(
 /// Starts a voter at its default address. Each letter of `names` is a configured voter.
 pub(super) fn start_voter(net: &SimNet, name: &str, disk: &Disk, names: &str) -> Arc<Links> {
     let links = start(voter_config(net, (name, addr_of(name)), disk, names));
-    links.serve(echo());
+    links.set_handler(echo());
     links
 }
 

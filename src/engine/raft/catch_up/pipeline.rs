@@ -22,8 +22,8 @@ use crate::sync::lock;
 /// window, and need no second round trip.
 pub(super) const PAGE_BYTES: usize = 256 * 1024;
 
-/// The most bytes in flight, plus one page. It stays below the connection's send window, so that
-/// heartbeats find room.
+/// The maximum number of bytes in flight, which one page may exceed. It stays below the
+/// connection's send window, so that heartbeats are not blocked.
 pub(super) const WINDOW_BYTES_MAX: usize = 3 * 1024 * 1024;
 
 /// A page that takes longer shows that the link or the follower is saturated. Pages in flight share
@@ -70,11 +70,11 @@ struct SentPage {
     response: AbortOnDropHandle<Option<PageRequest>>,
 }
 
-/// Sends pages until the follower has all of them. `request` returns the page that the follower
-/// needs next, or `None` if it did not respond.
+/// Sends pages until the follower has all of them. `send` returns the page that the follower needs
+/// next, or `None` if it did not respond.
 pub(super) async fn send_pages<F>(
     mut pages: SpooledPages,
-    request: impl Fn(RaftRequest) -> F,
+    send: impl Fn(RaftRequest) -> F,
     on_progress: impl Fn(),
 ) -> Result<(), TransferError>
 where
@@ -85,18 +85,18 @@ where
         bytes_max: WINDOW_BYTES_MAX,
     };
     let mut in_flight = VecDeque::<SentPage>::new();
-    let mut next = 0;
+    let mut next_index = 0;
     loop {
         while in_flight.iter().map(|sent| sent.bytes).sum::<usize>() <= window.bytes
-            && let Some(page) = pages.page(next).await?
+            && let Some(page) = pages.page(next_index).await?
         {
             in_flight.push_back(SentPage {
-                index: next,
+                index: next_index,
                 bytes: page.len(),
                 sent_at: Instant::now(),
-                response: AbortOnDropHandle::new(tokio::spawn(request(RaftRequest::Page(page)))),
+                response: AbortOnDropHandle::new(tokio::spawn(send(RaftRequest::Page(page)))),
             });
-            next += 1;
+            next_index += 1;
         }
         let Some(sent) = in_flight.pop_front() else {
             return Ok(());
@@ -108,19 +108,20 @@ where
         {
             Some(requested_index) if requested_index > sent.index => {
                 window.on_stored(sent.bytes, sent.sent_at.elapsed());
-                next = next.max(requested_index);
+                next_index = next_index.max(requested_index);
             }
             // Followers before 0.1.2 discard a page that has overtaken another, so the rest of this
             // transfer goes one page at a time.
             Some(requested_index) => {
                 in_flight.clear();
                 (window.bytes, window.bytes_max) = (0, 0);
-                next = requested_index;
+                next_index = requested_index;
             }
             None => {
                 in_flight.clear();
                 window.bytes = 0;
-                next = pages.index_of(&resume(&request, sent.sent_at + RESUME_TIMEOUT).await?)?;
+                next_index =
+                    pages.index_of(&resume(&send, sent.sent_at + RESUME_TIMEOUT).await?)?;
             }
         }
         on_progress();
@@ -129,12 +130,12 @@ where
 
 /// Waits for an unresponsive follower to return, and returns the page that it needs next.
 async fn resume<F: Future<Output = Option<PageRequest>>>(
-    request: impl Fn(RaftRequest) -> F,
+    send: impl Fn(RaftRequest) -> F,
     deadline: Instant,
 ) -> Result<PageRequest, TransferError> {
     while Instant::now() < deadline {
         sleep(RETRY_BACKOFF).await;
-        if let Some(page_request) = request(RaftRequest::NextPage).await {
+        if let Some(page_request) = send(RaftRequest::NextPage).await {
             return Ok(page_request);
         }
     }
@@ -145,7 +146,8 @@ async fn resume<F: Future<Output = Option<PageRequest>>>(
 /// early, so that redb can reuse the space of rows that change while a slow follower downloads.
 pub(super) struct SpooledPages {
     frames: SpooledFrames,
-    /// The request that each page responds to, then that of a follower that has all of them.
+    /// Entry `i` is the request that page `i` satisfies. The final entry is the request of a
+    /// follower that has every page.
     requests: Arc<Mutex<Vec<PageRequest>>>,
     /// No page from this index on has been sent, so the follower cannot request a later one.
     first_unsent: usize,
@@ -160,7 +162,7 @@ impl SpooledPages {
     ) -> Result<Self, SpoolError> {
         let requests = Arc::new(Mutex::new(vec![page_request.clone()]));
         let recorded = requests.clone();
-        let next = move || {
+        let next_page = move || {
             let page = rows.next_page(&page_request, PAGE_BYTES)?;
             if let Some(page) = &page {
                 page_request = page.next_request();
@@ -169,7 +171,7 @@ impl SpooledPages {
             Ok::<_, StorageError>(page.map(|page| page.encode()))
         };
         Ok(Self {
-            frames: SpooledFrames::start(state, blocking, next)?,
+            frames: SpooledFrames::start(state, blocking, next_page)?,
             requests,
             first_unsent: 0,
         })

@@ -17,7 +17,7 @@ use super::state_store::StateStore;
 use super::types::{LogId, RaftEntry, Types, log_id};
 use super::{AppliedChange, ApplyListener, BlockingPool, Payload};
 use crate::engine::storage::{
-    Log, LogConfig, LogPosition, LogWriter, OpenError, SimDisk, StateConfig, StateReader,
+    Log, LogConfig, LogPosition, LogWriterMode, OpenError, SimDisk, StateConfig, StateReader,
     StorageError, VoterState,
 };
 
@@ -42,7 +42,7 @@ impl Disk {
             cache_bytes_max: 300,
             ..LogConfig::default()
         };
-        let log = Log::open(Arc::new(disk.clone()), config, LogWriter::Task)?;
+        let log = Log::open(Arc::new(disk.clone()), config, LogWriterMode::Task)?;
         let disk: Arc<dyn crate::engine::storage::Disk> = Arc::new(disk.clone());
         let state = VoterState::open(&disk, StateConfig::default(), log.purged())?;
         Ok(Self { log, state })

@@ -26,7 +26,7 @@ async fn single_voter(config: StateConfig) -> (Arc<Raft>, SimDisk, SimCluster) {
     let parts = RaftParts {
         local_id: links.local_id(),
         timing: Timing::default(),
-        log: Log::open(disk.clone(), LogConfig::default(), LogWriter::Task).unwrap(),
+        log: Log::open(disk.clone(), LogConfig::default(), LogWriterMode::Task).unwrap(),
         state: VoterState::open(&disk, config, None).unwrap(),
         links: links.clone(),
         listener: Weak::<NoopListener>::new(),
@@ -106,16 +106,16 @@ async fn grown_state_file_is_checked_for_free_space() {
 #[tokio::test(start_paused = true)]
 async fn write_counts_as_queued_until_it_is_synced() {
     let (raft, disk, _machines) = single_voter(StateConfig::default()).await;
-    let (term, synced) = (raft.status().borrow().term, raft.synced());
+    let (term, synced) = (raft.status().borrow().term, raft.synced_sequence());
     disk.hold_syncs();
     raft.append_in_term(term, set(0, vec![7; 1_000])).await;
     sleep(SECOND).await;
     assert!(raft.queued_bytes() > 1_000);
-    assert_eq!(raft.synced(), synced);
+    assert_eq!(raft.synced_sequence(), synced);
     disk.release_syncs();
     sleep(SECOND).await;
     assert_eq!(raft.queued_bytes(), 0);
-    assert!(raft.synced() > synced);
+    assert!(raft.synced_sequence() > synced);
 }
 
 #[tokio::test(start_paused = true)]

@@ -153,8 +153,9 @@ pub(crate) async fn run_clock_sync(server: Weak<Server>) {
         let mut contact = this.leader_contact();
         contact.mark_unchanged();
         let measured_ms = sync_clock(&this).await;
-        let time = this.voter.get().map(|voter| &voter.leader.clock);
-        let jumped = time.map_or_else(Arc::default, |time| time.jumped.clone());
+        let cluster_clock = this.voter.get().map(|voter| &voter.leader.clock);
+        let jumped =
+            cluster_clock.map_or_else(Arc::default, |cluster_clock| cluster_clock.jumped.clone());
         drop(this);
         if let Some(ahead_ms) = measured_ms
             && ahead_ms.abs_diff(reported_ms) > SKEW_WARNING_MS.unsigned_abs()
@@ -198,9 +199,9 @@ async fn sync_clock(server: &Server) -> Option<i64> {
     let measurements = others.map(|id| measure_offset(server, *id));
     let mut offsets_ms: Vec<i64> = join_all(measurements).await.into_iter().flatten().collect();
     offsets_ms.push(0);
-    let time = &voter.leader.clock;
+    let cluster_clock = &voter.leader.clock;
     let is_quorum = !voters.is_empty() && offsets_ms.len() > voters.len() / 2;
-    is_quorum.then(|| time.record_offsets(offsets_ms))
+    is_quorum.then(|| cluster_clock.record_offsets(offsets_ms))
 }
 
 /// Measures how far another voter's clock is ahead, assuming symmetric latency (Cristian's
@@ -244,14 +245,14 @@ mod tests {
 
     #[test]
     fn later_of_two_clocks_is_upper_bound_until_third_decides() {
-        let time = ClusterClock::new(Clock::new(|| 5_000_000_000));
-        let latest = || time.latest_ms().map(|ms| ms / 1_000);
+        let cluster_clock = ClusterClock::new(Clock::new(|| 5_000_000_000));
+        let latest = || cluster_clock.latest_ms().map(|ms| ms / 1_000);
         for _ in 0..2 {
-            time.record_offsets(vec![0, -DAY]);
+            cluster_clock.record_offsets(vec![0, -DAY]);
             assert_eq!(latest(), Some(5_000_000), "the local clock may be right");
-            assert!(time.now_ms() < Some(5_000_000_000 - DAY as u64 + 1_000));
+            assert!(cluster_clock.now_ms() < Some(5_000_000_000 - DAY as u64 + 1_000));
         }
-        time.record_offsets(vec![0, -DAY, -DAY]);
+        cluster_clock.record_offsets(vec![0, -DAY, -DAY]);
         assert_eq!(latest(), Some(5_000_000 - DAY as u64 / 1_000));
     }
 
@@ -259,39 +260,46 @@ mod tests {
     async fn time_is_unknown_after_clock_jump_until_next_sync() {
         let local = Arc::new(AtomicU64::new(5_000_000));
         let clock = local.clone();
-        let time = ClusterClock::new(Clock::new(move || clock.load(Ordering::Relaxed)));
-        assert_eq!(time.now_ms(), None);
-        assert_eq!(time.record_offsets(vec![0, 10, 20]), 10);
-        assert_eq!(time.now_ms(), Some(5_000_000));
+        let cluster_clock = ClusterClock::new(Clock::new(move || clock.load(Ordering::Relaxed)));
+        assert_eq!(cluster_clock.now_ms(), None);
+        assert_eq!(cluster_clock.record_offsets(vec![0, 10, 20]), 10);
+        assert_eq!(cluster_clock.now_ms(), Some(5_000_000));
         local.store(5_000_000 + 33 * DAY as u64, Ordering::Relaxed);
         sleep(Duration::from_secs(7)).await;
-        assert_eq!(time.now_ms(), None);
-        time.jumped.notified().await;
+        assert_eq!(cluster_clock.now_ms(), None);
+        cluster_clock.jumped.notified().await;
         // The other clocks did not jump.
         assert_eq!(
-            time.record_offsets(vec![0, -33 * DAY, -33 * DAY]),
+            cluster_clock.record_offsets(vec![0, -33 * DAY, -33 * DAY]),
             -33 * DAY
         );
-        assert_eq!(time.now_ms(), Some(5_000_000));
+        assert_eq!(cluster_clock.now_ms(), Some(5_000_000));
         // Both other clocks jumped too, so all three were wrong before.
-        assert_eq!(time.record_offsets(vec![0, 1, 2]), 1);
-        assert_eq!(time.now_ms(), Some(5_000_000 + 33 * DAY as u64));
+        assert_eq!(cluster_clock.record_offsets(vec![0, 1, 2]), 1);
+        assert_eq!(cluster_clock.now_ms(), Some(5_000_000 + 33 * DAY as u64));
     }
 
     #[tokio::test(start_paused = true)]
     async fn cluster_time_advances_between_syncs() {
-        let time = ClusterClock::new(clock_from(START_MS));
-        time.record_offsets(vec![0, DAY, DAY]);
+        let cluster_clock = ClusterClock::new(clock_from(START_MS));
+        cluster_clock.record_offsets(vec![0, DAY, DAY]);
         sleep(Duration::from_secs(100)).await;
-        assert_eq!(time.now_ms(), Some(START_MS + DAY as u64 + 100_000));
+        assert_eq!(
+            cluster_clock.now_ms(),
+            Some(START_MS + DAY as u64 + 100_000)
+        );
     }
 
     #[tokio::test(start_paused = true)]
     async fn tie_is_broken_by_previous_offset() {
         for (last, chosen) in [(DAY, DAY), (2, 0), (DAY / 2, 0)] {
-            let time = ClusterClock::new(clock_from(START_MS));
-            time.record_offsets(vec![0, last, last]);
-            assert_eq!(time.record_offsets(vec![0, DAY]), chosen, "after {last}");
+            let cluster_clock = ClusterClock::new(clock_from(START_MS));
+            cluster_clock.record_offsets(vec![0, last, last]);
+            assert_eq!(
+                cluster_clock.record_offsets(vec![0, DAY]),
+                chosen,
+                "after {last}"
+            );
         }
     }
 
@@ -299,11 +307,11 @@ mod tests {
     async fn local_clock_is_used_at_exactly_maximum_skew() {
         let local = Arc::new(AtomicU64::new(START_MS));
         let clock = local.clone();
-        let time = ClusterClock::new(Clock::new(move || clock.load(Ordering::Relaxed)));
-        time.record_offsets(vec![0, SKEW_MS_MAX as i64]);
+        let cluster_clock = ClusterClock::new(Clock::new(move || clock.load(Ordering::Relaxed)));
+        cluster_clock.record_offsets(vec![0, SKEW_MS_MAX as i64]);
         local.store(START_MS + SKEW_MS_MAX, Ordering::Relaxed);
-        assert_eq!(time.now_ms(), Some(START_MS + SKEW_MS_MAX));
-        assert_eq!(time.latest_ms(), time.now_ms());
+        assert_eq!(cluster_clock.now_ms(), Some(START_MS + SKEW_MS_MAX));
+        assert_eq!(cluster_clock.latest_ms(), cluster_clock.now_ms());
     }
 
     #[tokio::test(start_paused = true)]

@@ -47,7 +47,7 @@ impl JobLeader<'_> {
             let spec = command.step.spec();
             let is_applied = match command.step {
                 JobStep::Create(_) | JobStep::CreateWith(..) => {
-                    job::created_by(&rows, group, command.id)?.is_some()
+                    job::get_by_creation_id(&rows, group, command.id)?.is_some()
                 }
                 _ => job::get(&rows, group, command.job)?
                     .is_some_and(|job| spec.is_some_and(|spec| *job.spec == *spec)),
@@ -243,9 +243,9 @@ impl JobLeader<'_> {
         let requested_ms = match end.result {
             ExecutionResult::Expired => return Ok(None),
             ExecutionResult::Failed {
-                retry: Retry::After { delay_ms: pause_ms },
+                retry: Retry::After { delay_ms },
                 ..
-            } => pause_ms,
+            } => delay_ms,
             _ => 0,
         };
         let policy_ms = job.spec.policy.backoff_ms(failed.attempt);
@@ -279,7 +279,8 @@ impl JobLeader<'_> {
         let Some(job) = job::get(&self.0.rows()?, group, id)? else {
             return Ok(());
         };
-        let is_candidate = |open: &&ExecutionRow| open.end.is_none() && open.claim != requester;
+        let is_candidate =
+            |execution: &&ExecutionRow| execution.end.is_none() && execution.claim != requester;
         let running = job.active_executions().filter(is_candidate);
         let overdue =
             running.filter(|running| self.heartbeat_age(group, &job, running) >= LIVENESS_TIMEOUT);
@@ -341,7 +342,7 @@ impl JobLeader<'_> {
                 JobsResponse::Renewed(running.is_some())
             }
             JobsQuery::GetByCreation { by } => {
-                let job = job::created_by(&self.0.rows()?, group, by)?;
+                let job = job::get_by_creation_id(&self.0.rows()?, group, by)?;
                 let job = job.map_or(JobId::default(), |job| job.id);
                 self.get(group, job).await?
             }
@@ -415,7 +416,10 @@ impl JobLeader<'_> {
     }
 
     fn with_liveness(&self, group: GroupId, job: Arc<JobRow>) -> ObservedJob {
-        let running = job.executions.iter().filter(|open| open.end.is_none());
+        let running = job
+            .executions
+            .iter()
+            .filter(|execution| execution.end.is_none());
         let ages_ms = running.map(|running| {
             let age_ms = self.heartbeat_age(group, &job, running).as_millis();
             (running.slot, age_ms.try_into().unwrap_or(u64::MAX))
@@ -428,12 +432,9 @@ impl JobLeader<'_> {
 }
 
 fn refusal_reply(at: Version, refusal: JobRefusal, job: Option<Arc<JobRow>>) -> Reply {
-    let refused = Some(refusal);
+    let refusal = Some(refusal);
     Reply {
-        job: Some(Box::new(JobReply {
-            refusal: refused,
-            job,
-        })),
+        job: Some(Box::new(JobReply { refusal, job })),
         ..Reply::empty(at)
     }
 }

@@ -53,7 +53,7 @@ pub(crate) struct AttemptRef {
     pub(crate) name: String,
     /// The version of the attempt's last change. Each change restarts the timeout.
     pub(crate) changed: Version,
-    /// Whether it is running or waiting for a retry.
+    /// Whether the attempt is running or waiting for a retry.
     pub(super) is_open: bool,
 }
 
@@ -288,13 +288,13 @@ impl LivenessTracker {
         }
         // Remember expired sessions after their rows are gone, for the longest possible TTL: their
         // owners may not have noticed yet and must not be able to renew.
-        let may_return = |liveness: &SessionLiveness| match liveness {
+        let needs_tombstone = |liveness: &SessionLiveness| match liveness {
             SessionLiveness::Expired(since) => now - *since < Duration::from_millis(TTL_MS_MAX),
             SessionLiveness::Alive(_) => false,
         };
         let tombstones = previous
             .into_iter()
-            .filter(|(_, liveness)| may_return(liveness));
+            .filter(|(_, liveness)| needs_tombstone(liveness));
         let capacity = SESSIONS_MAX - state.sessions.len();
         state.sessions.extend(tombstones.take(capacity));
         expired

@@ -71,7 +71,8 @@ impl Leader {
         Ok(self.raft.write(Payload(command.encode())).await?)
     }
 
-    /// Returns whether the cluster's feature level has a form of this command.
+    /// Returns whether the cluster's feature level supports this command, either as it is or
+    /// downgraded.
     pub(super) async fn can_log(&self, command: &Command) -> Result<bool, LeaderError> {
         let is_supported = || {
             let level = level::get(&self.rows()?)?;

@@ -57,14 +57,9 @@ fn request(body: RequestBody) -> Request {
     }
 }
 
-fn request_line(name: &str, request_line: RequestBody) -> Line {
+fn request_line(name: &str, body: RequestBody) -> Line {
     let name = format!("ask {name}");
-    line(
-        &name,
-        &request(request_line),
-        Request::encode,
-        Request::decode,
-    )
+    line(&name, &request(body), Request::encode, Request::decode)
 }
 
 fn touch() -> Command {
@@ -228,9 +223,9 @@ fn job_query_lines() -> Vec<Line> {
     ]
 }
 
-fn response_line(name: &str, response_line: Response) -> Line {
+fn response_line(name: &str, response: Response) -> Line {
     let name = format!("answer {name}");
-    line(&name, &response_line, Response::encode, Response::decode)
+    line(&name, &response, Response::encode, Response::decode)
 }
 
 fn key_state() -> KeyState {

@@ -2,4 +2,3 @@
 
 pub(crate) mod registry;
 pub(crate) mod session;
-pub(crate) mod subscribers;

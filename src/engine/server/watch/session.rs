@@ -27,7 +27,7 @@ const CONFIRM_BACKOFF: Duration = Duration::from_millis(50);
 const APPLY_TIMEOUTS_MAX: u32 = 3;
 
 /// An update is closed once its values reach this size.
-pub(crate) const PAGE_BYTES: usize = 1024 * 1024;
+pub(crate) const UPDATE_BYTES: usize = 1024 * 1024;
 
 pub(crate) struct WatchSession {
     server: Arc<Server>,
@@ -46,7 +46,8 @@ pub(crate) struct WatchSession {
 struct PendingBarrier {
     keys: Vec<WatchKey>,
     epoch: u64,
-    /// Resolves to `None` if no leader confirmed a read index.
+    /// Resolves to whether this voter applied the read index in time, or to `None` if no leader
+    /// confirmed one.
     is_up_to_date: BoxFuture<'static, Option<bool>>,
 }
 
@@ -92,6 +93,7 @@ impl WatchSession {
                 .is_some_and(|previous| previous.is_connected)
                 && !contact.is_connected
             {
+                // Without a quorum this voter may miss commits, so every key needs a new barrier.
                 self.feed.invalidate();
             }
             // Report a changed contact before starting a barrier, so that the subscriber can move
@@ -100,9 +102,9 @@ impl WatchSession {
             if !may_confirm {
                 self.barrier = None;
             }
-            let mut page = UpdateBatch::default();
+            let mut batch = UpdateBatch::default();
             let is_confirmed = if self.last_contact == Some(contact) && may_confirm {
-                self.confirm(&mut page).await.is_some()
+                self.confirm(&mut batch).await.is_some()
             } else {
                 true
             };
@@ -110,8 +112,8 @@ impl WatchSession {
                 return None;
             }
             // A voter that cannot read its state is about to stop.
-            let _ = self.add_changes(&mut page);
-            if !page.keys.is_empty() || self.refused > 0 || self.last_contact != Some(contact) {
+            let _ = self.add_changes(&mut batch);
+            if !batch.keys.is_empty() || self.refused > 0 || self.last_contact != Some(contact) {
                 let previous = self.last_contact.replace(contact);
                 let voters =
                     if previous.is_some_and(|previous| previous.members_at == contact.members_at) {
@@ -124,7 +126,7 @@ impl WatchSession {
                     is_connected: contact.is_connected,
                     refused: std::mem::take(&mut self.refused) as u64,
                     voters: AtMost::new(voters),
-                    keys: AtMost::new(page.keys),
+                    keys: AtMost::new(batch.keys),
                 });
             }
             tokio::select! {
@@ -136,9 +138,9 @@ impl WatchSession {
         }
     }
 
-    /// Passes a read barrier, then adds unconfirmed keys to `page` as current. Returns `None` if
+    /// Passes a read barrier, then adds unconfirmed keys to `batch` as current. Returns `None` if
     /// the barrier failed.
-    async fn confirm(&mut self, page: &mut UpdateBatch) -> Option<()> {
+    async fn confirm(&mut self, batch: &mut UpdateBatch) -> Option<()> {
         let barrier = match &mut self.barrier {
             Some(barrier) => barrier,
             empty => {
@@ -174,28 +176,29 @@ impl WatchSession {
         self.apply_timeouts = 0;
         let rows = self.server.state.read().ok()?;
         let mut keys = unconfirmed.iter();
-        while !page.is_full()
+        while !batch.is_full()
             && let Some(key) = keys.next()
         {
-            page.add(&rows, key.clone(), true).ok()?;
+            batch.add(&rows, key.clone(), true).ok()?;
         }
-        self.feed.confirm(&unconfirmed[..page.keys.len()], epoch);
+        self.feed.confirm(&unconfirmed[..batch.keys.len()], epoch);
         Some(())
     }
 
-    fn add_changes(&self, page: &mut UpdateBatch) -> Result<(), StorageError> {
-        let changed = self.feed.take_changed(FRAME_KEYS_MAX - page.keys.len());
+    fn add_changes(&self, batch: &mut UpdateBatch) -> Result<(), StorageError> {
+        let changed = self.feed.take_changed(FRAME_KEYS_MAX - batch.keys.len());
         if changed.is_empty() {
             return Ok(());
         }
         // Open the reader after the changes were taken. An older reader would miss them.
         let rows = self.server.state.read()?;
         let mut changed = changed.into_iter();
-        while !page.is_full()
+        while !batch.is_full()
             && let Some(key) = changed.next()
         {
-            page.add(&rows, key, false)?;
+            batch.add(&rows, key, false)?;
         }
+        // Keys that did not fit stay pending for the next update.
         changed.for_each(|key| self.feed.mark_changed(key));
         Ok(())
     }
@@ -210,7 +213,7 @@ struct UpdateBatch {
 
 impl UpdateBatch {
     fn is_full(&self) -> bool {
-        self.keys.len() == FRAME_KEYS_MAX || self.bytes >= PAGE_BYTES
+        self.keys.len() == FRAME_KEYS_MAX || self.bytes >= UPDATE_BYTES
     }
 
     fn add(

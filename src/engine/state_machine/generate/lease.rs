@@ -45,13 +45,13 @@ pub(crate) fn valid_command(rng: &mut StdRng, index: u64) -> LeaseCommand {
         LeaseStep::Acquire(request) => {
             let holder = "host".into();
             let ttl_ms = 15_000;
-            let seen = Version::new(index - 1);
+            let read_version = Version::new(index - 1);
             *request = Acquire {
                 name: lease,
                 claim: request.claim,
                 holder,
                 ttl_ms,
-                read_version: seen,
+                read_version,
             };
         }
         LeaseStep::Release { name, .. } => *name = lease,

@@ -1,7 +1,7 @@
 //! Generators of random commands and replies. Numbers are biased toward varint boundaries.
 
-mod choices;
 pub(crate) mod job;
+mod lcg;
 pub(crate) mod lease;
 pub(crate) mod task;
 
@@ -12,7 +12,7 @@ use super::level::{LEVEL, Raise};
 use super::{CellName, Command, Op, Proposal, Record, Reply, SlotKey};
 use crate::id::{GroupId, NodeId, ProposalId, StoreId, Version};
 
-pub(crate) use choices::Lcg;
+pub(crate) use lcg::Lcg;
 
 pub(crate) fn number(rng: &mut StdRng) -> u64 {
     const EDGES: [u64; 10] = [

@@ -5,7 +5,7 @@
 
 use super::record::{ExecutionRow, JobId};
 use crate::codec::{Decode, Encode};
-use crate::engine::state_machine::rows::{self, JOB_OUTPUT, JOB_PAST, Rows, RowsMut};
+use crate::engine::state_machine::rows::{self, JOB_ARCHIVE, JOB_OUTPUT, Rows, RowsMut};
 use crate::id::{GroupId, Version};
 
 /// The most items in a ring. A new item overwrites the oldest.
@@ -26,7 +26,7 @@ pub(super) fn append_executions<R: RowsMut>(
     job: JobId,
     executions: &[ExecutionRow],
 ) -> Result<(), R::Error> {
-    append(rows, JOB_PAST, group, job, executions)
+    append(rows, JOB_ARCHIVE, group, job, executions)
 }
 
 pub(super) fn append_output<R: RowsMut>(
@@ -67,7 +67,7 @@ pub(crate) fn archived_executions<R: Rows>(
     job: JobId,
     before: Version,
 ) -> Result<Vec<ExecutionRow>, R::Error> {
-    let mut executions: Vec<ExecutionRow> = read_ring(rows, JOB_PAST, group, job)?;
+    let mut executions: Vec<ExecutionRow> = read_ring(rows, JOB_ARCHIVE, group, job)?;
     executions.retain(|execution| execution.version < before);
     executions.sort_by_key(|execution| std::cmp::Reverse(execution.version));
     Ok(executions)
@@ -103,7 +103,7 @@ pub(super) fn remove_all<R: RowsMut>(
     group: GroupId,
     job: JobId,
 ) -> Result<(), R::Error> {
-    for table in [JOB_PAST, JOB_OUTPUT] {
+    for table in [JOB_ARCHIVE, JOB_OUTPUT] {
         let count_key = key(table, group, job, &[]);
         let count: u64 = rows::find(rows, &count_key)?.unwrap_or_default();
         for index in 0..count.min(RING_CAPACITY) as u8 {

@@ -24,18 +24,18 @@ pub(super) fn record<R: RowsMut>(
         return Ok(());
     };
     let id = job.map_or(ALL_JOBS, |job| job.id).to_string();
-    let task = match job.map(|job| job.spec.name()) {
+    let subject = match job.map(|job| job.spec.name()) {
         None => "all jobs",
         Some(Some(name)) if has_level(rows, NAMES_LEVEL)? => name,
         Some(_) => &id,
     };
-    if command.step == JobStep::Delete && task != id {
+    if command.step == JobStep::Delete && subject != id {
         // Entries from before the upgrade was finalized have only the ID, which cannot be resolved
         // once the job is deleted.
         let mut earlier = history(rows, group)?;
         earlier.retain(|entry| entry.task == id);
         for mut entry in earlier {
-            entry.task = task.into();
+            entry.task = subject.into();
             let version_key = entry.version.as_u64().to_be_bytes();
             rows.put(
                 rows::key(TASK_HISTORY, group, &version_key),
@@ -47,7 +47,7 @@ pub(super) fn record<R: RowsMut>(
         version,
         at_ms: command.at_ms,
         by: command.by.clone(),
-        task: task.into(),
+        task: subject.into(),
         generation: Version::ZERO,
         kind,
         id: command.id,

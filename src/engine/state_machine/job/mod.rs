@@ -37,7 +37,7 @@ pub(crate) use record::{
 };
 pub use record::{JobId, Slot};
 pub(crate) use spec::{Action, JobSpec, SPEC_BYTES_MAX};
-pub(crate) use table::{ChangedJobs, changes, created_by, get, get_by_name, page};
+pub(crate) use table::{ChangedJobs, changes, get, get_by_creation_id, get_by_name, page};
 pub use tick::Tick;
 
 #[cfg(any(test, feature = "jobs"))]
@@ -260,7 +260,9 @@ impl fmt::Display for JobCommand {
             JobStep::Pause => f.write_str("pause")?,
             JobStep::Change(_) | JobStep::ChangeWith(..) => f.write_str("change")?,
             JobStep::SetOnFailure(_) => f.write_str("set what is done after failures of")?,
-            JobStep::ClaimFailureReport { slot } => write!(f, "tell of the failure {slot} of")?,
+            JobStep::ClaimFailureReport { slot } => {
+                write!(f, "claim the failure report {slot} of")?
+            }
             JobStep::Notify(_) => f.write_str("notify of a failure of")?,
             JobStep::Succeed { slot, .. } => write!(f, "finish {slot}, succeeded, of")?,
             JobStep::ResumeFrom { .. } => f.write_str("resume")?,
@@ -278,7 +280,7 @@ impl fmt::Display for JobCommand {
             JobStep::Skip(SkippedTicks { last, ticks, .. }) => {
                 write!(f, "skip {ticks} ticks up to {last} of")?;
             }
-            JobStep::FinalizeFailures => f.write_str("keep the failures of")?,
+            JobStep::FinalizeFailures => f.write_str("finalize the failures of")?,
             JobStep::Unused2(never) | JobStep::Unused8(never) => match *never {},
         }
         match self.step {
@@ -341,7 +343,9 @@ pub(crate) fn apply<R: RowsMut>(
     command: &JobCommand,
 ) -> Result<JobReply, R::Error> {
     let existing = match command.step {
-        JobStep::Create(_) | JobStep::CreateWith(..) => table::created_by(rows, group, command.id)?,
+        JobStep::Create(_) | JobStep::CreateWith(..) => {
+            table::get_by_creation_id(rows, group, command.id)?
+        }
         _ => table::get(rows, group, command.job)?,
     };
     let result = match (&existing, &command.step) {
@@ -396,18 +400,19 @@ pub(crate) fn apply<R: RowsMut>(
         }
         (Some(job), _) => JobTransition::new(version, command, job).apply(),
     };
+    // `Ok(Some(_))` is the updated job, and `Ok(None)` means that the command changes nothing.
     let (refusal, job) = match result {
-        Ok(Some(mut next)) => {
-            next.changed = version;
+        Ok(Some(mut updated)) => {
+            updated.changed = version;
             if let Some(before) = &existing {
-                notifications::enqueue(rows, group, command.at_ms, before, &next)?;
+                notifications::enqueue(rows, group, command.at_ms, before, &updated)?;
             }
-            let evicted = next.trim();
-            table::put(rows, group, existing.as_deref(), &next)?;
-            archive::append_executions(rows, group, next.id, &evicted)?;
-            put_side_rows(rows, group, version, command, &next)?;
-            audit::record(rows, group, version, command, Some(&next))?;
-            (None, Some(next.into()))
+            let evicted = updated.trim();
+            table::put(rows, group, existing.as_deref(), &updated)?;
+            archive::append_executions(rows, group, updated.id, &evicted)?;
+            put_side_rows(rows, group, version, command, &updated)?;
+            audit::record(rows, group, version, command, Some(&updated))?;
+            (None, Some(updated.into()))
         }
         Ok(None) => (None, existing),
         Err(refusal) => (Some(refusal), existing),
@@ -441,6 +446,7 @@ fn put_side_rows<R: RowsMut>(
     Ok(())
 }
 
+/// Builds the row of a new job, evicting ended jobs if the namespace is full. The caller stores it.
 fn create<R: RowsMut>(
     rows: &mut R,
     group: GroupId,

@@ -55,8 +55,8 @@ impl Delay {
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct NotificationRow {
     /// The version at which the notification was queued, which identifies it.
-    pub(crate) queued: Version,
-    pub(crate) queued_ms: u64,
+    pub(crate) queued_version: Version,
+    pub(crate) queued_at_ms: u64,
     pub(crate) job: JobId,
     pub(crate) kind: FailureKind,
     pub(crate) slot: Slot,
@@ -75,14 +75,14 @@ pub(crate) struct NotificationRow {
 /// Identifies a webhook or a command. `None`: the URL that the workers were started with.
 pub(crate) type DestinationId = Option<u64>;
 
-/// A notification and where it goes now.
+/// A notification with its current destination, which follows changes to the on-failure action.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct QueuedNotification {
     pub(crate) row: NotificationRow,
     pub(crate) destination: DestinationId,
 }
 
-/// A destination that must not be sent to yet.
+/// A destination that has an attempt in progress or is cooling down after one.
 #[derive(Encode, Decode)]
 struct BusyDestination {
     destination: DestinationId,
@@ -95,7 +95,7 @@ struct BusyDestination {
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct NotifyCommand {
     pub(crate) kind: FailureKind,
-    pub(crate) queued: Version,
+    pub(crate) queued_version: Version,
     pub(crate) step: NotifyStep,
 }
 
@@ -103,10 +103,10 @@ pub(crate) struct NotifyCommand {
 pub(crate) enum NotifyStep {
     /// Starts this attempt; the first is 1. The number makes a late duplicate harmless.
     Claim { attempt: u32 },
-    /// Ends the claim with the command's ID. Its destination stays busy for `pause_ms`.
+    /// Ends the claim that has the command's ID. Its destination stays busy for `cooldown_ms`.
     Settle {
         result: DeliveryResult,
-        pause_ms: u64,
+        cooldown_ms: u64,
     },
     /// Removes the notification if it has had exactly this many attempts.
     Discard { attempts: u32 },
@@ -133,7 +133,8 @@ impl NotifyCommand {
     }
 }
 
-/// Returns the kind and the reason of an execution's failure, unless it succeeded or may yet.
+/// Returns the kind and reason of an execution's failure, or `None` if it is running, has succeeded
+/// or awaits a retry.
 pub(crate) fn failure_of(job: &JobRow, execution: &ExecutionRow) -> Option<(FailureKind, String)> {
     if job.phase(execution) == ExecutionPhase::Waiting {
         return None;
@@ -172,12 +173,14 @@ pub(super) fn enqueue<R: RowsMut>(
             continue;
         }
         let earlier = get(rows, group, job.id, kind)?;
+        // A pending notification of this kind already covers the job. Only one that the workers
+        // gave up on is replaced.
         if earlier.as_ref().is_some_and(|row| row.retry.is_some()) {
             continue;
         }
         let row = NotificationRow {
-            queued: job.changed,
-            queued_ms: now_ms,
+            queued_version: job.changed,
+            queued_at_ms: now_ms,
             job: job.id,
             kind,
             slot: execution.slot,
@@ -194,7 +197,8 @@ pub(super) fn enqueue<R: RowsMut>(
     Ok(())
 }
 
-/// Returns the first notifications of the jobs `from` to `to`, and the job of the next one.
+/// Returns a page of the notifications of the jobs from `from` to `to` inclusive, and the job at
+/// which the next page starts.
 pub(crate) fn notifications<R: Rows>(
     rows: &R,
     group: GroupId,
@@ -212,7 +216,7 @@ pub(crate) fn notifications<R: Rows>(
     }
     let next = next_key.map(|key| rows::find::<NotificationRow, _>(rows, &key));
     let next = next.transpose()?.flatten().map(|row| row.job);
-    // The next page begins with all notifications of its first job.
+    // The cursor is a job ID, so leave all notifications of that job to the next page.
     page.retain(|queued| Some(queued.row.job) != next);
     Ok((page, next))
 }
@@ -238,6 +242,7 @@ pub(crate) fn claim_wait_ms<R: Rows>(
     let destination = destination(rows, group, row.job)?;
     let mut busy = busy_destinations(rows, group, command.at_ms)?;
     busy.retain(|other| other.claim != Some(command.id));
+    // When the list is full, wait for any destination to become free.
     let is_full = busy.len() >= DESTINATIONS_MAX;
     let blocking = busy
         .iter()
@@ -257,11 +262,17 @@ pub(super) fn apply<R: RowsMut>(
     let now_ms = command.at_ms;
     let mut busy = busy_destinations(rows, group, now_ms)?;
     match (&notify.step, find(rows, group, command, notify)?) {
-        (NotifyStep::Settle { result, pause_ms }, row) => {
+        (
+            NotifyStep::Settle {
+                result,
+                cooldown_ms,
+            },
+            row,
+        ) => {
             // Release the destination even if the job was deleted meanwhile.
             if let Some(claimed) = busy.iter_mut().find(|other| other.claim == Some(id)) {
                 claimed.claim = None;
-                claimed.delay = delay(now_ms, *pause_ms);
+                claimed.delay = delay(now_ms, *cooldown_ms);
                 rows.put(destinations_key(group), rows::pack(&busy));
             }
             if let Some(row) = row {
@@ -297,6 +308,7 @@ pub(super) fn apply<R: RowsMut>(
     Ok(None)
 }
 
+/// Records the result of a delivery attempt.
 fn settle<R: RowsMut>(
     rows: &mut R,
     group: GroupId,
@@ -360,6 +372,8 @@ pub(super) fn remove_all<R: RowsMut>(
     Ok(())
 }
 
+/// Removes a notification, and suppresses the job's next ones of this kind for
+/// `REPORT_INTERVAL_MS`.
 fn start_quiet_period<R: RowsMut>(
     rows: &mut R,
     group: GroupId,
@@ -409,6 +423,7 @@ fn busy_destinations<R: Rows>(
     Ok(busy)
 }
 
+/// Returns the notification that `notify` refers to, unless it was removed or replaced.
 fn find<R: Rows>(
     rows: &R,
     group: GroupId,
@@ -416,7 +431,7 @@ fn find<R: Rows>(
     notify: &NotifyCommand,
 ) -> Result<Option<NotificationRow>, R::Error> {
     let row = get(rows, group, command.job, notify.kind)?;
-    Ok(row.filter(|row| row.queued == notify.queued))
+    Ok(row.filter(|row| row.queued_version == notify.queued_version))
 }
 
 fn get<R: Rows>(

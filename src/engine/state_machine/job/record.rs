@@ -302,6 +302,7 @@ impl JobRow {
         let Some(mut new) = executions.last().cloned() else {
             return true;
         };
+        // Assume the worst case: the new execution fails with the longest reason.
         let longest = Failure::Error("x".repeat(ERROR_BYTES_MAX));
         new.worker = worker.into();
         new.end = Some(ExecutionEnd {

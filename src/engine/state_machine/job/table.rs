@@ -81,7 +81,7 @@ pub(crate) fn changes<R: Rows>(
 }
 
 /// Returns the job created by the command with this ID.
-pub(crate) fn created_by<R: Rows>(
+pub(crate) fn get_by_creation_id<R: Rows>(
     rows: &R,
     group: GroupId,
     id: ClaimId,

@@ -133,7 +133,7 @@ impl fmt::Display for TaskCommand {
             TaskStep::Resolve(_) => "resolve",
             TaskStep::Reset => "reset",
             TaskStep::Delete => "delete",
-            TaskStep::RemoveIfExpired => "judge",
+            TaskStep::RemoveIfExpired => "remove if expired",
             TaskStep::SetMetadata(_) => "set metadata",
             TaskStep::Release(_) => "release",
             TaskStep::Update(..) => "set the TTL of",

@@ -364,6 +364,7 @@ pub struct HistoryRow {
     pub(crate) version: Version,
     pub(crate) at_ms: u64,
     pub(crate) by: String,
+    /// The task's name. In a group of jobs, the job's name or ID.
     pub(crate) task: TaskName,
     /// The task's generation before the action.
     pub(crate) generation: Version,

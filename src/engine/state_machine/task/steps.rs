@@ -9,6 +9,8 @@ use super::{
 };
 use crate::id::Version;
 
+/// The task after a step, or `None` if it no longer exists. Unlike in `JobStepResult`, `None` does
+/// not mean "unchanged".
 pub(super) type TaskStepResult = Result<Option<TaskRow>, TaskRefusal>;
 
 pub(super) fn new_task(version: Version, command: &TaskCommand, spec: TaskSpec) -> TaskRow {

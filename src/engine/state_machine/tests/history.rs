@@ -418,7 +418,7 @@ fn notification_commands() -> Vec<Command> {
     let error = || "HTTP 503".to_owned();
     let settle = |result| NotifyStep::Settle {
         result,
-        pause_ms: 0,
+        cooldown_ms: 0,
     };
     let steps = [
         (4, NotifyStep::Claim { attempt: 1 }),
@@ -447,7 +447,11 @@ fn notification_commands() -> Vec<Command> {
     };
     let notify = |kind, queued, step| {
         let queued = Version::new(queued);
-        JobStep::Notify(NotifyCommand { kind, queued, step })
+        JobStep::Notify(NotifyCommand {
+            kind,
+            queued_version: queued,
+            step,
+        })
     };
     let steps = steps.map(|(id, step)| (id, notify(FailureKind::Failed, 6, step)));
     // This notification stays claimed, so that its rows are in the fixture.

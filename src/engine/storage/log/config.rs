@@ -27,7 +27,7 @@ impl Default for LogConfig {
 
 /// Where the group commit loop runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum LogWriter {
+pub(crate) enum LogWriterMode {
     /// A dedicated thread.
     Thread,
     /// A task on the caller's tokio runtime. Only for disks that never block: in-memory disks, and

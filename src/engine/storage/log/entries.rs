@@ -43,6 +43,8 @@ impl EntrySource {
     }
 }
 
+/// The index of the unpurged entries.
+///
 /// Invariant: the entries are contiguous, and `cache` holds the payloads of a suffix of them.
 #[derive(Debug, Default)]
 pub(super) struct LogEntries {
@@ -62,7 +64,7 @@ impl LogEntries {
         }
     }
 
-    pub(super) fn first(&self) -> u64 {
+    pub(super) fn first_index(&self) -> u64 {
         self.next_index - self.slots.len() as u64
     }
 
@@ -125,7 +127,7 @@ impl LogEntries {
     /// Removes the entries up to and including `index`. If `index` is past the end, the log resumes
     /// after it.
     pub(super) fn purge(&mut self, index: u64) {
-        while self.first() <= index
+        while self.first_index() <= index
             && let Some(slot) = self.slots.pop_front()
         {
             self.bytes -= record_bytes(slot.payload_bytes);
@@ -188,7 +190,7 @@ impl LogEntries {
     }
 
     fn position_of(&self, index: u64) -> Option<usize> {
-        let position = index.checked_sub(self.first())? as usize;
+        let position = index.checked_sub(self.first_index())? as usize;
         (position < self.slots.len()).then_some(position)
     }
 }
@@ -237,10 +239,10 @@ mod tests {
     #[test]
     fn entries_are_consecutive_through_truncation_and_purge() {
         let mut entries = ten_entries();
-        assert_eq!((entries.first(), entries.bytes()), (5, 1_000));
+        assert_eq!((entries.first_index(), entries.bytes()), (5, 1_000));
         entries.truncate_from(12);
         entries.purge(7);
-        assert_eq!((entries.first(), entries.bytes()), (8, 400));
+        assert_eq!((entries.first_index(), entries.bytes()), (8, 400));
         assert_eq!(entries.last(), Some(entry(1, 11).at));
         entries.push(&entry(2, 12));
         assert_eq!(in_memory(&entries), [8, 9, 10, 11, 12]);
@@ -260,7 +262,7 @@ mod tests {
             let upto = ten_entries().purge_index_retaining(bytes);
             assert!(bytes_after_purge(upto) <= bytes, "{bytes}");
             assert!(
-                upto < ten_entries().first() || bytes_after_purge(upto - 1) > bytes,
+                upto < ten_entries().first_index() || bytes_after_purge(upto - 1) > bytes,
                 "{bytes}"
             );
         }

@@ -9,7 +9,7 @@ use crate::metrics::NodeMetrics;
 use crate::sync::lock;
 
 /// An fsync that takes this long is logged.
-pub(crate) const SLOW_SYNC: Duration = Duration::from_millis(100);
+pub(crate) const SLOW_FSYNC_THRESHOLD: Duration = Duration::from_millis(100);
 
 /// A disk that has not completed a write for this long counts as stalled.
 pub(crate) const STALL_TIMEOUT: Duration = Duration::from_secs(3);
@@ -21,7 +21,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const WARNING_INTERVAL: Duration = Duration::from_secs(30);
 
 #[derive(Default)]
-pub(super) struct SyncTimes(Mutex<Samples>);
+pub(super) struct FsyncLatency(Mutex<Samples>);
 
 #[derive(Default)]
 struct Samples {
@@ -31,7 +31,7 @@ struct Samples {
     slow: Option<(u64, Duration)>,
 }
 
-impl SyncTimes {
+impl FsyncLatency {
     pub(super) fn set_busy(&self, is_busy: bool) {
         lock(&self.0).busy_since = is_busy.then(Instant::now);
     }
@@ -39,7 +39,7 @@ impl SyncTimes {
     pub(super) fn record(&self, elapsed: Duration) {
         let mut samples = lock(&self.0);
         samples.last = Some(elapsed);
-        if elapsed >= SLOW_SYNC {
+        if elapsed >= SLOW_FSYNC_THRESHOLD {
             let (count, longest) = samples.slow.unwrap_or_default();
             samples.slow = Some((count + 1, longest.max(elapsed)));
         }
@@ -58,8 +58,8 @@ impl SyncTimes {
         (running >= STALL_TIMEOUT).then_some(running)
     }
 
-    /// Logs slow and stalled fsyncs; never returns. The writer cannot, because it is the one that
-    /// hangs.
+    /// Logs slow and stalled fsyncs; never returns. This runs outside the writer, which is blocked
+    /// during a stall.
     pub(super) async fn run_warnings(&self, metrics: &NodeMetrics) {
         let mut next_slow_warning = Instant::now();
         let mut next_stall_warning = Instant::now();

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use super::hard_state::HardState;
 use super::record::LogRecord;
 use super::segment::{HEAD_BYTES, Segment, segment_name};
-use super::{Log, LogConfig, LogWriter};
+use super::{Log, LogConfig, LogWriterMode};
 use crate::engine::storage::{LogEntry, LogPosition, OpenError, SimDisk, StorageError, Vote};
 use crate::id::NodeId;
 
@@ -114,7 +114,7 @@ fn open(disk: &SimDisk) -> Result<Log, OpenError> {
         cache_bytes_max: 300,
         ..LogConfig::default()
     };
-    Log::open(Arc::new(disk.clone()), config, LogWriter::Thread)
+    Log::open(Arc::new(disk.clone()), config, LogWriterMode::Thread)
 }
 
 /// Checks that a log is either rejected on every start, or is readable and accepts appends. Returns

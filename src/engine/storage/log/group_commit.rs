@@ -11,7 +11,7 @@ use super::shared::SharedLog;
 use super::writer::Writer;
 use crate::engine::storage::StorageError;
 
-/// Field order matters: the files are released before `_closed` is dropped.
+/// The log's writer loop. Field order matters: the files are released before `_closed` is dropped.
 pub(super) struct GroupCommit {
     pub(super) writer: Writer,
     pub(super) shared: Arc<SharedLog>,
@@ -23,7 +23,7 @@ impl GroupCommit {
     /// Runs until the log is closed or fails.
     pub(super) async fn run(mut self) {
         while let Some(batch) = self.shared.wait_for_batch().await {
-            self.shared.sync_times.set_busy(true);
+            self.shared.fsync_latency.set_busy(true);
             let result = self
                 .write(&batch.records, batch.bytes, batch.has_probe)
                 .await;
@@ -36,7 +36,7 @@ impl GroupCommit {
             if result.is_err() || self.rotate().is_err() {
                 return;
             }
-            self.shared.sync_times.set_busy(false);
+            self.shared.fsync_latency.set_busy(false);
         }
     }
 
@@ -65,7 +65,7 @@ impl GroupCommit {
         self.writer.sync().map_err(poison)?;
         self.shared.set_synced(self.writer.sequence, locations);
         let elapsed = started_at.elapsed();
-        self.shared.sync_times.record(elapsed);
+        self.shared.fsync_latency.record(elapsed);
         let metrics = &self.shared.metrics;
         metrics.sync_us.record(elapsed);
         metrics.store_syncs.increment();

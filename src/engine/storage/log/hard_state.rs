@@ -12,7 +12,8 @@ use crate::id::NodeId;
 /// time, but replaced ones accumulate. This many fit into a segment head.
 const PEERS_MAX: usize = 128;
 
-/// It is small enough to repeat in every segment head, which allows old segments to be deleted.
+/// The log's state apart from its entries. It is small enough to repeat in every segment head,
+/// which allows old segments to be deleted.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub(super) struct HardState {
     pub(super) vote: Option<Vote>,
@@ -21,6 +22,7 @@ pub(super) struct HardState {
     /// The highest fsynced sequence number that each peer has reported. Used to detect a
     /// rolled-back disk.
     pub(super) peers: BTreeMap<NodeId, u64>,
+    /// The index that the next appended entry must have.
     pub(super) next_index: u64,
 }
 
@@ -74,6 +76,7 @@ impl HardState {
     }
 }
 
+/// Moves `position` forward to `at`, and returns whether it moved.
 fn advance(position: &mut Option<LogPosition>, at: LogPosition) -> bool {
     let is_newer = position.is_none_or(|current| current.index < at.index);
     if is_newer {

@@ -3,7 +3,7 @@
 //! ```text
 //! Log -> shared -> queue -> group_commit -> writer -> segments
 //!          |                     |
-//!       contents              one write and one sync for all that waits, then the callbacks
+//!       contents              one write and one fsync per batch, then the callbacks
 //! ```
 //!
 //! Entries are readable as soon as they are queued. The newest are cached in memory; older ones are
@@ -38,8 +38,8 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-pub(crate) use config::{LogConfig, LogWriter};
-pub(crate) use fsync_latency::{SLOW_SYNC, STALL_TIMEOUT};
+pub(crate) use config::{LogConfig, LogWriterMode};
+pub(crate) use fsync_latency::{SLOW_FSYNC_THRESHOLD, STALL_TIMEOUT};
 pub(crate) use record::ENTRY_BYTES_MAX;
 
 use self::entries::EntrySource;
@@ -62,7 +62,7 @@ pub(crate) struct Log(Arc<Handle>);
 
 struct Handle {
     shared: Arc<SharedLog>,
-    closed: watch::Receiver<()>,
+    closed_rx: watch::Receiver<()>,
     /// When the last probe began, and whether it succeeded. Locked while a probe is queued, so that
     /// probes do not pile up behind a stalled disk.
     last_probe: Arc<tokio::sync::Mutex<Option<(Instant, bool)>>>,
@@ -80,24 +80,24 @@ impl Log {
     ///
     /// # Panics
     ///
-    /// Panics if `executor` is [`LogWriter::Task`] and there is no tokio runtime.
+    /// Panics if `mode` is [`LogWriterMode::Task`] and there is no tokio runtime.
     pub(crate) fn open(
         disk: Arc<dyn Disk>,
         config: LogConfig,
-        executor: LogWriter,
+        mode: LogWriterMode,
     ) -> Result<Self, OpenError> {
         let (contents, writer) = recovery::recover(disk, &config)?;
         let shared = Arc::new(SharedLog::new(contents, writer.sequence, &config));
-        let (closed_tx, closed) = watch::channel(());
+        let (closed_tx, closed_rx) = watch::channel(());
         let group_commit = GroupCommit {
             writer,
             shared: shared.clone(),
             _closed: closed_tx,
         };
         let run = group_commit.run();
-        match executor {
-            LogWriter::Task => drop(tokio::spawn(run)),
-            LogWriter::Thread => {
+        match mode {
+            LogWriterMode::Task => drop(tokio::spawn(run)),
+            LogWriterMode::Thread => {
                 let thread = std::thread::Builder::new().name("once-log".into());
                 thread
                     .spawn(|| futures::executor::block_on(run))
@@ -106,7 +106,7 @@ impl Log {
         }
         Ok(Self(Arc::new(Handle {
             shared,
-            closed,
+            closed_rx,
             last_probe: Arc::default(),
         })))
     }
@@ -266,6 +266,8 @@ impl Log {
                 return has_synced;
             }
             let started_at = Instant::now();
+            // The callback owns the lock, so the next iteration waits until it has stored the
+            // result.
             let callback =
                 move |result: Result<(), _>| *last_probe = Some((started_at, result.is_ok()));
             self.0.shared.push_probe(Completion::new(callback));
@@ -274,19 +276,19 @@ impl Log {
 
     /// Returns the duration of the last fsync, or of the running one if that is longer.
     pub(crate) fn sync_time(&self) -> Option<Duration> {
-        self.0.shared.sync_times.latest()
+        self.0.shared.fsync_latency.latest()
     }
 
     /// Returns whether the running write has taken [`STALL_TIMEOUT`] or longer.
     pub(crate) fn is_stalled(&self) -> bool {
-        self.0.shared.sync_times.stalled_for().is_some()
+        self.0.shared.fsync_latency.stalled_for().is_some()
     }
 
     /// Returns a task that logs slow and stalled fsyncs. It never ends, and does not keep the log
     /// open.
     pub(crate) fn run_warnings(&self) -> impl Future<Output = ()> + Send + 'static {
         let shared = self.0.shared.clone();
-        async move { shared.sync_times.run_warnings(&shared.metrics).await }
+        async move { shared.fsync_latency.run_warnings(&shared.metrics).await }
     }
 
     /// Returns the metrics of the voter that owns this log.
@@ -303,8 +305,8 @@ impl Log {
     /// [`StorageError::Closed`]. Every call waits for completion, including concurrent ones.
     pub(crate) async fn close(&self) {
         self.0.shared.close();
-        let mut closed = self.0.closed.clone();
+        let mut closed_rx = self.0.closed_rx.clone();
         // Nothing is ever sent; the loop ends when the writer drops the sender.
-        while closed.changed().await.is_ok() {}
+        while closed_rx.changed().await.is_ok() {}
     }
 }

@@ -4,7 +4,7 @@
 use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use super::record::{LogRecord, NoteTopic};
+use super::record::{CoalescingKey, LogRecord};
 use crate::engine::storage::StorageError;
 
 /// A batch accepts no further record once it reaches this size.
@@ -66,7 +66,7 @@ impl BatchQueue {
 
     /// Coalesces lazy records, which would otherwise accumulate while the log is idle. Only the
     /// trailing run of lazy records is searched, so the order relative to other items is preserved.
-    fn remove_superseded(&mut self, key: NoteTopic) {
+    fn remove_superseded(&mut self, key: CoalescingKey) {
         for position in (0..self.items.len()).rev() {
             let older = match &self.items[position] {
                 Item::Record(record) => record.coalescing_key(),

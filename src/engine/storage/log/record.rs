@@ -41,24 +41,24 @@ pub(super) enum LogRecord {
     Peer(NodeId, u64),
 }
 
-/// The key under which a newer note replaces an older one.
+/// The key under which a newer lazy record replaces an older one.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) struct NoteTopic {
+pub(super) struct CoalescingKey {
     kind: u8,
-    /// The node that the note describes, or 0 if it describes this log.
+    /// The peer that the record describes, or 0 if it describes this log.
     peer: u64,
 }
 
 impl LogRecord {
     /// Returns `Some` for lazy records, which are written only with the next record that a caller
     /// waits for. A lazy record supersedes earlier ones with the same key.
-    pub(super) fn coalescing_key(&self) -> Option<NoteTopic> {
+    pub(super) fn coalescing_key(&self) -> Option<CoalescingKey> {
         match self {
-            Self::Purge(_) | Self::Committed(_) => Some(NoteTopic {
+            Self::Purge(_) | Self::Committed(_) => Some(CoalescingKey {
                 kind: self.fields().0,
                 peer: 0,
             }),
-            Self::Peer(id, _) => Some(NoteTopic {
+            Self::Peer(id, _) => Some(CoalescingKey {
                 kind: self.fields().0,
                 peer: id.as_u64(),
             }),

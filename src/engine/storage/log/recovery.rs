@@ -26,7 +26,7 @@ pub(super) fn recover(
 ) -> Result<(LogContents, Writer), OpenError> {
     let io_error = OpenError::io("the log cannot be recovered");
     // The previous process may have crashed before it fsynced the directory.
-    disk.sync_names().map_err(&io_error)?;
+    disk.sync_dir().map_err(&io_error)?;
     let (stale, mut numbers) = find_segments(&*disk).map_err(&io_error)?;
     let unfinished = match numbers.last() {
         Some(&last) if is_unfinished(&*disk, last)? => numbers.pop(),
@@ -55,7 +55,7 @@ pub(super) fn recover(
         contents, sequence, ..
     } = replay;
     let expected_first = contents.state.first_index();
-    let actual_first = contents.entries.first();
+    let actual_first = contents.entries.first_index();
     if expected_first < actual_first {
         let message = format!(
             "the log lacks the entries from {expected_first} to {}",
@@ -69,7 +69,7 @@ pub(super) fn recover(
     // grows again.
     if let Some(number) = unfinished.filter(|&number| number != last) {
         disk.remove(&segment_name(number)).map_err(&io_error)?;
-        disk.sync_names().map_err(&io_error)?;
+        disk.sync_dir().map_err(&io_error)?;
     }
     end.repair_tail(&*current.segment.file).map_err(&io_error)?;
     for number in stale {

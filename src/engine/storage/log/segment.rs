@@ -109,7 +109,7 @@ impl Segment {
         file.set_len(0)?;
         file.write_at(0, &head.encode())?;
         file.sync()?;
-        disk.sync_names()?;
+        disk.sync_dir()?;
         Ok(Self {
             number,
             id: head.id,

@@ -8,7 +8,7 @@ use tokio::sync::Notify;
 use super::config::LogConfig;
 use super::contents::LogContents;
 use super::entries::{EntrySource, LogEntries, RecordLocation};
-use super::fsync_latency::SyncTimes;
+use super::fsync_latency::FsyncLatency;
 use super::queue::{Batch, BatchQueue, Completion};
 use super::record::{ENTRY_BYTES_MAX, HEADER_BYTES, LogRecord};
 use crate::engine::storage::health::Health;
@@ -22,7 +22,7 @@ pub(super) struct SharedLog {
     changed: Notify,
     pub(super) health: Arc<Health>,
     pub(super) metrics: Arc<NodeMetrics>,
-    pub(super) sync_times: SyncTimes,
+    pub(super) fsync_latency: FsyncLatency,
     cache_bytes_max: u64,
 }
 
@@ -47,7 +47,7 @@ impl SharedLog {
             changed: Notify::new(),
             health: Health::new(),
             metrics: config.metrics.clone(),
-            sync_times: SyncTimes::default(),
+            fsync_latency: FsyncLatency::default(),
             cache_bytes_max: config.cache_bytes_max,
         }
     }
@@ -64,10 +64,10 @@ impl SharedLog {
     /// later caller waits.
     pub(super) fn push(&self, records: Vec<LogRecord>, completion: Option<Completion>) {
         let mut state = self.lock();
-        if let Err(failure) = self.check(&state, &records) {
+        if let Err(error) = self.check(&state, &records) {
             drop(state);
             if let Some(completion) = completion {
-                completion.complete(Err(failure));
+                completion.complete(Err(error));
             }
             return;
         }
@@ -87,9 +87,9 @@ impl SharedLog {
 
     pub(super) fn push_probe(&self, completion: Completion) {
         let mut state = self.lock();
-        if let Err(failure) = self.check(&state, &[]) {
+        if let Err(error) = self.check(&state, &[]) {
             drop(state);
-            completion.complete(Err(failure));
+            completion.complete(Err(error));
             return;
         }
         state.queue.push_probe(completion);
@@ -97,6 +97,8 @@ impl SharedLog {
         self.changed.notify_one();
     }
 
+    /// Checks that the log is open and healthy, and that the entries are contiguous and within the
+    /// size limit.
     fn check(&self, state: &LogInner, records: &[LogRecord]) -> Result<(), StorageError> {
         self.health.check()?;
         if state.is_closed {
@@ -136,7 +138,7 @@ impl SharedLog {
         }
         let entries = &state.contents.entries;
         let mut bytes = 0;
-        let sources = (from.max(entries.first())..to)
+        let sources = (from.max(entries.first_index())..to)
             .map_while(|index| entries.get(index))
             .take_while(|source| {
                 let is_first = bytes == 0;

@@ -18,6 +18,8 @@ use crate::engine::storage::disk::{Disk, DiskFile};
 /// length need not wait for a metadata update. Measured: a third faster.
 const PREALLOCATE_BYTES: u64 = 1024 * 1024;
 
+/// The append position in the segment files.
+///
 /// Invariant: after `sync`, `..used` of the current segment and all older segments are durable, and
 /// `used..allocated` reads as zeros. After an error the contents of the disk are unknown, and the
 /// writer must not be used again.
@@ -70,7 +72,8 @@ impl Writer {
     }
 
     /// Dirties a page without changing the log, because an fsync of a clean file may not reach the
-    /// disk. A record would raise `sequence`, by which peers recognize a restored disk.
+    /// disk. Writing a record instead would raise `sequence`, which peers use to detect a
+    /// rolled-back disk.
     pub(super) fn dirty_page(&self) -> io::Result<()> {
         let last_zero = self.allocated.saturating_sub(1).max(self.used);
         write_zeros(&*self.current.segment.file, last_zero, self.allocated)

@@ -8,10 +8,11 @@ use std::io;
 pub(in crate::engine::storage) enum Fault {
     PowerCut,
     Kill,
-    /// An unsynced page did not survive a power cut. The next two variants survived fully and
-    /// partly.
+    /// An unsynced page did not survive a power cut.
     PageLost,
+    /// An unsynced page survived a power cut intact.
     PageKept,
+    /// Only some sectors of an unsynced page survived a power cut.
     PageTorn,
     /// A file's new length did not survive.
     LengthLost,

@@ -56,11 +56,11 @@ impl Disk for SimDisk {
         removed.map(drop).ok_or(io::ErrorKind::NotFound.into())
     }
 
-    fn sync_names(&self) -> io::Result<()> {
+    fn sync_dir(&self) -> io::Result<()> {
         let mut state = self.lock_for_sync();
         state.faults.sync()?;
         if !state.ignores_syncs {
-            state.sync_names();
+            state.sync_dir();
         }
         Ok(())
     }

@@ -82,7 +82,8 @@ impl SimDisk {
         }))
     }
 
-    /// Cuts the power after this many more changes, whatever is in progress.
+    /// Cuts the power after this many more changes (writes, resizes, fsyncs and directory
+    /// operations), whatever is in progress.
     pub(crate) fn fail_after_changes(&self, changes: u64) {
         self.state().faults.changes_left = Some(changes);
     }
@@ -216,7 +217,7 @@ impl SimDisk {
     pub(crate) fn copy(&self) -> Self {
         let mut next = self.state().successor();
         next.files.iter_mut().for_each(Contents::make_durable);
-        next.sync_names();
+        next.sync_dir();
         Self::from_state(next)
     }
 
@@ -303,7 +304,7 @@ impl SimDisk {
 }
 
 impl State {
-    fn sync_names(&mut self) {
+    fn sync_dir(&mut self) {
         for name in std::mem::take(&mut self.unsynced_names) {
             match self.names.get(&name) {
                 Some(inode) => self.durable_names.insert(name, *inode),

@@ -27,6 +27,8 @@ use crate::engine::storage::health::Health;
 use crate::engine::storage::{LogPosition, spool};
 use crate::sync::lock;
 
+/// The state behind every `VoterState` handle.
+///
 /// Invariant: a durable commit holds exactly the effect of the log up to its last batch.
 pub(super) struct StateDatabase {
     /// Must precede `database`, so that its read transaction is dropped first.
@@ -41,10 +43,10 @@ pub(super) struct StateDatabase {
     /// The size of the file at the last free-space check.
     pub(super) last_checked_bytes: AtomicU64,
     pub(super) health: Arc<Health>,
-    /// Random, and new after each start.
+    /// Identifies this process as the source of snapshot pages. Random, and new after each start.
     pub(super) id: u64,
     /// The versions whose snapshots are being sent to followers, and when each last sent a page.
-    sent_versions: Mutex<BTreeMap<u64, Instant>>,
+    pinned_versions: Mutex<BTreeMap<u64, Instant>>,
 }
 
 /// The memtable and the redb snapshot beneath it. They are swapped under one lock, so that a reader
@@ -55,7 +57,7 @@ struct CurrentState {
 }
 
 /// How long after its last page a follower may still request the changes since that snapshot.
-const SENT_VERSION_TTL: Duration = Duration::from_secs(600);
+const PINNED_VERSION_TTL: Duration = Duration::from_secs(600);
 
 impl StateDatabase {
     pub(super) fn open(disk: &Arc<dyn Disk>, config: StateConfig) -> Result<Self, OpenError> {
@@ -102,23 +104,23 @@ impl StateDatabase {
             last_checked_bytes: AtomicU64::new(0),
             health: Health::new(),
             id: disk.random_id(),
-            sent_versions: Mutex::default(),
+            pinned_versions: Mutex::default(),
         })
     }
 
     pub(super) fn pin_version(&self, version: u64) {
-        let mut sent_versions = lock(&self.sent_versions);
-        sent_versions.retain(|_, sent_at| sent_at.elapsed() < SENT_VERSION_TTL);
-        sent_versions.insert(version, Instant::now());
+        let mut pinned_versions = lock(&self.pinned_versions);
+        pinned_versions.retain(|_, sent_at| sent_at.elapsed() < PINNED_VERSION_TTL);
+        pinned_versions.insert(version, Instant::now());
     }
 
     /// Returns the oldest version that is being sent to a follower. The changes since then must be
     /// retained, or a busy leader would send full snapshots repeatedly.
     pub(super) fn oldest_pinned_version(&self) -> Option<u64> {
-        let sent_versions = lock(&self.sent_versions);
-        let mut unexpired = sent_versions
+        let pinned_versions = lock(&self.pinned_versions);
+        let mut unexpired = pinned_versions
             .iter()
-            .filter(|(_, at)| at.elapsed() < SENT_VERSION_TTL);
+            .filter(|(_, at)| at.elapsed() < PINNED_VERSION_TTL);
         unexpired.next().map(|(version, _)| *version)
     }
 
@@ -154,6 +156,7 @@ impl StateDatabase {
     pub(super) fn flush(&self) -> Result<(), StorageError> {
         let is_empty = lock(&self.current).memtable.at.is_none();
         if is_empty {
+            // There is nothing to write, but a poisoned or closed state must still fail.
             return self.guarded(|| Ok(()));
         }
         self.write(Durability::None, |_| Ok(()))
@@ -170,6 +173,8 @@ impl StateDatabase {
         self.guarded(|| {
             let frozen = lock(&self.current).memtable.freeze();
             let mut transaction = self.database.begin_write()?;
+            // Quick repair stores the allocator state with the commit, so that a restart after a
+            // crash does not scan the whole file.
             transaction.set_quick_repair(matches!(durability, Durability::Immediate));
             transaction.set_durability(durability)?;
             if let Some(at) = frozen.at {
@@ -284,15 +289,15 @@ mod tests {
         let disk: Arc<dyn Disk> = Arc::new(SimDisk::new(1));
         let database = StateDatabase::open(&disk, StateConfig::default()).unwrap();
         database.pin_version(5);
-        tokio::time::advance(SENT_VERSION_TTL / 2).await;
+        tokio::time::advance(PINNED_VERSION_TTL / 2).await;
         database.pin_version(9);
         for oldest in [Some(5), Some(9), None] {
             assert_eq!(database.oldest_pinned_version(), oldest);
-            tokio::time::advance(SENT_VERSION_TTL / 2).await;
+            tokio::time::advance(PINNED_VERSION_TTL / 2).await;
         }
         database.pin_version(12);
         assert_eq!(
-            lock(&database.sent_versions).len(),
+            lock(&database.pinned_versions).len(),
             1,
             "expired versions accumulate"
         );

@@ -1,7 +1,7 @@
 //! The memtable: committed changes that are not yet in redb, as a stack of copy-on-write layers.
 //!
-//! It is flushed in one transaction with the next Raft snapshot, because a single batch would dirty
-//! almost as many B-tree pages.
+//! It is flushed in one transaction with the next Raft snapshot, because flushing a single batch
+//! would dirty almost as many B-tree pages as flushing many.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -128,7 +128,7 @@ impl Memtable {
     pub(super) fn scan(
         &self,
         range: &KeyRange,
-        stored: &VisitRows<'_>,
+        stored: &RowScan<'_>,
         visit: &mut RowVisitor<'_>,
     ) -> Result<(), StorageError> {
         scan_layers(&self.layers, range, stored, visit)
@@ -137,7 +137,8 @@ impl Memtable {
 
 /// Receives a row and returns whether to continue the scan.
 pub(super) type RowVisitor<'a> = dyn FnMut(&[u8], &[u8]) -> bool + 'a;
-type VisitRows<'a> = dyn Fn(&mut RowVisitor<'_>) -> Result<(), StorageError> + 'a;
+/// Feeds the rows of a range to a visitor, in key order.
+type RowScan<'a> = dyn Fn(&mut RowVisitor<'_>) -> Result<(), StorageError> + 'a;
 
 /// Merges two layers, of which `above` wins. Moves the rows of the smaller one.
 fn merge(mut below: RowChanges, mut above: RowChanges) -> RowChanges {
@@ -154,7 +155,7 @@ fn merge(mut below: RowChanges, mut above: RowChanges) -> RowChanges {
 fn scan_layers(
     layers: &[Arc<RowChanges>],
     range: &KeyRange,
-    stored: &VisitRows<'_>,
+    stored: &RowScan<'_>,
     visit: &mut RowVisitor<'_>,
 ) -> Result<(), StorageError> {
     let Some((last, older)) = layers.split_last() else {

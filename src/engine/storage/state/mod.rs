@@ -33,7 +33,7 @@ use super::disk::Disk;
 use super::error::{OpenError, StorageError};
 use super::spool::{self, SpoolError, SpoolReader, SpoolWriter};
 use database::StateDatabase;
-use tables::{BATCHES, META, MOSTLY_FREE, applied};
+use tables::{BATCHES, META, MOSTLY_FREE, read_applied};
 
 pub(crate) use pages::{PageRequest, StatePage};
 pub(crate) use reader::{NotInMemory, RowsInMemory, StateReader};
@@ -163,7 +163,7 @@ impl VoterState {
     pub(crate) fn persist(&self) -> Result<AppliedTo, StorageError> {
         self.shared.write(Durability::Immediate, |transaction| {
             let mut batches = transaction.open_table(BATCHES)?;
-            let applied = applied(&batches, &transaction.open_table(META)?)?;
+            let applied = read_applied(&batches, &transaction.open_table(META)?)?;
             let version = applied.at.map_or(0, |at| at.index);
             let oldest_retained = version.saturating_sub(self.shared.config.retained_versions_max);
             let oldest_retained = oldest_retained.min(

@@ -20,7 +20,7 @@ use std::sync::{Arc, Mutex, MutexGuard, RwLock};
 
 use redb::{BackendError, StorageBackend};
 
-use crate::engine::storage::atomic_file::SmallFile;
+use crate::engine::storage::atomic_file::AtomicFile;
 use crate::engine::storage::disk::{Disk, DiskFile};
 use crate::engine::storage::error::OpenError;
 use crate::sync::{lock, read, write};
@@ -38,7 +38,7 @@ const CHECKSUMS_PER_BLOCK: usize = 1024;
 pub(super) struct PageFile {
     /// `None` once closed.
     files: RwLock<Option<Files>>,
-    head: SmallFile,
+    head: AtomicFile,
     metadata: Mutex<PageMetadata>,
     /// Whether redb has finished creating the database. Until then `state.head` is not written, so
     /// a crash starts over.
@@ -64,7 +64,7 @@ impl PageFile {
     /// Opens the file, or creates an empty one. Also returns whether it is new.
     pub(super) fn open(disk: &Arc<dyn Disk>) -> Result<(Arc<Self>, bool), OpenError> {
         let io_error = OpenError::io("the state cannot be opened");
-        let head = SmallFile::new(disk.clone(), HEAD);
+        let head = AtomicFile::new(disk.clone(), HEAD);
         let saved_head = head.read()?;
         let is_new = saved_head.is_none();
         let pages = disk.open(PAGES).map_err(&io_error)?;

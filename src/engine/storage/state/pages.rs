@@ -45,14 +45,15 @@ impl PageRequest {
 /// The progress of a snapshot transfer.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub(super) struct Transfer {
-    pub(super) snapshot: Moment,
+    pub(super) snapshot: TransferId,
     /// Where the next page begins, or `None` after the last page.
-    pub(super) next: Option<PagePosition>,
+    pub(super) next: Option<PageCursor>,
 }
 
-/// Identifies the snapshot to which a page belongs.
+/// Identifies the transfer to which a page belongs: a snapshot, sent either in full or
+/// incrementally.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
-pub(super) struct Moment {
+pub(super) struct TransferId {
     /// Identifies the sending voter's process. It is new after each start.
     pub(super) source: u64,
     pub(super) at: LogPosition,
@@ -60,9 +61,10 @@ pub(super) struct Moment {
     pub(super) is_full: bool,
 }
 
-/// A cursor: a batch, and a key within it. A full snapshot counts as a single batch, number 0.
+/// A position in a transfer: a batch, and a key within it. A full snapshot counts as a single
+/// batch, number 0.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
-pub(super) struct PagePosition {
+pub(super) struct PageCursor {
     batch: u64,
     key: Vec<u8>,
 }
@@ -70,10 +72,10 @@ pub(super) struct PagePosition {
 /// One page of a snapshot.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct StatePage {
-    pub(super) snapshot: Moment,
+    pub(super) snapshot: TransferId,
     pub(super) is_first: bool,
-    from: PagePosition,
-    next: Option<PagePosition>,
+    from: PageCursor,
+    next: Option<PageCursor>,
     /// Keys and stored values, including their version prefix. An empty value is a tombstone.
     pub(super) rows: Vec<(Vec<u8>, Vec<u8>)>,
 }
@@ -155,7 +157,7 @@ pub(super) fn next_page(
             (
                 true,
                 first_missing_batch.is_none(),
-                PagePosition { batch, key },
+                PageCursor { batch, key },
             )
         }
     };
@@ -164,7 +166,7 @@ pub(super) fn next_page(
     } else {
         changed_rows(rows, batches, &from, bytes_max)?
     };
-    let snapshot = Moment {
+    let snapshot = TransferId {
         source,
         at,
         is_full,
@@ -178,16 +180,16 @@ pub(super) fn next_page(
     }))
 }
 
-type PageRows = (Vec<(Vec<u8>, Vec<u8>)>, Option<PagePosition>);
+type PageRows = (Vec<(Vec<u8>, Vec<u8>)>, Option<PageCursor>);
 
-fn all_rows(rows: &RowTable, from: &PagePosition, bytes_max: usize) -> Result<PageRows, Error> {
+fn all_rows(rows: &RowTable, from: &PageCursor, bytes_max: usize) -> Result<PageRows, Error> {
     let mut page_rows = Vec::new();
     let mut bytes = 0;
     for row in rows.range(from.key.as_slice()..)? {
         let (key, stored) = row?;
         let key = key.value().to_vec();
         if bytes >= bytes_max {
-            return Ok((page_rows, Some(PagePosition { batch: 0, key })));
+            return Ok((page_rows, Some(PageCursor { batch: 0, key })));
         }
         let stored = stored.value().to_vec();
         bytes += key.len() + stored.len();
@@ -199,7 +201,7 @@ fn all_rows(rows: &RowTable, from: &PagePosition, bytes_max: usize) -> Result<Pa
 fn changed_rows(
     rows: &RowTable,
     batches: &Batches,
-    from: &PagePosition,
+    from: &PageCursor,
     bytes_max: usize,
 ) -> Result<PageRows, Error> {
     let mut page_rows = Vec::new();
@@ -210,7 +212,7 @@ fn changed_rows(
         let is_unsent = |key: &&[u8]| version > from.batch || *key >= from.key.as_slice();
         for key in batch_keys(batch.value()).filter(is_unsent) {
             if bytes >= bytes_max {
-                let next = PagePosition {
+                let next = PageCursor {
                     batch: version,
                     key: key.to_vec(),
                 };
@@ -232,7 +234,7 @@ fn changed_rows(
 /// Stages a page, unless it is out of order.
 pub(super) fn stage_page(transaction: &WriteTransaction, page: &StatePage) -> Result<(), Error> {
     let mut meta = transaction.open_table(META)?;
-    let transfer = transfer(&meta)?;
+    let transfer = read_transfer(&meta)?;
     let is_expected = if page.is_first {
         // A crash may have reverted the follower to before the base of an incremental snapshot.
         page.snapshot.is_full || last_batch(transaction)?.unwrap_or(0) + 1 >= page.from.batch
@@ -259,7 +261,8 @@ pub(super) fn stage_page(transaction: &WriteTransaction, page: &StatePage) -> Re
     Ok(())
 }
 
-pub(super) fn transfer(
+/// Reads the progress of the transfer that is being staged, if any.
+pub(super) fn read_transfer(
     meta: &impl ReadableTable<&'static str, &'static [u8]>,
 ) -> Result<Option<Transfer>, Error> {
     let transfer = meta.get(TRANSFER)?;
@@ -282,7 +285,7 @@ pub(super) fn install(
 ) -> Result<bool, Error> {
     let mut meta = transaction.open_table(META)?;
     let is_newer = last_batch(transaction)? < Some(at.index);
-    let snapshot = match transfer(&meta)? {
+    let snapshot = match read_transfer(&meta)? {
         Some(Transfer {
             snapshot,
             next: None,

@@ -83,7 +83,7 @@ impl StateReader {
             // would lack their keys.
             if after.is_none()
                 && (rows.len()? > FILTERED_ROWS_MAX
-                    || pages::transfer(&transaction.open_table(META)?)?.is_some())
+                    || pages::read_transfer(&transaction.open_table(META)?)?.is_some())
             {
                 return Ok(None);
             }
@@ -107,7 +107,7 @@ impl StateReader {
     pub(super) fn next_page_request(&self) -> Result<PageRequest, StorageError> {
         let applied = self.stored.applied.at.map(|at| at.index);
         self.shared.guarded(|| {
-            let transfer = pages::transfer(&self.stored.transaction.open_table(META)?)?;
+            let transfer = pages::read_transfer(&self.stored.transaction.open_table(META)?)?;
             Ok(PageRequest { applied, transfer })
         })
     }

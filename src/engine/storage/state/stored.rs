@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use redb::{Database, Error, ReadOnlyTable, ReadTransaction, ReadableDatabase};
 
-use super::tables::{AppliedTo, BATCHES, META, ROWS, applied};
+use super::tables::{AppliedTo, BATCHES, META, ROWS, read_applied};
 
 /// An open read transaction. Until it is dropped, redb cannot reuse the pages of rows that have
 /// changed since it began.
@@ -20,7 +20,7 @@ impl StoredRows {
         let batches = transaction.open_table(BATCHES)?;
         Ok(Arc::new(Self {
             rows: transaction.open_table(ROWS)?,
-            applied: applied(&batches, &transaction.open_table(META)?)?,
+            applied: read_applied(&batches, &transaction.open_table(META)?)?,
             transaction,
         }))
     }

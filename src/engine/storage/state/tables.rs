@@ -62,7 +62,7 @@ pub(super) fn create_tables(database: &Database) -> Result<(), Error> {
 }
 
 /// Reads the applied position and membership.
-pub(super) fn applied(
+pub(super) fn read_applied(
     batches: &impl ReadableTable<u64, &'static [u8]>,
     meta: &impl ReadableTable<&'static str, &'static [u8]>,
 ) -> Result<AppliedTo, Error> {

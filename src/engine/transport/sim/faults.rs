@@ -66,7 +66,7 @@ impl SimNet {
     /// of different requests. Even without a delay, messages pass through the scheduler.
     pub fn set_delay(&self, min: Duration, max: Duration) {
         let mut net = self.lock();
-        (net.conditions.min, net.conditions.max) = (min, max.max(min));
+        (net.conditions.delay_min, net.conditions.delay_max) = (min, max.max(min));
     }
 
     /// Adds `latency` to the delay of every message in one direction.
@@ -100,8 +100,8 @@ impl SimNet {
 /// The delay, bandwidth, loss and duplication that apply to all messages.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Conditions {
-    pub(super) min: Duration,
-    pub(super) max: Duration,
+    pub(super) delay_min: Duration,
+    pub(super) delay_max: Duration,
     /// `None` means unlimited bandwidth.
     pub(super) bytes_per_ms: Option<u64>,
     pub(super) lost_per_mille: u32,
@@ -119,10 +119,10 @@ impl Conditions {
     }
 
     pub(super) fn draw_delay(&self, rng: &mut StdRng, bytes: usize) -> Duration {
-        let delay = if self.min == self.max {
-            self.min
+        let delay = if self.delay_min == self.delay_max {
+            self.delay_min
         } else {
-            rng.random_range(self.min..=self.max)
+            rng.random_range(self.delay_min..=self.delay_max)
         };
         let bytes_per_ms = self.bytes_per_ms.unwrap_or(u64::MAX).max(1);
         delay + Duration::from_millis(bytes as u64 / bytes_per_ms)

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use tokio::sync::{Notify, mpsc, oneshot};
 
 use super::super::{Closed, TransportError};
-use super::stream::{Inlet, Piece, StreamId};
+use super::stream::{Piece, ReorderBuffer, StreamId};
 
 /// One of the two ends of a link.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -127,7 +127,7 @@ pub(super) enum Inbound {
 type ReplyResult = Result<Vec<u8>, TransportError>;
 
 /// One end of a connection. Invariant: once `closed` is set it never changes, `inbox` is `None`,
-/// and `pending` and `inlets` stay empty.
+/// and `pending` and `reorder_buffers` stay empty.
 pub(super) struct End {
     pub(super) addr: SocketAddr,
     /// The node that owns this end. Another node may since have bound its address.
@@ -141,7 +141,7 @@ pub(super) struct End {
     /// Inbound requests that the peer has canceled, and that this side may still try to reply to.
     pub(super) abandoned: BTreeSet<u64>,
     /// Long-lived streams, including finished ones, whose pieces may still be in flight.
-    pub(super) inlets: BTreeMap<StreamId, Inlet>,
+    pub(super) reorder_buffers: BTreeMap<StreamId, ReorderBuffer>,
     /// The ID of the last stream that this end opened.
     last_stream_id: u64,
     /// The number of messages sent to this end. Together with `newest_delivered`, it detects
@@ -156,7 +156,7 @@ pub(super) struct End {
 
 impl End {
     pub(super) fn new(addr: SocketAddr, node: u64) -> (Self, mpsc::UnboundedReceiver<Inbound>) {
-        let (inbox, requests) = mpsc::unbounded_channel();
+        let (inbox, inbound_rx) = mpsc::unbounded_channel();
         let end = Self {
             addr,
             node,
@@ -165,14 +165,14 @@ impl End {
             inbox: Some(inbox),
             pending: BTreeMap::new(),
             abandoned: BTreeSet::new(),
-            inlets: BTreeMap::new(),
+            reorder_buffers: BTreeMap::new(),
             last_stream_id: 0,
             sent: 0,
             newest_delivered: 0,
             held: Vec::new(),
             is_dropped: false,
         };
-        (end, requests)
+        (end, inbound_rx)
     }
 
     /// Allocates the ID of a new outbound stream.
@@ -200,8 +200,8 @@ impl End {
         side: Side,
     ) -> Result<(StreamId, mpsc::UnboundedReceiver<Piece>), TransportError> {
         let stream = (side, self.next_stream()?);
-        let (inlet, pieces) = Inlet::new();
-        self.inlets.insert(stream, inlet);
+        let (buffer, pieces) = ReorderBuffer::new();
+        self.reorder_buffers.insert(stream, buffer);
         Ok((stream, pieces))
     }
 
@@ -212,7 +212,7 @@ impl End {
         }
         self.closed = Some(closed.clone());
         self.inbox = None;
-        self.inlets.clear();
+        self.reorder_buffers.clear();
         for (_, reply_tx) in std::mem::take(&mut self.pending) {
             // An error means that the requester is gone.
             let _ = reply_tx.send(Err(TransportError::Closed(closed.clone())));
@@ -242,12 +242,12 @@ impl End {
                 piece,
             } => {
                 if let Some(inbox) = &self.inbox {
-                    let inlet = self.inlets.entry(stream).or_insert_with(|| {
-                        let (inlet, pieces) = Inlet::new();
+                    let buffer = self.reorder_buffers.entry(stream).or_insert_with(|| {
+                        let (buffer, pieces) = ReorderBuffer::new();
                         let _ = inbox.send(Inbound::Stream { stream, pieces });
-                        inlet
+                        buffer
                     });
-                    inlet.receive(number, piece);
+                    buffer.receive(number, piece);
                 }
             }
             Message::Close { code, reason } => self.close(&Closed {

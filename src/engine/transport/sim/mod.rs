@@ -7,7 +7,7 @@
 //! - `link`: the state of both ends of a connection
 //! - `node`: the `Transport` and `Connection` implementations
 //! - `stream`: ordered long-lived streams
-//! - `weather`: fault injection (partitions, latency, loss and duplication)
+//! - `faults`: fault injection (partitions, latency, loss and duplication)
 
 mod faults;
 mod link;

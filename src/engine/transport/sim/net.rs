@@ -158,9 +158,9 @@ impl SimNet {
     }
 
     /// Applies a change of reachability, then updates the idle timers and releases held messages.
-    pub(super) fn change_topology(&self, change_topology: impl FnOnce(&mut Net)) {
+    pub(super) fn change_topology(&self, change: impl FnOnce(&mut Net)) {
         let mut net = self.lock();
-        change_topology(&mut net);
+        change(&mut net);
         let ids: Vec<u64> = net.links.keys().copied().collect();
         for id in ids {
             self.reconcile_link(&mut net, id);
@@ -330,30 +330,36 @@ impl SimNet {
                 reason: "the remote holds another key".into(),
             });
         }
-        let (near_end, near_requests) = End::new(from, dialer.id);
-        let (far_end, far_requests) = End::new(addr, node.id);
-        let near_key = dialer.key;
-        let far_key = node.key;
+        let (dialer_end, dialer_inbound) = End::new(from, dialer.id);
+        let (acceptor_end, acceptor_inbound) = End::new(addr, node.id);
+        let dialer_key = dialer.key;
+        let acceptor_key = node.key;
         let accepted_tx = node.accepted_tx.clone();
         net.last_link_id += 1;
         net.counts.connections += 1;
         let id = net.last_link_id;
         let binding = net.rng.random();
-        net.links.insert(id, Link::new(near_end, far_end));
+        net.links.insert(id, Link::new(dialer_end, acceptor_end));
         self.reconcile_link(&mut net, id);
         drop(net);
         let handle = |side| Handle::new(self.clone(), id, side);
-        let near = SimConnection::new(handle(Side::Dialer), far_key, addr, binding, near_requests);
-        let far = SimConnection::new(
+        let dialed = SimConnection::new(
+            handle(Side::Dialer),
+            acceptor_key,
+            addr,
+            binding,
+            dialer_inbound,
+        );
+        let accepted = SimConnection::new(
             handle(Side::Acceptor),
-            near_key,
+            dialer_key,
             from,
             binding,
-            far_requests,
+            acceptor_inbound,
         );
         // If the node is gone by now, its end is dropped, which closes the connection.
-        let _ = accepted_tx.send(Arc::new(far) as Arc<dyn Connection>);
-        Ok(near)
+        let _ = accepted_tx.send(Arc::new(accepted) as Arc<dyn Connection>);
+        Ok(dialed)
     }
 
     /// Shuts down a node gracefully, notifying its peers.
@@ -456,7 +462,7 @@ impl Net {
         self.links
             .iter()
             .flat_map(|(id, link)| sides.map(|side| (*id, side, link.end(side).node)))
-            .filter(|(_, _, holder)| *holder == node)
+            .filter(|(_, _, owner)| *owner == node)
             .map(|(id, side, _)| (id, side))
             .collect()
     }
@@ -465,8 +471,8 @@ impl Net {
     fn break_stream(&mut self, id: u64, stream: StreamId) {
         if let Some(link) = self.links.get_mut(&id) {
             for side in [Side::Dialer, Side::Acceptor] {
-                if let Some(inlet) = link.end_mut(side).inlets.get_mut(&stream) {
-                    inlet.reset();
+                if let Some(buffer) = link.end_mut(side).reorder_buffers.get_mut(&stream) {
+                    buffer.reset();
                 }
             }
         }
@@ -480,14 +486,14 @@ impl Net {
         };
         let from_addr = existing.end(to.other()).addr;
         let to_addr = existing.end(to).addr;
-        let cut = existing.is_dead || self.is_cut(from_addr, to_addr);
+        let is_cut = existing.is_dead || self.is_cut(from_addr, to_addr);
         let Some(link) = self.links.get_mut(&id) else {
             return;
         };
         let end = link.end_mut(to);
         if end.closed.is_some() {
             self.counts.dropped += 1;
-        } else if cut {
+        } else if is_cut {
             end.held.push(message);
         } else {
             (from_addr, to_addr, message.content()).hash(&mut self.history);

@@ -135,7 +135,11 @@ impl Handle {
         if let Some(closed) = &end.closed {
             return Err(TransportError::Closed(closed.clone()));
         }
-        if end.inlets.get(&stream).is_some_and(|inlet| inlet.is_broken) {
+        if end
+            .reorder_buffers
+            .get(&stream)
+            .is_some_and(|buffer| buffer.is_broken)
+        {
             return Err(TransportError::Reset);
         }
         self.net

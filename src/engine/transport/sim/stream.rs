@@ -27,7 +27,7 @@ pub(super) enum Piece {
 }
 
 /// The reorder buffer at the receiving end of a stream.
-pub(super) struct Inlet {
+pub(super) struct ReorderBuffer {
     pieces: mpsc::UnboundedSender<Piece>,
     next: u64,
     /// Pieces that arrived ahead of `next`.
@@ -35,16 +35,16 @@ pub(super) struct Inlet {
     pub(super) is_broken: bool,
 }
 
-impl Inlet {
+impl ReorderBuffer {
     pub(super) fn new() -> (Self, mpsc::UnboundedReceiver<Piece>) {
         let (pieces, rx) = mpsc::unbounded_channel();
-        let inlet = Self {
+        let buffer = Self {
             pieces,
             next: 0,
             out_of_order: BTreeMap::new(),
             is_broken: false,
         };
-        (inlet, rx)
+        (buffer, rx)
     }
 
     pub(super) fn receive(&mut self, number: u64, piece: Piece) {
@@ -100,11 +100,11 @@ impl SimSender {
         let _ = self.send_piece(Piece::End);
     }
 
-    fn send_piece(&mut self, send_piece: Piece) -> Result<(), TransportError> {
+    fn send_piece(&mut self, piece: Piece) -> Result<(), TransportError> {
         let message = Message::Piece {
             stream: self.stream,
             number: self.next,
-            piece: send_piece,
+            piece,
         };
         self.next += 1;
         self.handle.send_on(self.stream, message)

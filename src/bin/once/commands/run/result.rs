@@ -19,7 +19,7 @@ use crate::store::HeldClaim;
 pub(super) struct RunResult {
     pub(super) code: u8,
     pub(super) report: Value,
-    /// The signal that killed the command in this process, if any.
+    /// The signal that killed the command, if this process ran it.
     pub(super) signal: Option<Signal>,
 }
 
@@ -76,8 +76,7 @@ impl RunResult {
 /// Describes the state of a task that another process runs or has run.
 pub(crate) fn describe_status(status: &Status) -> String {
     let host = status.executor.as_deref().unwrap_or("another host");
-    let format_time =
-        |format_time: Option<_>| format_time.map(console::format_time).unwrap_or_default();
+    let format_time = |time: Option<_>| time.map(console::format_time).unwrap_or_default();
     match (&status.state, &status.outcome) {
         (State::Pending, _) => "waiting for its next attempt".into(),
         (State::Running | State::Abandoned, _) | (_, None) => {

@@ -18,18 +18,20 @@ use crate::task_steps::expires_at;
 /// How many removed tasks are remembered for watches that resume from an earlier version.
 const TOMBSTONES_MAX: usize = 1_024;
 
-/// The most expired tasks that one round removes.
+/// The maximum number of expired tasks that one expiry check covers.
 const EXPIRIES_MAX: usize = 1_024;
 
 pub(super) struct TaskCache {
+    /// Whether every namespace is cached, instead of only the watched ones.
     caches_all: bool,
     namespaces: BTreeMap<GroupId, CachedNamespace>,
     /// The version of the last command in any cached namespace.
     version: Version,
     removals: VecDeque<Removal>,
-    /// By expiry time, in milliseconds since 1970.
+    /// The tasks that have ended and have a TTL, ordered by expiry time in Unix milliseconds.
     expiring: BTreeSet<(u64, GroupId, String)>,
-    /// The tasks that can become abandoned, or stop being so.
+    /// The claimed at-most-once tasks, which can switch between running and abandoned without a log
+    /// entry.
     running: BTreeSet<(GroupId, String)>,
     is_loaded: bool,
 }
@@ -42,13 +44,14 @@ struct CachedNamespace {
     compacted: Version,
     /// False until the first read, which produces no events.
     is_loaded: bool,
-    interest: Weak<()>,
+    /// Alive while any watch holds the guard that `TaskCache::track` returned.
+    watchers: Weak<()>,
 }
 
-/// The tasks that one comparison found removed from a namespace.
+/// The tombstones of the tasks that one refresh found removed from a namespace.
 struct Removal {
     group: GroupId,
-    /// They were removed after this version, and no later than `version`.
+    /// The removals happened after this version, and no later than `version`.
     after: Version,
     version: Version,
     changes: Vec<CacheChange>,
@@ -62,17 +65,20 @@ pub(super) struct CacheChange {
     pub(super) version: Version,
     pub(super) before: Option<Arc<Status>>,
     pub(super) after: Option<Arc<Status>>,
-    /// The earlier state is unknown, so the task may have had any labels.
+    /// Set if the change is replayed to a resuming client. The earlier state is then unknown, so
+    /// the task may have had any labels.
     pub(super) is_replayed: bool,
 }
 
+/// A periodic query to the leader, for state changes that have no log entry yet.
 #[derive(Clone, Copy)]
-pub(super) enum DueCheck {
+pub(super) enum LeaderCheck {
     Expiry,
     Liveness,
 }
 
-/// Reads what the cache lacks, without borrowing it.
+/// Reads the changes since the cached versions. It does not borrow the cache, so it can move into a
+/// snapshot read.
 pub(super) struct DeltaReader {
     reads_all: bool,
     versions: BTreeMap<GroupId, Version>,
@@ -121,15 +127,15 @@ impl TaskCache {
         self.version
     }
 
-    /// Caches a namespace for as long as the result lives.
+    /// Keeps a namespace cached until the returned guard is dropped.
     pub(super) fn track(&mut self, group: GroupId) -> Arc<()> {
         if self.caches_all {
             return Arc::new(());
         }
         let namespace = self.namespaces.entry(group).or_default();
-        let interest = namespace.interest.upgrade().unwrap_or_default();
-        namespace.interest = Arc::downgrade(&interest);
-        interest
+        let guard = namespace.watchers.upgrade().unwrap_or_default();
+        namespace.watchers = Arc::downgrade(&guard);
+        guard
     }
 
     pub(super) fn has_unloaded(&self) -> bool {
@@ -200,14 +206,14 @@ impl TaskCache {
             changes.push(CacheChange::update(group, before, status));
         }
         if let Some(remaining) = &delta.remaining {
-            // Only the last event may carry the version of the last removal, or a client that
-            // resumes from an earlier one would miss the rest.
+            // Only the last event may carry the version of the last removal. Otherwise a client
+            // that resumes after an earlier event would miss the remaining removals.
             let is_removed = |name: &String, _: &mut Arc<Status>| !remaining.contains(name);
             let mut removed_tasks = namespace.tasks.extract_if(.., is_removed).peekable();
-            let is_shared = changes.iter().any(|change| change.version == delta.removed);
+            let is_version_shared = changes.iter().any(|change| change.version == delta.removed);
             while let Some((_, old)) = removed_tasks.next() {
                 let version = match removed_tasks.peek() {
-                    None if !is_shared => delta.removed,
+                    None if !is_version_shared => delta.removed,
                     _ => just_before(delta.removed),
                 };
                 removed.push(CacheChange::removal(group, old, version));
@@ -224,11 +230,13 @@ impl TaskCache {
             });
         }
         removed.extend(changes);
-        removed.iter().for_each(|change| self.index(change));
+        removed
+            .iter()
+            .for_each(|change| self.update_indexes(change));
         if is_first_read { Vec::new() } else { removed }
     }
 
-    fn index(&mut self, change: &CacheChange) {
+    fn update_indexes(&mut self, change: &CacheChange) {
         let group = change.group;
         if let Some(old) = &change.before {
             self.running.remove(&(group, old.name.clone()));
@@ -248,6 +256,8 @@ impl TaskCache {
         }
     }
 
+    /// Drops the oldest tombstones beyond `TOMBSTONES_MAX`. Watches can no longer resume from
+    /// before them.
     fn compact(&mut self) {
         let size = |removal: &Removal| removal.changes.len().max(1);
         let mut total: usize = self.removals.iter().map(size).sum();
@@ -262,7 +272,7 @@ impl TaskCache {
     fn drop_unwatched(&mut self) {
         let count = self.namespaces.len();
         let is_kept =
-            |namespace: &CachedNamespace| self.caches_all || namespace.interest.strong_count() > 0;
+            |namespace: &CachedNamespace| self.caches_all || namespace.watchers.strong_count() > 0;
         self.namespaces.retain(|_, namespace| is_kept(namespace));
         if self.namespaces.len() < count {
             let is_cached = |group: &GroupId| self.namespaces.contains_key(group);
@@ -272,12 +282,16 @@ impl TaskCache {
         }
     }
 
-    /// Returns the watched tasks about which the leader may know more than the log.
-    pub(super) fn due(&mut self, check: DueCheck, now_ms: u64) -> Vec<(GroupId, String)> {
+    /// Evicts unwatched namespaces, and returns the tasks that are due for `check`.
+    pub(super) fn tasks_to_check(
+        &mut self,
+        check: LeaderCheck,
+        now_ms: u64,
+    ) -> Vec<(GroupId, String)> {
         self.drop_unwatched();
         match check {
-            DueCheck::Liveness => self.running.iter().cloned().collect(),
-            DueCheck::Expiry => {
+            LeaderCheck::Liveness => self.running.iter().cloned().collect(),
+            LeaderCheck::Expiry => {
                 let expired = self.expiring.iter().take_while(|entry| entry.0 <= now_ms);
                 let expired = expired.take(EXPIRIES_MAX);
                 expired.map(|entry| (entry.1, entry.2.clone())).collect()
@@ -332,7 +346,7 @@ impl TaskCache {
     }
 
     /// Returns whether every task that existed at `client_version` is still cached or has a
-    /// tombstone. One that was created and removed between two comparisons has neither.
+    /// tombstone. A task that was created and removed between two refreshes has neither.
     pub(super) fn can_replay(&self, scope: Option<GroupId>, client_version: Version) -> bool {
         self.in_scope(scope)
             .all(|(_, namespace)| namespace.compacted <= client_version)

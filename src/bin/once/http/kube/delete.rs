@@ -17,7 +17,9 @@ use super::object::uid;
 use super::options::QueryOptions;
 use super::selector::Selector;
 use super::table::ResponseFormat;
-use super::{CONFLICT_RETRIES_MAX, GROUP, KubeApi, RESOURCE, UserApi, ok, read_task, tasks, warn};
+use super::{
+    GROUP, KubeApi, RESOURCE, UserApi, WRITE_ATTEMPTS_MAX, ok, read_task, tasks, with_warnings,
+};
 use crate::task_steps;
 
 /// How many tasks of a collection are deleted concurrently, which lets them share an fsync.
@@ -37,10 +39,10 @@ pub(super) async fn delete(
     body: Bytes,
 ) -> Result<Response, KubeError> {
     let deletion = Deletion::new(&api, &namespace, &options, &body, DeleteTarget::One)?;
-    let missing = || KubeError::not_found(&name);
+    let not_found = || KubeError::not_found(&name);
     let status = read_task(&api, &namespace, &name).await?;
-    let deleted = deletion.delete(status.ok_or_else(missing)?).await?;
-    let deleted = deleted.ok_or_else(missing)?;
+    let deleted = deletion.delete(status.ok_or_else(not_found)?).await?;
+    let deleted = deleted.ok_or_else(not_found)?;
     let uid = uid(&namespace, &name, deleted.generation);
     let success = json!({
         "kind": "Status",
@@ -49,7 +51,7 @@ pub(super) async fn delete(
         "status": "Success",
         "details": { "name": name, "group": GROUP, "kind": RESOURCE, "uid": uid },
     });
-    Ok(warn(ok(&success), &deletion.warnings([&deleted])))
+    Ok(with_warnings(ok(&success), &deletion.warnings([&deleted])))
 }
 
 /// Deletes the selected tasks. The namespace controller uses this, so it also removes tasks whose
@@ -62,7 +64,7 @@ pub(super) async fn delete_collection(
     body: Bytes,
 ) -> Result<Response, KubeError> {
     let deletion = Deletion::new(&api, &namespace, &options, &body, DeleteTarget::Collection)?;
-    let form = ResponseFormat::negotiate(&headers, &options)?;
+    let format = ResponseFormat::negotiate(&headers, &options)?;
     let mut page = ListPage::read(&api, Some(&namespace), &options).await?;
     let listed = iter(std::mem::take(&mut page.tasks));
     let deleted = listed.map(|(_, status)| deletion.delete(status));
@@ -70,7 +72,7 @@ pub(super) async fn delete_collection(
     let warnings = deletion.warnings(deleted.iter().flatten());
     let deleted = deleted.into_iter().flatten();
     page.tasks = deleted.map(|status| (namespace.clone(), status)).collect();
-    Ok(warn(page.respond(form), &warnings))
+    Ok(with_warnings(page.respond(format), &warnings))
 }
 
 impl<'a> Deletion<'a> {
@@ -96,14 +98,18 @@ impl<'a> Deletion<'a> {
         })
     }
 
-    /// Returns the task as it was deleted, or `None` if it has gone or no longer matches.
+    /// Deletes the task with optimistic concurrency. Returns its last state, or `None` if it no
+    /// longer exists or matches.
     async fn delete(&self, mut status: Status) -> Result<Option<Status>, KubeError> {
         let name = status.name.clone();
         let tasks = tasks(self.api, self.namespace);
         let task = TaskClient::new(tasks, name.clone(), TaskSpec::default());
-        for _ in 0..CONFLICT_RETRIES_MAX {
+        for _ in 0..WRITE_ATTEMPTS_MAX {
             let uid = uid(self.namespace, &name, status.generation);
-            if !self.request.allows(&uid, &status.version.to_string()) {
+            if !self
+                .request
+                .meets_preconditions(&uid, &status.version.to_string())
+            {
                 break;
             }
             let is_deleted = self.request.is_dry_run || {
@@ -131,8 +137,8 @@ impl<'a> Deletion<'a> {
             let name = &status.name;
             let executor = status.executor.as_deref().unwrap_or("another host");
             format!(
-                "{name} still runs on {executor}, and deleting it does not stop it: two may run \
-                 at once"
+                "{name} is still running on {executor}, and deleting the task does not stop it: \
+                 two commands may run concurrently"
             )
         });
         let option_warnings = self.request.warnings.iter().cloned();

@@ -1,12 +1,12 @@
 //! The options of a deletion, from the request's body and its query.
 //!
-//! A deleted task runs again, so an option that is unknown or malformed refuses the deletion: it
-//! may be a misspelled dry run or precondition.
+//! Deleting a task lets it run again, so an unknown or malformed option fails the request: it may
+//! be a misspelled dry run or precondition.
 
 use serde::Deserialize;
 
 use super::error::KubeError;
-use super::options::{QueryOptions, SELECTION, is_dry_run, is_true};
+use super::options::{QueryOptions, SELECTION_PARAMETERS, is_dry_run, is_true};
 
 /// Parameters that clients add to any request, and that do not limit a deletion.
 const GENERAL_PARAMETERS: [&str; 4] = ["fieldManager", "fieldValidation", "pretty", "timeout"];
@@ -63,7 +63,7 @@ impl DeleteOptions {
                 }
                 _ if GENERAL_PARAMETERS.contains(&name) => {}
                 _ if target == DeleteTarget::Collection
-                    && (SELECTION.contains(&name) || name == "timeoutSeconds") => {}
+                    && (SELECTION_PARAMETERS.contains(&name) || name == "timeoutSeconds") => {}
                 _ => {
                     let message = format!("a deletion does not support the parameter {name:?}");
                     return Err(KubeError::bad_request(message));
@@ -86,7 +86,7 @@ pub(super) enum DeleteTarget {
 pub(super) struct DeleteRequest {
     pub(super) is_dry_run: bool,
     pub(super) orphans_dependents: bool,
-    /// One for each option that is valid in Kubernetes but has no effect on a task.
+    /// A warning for each option that is valid in Kubernetes but has no effect on a task.
     pub(super) warnings: Vec<String>,
     preconditions: Vec<DeletePreconditions>,
 }
@@ -104,7 +104,7 @@ impl DeleteRequest {
     }
 
     /// Returns whether a task with this UID and resource version meets the preconditions.
-    pub(super) fn allows(&self, uid: &str, version: &str) -> bool {
+    pub(super) fn meets_preconditions(&self, uid: &str, version: &str) -> bool {
         let is_met =
             |expected: &Option<String>, actual| expected.iter().all(|value| value == actual);
         let mut preconditions = self.preconditions.iter();

@@ -22,7 +22,7 @@ pub(super) struct KubeError {
     message: String,
     /// The name of the task, or empty if the error concerns none.
     name: String,
-    /// Each is a `StatusCause`.
+    /// The `StatusCause` objects of the response.
     causes: Vec<Value>,
     /// Nothing was done, so clients may retry automatically.
     is_retryable: bool,
@@ -91,7 +91,8 @@ impl KubeError {
             .with_cause("FieldValueInvalid", field, detail)
     }
 
-    /// `conflicts` has the contested fields of each manager. kubectl and Helm parse the causes.
+    /// Creates the error for a server-side apply that conflicts with other field managers.
+    /// `conflicts` maps each manager to its contested fields. kubectl and Helm parse the causes.
     pub(super) fn apply_conflicts(conflicts: &BTreeMap<String, Vec<String>>) -> Self {
         let count: usize = conflicts.values().map(Vec::len).sum();
         let lines = conflicts.iter().map(|(owner, paths)| match count {
@@ -137,7 +138,7 @@ impl KubeError {
         )
     }
 
-    /// Makes the client list again.
+    /// Creates the 410 error that makes a client list again.
     pub(super) fn expired(detail: &str) -> Self {
         let message = format!("too old resource version: {detail}");
         Self::new(StatusCode::GONE, "Expired", message)
@@ -158,7 +159,7 @@ impl KubeError {
         Self::new(StatusCode::TOO_MANY_REQUESTS, "TooManyRequests", message).retryable()
     }
 
-    pub(super) fn unready(reason: &str) -> Self {
+    pub(super) fn not_ready(reason: &str) -> Self {
         Self::unavailable(format!("this voter {reason}")).retryable()
     }
 
@@ -198,7 +199,7 @@ impl From<ApiError> for KubeError {
 
 impl KubeError {
     /// Returns the object of kind `Status`.
-    pub(super) fn status(&self) -> Value {
+    pub(super) fn to_status(&self) -> Value {
         let kind = if self.reason == "Invalid" {
             KIND
         } else {
@@ -224,7 +225,7 @@ impl KubeError {
 
 impl IntoResponse for KubeError {
     fn into_response(self) -> Response {
-        let mut response = response::json(self.code, &self.status());
+        let mut response = response::json(self.code, &self.to_status());
         if self.is_retryable {
             response
                 .headers_mut()

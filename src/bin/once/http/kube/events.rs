@@ -46,10 +46,10 @@ pub(super) async fn list(
         let message = "events cannot be watched: use `kubectl get once -w`";
         return Err(KubeError::bad_request(message));
     }
-    let selector = options.selector_over(&FIELDS)?;
-    let is_task = selector.allows("involvedObject.kind", KIND);
+    let selector = options.selector_with_fields(&FIELDS)?;
+    let is_task = selector.matches_field("involvedObject.kind", KIND);
     let tasks = tasks(&api, &namespace);
-    let name = selector.required("involvedObject.name");
+    let name = selector.required_value("involvedObject.name");
     let statuses = match name {
         _ if !is_task => Ok(Vec::new()),
         Some(name) => {
@@ -74,10 +74,10 @@ fn matches(selector: &Selector, event: &Value) -> bool {
             "source" => &event["source"]["component"],
             path => path.split('.').fold(event, |value, key| &value[key]),
         };
-        selector.allows(field, value.as_str().unwrap_or_default())
+        selector.matches_field(field, value.as_str().unwrap_or_default())
     };
     // Events have no labels.
-    FIELDS.iter().all(allows) && selector.allows_labels(&BTreeMap::new())
+    FIELDS.iter().all(allows) && selector.matches_labels(&BTreeMap::new())
 }
 
 /// Returns the events for a task's creation and its latest attempt.

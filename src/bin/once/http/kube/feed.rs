@@ -1,9 +1,9 @@
-//! The watch cache: one copy of the watched tasks per voter, from which all watches get their
-//! events.
+//! The change feed behind all watches of a voter. It keeps one `TaskCache` current and broadcasts
+//! its changes.
 //!
-//! The cache is compared with snapshots of the voter's own state, so events are in log order across
-//! namespaces. Expiry and abandonment are not logged until the leader is queried about the task, so
-//! the feed sends that query when one may be due.
+//! Each refresh compares the cache with a snapshot of the voter's own state, so events are in log
+//! order across namespaces. Expiry and abandonment take effect only when the leader is queried
+//! about the task, so the feed sends that query when either may be due.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,10 +17,11 @@ use raft_once::{GroupId, Network, Version};
 use tokio::sync::{Mutex, broadcast, watch};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::cache::{CacheChange, DueCheck, TaskCache};
+use super::cache::{CacheChange, LeaderCheck, TaskCache};
 use super::error::KubeError;
 
-/// The shortest time between two comparisons. Changes of one task within it become one event.
+/// The minimum time between two refreshes. Changes to one task within it are coalesced into one
+/// event.
 const REFRESH_INTERVAL: Duration = Duration::from_millis(20);
 
 /// How many batches a watch may lag before it is ended. Its client then resumes or lists again.
@@ -30,35 +31,36 @@ const EXPIRY_INTERVAL: Duration = Duration::from_secs(1);
 const LIVENESS_INTERVAL: Duration = Duration::from_secs(3);
 const CONCURRENT_CHECKS: usize = 16;
 
-/// A voter that fails two checks in a row ends its watches, so that they move to another voter.
-const STALENESS_INTERVAL: Duration = Duration::from_secs(10);
+/// How often a voter with watches checks that it is up to date. After two consecutive failures it
+/// ends them, so that their clients move to another voter.
+const STALENESS_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 const RETRY_BACKOFF: Duration = Duration::from_millis(100);
 
 pub(super) struct TaskFeed {
     network: Network,
     server: Arc<Server>,
-    state: Mutex<LockedFeed>,
+    state: Mutex<FeedState>,
 }
 
-struct LockedFeed {
+struct FeedState {
     cache: TaskCache,
-    batches: broadcast::Sender<Arc<ChangeBatch>>,
+    batch_tx: broadcast::Sender<Arc<ChangeBatch>>,
     /// Marked as changed whenever the cache may be stale.
-    signal: watch::Receiver<()>,
+    changed_rx: watch::Receiver<()>,
 }
 
 /// Changes in the order of their versions.
 pub(super) struct ChangeBatch {
     pub(super) changes: Vec<CacheChange>,
-    /// The batch completes the history up to this version.
+    /// After this batch, a subscriber has seen every change up to this version.
     pub(super) version: Version,
 }
 
 /// Where a watch begins.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum WatchStart {
-    /// With an event for each existing task.
+    /// Begins with an event for each existing task.
     Existing,
     After(Version),
     Now,
@@ -70,24 +72,25 @@ pub(super) struct FeedSubscription {
     /// The namespaces in scope that have tasks.
     pub(super) groups: Vec<GroupId>,
     /// Keeps the namespace in the cache.
-    pub(super) interest: Option<Arc<()>>,
+    pub(super) cache_guard: Option<Arc<()>>,
 }
 
 impl TaskFeed {
-    /// With `caches_all`, every namespace stays cached even without a watch. Behind an API server,
-    /// a client's list and its watch reach different voters, and each must know recent deletions.
+    /// Creates the feed. With `caches_all`, every namespace stays cached even without a watch:
+    /// behind an API server, a client's list and its watch may reach different voters, and each
+    /// must know the recent deletions.
     pub(super) fn new(network: &Network, caches_all: bool) -> Self {
         let server = network.client().local_server();
         let server = server.expect("only voters serve HTTP").clone();
-        let mut signal = local_tasks::subscribe_changes(&server);
-        signal.mark_changed();
+        let mut changed_rx = local_tasks::subscribe_changes(&server);
+        changed_rx.mark_changed();
         Self {
             network: network.clone(),
             server,
-            state: Mutex::new(LockedFeed {
+            state: Mutex::new(FeedState {
                 cache: TaskCache::new(caches_all),
-                batches: broadcast::Sender::new(BATCHES_MAX),
-                signal,
+                batch_tx: broadcast::Sender::new(BATCHES_MAX),
+                changed_rx,
             }),
         }
     }
@@ -96,8 +99,8 @@ impl TaskFeed {
     pub(super) async fn run(&self) {
         tokio::join!(
             self.run_refresh(),
-            self.run_checks(DueCheck::Expiry, EXPIRY_INTERVAL),
-            self.run_checks(DueCheck::Liveness, LIVENESS_INTERVAL),
+            self.run_checks(LeaderCheck::Expiry, EXPIRY_INTERVAL),
+            self.run_checks(LeaderCheck::Liveness, LIVENESS_INTERVAL),
             self.run_staleness_check(),
         );
     }
@@ -139,9 +142,9 @@ impl TaskFeed {
         start: WatchStart,
     ) -> Result<FeedSubscription, KubeError> {
         let mut state = self.state.lock().await;
-        let interest = scope.map(|group| state.cache.track(group));
+        let cache_guard = scope.map(|group| state.cache.track(group));
         if state.cache.has_unloaded() {
-            state.signal.mark_changed();
+            state.changed_rx.mark_changed();
         }
         self.refresh(&mut state).await.ok_or_else(storage_failed)?;
         let cache = &state.cache;
@@ -158,44 +161,48 @@ impl TaskFeed {
                 changes,
                 version: cache.version(),
             },
-            updates: state.batches.subscribe(),
+            updates: state.batch_tx.subscribe(),
             groups: cache.groups_with_tasks(scope),
-            interest,
+            cache_guard,
         })
     }
 
     async fn run_refresh(&self) {
-        let mut signal = local_tasks::subscribe_changes(&self.server);
+        let mut changed_rx = local_tasks::subscribe_changes(&self.server);
         loop {
             let started_at = Instant::now();
             // After a storage failure the voter stops.
             let _ = self.refresh(&mut *self.state.lock().await).await;
-            // A comparison reads a row per namespace. This keeps it below a fifth of a core.
+            // A refresh reads one row per namespace. Sleeping four times as long keeps it below 20%
+            // of a CPU core.
             sleep(REFRESH_INTERVAL.max(4 * started_at.elapsed().min(EXPIRY_INTERVAL))).await;
-            let _ = signal.changed().await;
+            let _ = changed_rx.changed().await;
         }
     }
 
-    /// Publishes what has changed. Cancel safe: the state changes only after the last await.
-    async fn refresh(&self, state: &mut LockedFeed) -> Option<()> {
-        let mut signal = state.signal.clone();
+    /// Updates the cache from a snapshot and publishes the changes. Returns `None` if the voter's
+    /// state cannot be read.
+    ///
+    /// Cancel safe: the state changes only after the last await.
+    async fn refresh(&self, state: &mut FeedState) -> Option<()> {
+        let mut changed_rx = state.changed_rx.clone();
         let reader = state.cache.reader();
-        if !signal.has_changed().ok()? || reader.is_idle() {
+        if !changed_rx.has_changed().ok()? || reader.is_idle() {
             return Some(());
         }
-        signal.mark_unchanged();
+        changed_rx.mark_unchanged();
         let deltas = local_tasks::read_snapshot(&self.server, move |rows| reader.read(rows));
         let changes = state.cache.apply(deltas.await?);
-        state.signal = signal;
+        state.changed_rx = changed_rx;
         state.publish(changes);
         Some(())
     }
 
-    async fn run_checks(&self, check: DueCheck, interval: Duration) {
+    async fn run_checks(&self, check: LeaderCheck, interval: Duration) {
         loop {
             sleep(interval).await;
             let now_ms = self.network.clock().now_ms();
-            let due = self.state.lock().await.cache.due(check, now_ms);
+            let due = self.state.lock().await.cache.tasks_to_check(check, now_ms);
             let due = iter(due.into_iter().map(Ok));
             let checks = due.try_for_each_concurrent(CONCURRENT_CHECKS, |(group, name)| {
                 self.check(group, name)
@@ -214,14 +221,14 @@ impl TaskFeed {
             .request(RequestBody::Tasks { group, query }, deadline)
             .await?;
         if let Response::Tasks(TasksResponse::Task {
-            observed: Some(snapshot),
+            observed: Some(observed),
             ..
         }) = response
         {
             let mut state = self.state.lock().await;
             let change = state
                 .cache
-                .set_liveness(group, &Status::new(name, &snapshot));
+                .set_liveness(group, &Status::new(name, &observed));
             state.publish(change.into_iter().collect());
         }
         Ok(())
@@ -230,24 +237,26 @@ impl TaskFeed {
     async fn run_staleness_check(&self) {
         let mut was_stale = false;
         loop {
-            sleep(STALENESS_INTERVAL).await;
-            let has_watches = self.state.lock().await.batches.receiver_count() > 0;
-            let is_stale = has_watches && !self.server.has_caught_up(STALENESS_INTERVAL).await;
+            sleep(STALENESS_CHECK_INTERVAL).await;
+            let has_watches = self.state.lock().await.batch_tx.receiver_count() > 0;
+            let is_stale =
+                has_watches && !self.server.has_caught_up(STALENESS_CHECK_INTERVAL).await;
             if is_stale && was_stale {
-                self.state.lock().await.batches = broadcast::Sender::new(BATCHES_MAX);
+                // Dropping the old sender closes every subscription.
+                self.state.lock().await.batch_tx = broadcast::Sender::new(BATCHES_MAX);
             }
             was_stale = is_stale;
         }
     }
 }
 
-impl LockedFeed {
+impl FeedState {
     fn publish(&self, changes: Vec<CacheChange>) {
         if !changes.is_empty() {
             let version = self.cache.version();
             // Sending fails only if there are no watches.
             let _ = self
-                .batches
+                .batch_tx
                 .send(Arc::new(ChangeBatch { changes, version }));
         }
     }

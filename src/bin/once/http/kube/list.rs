@@ -19,16 +19,17 @@ use super::{KubeApi, UserApi, ok, tasks, watch};
 /// How many namespaces are read concurrently.
 const CONCURRENT_READS: usize = 16;
 
-/// Separates a `continue` token's last name from the version of the first page. It sorts before
-/// every character of a name, so the whole token is where the next page starts, also for a voter of
-/// an older release.
+/// Separates the last name in a `continue` token from the version of the first page. It sorts
+/// before every character of a name, so the whole token is a valid start key for the next page,
+/// even at a voter of an older release.
 const TOKEN_SEPARATOR: char = '\u{1}';
 
 /// The selected tasks of one page, each with its namespace.
 pub(super) struct ListPage {
     pub(super) tasks: Vec<(String, Status)>,
-    /// The namespace, if the list has several, and the name after which the next page starts.
-    last: Option<String>,
+    /// The name after which the next page starts, as `NAMESPACE/NAME` if the list covers all
+    /// namespaces. `None` on the last page.
+    cursor: Option<String>,
     /// A watch from this version misses no change of the listed tasks.
     version: Version,
 }
@@ -85,6 +86,8 @@ impl ListPage {
         if is_exact && Some(page.version) > client_version {
             return Err(KubeError::expired("only the current version is kept"));
         }
+        // Later pages report the version of the first, so that a watch from it also sees changes to
+        // tasks that were already listed.
         let first_page = token.rsplit_once(TOKEN_SEPARATOR);
         let first_version = first_page.and_then(|(_, version)| version.parse().ok());
         let version = page.version.max(client_version.unwrap_or_default());
@@ -99,7 +102,7 @@ impl ListPage {
         from: &str,
         limit: usize,
     ) -> Result<Self, KubeError> {
-        let name = selector.required(NAME);
+        let name = selector.required_value(NAME);
         let (from, limit) = name.map_or((from, limit), |name| (name.max(from), 1));
         let page = tasks(api, namespace).page_at(from, limit).await;
         let (page, next, version) = page.map_err(|error| KubeError::from_task_error(error, ""))?;
@@ -111,7 +114,7 @@ impl ListPage {
             tasks: selected
                 .map(|status| (namespace.to_owned(), status))
                 .collect(),
-            last,
+            cursor: last,
             version,
         })
     }
@@ -125,22 +128,22 @@ impl ListPage {
         let namespaces = api.namespaces()?;
         api.feed.catch_up(None).await?;
         // Most namespaces never have a task, and the voter's own state tells which ones do.
-        let used: BTreeMap<_, _> = api.feed.namespaces().await?.into_iter().collect();
+        let group_versions: BTreeMap<_, _> = api.feed.namespaces().await?.into_iter().collect();
         let mut names = namespaces.list().await?;
         // No namespace has a slash in its name.
-        let (first, from) = token.split_once('/').unwrap_or_default();
+        let (first_namespace, from) = token.split_once('/').unwrap_or_default();
         names.retain(|name| {
-            name.as_str() >= first
-                && selector.allows(NAMESPACE, name)
-                && used.contains_key(&GroupId::of_tasks(name))
+            name.as_str() >= first_namespace
+                && selector.matches_field(NAMESPACE, name)
+                && group_versions.contains_key(&GroupId::of_tasks(name))
         });
         let mut merged = Self {
             tasks: Vec::new(),
-            last: None,
-            version: used.values().copied().max().unwrap_or_default(),
+            cursor: None,
+            version: group_versions.values().copied().max().unwrap_or_default(),
         };
         let read = |name: String| async move {
-            let start = if name == first { from } else { "" };
+            let start = if name == first_namespace { from } else { "" };
             let page = Self::read_namespace(api, &name, selector, start, limit).await?;
             Ok::<_, KubeError>((name, page))
         };
@@ -148,14 +151,14 @@ impl ListPage {
         while let Some(result) = pages.next().await {
             let (namespace, page) = result?;
             merged.tasks.extend(page.tasks);
-            merged.last = page.last.map(|name| format!("{namespace}/{name}"));
+            merged.cursor = page.cursor.map(|name| format!("{namespace}/{name}"));
             if merged.tasks.len() > limit {
                 merged.tasks.truncate(limit);
                 let last = merged.tasks.last();
-                merged.last =
+                merged.cursor =
                     last.map(|(namespace, status)| format!("{namespace}/{}", status.name));
             }
-            if merged.last.is_some() {
+            if merged.cursor.is_some() {
                 break;
             }
         }
@@ -167,7 +170,7 @@ impl ListPage {
         let token = |last| format!("{last}{TOKEN_SEPARATOR}{version}");
         let metadata = json!({
             "resourceVersion": version.to_string(),
-            "continue": self.last.map(token).unwrap_or_default(),
+            "continue": self.cursor.map(token).unwrap_or_default(),
         });
         let rows = self.tasks.iter();
         let rows = rows.map(|(namespace, status)| row(namespace, status));

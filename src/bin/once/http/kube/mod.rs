@@ -59,7 +59,7 @@ const GROUP: &str = "konductor.io";
 const RESOURCE: &str = "onces";
 
 /// Maximum attempts at a write that conflicts with concurrent changes.
-const CONFLICT_RETRIES_MAX: u32 = 64;
+const WRITE_ATTEMPTS_MAX: u32 = 64;
 
 const WARNINGS_MAX: usize = 16;
 
@@ -67,10 +67,10 @@ const WARNINGS_MAX: usize = 16;
 pub(super) struct KubeApi {
     network: Network,
     /// The identity recorded for changes to tasks.
-    who: String,
+    identity: String,
     feed: Arc<TaskFeed>,
     watch_limit: Arc<WatchLimit>,
-    /// Both are set if the voter serves the API server of a Kubernetes cluster.
+    /// This and `namespaces` are set if the voter serves the API server of a Kubernetes cluster.
     aggregator: Option<Arc<Aggregator>>,
     namespaces: Option<Arc<Namespaces>>,
 }
@@ -84,7 +84,7 @@ impl FromRequestParts<KubeApi> for UserApi {
     async fn from_request_parts(parts: &mut Parts, api: &KubeApi) -> Result<Self, Self::Rejection> {
         let mut api = api.clone();
         if let Some(ForwardedFor(user)) = parts.extensions.get() {
-            api.who.clone_from(user);
+            api.identity.clone_from(user);
         }
         Ok(Self(api))
     }
@@ -95,7 +95,7 @@ impl KubeApi {
         let aggregator = api.aggregator.clone();
         Self {
             network: api.network.clone(),
-            who: api.who.clone(),
+            identity: api.identity.clone(),
             feed: Arc::new(TaskFeed::new(&api.network, aggregator.is_some())),
             watch_limit: Arc::new(WatchLimit::new(aggregator.is_some())),
             namespaces: aggregator
@@ -126,12 +126,12 @@ pub(super) fn routes(token: Token, api: &KubeApi) -> Router {
         .route("/apis/konductor.io/v1/onces", get(list::list_all))
         .route(onces, collection.delete(delete::delete_collection))
         .route(&format!("{onces}/{{name}}"), item.delete(delete::delete))
-        .route_layer(from_fn(warn_of_unused_parameters));
+        .route_layer(from_fn(warn_about_unused_parameters));
     discovery::routes()
         .merge(resource)
         .route("/api/v1/namespaces/{namespace}/events", get(events::list))
-        .route("/apis/{*path}", any(unknown))
-        .route("/api/v1/{*path}", any(unknown))
+        .route("/apis/{*path}", any(unknown_path))
+        .route("/api/v1/{*path}", any(unknown_path))
         .layer(from_fn_with_state((token, api.clone()), authenticate))
         .with_state(api.clone())
 }
@@ -148,12 +148,12 @@ async fn authenticate(
     }
     // This may be an API server that the voter cannot recognize yet. A 401 would prompt its user to
     // log in, whereas after a 503 the client retries, probably at another voter.
-    let unready = api
+    let failure = api
         .aggregator
         .as_ref()
         .and_then(|aggregator| aggregator.failure());
-    if let Some(reason) = unready.filter(|_| !request.headers().contains_key(AUTHORIZATION)) {
-        return KubeError::unready(&reason).into_response();
+    if let Some(reason) = failure.filter(|_| !request.headers().contains_key(AUTHORIZATION)) {
+        return KubeError::not_ready(&reason).into_response();
     }
     match auth::check_token(request.headers(), token) {
         Ok(()) => next.run(request).await,
@@ -161,9 +161,9 @@ async fn authenticate(
     }
 }
 
-async fn warn_of_unused_parameters(request: Request, next: Next) -> Response {
-    let warnings = options::unused(request.method(), request.uri());
-    warn(next.run(request).await, &warnings)
+async fn warn_about_unused_parameters(request: Request, next: Next) -> Response {
+    let warnings = options::unused_parameter_warnings(request.method(), request.uri());
+    with_warnings(next.run(request).await, &warnings)
 }
 
 async fn show(
@@ -172,21 +172,21 @@ async fn show(
     options: QueryOptions,
     headers: HeaderMap,
 ) -> Result<Response, KubeError> {
-    let form = ResponseFormat::negotiate(&headers, &options)?;
+    let format = ResponseFormat::negotiate(&headers, &options)?;
     if let Some(client_version) = options.resource_version()? {
         api.feed.catch_up(Some(client_version)).await?;
     }
     let status = read_task(&api, &namespace, &name).await?;
     let status = status.ok_or_else(|| KubeError::not_found(&name))?;
-    Ok(ok(&form.render_one(row(&namespace, &status))))
+    Ok(ok(&format.render_one(row(&namespace, &status))))
 }
 
-async fn unknown() -> KubeError {
+async fn unknown_path() -> KubeError {
     KubeError::unknown_path()
 }
 
 fn tasks(api: &KubeApi, namespace: &str) -> Tasks {
-    Tasks::new(&api.network, namespace).identity(&api.who)
+    Tasks::new(&api.network, namespace).identity(&api.identity)
 }
 
 async fn read_task(
@@ -203,7 +203,7 @@ fn ok(value: &Value) -> Response {
 }
 
 /// Adds warnings, which `kubectl` and Helm print.
-fn warn(mut response: Response, warnings: &[String]) -> Response {
+fn with_warnings(mut response: Response, warnings: &[String]) -> Response {
     for warning in warnings.iter().take(WARNINGS_MAX) {
         let warning = format!("299 - {}", Value::from(warning.as_str()));
         // Skip a warning that quotes a name with characters that are invalid in a header.

@@ -24,7 +24,7 @@ pub(super) struct Namespaces {
 #[derive(Default)]
 struct CachedNames {
     names: BTreeMap<GroupId, String>,
-    /// When each of these was last missing from a list.
+    /// The groups that matched no namespace, with the time of that lookup (a negative cache).
     unknown: BTreeMap<GroupId, Instant>,
 }
 

@@ -17,7 +17,8 @@ use crate::output::console;
 use crate::resource::kube_fields::{self, FieldManager, KubeFields};
 use crate::resource::{KIND, Resource};
 
-/// Fields that are not read through [`Resource`].
+/// Metadata fields that the server manages. They are removed before the body is parsed as a
+/// `Resource`.
 const SERVER_METADATA: [&str; 9] = [
     "generateName",
     "deletionTimestamp",
@@ -36,7 +37,7 @@ const DROPPED_METADATA: [&str; 2] = ["finalizers", "ownerReferences"];
 const TOP_LEVEL_FIELDS: [&str; 5] = ["apiVersion", "kind", "metadata", "spec", "status"];
 const METADATA_FIELDS: [&str; 4] = ["name", "namespace", "labels", "annotations"];
 const SPEC_FIELDS: [&str; 5] = ["ttl", "policy", "retries", "backoff", "backoffMax"];
-const DURATIONS: [&str; 3] = ["ttl", "backoff", "backoffMax"];
+const DURATION_FIELDS: [&str; 3] = ["ttl", "backoff", "backoffMax"];
 
 /// A validated object from a request body.
 pub(super) struct RequestObject {
@@ -45,33 +46,37 @@ pub(super) struct RequestObject {
     pub(super) resource_version: Option<Version>,
     pub(super) uid: Option<String>,
     pub(super) generate_name: Option<String>,
-    /// The durations that are not written as `once` prints them.
+    /// The client's spelling of each duration that is not in canonical form, by field.
     pub(super) durations: BTreeMap<String, String>,
     /// `None` if the client leaves `managedFields` to the server.
     pub(super) managers: Option<Vec<FieldManager>>,
-    claims_execution: bool,
+    /// Whether the body sets `status.executed`, which is ignored.
+    has_executed_status: bool,
     pub(super) warnings: Vec<String>,
 }
 
+/// Renders a task as a Kubernetes object.
 pub(super) fn object(namespace: &str, status: &Status) -> Value {
     let resource = Resource::of(namespace, status).with_process(status.process.clone());
-    let mut object = serde_json::to_value(resource).expect("texts and numbers are JSON");
+    let mut object = serde_json::to_value(resource).expect("a resource serializes to JSON");
     let fields = KubeFields::of(&status.metadata);
-    for (field, written) in fields.durations {
-        // `once apply` may have changed the duration since.
+    for (field, spelling) in fields.durations {
+        // Restore the client's spelling, unless `once apply` has changed the duration since.
         let value = object["spec"].get_mut(field);
-        if let Some(value) = value.filter(|value| Some(&**value) == canonical(&written).as_ref()) {
-            *value = written.into();
+        if let Some(value) =
+            value.filter(|value| Some(&**value) == canonical_duration(&spelling).as_ref())
+        {
+            *value = spelling.into();
         }
     }
     if let Some(conditions) = object["status"]["conditions"].as_array_mut() {
         conditions.extend(health_conditions(status));
     }
-    let created = object["status"]["createdAt"].clone();
+    let created_at = object["status"]["createdAt"].clone();
     let metadata = &mut object["metadata"];
     metadata["uid"] = uid(namespace, &status.name, status.generation).into();
     metadata["resourceVersion"] = status.version.to_string().into();
-    metadata["creationTimestamp"] = created;
+    metadata["creationTimestamp"] = created_at;
     metadata["generation"] = (u64::from(fields.spec_changes) + 1).into();
     if let Some(prefix) = fields.generate_name {
         metadata["generateName"] = prefix.into();
@@ -82,26 +87,26 @@ pub(super) fn object(namespace: &str, status: &Status) -> Value {
     object
 }
 
-fn canonical(duration: &str) -> Option<Value> {
+fn canonical_duration(duration: &str) -> Option<Value> {
     Some(duration::format(duration::parse(duration).ok()?).into())
 }
 
-/// Returns the conditions of kstatus, by which Helm 4 and Flux judge health. A task that was never
+/// Returns the kstatus conditions, from which Helm 4 and Flux derive health. A task that was never
 /// claimed is not reconciling, because the pod that runs it may be installed only afterward.
 fn health_conditions(status: &Status) -> Vec<Value> {
     let is_stalled = matches!(status.state, State::Failed | State::Abandoned);
     let is_reconciling = status.executed() && !is_stalled && status.state != State::Succeeded;
     let since = status.ended_at.or(status.executed_at);
     let mut conditions = status.conditions().into_iter();
-    let Some(state) = conditions.find(|condition| condition.kind == "Complete") else {
+    let Some(complete) = conditions.find(|condition| condition.kind == "Complete") else {
         return Vec::new();
     };
     let condition = |(kind, holds): (&str, bool)| {
         json!({
             "type": kind,
             "status": if holds { "True" } else { "False" },
-            "reason": state.reason,
-            "message": state.message,
+            "reason": complete.reason,
+            "message": complete.message,
             "lastTransitionTime": console::format_time(since.unwrap_or(status.created_at)),
         })
     };
@@ -109,15 +114,15 @@ fn health_conditions(status: &Status) -> Vec<Value> {
     kinds.map(condition).into()
 }
 
-/// Returns the status that a task would have if `who` created it now.
-pub(super) fn draft(name: &str, spec: TaskSpec, who: &str) -> Status {
+/// Returns the status that a task would have if `creator` created it now.
+pub(super) fn draft_status(name: &str, spec: TaskSpec, creator: &str) -> Status {
     let task = BaseTask {
         generation: Version::ZERO,
         changed: Version::ZERO,
         spec,
         origin: TaskOrigin {
             id: ClaimId::default(),
-            by: who.into(),
+            by: creator.into(),
             at_ms: 0,
         },
         attempt: None,
@@ -164,10 +169,10 @@ impl RequestObject {
         })?;
         let uid = text("uid");
         let generate_name = text("generateName");
-        let mut warnings = dropped_fields(&body["metadata"]);
-        let managers = sent_managers(&body["metadata"], &mut warnings);
-        let durations = written_durations(&body["spec"]);
-        let claims_execution = body["status"]["executed"] == true;
+        let mut warnings = dropped_field_warnings(&body["metadata"]);
+        let managers = parse_managers(&body["metadata"], &mut warnings);
+        let durations = noncanonical_durations(&body["spec"]);
+        let has_executed_status = body["status"]["executed"] == true;
 
         let fields = |names: &'static [&'static str]| names.iter().copied();
         let metadata_fields = fields(&METADATA_FIELDS)
@@ -222,16 +227,16 @@ impl RequestObject {
             generate_name,
             durations,
             managers,
-            claims_execution,
+            has_executed_status,
             warnings,
         })
     }
 
     /// Adds the warnings that apply if the object is created.
-    pub(super) fn warn_of_creation(&mut self) {
+    pub(super) fn add_creation_warnings(&mut self) {
         let metadata = &self.resource.metadata;
         let name = &metadata.name;
-        if self.claims_execution {
+        if self.has_executed_status {
             let warning = format!("status is ignored: {name} is pending, and will run again");
             self.warnings.push(warning);
         }
@@ -252,7 +257,7 @@ impl RequestObject {
     }
 }
 
-fn dropped_fields(metadata: &Value) -> Vec<String> {
+fn dropped_field_warnings(metadata: &Value) -> Vec<String> {
     let is_present = |field: &&str| !metadata[*field].is_null() && metadata[*field] != json!([]);
     let present = DROPPED_METADATA.into_iter().filter(is_present);
     let mut warnings: Vec<_> = present
@@ -267,7 +272,7 @@ fn dropped_fields(metadata: &Value) -> Vec<String> {
     warnings
 }
 
-fn sent_managers(metadata: &Value, warnings: &mut Vec<String>) -> Option<Vec<FieldManager>> {
+fn parse_managers(metadata: &Value, warnings: &mut Vec<String>) -> Option<Vec<FieldManager>> {
     let entries = metadata["managedFields"].as_array();
     let managers = ownership::parse(entries.filter(|entries| !entries.is_empty())?);
     if managers.is_none() {
@@ -276,12 +281,12 @@ fn sent_managers(metadata: &Value, warnings: &mut Vec<String>) -> Option<Vec<Fie
     managers
 }
 
-fn written_durations(spec: &Value) -> BTreeMap<String, String> {
-    let written = |field: &str| {
+fn noncanonical_durations(spec: &Value) -> BTreeMap<String, String> {
+    let spelling = |field: &str| {
         let text = spec[field].as_str()?;
-        (canonical(text)? != text).then(|| (field.to_owned(), text.to_owned()))
+        (canonical_duration(text)? != text).then(|| (field.to_owned(), text.to_owned()))
     };
-    DURATIONS.into_iter().filter_map(written).collect()
+    DURATION_FIELDS.into_iter().filter_map(spelling).collect()
 }
 
 /// Removes unknown and null fields from the object at `path`, and returns a message for each

@@ -17,7 +17,8 @@ use super::selector::{NAME, NAMESPACE, Selector};
 const LIMIT_MAX: u64 = 1_000;
 
 /// The parameters that select the tasks of a list.
-pub(super) const SELECTION: [&str; 4] = ["continue", "fieldSelector", "labelSelector", "limit"];
+pub(super) const SELECTION_PARAMETERS: [&str; 4] =
+    ["continue", "fieldSelector", "labelSelector", "limit"];
 
 /// How unknown fields in a body are handled (`fieldValidation`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -62,11 +63,11 @@ impl QueryOptions {
     }
 
     pub(super) fn selector(&self) -> Result<Selector, KubeError> {
-        self.selector_over(&[NAME, NAMESPACE])
+        self.selector_with_fields(&[NAME, NAMESPACE])
     }
 
     /// Parses both selectors for a resource whose selectable fields are `supported`.
-    pub(super) fn selector_over(&self, supported: &[&str]) -> Result<Selector, KubeError> {
+    pub(super) fn selector_with_fields(&self, supported: &[&str]) -> Result<Selector, KubeError> {
         let fields = self.get("fieldSelector").unwrap_or_default();
         let labels = self.get("labelSelector").unwrap_or_default();
         Selector::parse(fields, labels, supported).map_err(KubeError::bad_request)
@@ -137,13 +138,14 @@ impl QueryOptions {
     }
 }
 
-/// Reads a boolean as Kubernetes does, which has authorized a watch or a list by the same rule.
+/// Parses a boolean as Kubernetes does. The two must agree, because the API server uses `watch` to
+/// decide whether to authorize a watch or a list.
 pub(super) fn is_true(value: &str) -> bool {
     value != "0" && !value.eq_ignore_ascii_case("false")
 }
 
 /// Returns a warning for each parameter that has no effect on a request for tasks.
-pub(super) fn unused(method: &Method, uri: &Uri) -> Vec<String> {
+pub(super) fn unused_parameter_warnings(method: &Method, uri: &Uri) -> Vec<String> {
     const WRITE: [&str; 3] = ["dryRun", "fieldManager", "fieldValidation"];
     const READ: [&str; 2] = ["includeObject", "resourceVersion"];
     const LIST: [&str; 5] = [
@@ -153,14 +155,14 @@ pub(super) fn unused(method: &Method, uri: &Uri) -> Vec<String> {
         "timeoutSeconds",
         "watch",
     ];
-    let is_one_task =
+    let is_single_task =
         uri.path().split('/').count() == "/apis/G/V/namespaces/N/R/N".split('/').count();
     let used: &[&[&str]] = match *method {
         Method::DELETE => return Vec::new(),
         Method::PATCH => &[&WRITE, &["force"]],
         Method::POST | Method::PUT => &[&WRITE],
-        _ if is_one_task => &[&READ],
-        _ => &[&READ, &SELECTION, &LIST],
+        _ if is_single_task => &[&READ],
+        _ => &[&READ, &SELECTION_PARAMETERS, &LIST],
     };
     // The client enforces its `timeout` itself.
     let is_used = |name: &str| name == "timeout" || used.iter().any(|names| names.contains(&name));

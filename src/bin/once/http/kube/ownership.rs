@@ -14,7 +14,8 @@ use crate::output::console;
 use crate::resource::API_VERSION;
 use crate::resource::kube_fields::{self, FieldManager, FieldOperation};
 
-const MAPS: [&str; 3] = [".metadata.annotations.", ".metadata.labels.", ".spec."];
+/// The path prefixes of the maps that hold the settable fields.
+const MAP_PREFIXES: [&str; 3] = [".metadata.annotations.", ".metadata.labels.", ".spec."];
 
 /// Where client-side apply records its last configuration.
 const LAST_APPLIED: &str = ".metadata.annotations.kubectl.kubernetes.io/last-applied-configuration";
@@ -24,7 +25,7 @@ pub(super) type FieldValues = BTreeMap<String, Value>;
 
 pub(super) fn fields_of(object: &Value) -> FieldValues {
     let mut fields = FieldValues::new();
-    for map in MAPS {
+    for map in MAP_PREFIXES {
         let entries = map_keys(map).fold(object, |value, key| &value[key]);
         let entries = entries.as_object().into_iter().flatten();
         let is_set =
@@ -42,11 +43,15 @@ fn map_keys(map: &str) -> impl Iterator<Item = &str> {
 /// Returns the keys that lead to a field. The last one may contain dots.
 fn keys(path: &str) -> impl Iterator<Item = &str> {
     let split = |map| Some(map_keys(map).chain([path.strip_prefix(map)?]));
-    MAPS.into_iter().find_map(split).into_iter().flatten()
+    MAP_PREFIXES
+        .into_iter()
+        .find_map(split)
+        .into_iter()
+        .flatten()
 }
 
 /// Sets a field, or removes it if `value` is null.
-fn set(object: &mut Value, path: &str, value: Value) {
+fn set_field(object: &mut Value, path: &str, value: Value) {
     let keys: Vec<_> = keys(path).collect();
     let nest = |inner, key: &&str| json!({ *key: inner });
     json_patch::merge(object, &keys.iter().rev().fold(value, nest));
@@ -84,30 +89,30 @@ impl Ownership {
             self.check_conflicts(manager, &current, &changed)?;
         }
         let owned: BTreeSet<_> = applied.keys().cloned().collect();
-        let is_same = |entry: &FieldManager| {
+        let is_unchanged = |entry: &FieldManager| {
             entry.is(manager, FieldOperation::Apply) && entry.fields == owned
         };
         // Repeating an apply must not change the time, and with it the resource version.
-        if !(changed.is_empty() && self.0.iter().any(is_same)) {
+        if !(changed.is_empty() && self.0.iter().any(is_unchanged)) {
             let previous = self.take(manager, FieldOperation::Apply);
             self.retain(|path| !changed.contains(path));
             self.insert(manager, FieldOperation::Apply, owned);
             let is_unowned =
                 |path: &&String| !self.0.iter().any(|entry| entry.fields.contains(*path));
             for path in previous.iter().filter(is_unowned) {
-                set(live, path, Value::Null);
+                set_field(live, path, Value::Null);
             }
         }
         for (path, value) in applied {
-            set(live, &path, value);
+            set_field(live, &path, value);
         }
         // This lets kubectl go back to client-side apply.
         if manager == "kubectl" && fields_of(live).contains_key(LAST_APPLIED) {
-            let mut last = config.clone();
-            if fields_of(&last).contains_key(LAST_APPLIED) {
-                set(&mut last, LAST_APPLIED, Value::Null);
+            let mut last_applied = config.clone();
+            if fields_of(&last_applied).contains_key(LAST_APPLIED) {
+                set_field(&mut last_applied, LAST_APPLIED, Value::Null);
             }
-            set(live, LAST_APPLIED, format!("{last}\n").into());
+            set_field(live, LAST_APPLIED, format!("{last_applied}\n").into());
         }
         Ok(())
     }
@@ -119,18 +124,22 @@ impl Ownership {
         changed: &BTreeSet<String>,
     ) -> Result<(), KubeError> {
         // kubectl takes over the fields of its client-side apply, unless they have changed since.
-        let last = current.get(LAST_APPLIED).filter(|_| manager == "kubectl");
-        let last = last.and_then(|text| serde_json::from_str(text.as_str()?).ok());
-        let last = fields_of(&last.unwrap_or_default());
-        let is_own = |path: &String| {
-            last.get(path)
+        let last_applied = current.get(LAST_APPLIED).filter(|_| manager == "kubectl");
+        let last_applied = last_applied.and_then(|text| serde_json::from_str(text.as_str()?).ok());
+        let last_applied = fields_of(&last_applied.unwrap_or_default());
+        let is_from_client_side_apply = |path: &String| {
+            last_applied
+                .get(path)
                 .is_some_and(|value| current.get(path) == Some(value))
         };
         let mut conflicts = BTreeMap::new();
         let others = self.0.iter();
         for other in others.filter(|entry| !entry.is(manager, FieldOperation::Apply)) {
             let paths = other.fields.intersection(changed);
-            let paths: Vec<_> = paths.filter(|path| !is_own(path)).cloned().collect();
+            let paths: Vec<_> = paths
+                .filter(|path| !is_from_client_side_apply(path))
+                .cloned()
+                .collect();
             let owner = match other.operation {
                 FieldOperation::Apply => format!("{:?}", other.name),
                 FieldOperation::Update => format!("{:?} using {API_VERSION}", other.name),
@@ -178,7 +187,8 @@ fn changed_paths(before: &FieldValues, after: &FieldValues) -> BTreeSet<String> 
     changed.map(|(path, _)| path.clone()).collect()
 }
 
-/// Clients supply times, and one that Go cannot parse would break every list for other clients.
+/// Normalizes a timestamp from a client, because one that Go cannot parse would break every list
+/// for other clients.
 fn canonical_time(text: &str) -> Option<String> {
     let time = text.parse::<jiff::Timestamp>().ok()?;
     let seconds = time.as_second().try_into().ok()?;
@@ -211,7 +221,7 @@ pub(super) fn render(managers: &[FieldManager]) -> Value {
 pub(super) fn parse(entries: &[Value]) -> Option<Vec<FieldManager>> {
     let entry = |entry: &Value| {
         let mut fields = BTreeSet::new();
-        for map in MAPS {
+        for map in MAP_PREFIXES {
             let set =
                 map_keys(map).fold(&entry["fieldsV1"], |value, key| &value[format!("f:{key}")]);
             let members = set.as_object().into_iter().flat_map(|object| object.keys());

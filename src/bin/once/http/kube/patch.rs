@@ -9,9 +9,10 @@ use super::error::KubeError;
 
 const OPERATIONS_MAX: usize = 1_000;
 
-/// Bounds of an object during a JSON patch, whose `copy` can double its size and its depth.
+/// Limits on an object while a JSON patch is applied, because each `copy` can double its size and
+/// depth.
 const DEPTH_MAX: usize = 32;
-const SIZE_MAX: usize = 128 * 1024;
+const OBJECT_BYTES_MAX: usize = 128 * 1024;
 
 pub(super) enum KubePatch {
     /// RFC 7386.
@@ -58,21 +59,21 @@ pub(super) fn apply_operations(
         };
         let patched = json_patch::patch(object, std::slice::from_ref(operation));
         patched.map_err(|error| invalid(&error.kind.to_string()))?;
-        if size(object, DEPTH_MAX).is_none_or(|size| size > SIZE_MAX) {
+        if estimate_size(object, DEPTH_MAX).is_none_or(|size| size > OBJECT_BYTES_MAX) {
             return Err(invalid("the result is too large"));
         }
     }
     Ok(())
 }
 
-/// Returns roughly the bytes of `value`, or `None` if it is nested deeper than `depth`.
-fn size(value: &Value, depth: usize) -> Option<usize> {
+/// Estimates the size of `value` in bytes. Returns `None` if it is nested deeper than `depth`.
+fn estimate_size(value: &Value, depth: usize) -> Option<usize> {
     let depth = depth.checked_sub(1)?;
     let inner = match value {
         Value::String(text) => Some(text.len()),
-        Value::Array(items) => items.iter().map(|item| size(item, depth)).sum(),
+        Value::Array(items) => items.iter().map(|item| estimate_size(item, depth)).sum(),
         Value::Object(fields) => {
-            let field = |(name, item): (&String, _)| Some(name.len() + size(item, depth)?);
+            let field = |(name, item): (&String, _)| Some(name.len() + estimate_size(item, depth)?);
             fields.iter().map(field).sum()
         }
         Value::Null | Value::Bool(_) | Value::Number(_) => Some(0),

@@ -26,7 +26,7 @@ enum Rule {
 }
 
 impl Rule {
-    fn holds(&self, value: Option<&str>) -> bool {
+    fn matches(&self, value: Option<&str>) -> bool {
         let is_in = || {
             self.values()
                 .iter()
@@ -62,7 +62,7 @@ impl Selector {
         for term in label_terms(labels) {
             let (name, rule) = label_rule(term)?;
             let is_name_char = |c: char| c.is_ascii_alphanumeric() || "-_./".contains(c);
-            // An operator inside a value is a further requirement with a typo before it.
+            // An operator inside a value indicates a second requirement with a mistyped separator.
             let has_operator = |value: &String| value.contains(['(', ')', ',', '=', '!', '<', '>']);
             if name.is_empty()
                 || !name.chars().all(is_name_char)
@@ -80,7 +80,7 @@ impl Selector {
     }
 
     /// Returns the value that `field` must equal, if there is one.
-    pub(super) fn required(&self, field: &str) -> Option<&str> {
+    pub(super) fn required_value(&self, field: &str) -> Option<&str> {
         self.fields.iter().find_map(|(name, rule)| match rule {
             Rule::OneOf(values) if name == field => values.first().map(String::as_str),
             _ => None,
@@ -88,23 +88,23 @@ impl Selector {
     }
 
     /// Returns whether `value` meets all requirements on `field`.
-    pub(super) fn allows(&self, field: &str, value: &str) -> bool {
+    pub(super) fn matches_field(&self, field: &str, value: &str) -> bool {
         let mut rules = self.fields.iter();
-        rules.all(|(name, rule)| name != field || rule.holds(Some(value)))
+        rules.all(|(name, rule)| name != field || rule.matches(Some(value)))
     }
 
-    pub(super) fn allows_labels(&self, labels: &BTreeMap<String, String>) -> bool {
+    pub(super) fn matches_labels(&self, labels: &BTreeMap<String, String>) -> bool {
         let mut rules = self.labels.iter();
-        rules.all(|(name, rule)| rule.holds(labels.get(name).map(String::as_str)))
+        rules.all(|(name, rule)| rule.matches(labels.get(name).map(String::as_str)))
     }
 
     pub(super) fn matches(&self, namespace: &str, status: &Status) -> bool {
-        self.matches_fields(namespace, status) && self.allows_labels(&status.metadata.labels)
+        self.matches_fields(namespace, status) && self.matches_labels(&status.metadata.labels)
     }
 
     /// Returns whether a task meets the field selector. Unlike its labels, its fields never change.
     pub(super) fn matches_fields(&self, namespace: &str, status: &Status) -> bool {
-        self.allows(NAMESPACE, namespace) && self.allows(NAME, &status.name)
+        self.matches_field(NAMESPACE, namespace) && self.matches_field(NAME, &status.name)
     }
 }
 
@@ -215,7 +215,7 @@ mod tests {
             ("!app", false),
         ] {
             let selector = Selector::parse("", text, &[]).unwrap();
-            assert_eq!(selector.allows_labels(&labels), holds, "{text}");
+            assert_eq!(selector.matches_labels(&labels), holds, "{text}");
         }
         for text in [
             "app within (a)",
@@ -236,7 +236,7 @@ mod tests {
     #[test]
     fn fields_other_than_name_and_namespace_are_refused() {
         let named = fields("metadata.name=a,metadata.namespace=b").unwrap();
-        assert_eq!(named.required(NAME), Some("a"));
+        assert_eq!(named.required_value(NAME), Some("a"));
         assert!(fields("status.phase=Pending").is_err());
     }
 
@@ -250,7 +250,11 @@ mod tests {
             (r"metadata.name=a\\,metadata.namespace=b", r"a\"),
             ("metadata.name=a(,metadata.namespace=b", "a("),
         ] {
-            assert_eq!(fields(text).unwrap().required(NAME), Some(name), "{text}");
+            assert_eq!(
+                fields(text).unwrap().required_value(NAME),
+                Some(name),
+                "{text}"
+            );
         }
         for text in [
             "metadata.name",

@@ -18,12 +18,12 @@ const META_VERSION: &str = "meta.k8s.io/v1";
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ResponseFormat {
     Objects,
-    /// The garbage collector and the quota controller decode nothing else.
+    /// Metadata only, which is all that the garbage collector and the quota controller can decode.
     Metadata,
     Table(RowObject),
 }
 
-/// What accompanies the cells of a row.
+/// How much of the object each table row includes (`includeObject`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum RowObject {
     None,
@@ -53,7 +53,7 @@ impl ResponseFormat {
     pub(super) fn render_one(self, row: TableRow) -> Value {
         match self {
             Self::Objects => row.1,
-            Self::Metadata => partial(&row.1["metadata"]),
+            Self::Metadata => partial_object_metadata(&row.1["metadata"]),
             Self::Table(included) => {
                 let version = &row.1["metadata"]["resourceVersion"];
                 table(json!({ "resourceVersion": version }), vec![row], included)
@@ -77,7 +77,7 @@ impl ResponseFormat {
             Self::Objects => {
                 json!({ "kind": KIND, "apiVersion": API_VERSION, "metadata": metadata })
             }
-            Self::Metadata => partial(&metadata),
+            Self::Metadata => partial_object_metadata(&metadata),
             Self::Table(included) => table(metadata, Vec::new(), included),
         }
     }
@@ -86,7 +86,7 @@ impl ResponseFormat {
 /// The cells of a task, and its object.
 pub(super) type TableRow = (Vec<Value>, Value);
 
-fn partial(metadata: &Value) -> Value {
+fn partial_object_metadata(metadata: &Value) -> Value {
     json!({ "kind": "PartialObjectMetadata", "apiVersion": META_VERSION, "metadata": metadata })
 }
 
@@ -94,7 +94,7 @@ fn table(metadata: Value, rows: Vec<TableRow>, included: RowObject) -> Value {
     let rows = rows.into_iter().map(|(cells, object)| {
         let object = match included {
             RowObject::None => Value::Null,
-            RowObject::Metadata => partial(&object["metadata"]),
+            RowObject::Metadata => partial_object_metadata(&object["metadata"]),
             RowObject::Object => object,
         };
         json!({ "cells": cells, "object": object })

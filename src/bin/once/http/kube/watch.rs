@@ -39,15 +39,16 @@ struct KubeWatch {
     /// Groups that were not Kubernetes namespaces when their events were due.
     skipped: BTreeSet<GroupId>,
     pending: VecDeque<CacheChange>,
-    /// With `pending` sent, the client knows everything up to this version.
+    /// Once `pending` is sent, the client has seen every change up to this version.
     version: Version,
-    batches: broadcast::Receiver<Arc<ChangeBatch>>,
-    /// Tasks that had expired by this time were not among the initial events.
-    hidden_until_ms: u64,
-    /// A bookmark is to mark the end of the initial events.
-    marks_initial_end: bool,
-    has_bookmarks: bool,
-    ticks: Interval,
+    batch_rx: broadcast::Receiver<Arc<ChangeBatch>>,
+    /// Tasks that had expired by this time were omitted from the initial events, so they get no
+    /// later events either.
+    expiry_cutoff_ms: u64,
+    /// Whether the bookmark that ends the initial events has yet to be sent.
+    needs_initial_bookmark: bool,
+    allows_bookmarks: bool,
+    bookmark_interval: Interval,
     _guards: (WatchPermit, Option<Arc<()>>),
 }
 
@@ -68,13 +69,13 @@ pub(super) async fn start(
     let seconds = seconds.map_or(WATCH_S_MAX, |seconds| seconds.min(WATCH_S_MAX));
     let namespaces = namespace.is_none().then(|| api.namespaces().cloned());
     let namespaces = namespaces.transpose()?;
-    let permit = api.watch_limit.acquire(&api.who)?;
+    let permit = api.watch_limit.acquire(&api.identity)?;
 
     api.feed.catch_up(client_version).await?;
     let scope = namespace.as_deref().map(GroupId::of_tasks);
     let subscription = api.feed.subscribe(scope, start).await?;
-    let mut ticks = interval_at(Instant::now() + BOOKMARK_INTERVAL, BOOKMARK_INTERVAL);
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut bookmark_interval = interval_at(Instant::now() + BOOKMARK_INTERVAL, BOOKMARK_INTERVAL);
+    bookmark_interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut watch = KubeWatch {
         selector,
         format,
@@ -83,15 +84,15 @@ pub(super) async fn start(
         skipped: BTreeSet::new(),
         pending: VecDeque::new(),
         version: client_version.unwrap_or_default(),
-        batches: subscription.updates,
-        hidden_until_ms: match start {
+        batch_rx: subscription.updates,
+        expiry_cutoff_ms: match start {
             WatchStart::Existing => api.network.clock().now_ms(),
             WatchStart::After(_) | WatchStart::Now => 0,
         },
-        marks_initial_end: options.is_set("sendInitialEvents"),
-        has_bookmarks: options.is_set("allowWatchBookmarks"),
-        ticks,
-        _guards: (permit, subscription.interest),
+        needs_initial_bookmark: options.is_set("sendInitialEvents"),
+        allows_bookmarks: options.is_set("allowWatchBookmarks"),
+        bookmark_interval,
+        _guards: (permit, subscription.cache_guard),
     };
     watch.resolve(subscription.groups.iter().copied()).await?;
     watch.enqueue(&subscription.initial).await?;
@@ -106,12 +107,15 @@ pub(super) async fn start(
     ))
 }
 
-fn respond(started: KubeWatch, deadline: Instant) -> Response {
-    let lines = unfold(Some(started), move |state| async move {
+fn respond(initial_watch: KubeWatch, deadline: Instant) -> Response {
+    let lines = unfold(Some(initial_watch), move |state| async move {
         let mut watch = state?;
         let (event, next_state) = match timeout_at(deadline, watch.next()).await.ok()? {
             Ok(event) => (event?, Some(watch)),
-            Err(error) => (json!({ "type": "ERROR", "object": error.status() }), None),
+            Err(error) => (
+                json!({ "type": "ERROR", "object": error.to_status() }),
+                None,
+            ),
         };
         Some((Ok::<_, Infallible>(format!("{event}\n")), next_state))
     });
@@ -130,18 +134,19 @@ impl KubeWatch {
                     return Ok(Some(event));
                 }
             }
-            if std::mem::take(&mut self.marks_initial_end) {
+            if std::mem::take(&mut self.needs_initial_bookmark) {
                 let annotations = json!({ "k8s.io/initial-events-end": "true" });
                 return Ok(Some(self.bookmark(Some(annotations))));
             }
             tokio::select! {
-                batch = self.batches.recv() => match batch {
+                batch = self.batch_rx.recv() => match batch {
                     Ok(batch) => self.enqueue(&batch).await?,
+                    // The watch has lagged, or the feed has closed it.
                     Err(_) => return Ok(None),
                 },
-                _ = self.ticks.tick() => {
+                _ = self.bookmark_interval.tick() => {
                     self.resolve(self.skipped.clone()).await?;
-                    if self.has_bookmarks {
+                    if self.allows_bookmarks {
                         return Ok(Some(self.bookmark(None)));
                     }
                 }
@@ -186,7 +191,7 @@ impl KubeWatch {
     fn event(&self, change: &CacheChange) -> Option<Value> {
         let namespace = self.names.get(&change.group)?;
         let is_selected = |status: &&Status| {
-            expiry_ms(status).is_none_or(|at_ms| at_ms > self.hidden_until_ms)
+            expiry_ms(status).is_none_or(|at_ms| at_ms > self.expiry_cutoff_ms)
                 && self.selector.matches(namespace, status)
         };
         let before = change.before.as_deref().filter(is_selected);
@@ -194,19 +199,23 @@ impl KubeWatch {
         let (kind, selected) = match (before, after.filter(is_selected)) {
             (None, Some(status)) => ("ADDED", status),
             (Some(_), Some(status)) => ("MODIFIED", status),
-            (Some(status), None) => return Some(self.deleted(namespace, status, change.version)),
+            (Some(status), None) => {
+                return Some(self.deletion_event(namespace, status, change.version));
+            }
             (None, None) => {
+                // The task may have matched before its labels changed, so a resuming client gets a
+                // deletion.
                 let may_have_matched = |status: &&Status| {
                     change.is_replayed && self.selector.matches_fields(namespace, status)
                 };
                 let status = after.filter(may_have_matched)?;
-                return Some(self.deleted(namespace, status, change.version));
+                return Some(self.deletion_event(namespace, status, change.version));
             }
         };
         Some(json!({ "type": kind, "object": self.format.render_one(row(namespace, selected)) }))
     }
 
-    fn deleted(&self, namespace: &str, last: &Status, version: Version) -> Value {
+    fn deletion_event(&self, namespace: &str, last: &Status, version: Version) -> Value {
         let mut object = object(namespace, last);
         object["metadata"]["resourceVersion"] = version.to_string().into();
         // A row with only the name is how `kubectl get -w` shows the deletion.

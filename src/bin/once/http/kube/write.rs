@@ -16,11 +16,11 @@ use rand::seq::IndexedRandom;
 use serde_json::{Value, json};
 
 use super::error::KubeError;
-use super::object::{RequestObject, draft, object, uid};
+use super::object::{RequestObject, draft_status, object, uid};
 use super::options::{QueryOptions, Validation};
 use super::ownership::{FieldValues, Ownership, fields_of};
 use super::patch::{KubePatch, apply_operations, parse_object};
-use super::{CONFLICT_RETRIES_MAX, KubeApi, UserApi, read_task, tasks, warn};
+use super::{KubeApi, UserApi, WRITE_ATTEMPTS_MAX, read_task, tasks, with_warnings};
 use crate::http::front_proxy::ForwardedFor;
 use crate::http::response;
 use crate::resource::kube_fields::KubeFields;
@@ -28,7 +28,8 @@ use crate::task_steps::{self, TTL_NEEDS_UPGRADE};
 
 const MANAGER_BYTES_MAX: usize = 128;
 
-/// What Kubernetes appends to `generateName`: five of these, to a prefix of at most 58 bytes.
+/// The rules of `generateName` in Kubernetes: five of these characters are appended to a prefix of
+/// at most 58 bytes.
 const SUFFIX_ALPHABET: &[u8] = b"bcdfghjklmnpqrstvwxz2456789";
 const SUFFIX_LENGTH: usize = 5;
 const PREFIX_BYTES_MAX: usize = 58;
@@ -37,9 +38,9 @@ type KubeResult = Result<Response, KubeError>;
 
 /// The options that all writes share.
 pub(super) struct WriteOptions {
-    /// From `fieldManager`.
+    /// The field manager that the `fieldManager` parameter names.
     manager: Option<String>,
-    /// The manager of an update that names none.
+    /// The default field manager of an update.
     user_agent: String,
     force: Option<bool>,
     is_dry_run: bool,
@@ -87,7 +88,7 @@ pub(super) async fn create(
     let prefix = metadata["generateName"].as_str().filter(|_| is_unnamed);
     let prefix = prefix.filter(|prefix| !prefix.is_empty()).map(String::from);
     let mut name = String::new();
-    for _ in 0..prefix.as_ref().map_or(1, |_| CONFLICT_RETRIES_MAX) {
+    for _ in 0..prefix.as_ref().map_or(1, |_| WRITE_ATTEMPTS_MAX) {
         if let Some(prefix) = &prefix {
             body["metadata"]["name"] = generate_name(prefix).into();
         }
@@ -135,8 +136,9 @@ pub(super) async fn patch(
             write.edit(&name, merge).await
         }
         KubePatch::Json(operations) => {
-            let run = |mut live| apply_operations(&mut live, &operations, &name).map(|()| live);
-            write.edit(&name, run).await
+            let apply_patch =
+                |mut live| apply_operations(&mut live, &operations, &name).map(|()| live);
+            write.edit(&name, apply_patch).await
         }
     }
 }
@@ -165,15 +167,16 @@ impl<'a> TaskWrite<'a> {
         }
     }
 
+    /// Applies `change` to the task's current object, and retries on a conflict.
     async fn edit(
         &self,
         name: &str,
         change: impl Fn(Value) -> Result<Value, KubeError>,
     ) -> KubeResult {
-        for _ in 0..CONFLICT_RETRIES_MAX {
+        for _ in 0..WRITE_ATTEMPTS_MAX {
             let current = read_task(self.api, self.namespace, name).await?;
             let current = current.ok_or_else(|| KubeError::not_found(name))?;
-            let request = self.read(change(object(self.namespace, &current))?, name)?;
+            let request = self.parse_request(change(object(self.namespace, &current))?, name)?;
             if let Some(response) = self.update(current, request, None).await? {
                 return Ok(response);
             }
@@ -181,6 +184,7 @@ impl<'a> TaskWrite<'a> {
         Err(KubeError::conflict(name))
     }
 
+    /// Performs a server-side apply, creating the task if it is missing.
     async fn apply(&self, name: &str, config: &Value) -> KubeResult {
         let Some(manager) = &self.options.manager else {
             let message = "Required value: is required for apply patch";
@@ -190,7 +194,7 @@ impl<'a> TaskWrite<'a> {
             return Err(KubeError::bad_request("metadata.managedFields must be nil"));
         }
         let force = self.options.force.unwrap_or_default();
-        for _ in 0..CONFLICT_RETRIES_MAX {
+        for _ in 0..WRITE_ATTEMPTS_MAX {
             let current = read_task(self.api, self.namespace, name).await?;
             let live = current
                 .as_ref()
@@ -210,7 +214,7 @@ impl<'a> TaskWrite<'a> {
             // The rest of the configuration is validated like that of any other write.
             let mut desired = config.clone();
             overlay(&mut desired, merged);
-            let request = self.read(desired, name)?;
+            let request = self.parse_request(desired, name)?;
             let written = match current {
                 Some(current) => self.update(current, request, Some(ownership)).await?,
                 // The UID refers to an object that has been deleted.
@@ -224,15 +228,15 @@ impl<'a> TaskWrite<'a> {
         Err(KubeError::conflict(name))
     }
 
-    fn read(&self, body: Value, name: &str) -> Result<RequestObject, KubeError> {
+    fn parse_request(&self, body: Value, name: &str) -> Result<RequestObject, KubeError> {
         RequestObject::parse(body, self.namespace, Some(name), self.options.validation)
     }
 
-    /// Returns `None` if the task exists.
+    /// Creates the task. Returns `None` if it already exists.
     async fn create(
         &self,
         mut request: RequestObject,
-        applied: Option<Ownership>,
+        ownership: Option<Ownership>,
     ) -> Result<Option<Response>, KubeError> {
         let name = request.resource.metadata.name.clone();
         if self.options.is_forwarded {
@@ -240,9 +244,9 @@ impl<'a> TaskWrite<'a> {
             namespaces.admit(self.namespace, &name).await?;
         }
         let spec = request.spec()?;
-        let blank = draft(&name, spec, &self.api.who);
-        let desired = self.desired(blank, &FieldValues::new(), &mut request, applied)?;
-        request.warn_of_creation();
+        let draft = draft_status(&name, spec, &self.api.identity);
+        let desired = self.desired_status(draft, &FieldValues::new(), &mut request, ownership)?;
+        request.add_creation_warnings();
         let created = if self.options.is_dry_run {
             if read_task(self.api, self.namespace, &name).await?.is_some() {
                 return Ok(None);
@@ -259,18 +263,18 @@ impl<'a> TaskWrite<'a> {
             }
         };
         let response = response::json(StatusCode::CREATED, &created);
-        Ok(Some(warn(response, &request.warnings)))
+        Ok(Some(with_warnings(response, &request.warnings)))
     }
 
-    /// Returns `None` if the task has changed since it was read.
+    /// Updates the task. Returns `None` if it has changed since `current` was read.
     async fn update(
         &self,
         current: Status,
         mut request: RequestObject,
-        applied: Option<Ownership>,
+        ownership: Option<Ownership>,
     ) -> Result<Option<Response>, KubeError> {
         let name = &current.name;
-        let failed = |error| KubeError::from_task_error(error, name);
+        let to_kube_error = |error| KubeError::from_task_error(error, name);
         self.check_preconditions(&current, &request)?;
         if request.spec()?.policy != current.policy {
             let message = "Forbidden: field is immutable, except for ttl; deleting the task would \
@@ -278,10 +282,10 @@ impl<'a> TaskWrite<'a> {
             return Err(KubeError::invalid(name, "spec", message));
         }
         let before = fields_of(&object(self.namespace, &current));
-        let mut desired = self.desired(current.clone(), &before, &mut request, applied)?;
+        let mut desired = self.desired_status(current.clone(), &before, &mut request, ownership)?;
         if desired.ttl != current.ttl {
-            let is_possible = task_steps::can_change_ttl(&self.api.network).await;
-            if !is_possible.map_err(failed)? {
+            let can_change_ttl = task_steps::can_change_ttl(&self.api.network).await;
+            if !can_change_ttl.map_err(to_kube_error)? {
                 let message = format!("Forbidden: field is immutable: {TTL_NEEDS_UPGRADE}");
                 return Err(KubeError::invalid(name, "spec", &message));
             }
@@ -294,11 +298,11 @@ impl<'a> TaskWrite<'a> {
             match task_steps::update(&task, &current, &desired).await {
                 Ok(Some(updated)) => desired.version = updated.version,
                 Ok(None) | Err(TaskError::Missing) => return Ok(None),
-                Err(error) => return Err(failed(error)),
+                Err(error) => return Err(to_kube_error(error)),
             }
         }
         let response = super::ok(&object(self.namespace, &desired));
-        Ok(Some(warn(response, &request.warnings)))
+        Ok(Some(with_warnings(response, &request.warnings)))
     }
 
     fn check_preconditions(
@@ -319,14 +323,15 @@ impl<'a> TaskWrite<'a> {
         Err(KubeError::conflict(&current.name))
     }
 
-    /// Returns `current` with the TTL and metadata that it is to have. `applied` is the ownership
-    /// after a server-side apply; any other write takes the fields that differ from `before`.
-    fn desired(
+    /// Returns `current` with the requested TTL and metadata. `applied_ownership` is the result of
+    /// a server-side apply. Without it, the writer becomes the owner of the fields that differ from
+    /// `before`.
+    fn desired_status(
         &self,
         current: Status,
         before: &FieldValues,
         request: &mut RequestObject,
-        applied: Option<Ownership>,
+        applied_ownership: Option<Ownership>,
     ) -> Result<Status, KubeError> {
         let stored = KubeFields::of(&current.metadata);
         let ttl = task_steps::ttl_of(request.spec()?);
@@ -344,8 +349,8 @@ impl<'a> TaskWrite<'a> {
         let invalid =
             |message| KubeError::invalid(&request.resource.metadata.name, "metadata", message);
         desired.metadata.check().map_err(invalid)?;
-        let is_apply = applied.is_some();
-        let ownership = applied.unwrap_or_else(|| {
+        let is_apply = applied_ownership.is_some();
+        let ownership = applied_ownership.unwrap_or_else(|| {
             fields.store(&mut desired.metadata);
             let after = fields_of(&object(self.namespace, &desired));
             let mut updated = Ownership(request.managers.clone().unwrap_or(stored.managers));

@@ -54,11 +54,12 @@ const REMOTE_FUSE: [&str; 15] = [
 /// The root file system of a rootless container.
 const CONTAINER_FUSE: &str = "fuse-overlayfs";
 
-const OF_CONTAINER: &str = "of a container";
+const CONTAINER_DESCRIPTION: &str = "of a container";
 
-/// File systems whose contents are lost with the container or on reboot.
-const SHORT_LIVED: [(i64, &str); 3] = [
-    (0x794c_7630, OF_CONTAINER),
+/// File systems whose contents are lost with the container or on reboot: overlayfs, tmpfs and
+/// ramfs.
+const EPHEMERAL: [(i64, &str); 3] = [
+    (0x794c_7630, CONTAINER_DESCRIPTION),
     (0x0102_1994, "in memory"),
     (0x8584_58f6, "in memory"),
 ];
@@ -73,13 +74,13 @@ pub(in crate::local) fn network_type(dir: &Path) -> io::Result<Option<String>> {
     Ok(entry.map(|(_, name)| (*name).into()))
 }
 
-/// Describes the directory's file system if it ends with a container or a reboot.
-pub(in crate::local) fn short_lived(dir: &Path) -> io::Result<Option<&'static str>> {
+/// Describes the directory's file system if its contents are lost with the container or on reboot.
+pub(in crate::local) fn ephemeral_type(dir: &Path) -> io::Result<Option<&'static str>> {
     let kind = magic_number(dir)?;
     if kind == FUSE && fuse_mount(dir).is_some_and(|(driver, _)| driver == CONTAINER_FUSE) {
-        return Ok(Some(OF_CONTAINER));
+        return Ok(Some(CONTAINER_DESCRIPTION));
     }
-    let entry = SHORT_LIVED.iter().find(|(magic, _)| *magic == kind);
+    let entry = EPHEMERAL.iter().find(|(magic, _)| *magic == kind);
     Ok(entry.map(|(_, description)| *description))
 }
 
@@ -92,8 +93,8 @@ fn magic_number(dir: &Path) -> io::Result<i64> {
 type FuseMount = (String, String);
 
 fn fuse_mount(dir: &Path) -> Option<FuseMount> {
-    let opened = File::open(dir).ok()?;
-    let fd_info = fs::read_to_string(format!("/proc/self/fdinfo/{}", opened.as_raw_fd())).ok()?;
+    let file = File::open(dir).ok()?;
+    let fd_info = fs::read_to_string(format!("/proc/self/fdinfo/{}", file.as_raw_fd())).ok()?;
     let mount = fd_info
         .lines()
         .find_map(|line| line.strip_prefix("mnt_id:"));

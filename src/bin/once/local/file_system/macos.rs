@@ -15,6 +15,6 @@ pub(in crate::local) fn network_type(dir: &Path) -> io::Result<Option<String>> {
 }
 
 /// Describes the directory's file system if it ends with a container or a reboot.
-pub(in crate::local) fn short_lived(dir: &Path) -> io::Result<Option<&'static str>> {
+pub(in crate::local) fn ephemeral_type(dir: &Path) -> io::Result<Option<&'static str>> {
     Ok((statfs(dir)?.filesystem_type_name() == "tmpfs").then_some("in memory"))
 }

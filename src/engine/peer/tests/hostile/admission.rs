@@ -40,7 +40,7 @@ async fn unauthenticated_peer_gets_wrong_secret_and_is_disconnected() {
     for raw in &attackers {
         assert_closed_by_peer(raw).await;
     }
-    let metrics = victim.links.config.metrics.metrics();
+    let metrics = victim.links.config.metrics.snapshot();
     assert_eq!(metrics.refused_secret, attackers.len() as u64);
     assert_eq!((metrics.voter_links, metrics.observer_links), (0, 0));
     victim.assert_survived().await;

@@ -233,7 +233,7 @@ async fn observer_link_limit_is_enforced() {
     let mut config = tests::voter_config(&net, name_and_addr, &disk, "a");
     config.limits = config.limits.observer_links_max(3);
     let voter = start(config);
-    voter.serve(echo());
+    voter.set_handler(echo());
     let observers: Vec<_> = (0..5)
         .map(|_| start(tests::observer_config(&net, "a")))
         .collect();

@@ -69,7 +69,7 @@ impl Victim {
     async fn with_voters(others: &[(&str, SocketAddr)]) -> Self {
         let config = config(voter_seed("a"), "a", 1, others).await;
         let links = start(config);
-        links.serve(echo());
+        links.set_handler(echo());
         tokio::task::yield_now().await;
         let idle_tasks = links.tasks.len();
         Self { links, idle_tasks }

@@ -180,7 +180,7 @@ async fn new_steps_are_rejected_until_upgrade_is_finalized() {
         JobStep::ClaimFailureReport { slot: slot() },
         JobStep::Notify(job::NotifyCommand {
             kind: job::FailureKind::Failed,
-            queued: Version::ZERO,
+            queued_version: Version::ZERO,
             step: NotifyStep::Claim { attempt: 1 },
         }),
     ];

@@ -29,7 +29,7 @@ use crate::engine::raft::{
 use crate::engine::state_machine::level::{INITIAL, LEVEL};
 use crate::engine::state_machine::{self, Command, Op, Proposal, WatchKey};
 use crate::engine::storage::{
-    Disk, Log, LogConfig, LogPosition, LogWriter, SimDisk, StateConfig, VoterState,
+    Disk, Log, LogConfig, LogPosition, LogWriterMode, SimDisk, StateConfig, VoterState,
 };
 use crate::engine::transport::public_key;
 use crate::engine::transport::sim::SimNet;
@@ -177,7 +177,7 @@ impl Voter {
         let links = voter_links(net, name, listed, LEVEL);
         let disk = SimDisk::new(1);
         let files: Arc<dyn Disk> = Arc::new(disk.clone());
-        let log = Log::open(files.clone(), LogConfig::default(), LogWriter::Task).unwrap();
+        let log = Log::open(files.clone(), LogConfig::default(), LogWriterMode::Task).unwrap();
         let state = VoterState::open(&files, StateConfig::default(), None).unwrap();
         let started_at = Instant::now();
         let server = Server::new(
@@ -189,7 +189,7 @@ impl Voter {
             Clock::new(move || 1_000_000_000 + started_at.elapsed().as_millis() as u64),
             JobRules::default(),
         );
-        links.serve(&server);
+        links.set_handler(&server);
         let parts = RaftParts {
             local_id: id_of(name),
             timing: Timing::default(),
@@ -318,7 +318,7 @@ impl FakeVoter {
             requests: Mutex::default(),
             streams: Mutex::default(),
         });
-        this.links.serve(&this);
+        this.links.set_handler(&this);
         this
     }
 

@@ -149,7 +149,7 @@ async fn watch_stream_survives_removal_and_ends_on_oversized_key() {
         (add(vec![key_of_size(SLOT_BYTES_MAX + 1)]), 0),
     ] {
         stream.send(frame.encode()).await.unwrap();
-        let count = || voter.server.metrics.metrics().subscriptions;
+        let count = || voter.server.metrics.snapshot().subscriptions;
         wait_until(&format!("{expected} subscriptions"), || count() == expected).await;
     }
 }

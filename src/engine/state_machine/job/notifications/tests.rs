@@ -10,7 +10,7 @@ use crate::engine::state_machine::task::{Policy, history};
 use crate::engine::state_machine::{self, Command, Op, level};
 
 const NOW_MS: u64 = 1_704_067_200_000;
-const PAUSE_MS: u64 = 1_000;
+const COOLDOWN_MS: u64 = 1_000;
 
 struct Namespace {
     rows: BTreeMap<Vec<u8>, Vec<u8>>,
@@ -117,7 +117,7 @@ impl Namespace {
     fn step(&mut self, row: &NotificationRow, claim: u8, step: NotifyStep) -> Option<JobRefusal> {
         let notify = NotifyCommand {
             kind: row.kind,
-            queued: row.queued,
+            queued_version: row.queued_version,
             step,
         };
         self.apply(row.job, id(claim), JobStep::Notify(notify))
@@ -129,15 +129,22 @@ impl Namespace {
     }
 
     fn settle(&mut self, row: &NotificationRow, claim: u8, result: DeliveryResult) {
-        let pause_ms = PAUSE_MS;
-        let refusal = self.step(row, claim, NotifyStep::Settle { result, pause_ms });
+        let cooldown_ms = COOLDOWN_MS;
+        let refusal = self.step(
+            row,
+            claim,
+            NotifyStep::Settle {
+                result,
+                cooldown_ms,
+            },
+        );
         assert_eq!(refusal, None);
     }
 
     fn deliver(&mut self, row: &NotificationRow) {
         assert!(self.claim(row, 99, row.attempts + 1));
         self.settle(row, 99, DeliveryResult::Delivered);
-        self.now_ms += PAUSE_MS;
+        self.now_ms += COOLDOWN_MS;
     }
 }
 
@@ -192,7 +199,7 @@ fn only_delivery_starts_quiet_period() {
     assert!(namespace.claim(&first, 1, 1));
     let error = "HTTP 500".into();
     namespace.settle(&first, 1, DeliveryResult::GiveUp { error });
-    namespace.now_ms += PAUSE_MS;
+    namespace.now_ms += COOLDOWN_MS;
     assert!(!namespace.claim(&first, 2, 2));
 
     let slot = namespace.fail(first.job);
@@ -265,7 +272,7 @@ fn destination_gets_one_request_at_a_time_and_does_not_delay_others() {
     assert!(!namespace.claim(same, 2, 1));
     assert!(namespace.claim(other, 3, 1));
     namespace.settle(&first, 1, DeliveryResult::Delivered);
-    namespace.now_ms += PAUSE_MS - 1;
+    namespace.now_ms += COOLDOWN_MS - 1;
     assert!(!namespace.claim(same, 2, 1));
     namespace.now_ms += 1;
     assert!(namespace.claim(same, 2, 1));

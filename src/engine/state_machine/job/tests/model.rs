@@ -6,7 +6,7 @@ use super::super::record::{HISTORY_BYTES_MAX, HISTORY_MAX};
 use super::super::table::{JOBS_BYTES_MAX, JOBS_MAX};
 use super::super::*;
 use crate::codec;
-use crate::engine::state_machine::rows::{self, JOB, JOB_PAST, JOB_TOTALS, TASK_HISTORY};
+use crate::engine::state_machine::rows::{self, JOB, JOB_ARCHIVE, JOB_TOTALS, TASK_HISTORY};
 use crate::engine::state_machine::task::{Failure, Policy};
 
 pub(super) type State = BTreeMap<Vec<u8>, Vec<u8>>;
@@ -486,7 +486,7 @@ pub(super) fn check_state(state: &State, version: Version) {
     // The indexes must equal those rebuilt from the jobs alone.
     let derived_rows = |state: &State| {
         let mut derived = state.clone();
-        derived.retain(|key, _| ![JOB_TOTALS, JOB_PAST, TASK_HISTORY].contains(&key[0]));
+        derived.retain(|key, _| ![JOB_TOTALS, JOB_ARCHIVE, TASK_HISTORY].contains(&key[0]));
         derived
     };
     assert_eq!(derived_rows(state), derived_rows(&rebuilt));

@@ -15,14 +15,14 @@ async fn for_each_backend<F: Future>(test: impl Fn(Box<dyn Fn() -> Log>) -> F) {
     let openers: [Box<dyn Fn() -> Log>; 4] = [
         Box::new(move || {
             let disk = Arc::new(DataDir::open(&path).unwrap());
-            Log::open(disk, tiny_config(), LogWriter::Thread).unwrap()
+            Log::open(disk, tiny_config(), LogWriterMode::Thread).unwrap()
         }),
-        Box::new(move || Log::open(memory.clone(), tiny_config(), LogWriter::Thread).unwrap()),
+        Box::new(move || Log::open(memory.clone(), tiny_config(), LogWriterMode::Thread).unwrap()),
         Box::new(move || {
             Log::open(
                 Arc::new(other_sim.clone()),
                 tiny_config(),
-                LogWriter::Thread,
+                LogWriterMode::Thread,
             )
             .unwrap()
         }),

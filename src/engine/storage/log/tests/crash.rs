@@ -119,7 +119,7 @@ impl Harness {
             cache_bytes_max: [0, 1_000, 100_000][self.rng.random_range(0..3)],
             ..LogConfig::default()
         };
-        let log = match Log::open(Arc::new(self.disk.clone()), config, LogWriter::Task) {
+        let log = match Log::open(Arc::new(self.disk.clone()), config, LogWriterMode::Task) {
             Ok(log) => log,
             // An injected fault may also strike during recovery.
             Err(OpenError::Io { .. }) if is_armed => {

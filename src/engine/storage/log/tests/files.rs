@@ -7,7 +7,7 @@ use crate::engine::storage::DataDir;
 
 fn open(dir: &Path, config: LogConfig) -> Log {
     let disk = Arc::new(DataDir::open(dir).unwrap());
-    Log::open(disk, config, LogWriter::Thread).unwrap()
+    Log::open(disk, config, LogWriterMode::Thread).unwrap()
 }
 
 #[tokio::test]
@@ -36,7 +36,7 @@ async fn oversized_segment_is_rejected_unread() {
     log.close().await;
     let disk = Arc::new(DataDir::open(dir.path()).unwrap());
     disk.open("log/00000001").unwrap().set_len(1 << 40).unwrap();
-    let error = Log::open(disk, tiny_config(), LogWriter::Thread)
+    let error = Log::open(disk, tiny_config(), LogWriterMode::Thread)
         .err()
         .unwrap();
     assert!(

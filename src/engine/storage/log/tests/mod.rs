@@ -42,7 +42,7 @@ fn tiny_config() -> LogConfig {
 }
 
 fn open(disk: &SimDisk) -> Result<Log, OpenError> {
-    Log::open(Arc::new(disk.clone()), tiny_config(), LogWriter::Task)
+    Log::open(Arc::new(disk.clone()), tiny_config(), LogWriterMode::Task)
 }
 
 /// Passes a callback to `operation` and waits for its result.

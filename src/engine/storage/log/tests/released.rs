@@ -7,7 +7,7 @@ use super::super::record::LogRecord;
 use super::super::segment::{HEAD_BYTES, SegmentHead};
 use super::*;
 use crate::codec::released::{Line, check, hex};
-use crate::engine::storage::SmallFile;
+use crate::engine::storage::AtomicFile;
 
 const SEGMENT: u64 = 0x0102_0304_0506_0708;
 
@@ -63,7 +63,7 @@ fn head_lines() -> Vec<Line> {
 #[test]
 fn file_formats_match_released_bytes() {
     let disk = SimDisk::new(1);
-    let file = SmallFile::new(Arc::new(disk.clone()), "identity");
+    let file = AtomicFile::new(Arc::new(disk.clone()), "identity");
     file.replace(b"contents").unwrap();
     let mut lines = record_lines();
     lines.extend(head_lines());

@@ -169,7 +169,7 @@ async fn close_after_failed_read_writes_nothing() {
 #[tokio::test(start_paused = true)]
 async fn dropping_last_handle_flushes_lazy_records_and_stops_writer() {
     let disk = Arc::new(SimDisk::new(1));
-    let log = Log::open(disk.clone(), tiny_config(), LogWriter::Task).unwrap();
+    let log = Log::open(disk.clone(), tiny_config(), LogWriterMode::Task).unwrap();
     log.save_committed(at(1, 0));
     drop(log);
     sleep(Duration::from_secs(1)).await;
