@@ -60,7 +60,10 @@ fn internal_types_round_trip_and_reject_malformed_input() {
     );
     assert_eq!(
         decode::<(u64, Vec<u8>)>(4, &bytes),
-        Err(MalformedError::Version { found: 3, known: 4 })
+        Err(MalformedError::Version {
+            found: 3,
+            supported: 4
+        })
     );
     let mut long = bytes.clone();
     long.push(0);

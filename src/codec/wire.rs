@@ -32,8 +32,8 @@ pub(super) const INTERNAL_CONFIG: Configuration<LittleEndian, Varint, Limit<DECO
 pub enum MalformedError {
     #[error("missing version byte")]
     Empty,
-    #[error("format version {found}, but this build supports {known}")]
-    Version { found: u8, known: u8 },
+    #[error("format version {found}, but this build supports {supported}")]
+    Version { found: u8, supported: u8 },
     #[error("malformed: {0}")]
     Body(String),
     #[error("{0} trailing bytes")]
@@ -55,7 +55,7 @@ pub(crate) fn decode<T: Decode<()>>(version: u8, bytes: &[u8]) -> Result<T, Malf
     if found != version {
         return Err(MalformedError::Version {
             found,
-            known: version,
+            supported: version,
         });
     }
     let (value, consumed) = bincode::decode_from_slice(body, INTERNAL_CONFIG)

@@ -238,7 +238,7 @@ impl DestinationSender {
         let cooldown_ms = busy_for.as_millis() as u64;
         let settle = NotifyStep::Settle {
             result,
-            cooldown_ms: cooldown_ms,
+            cooldown_ms,
         };
         // This fails only if the node shuts down, in which case the claim expires.
         let _ = self.commit(row, id, settle).await;

@@ -208,7 +208,9 @@ impl Executor {
                 }
             };
             tokio::select! {
-                result = running => result.unwrap_or_else(|_| Outcome::failed("the worker panicked").into()),
+                result = running => {
+                    result.unwrap_or_else(|_| Outcome::failed("the worker panicked").into())
+                }
                 () = heartbeats => unreachable!("the heartbeat loop never completes"),
             }
         };

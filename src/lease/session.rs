@@ -168,8 +168,12 @@ impl SessionState {
                 biased;
                 Some((sent_at, response)) = attempts.next() => match response {
                     Ok(true) => return Some(sent_at),
-                    Ok(false) | Err(RequestError::Denied(_) | RequestError::NetworkDown) => return None,
-                    Err(RequestError::Offline) => next_attempt_at = next_attempt_at.min(Instant::now() + self.retry_backoff()),
+                    Ok(false) | Err(RequestError::Denied(_) | RequestError::NetworkDown) => {
+                        return None;
+                    }
+                    Err(RequestError::Offline) => {
+                        next_attempt_at = next_attempt_at.min(Instant::now() + self.retry_backoff());
+                    }
                 },
                 () = sleep_until(next_attempt_at) => {
                     let sent_at = Instant::now();

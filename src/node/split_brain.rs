@@ -21,8 +21,9 @@ use crate::engine::peer::{
 use crate::engine::raft::{Members, Raft};
 use crate::id::NodeId;
 
-const ROLLED_BACK: &str = "another voter reports that the disk of this voter was rolled back; if the cluster has grown \
-     since, empty the data directory, start the voter, and run `once members replace`";
+const ROLLED_BACK: &str = "another voter reports that the disk of this voter was rolled back; if \
+    the cluster has grown since, empty the data directory, start the voter, and run `once members \
+    replace`";
 
 /// How long a sole voter waits for the other listed voters before it leads.
 const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(2);

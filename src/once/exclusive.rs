@@ -65,7 +65,9 @@ where
             Ok(_) => return decision_or(ExclusiveError::Interrupted),
             Err(error) => return decision_or(error),
         },
-        reason = wait_for_refusal(subscription.network()) => return Err(ExclusiveError::Refused(reason)),
+        reason = wait_for_refusal(subscription.network()) => {
+            return Err(ExclusiveError::Refused(reason));
+        }
     };
     let value = tokio::select! {
         biased;

@@ -44,7 +44,9 @@ where
             let guard = tokio::select! {
                 biased;
                 record = view.wait_for_record() => return Ok(record.clone()),
-                guard = subscription.unless_down(view.initializing.lock()) => guard.map_err(read_failed)?,
+                guard = subscription.unless_down(view.initializing.lock()) => {
+                    guard.map_err(read_failed)?
+                }
             };
             // The previous holder of the lock may have decided the slot.
             if let Some(record) = read_decision(subscription).await.map_err(read_failed)? {

@@ -108,8 +108,8 @@ impl<E: ExitCode> From<E> for CliError {
 }
 
 /// Other reasons why a task may not be found.
-pub(super) const NAME_HINT: &str = "it is in another namespace (`-n`). The name of an `--every` task includes its period: see \
-     `once list`";
+pub(super) const NAME_HINT: &str = "it is in another namespace (`-n`). The name of an `--every` \
+    task includes its period: see `once list`";
 
 impl From<TaskError> for CliError {
     fn from(error: TaskError) -> Self {

@@ -32,7 +32,7 @@ impl Raise {
         } else {
             Err(MalformedError::Version {
                 found: saturate(self.0),
-                known: saturate(LEVEL),
+                supported: saturate(LEVEL),
             })
         }
     }

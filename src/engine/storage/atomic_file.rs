@@ -54,7 +54,7 @@ impl AtomicFile {
         if version != VERSION {
             return Err(OpenError::Version {
                 found: version.into(),
-                known: VERSION.into(),
+                supported: VERSION.into(),
             });
         }
         Ok(contents.to_vec())

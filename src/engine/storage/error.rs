@@ -40,10 +40,10 @@ pub(crate) enum OpenError {
     #[error("{context}; {remedy}")]
     Corrupt { context: String, remedy: String },
     #[error(
-        "the data has format version {found}, but this build supports {known}; run the release \
+        "the data has format version {found}, but this build supports {supported}; run the release \
          that wrote it, or a later one"
     )]
-    Version { found: u64, known: u64 },
+    Version { found: u64, supported: u64 },
     #[error(
         "an older build wrote it, and this build cannot read it; run the older build, or start a \
          new cluster with empty data directories"

@@ -44,7 +44,9 @@ impl QuicSender {
             tokio::select! {
                 written = send.write_many_chunks(&mut remaining) => written.map_err(write_error)?,
                 stopped = stop_signal => return Err(match stopped {
-                    Err(StoppedError::ConnectionLost(err)) => TransportError::Closed(to_closed(err)),
+                    Err(StoppedError::ConnectionLost(err)) => {
+                        TransportError::Closed(to_closed(err))
+                    }
                     _ => TransportError::Reset,
                 }),
             };

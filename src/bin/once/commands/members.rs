@@ -44,8 +44,8 @@ pub(crate) async fn members(
     let notice = async {
         sleep(SLOW_NOTICE_DELAY).await;
         if args.command.is_some() {
-            let text = "new voters must be reachable and receive a copy of all data first; this can \
-                 take a while";
+            let text = "new voters must be reachable and receive a copy of all data first; this \
+                can take a while";
             console::note(common.json, text);
         }
         std::future::pending().await

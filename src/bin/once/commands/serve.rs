@@ -179,7 +179,9 @@ async fn drain(
         console::note(common.json, text);
     }
     tokio::select! {
-        () = sleep(args.drain) => console::note(common.json, "stopping the jobs that are still running"),
+        () = sleep(args.drain) => {
+            console::note(common.json, "stopping the jobs that are still running");
+        }
         () = signals.next() => {}
     }
 }
@@ -328,8 +330,8 @@ fn job_rules(args: &ServeArgs, common: &CommonArgs) -> Result<JobRules, CliError
     }
     let has_commands = args.allow_commands.is_some();
     if has_commands && rules.user.is_none() {
-        let text = "jobs run commands as this user, so a command can read the cluster secret: choose \
-             another user with --command-user";
+        let text = "jobs run commands as this user, so a command can read the cluster secret: \
+            choose another user with --command-user";
         console::note(common.json, text);
     }
     #[cfg(target_os = "linux")]

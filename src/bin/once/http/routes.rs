@@ -92,8 +92,8 @@ const SCRIPTS: [(&str, &str); 6] = [
 ];
 
 /// The content security policy: the dashboard may load only its own files and call only this API.
-const DASHBOARD_CSP: &str = "default-src 'none'; script-src 'self'; connect-src 'self'; style-src 'self'; img-src \
-     'self'; form-action 'none'; frame-ancestors 'none'; base-uri 'none'";
+const DASHBOARD_CSP: &str = "default-src 'none'; script-src 'self'; connect-src 'self'; style-src \
+    'self'; img-src 'self'; form-action 'none'; frame-ancestors 'none'; base-uri 'none'";
 
 fn dashboard_routes() -> Router {
     let router = Router::new()
@@ -165,9 +165,9 @@ struct TokenScheme;
 
 impl Modify for TokenScheme {
     fn modify(&self, api: &mut utoipa::openapi::OpenApi) {
-        let text = "The API token is in `http.token` in the data directory, or in the file given by \
-             --http-token-file. Programs can use a ticket instead, with the permissions granted \
-             by `once ticket`.";
+        let text = "The API token is in `http.token` in the data directory, or in the file given \
+            by --http-token-file. Programs can use a ticket instead, with the permissions granted \
+            by `once ticket`.";
         let scheme = HttpBuilder::new()
             .scheme(HttpAuthScheme::Bearer)
             .description(Some(text));

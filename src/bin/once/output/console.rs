@@ -70,8 +70,8 @@ pub(crate) fn print_secret(json: bool, text: &str) -> ExitResult {
     let out = io::stdout().as_fd().try_clone_to_owned().map(File::from);
     let metadata = out.and_then(|out| out.metadata());
     if metadata.is_ok_and(|metadata| permissions::is_open_to_others(&metadata)) {
-        let warning = "the output file contains a secret and other users can read it: run `umask 077`, \
-             then create a new file";
+        let warning = "the output file contains a secret and other users can read it: run `umask \
+            077`, then create a new file";
         note(json, warning);
     }
     print(text)

@@ -227,7 +227,10 @@ impl FromStr for Ticket {
             return Err(TicketError::Damaged);
         }
         let ticket = Self::decode(body).map_err(|error| match error {
-            MalformedError::Version { found, known } => TicketError::Version { found, known },
+            MalformedError::Version { found, supported } => TicketError::Version {
+                found,
+                known: supported,
+            },
             other => TicketError::Malformed(other.to_string()),
         })?;
         ticket.check()?;

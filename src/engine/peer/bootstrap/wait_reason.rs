@@ -74,8 +74,8 @@ pub(crate) enum MissingReason {
 }
 
 /// The advice shown for a split brain.
-pub(crate) const SPLIT_BRAIN_ADVICE: &str = "keep the data of one cluster, empty the data directories of the other voters, and restart \
-     them: see docs/operations.md#split-brain";
+pub(crate) const SPLIT_BRAIN_ADVICE: &str = "keep the data of one cluster, empty the data \
+    directories of the other voters, and restart them: see docs/operations.md#split-brain";
 
 /// The advice shown after quorum loss, when no leader can be elected to replace a voter.
 pub(crate) const QUORUM_LOSS_ADVICE: &str =

@@ -126,10 +126,9 @@ impl Hello {
         let body = body.strip_suffix(&[kind::HELLO]);
         let body = body.ok_or_else(|| Refusal::Malformed("the hello is not terminated".into()))?;
         let info: PeerInfo = codec::decode(HELLO_VERSION, body).map_err(|error| match error {
-            MalformedError::Version {
-                found,
-                known: supported,
-            } => Refusal::UnknownVersion { found, supported },
+            MalformedError::Version { found, supported } => {
+                Refusal::UnknownVersion { found, supported }
+            }
             other => Refusal::Malformed(other.to_string()),
         })?;
         info.check(kind)?;

@@ -297,7 +297,7 @@ async fn voter_with_outdated_list_does_not_bootstrap_second_network() {
     let net = SimNet::new(1);
     let _moved = start_voter(&net, "d", &disk_in("d", 4, Some(7)), "ad");
     let mut old = RunningVoter::start(&net, "a", &Disk::default(), "abc");
-    let is_unjoined = |waiting: &WaitReason| matches!(waiting, WaitReason::Unjoined { members: of, .. } if of == &["d"]);
+    let is_unjoined = |waiting: &WaitReason| matches!(waiting, WaitReason::Unjoined { members, .. } if members == &["d"]);
     let result = tokio::time::timeout(Duration::from_secs(60), old.wait_rx.wait_for(is_unjoined));
     assert!(matches!(result.await, Ok(Ok(_))));
 }

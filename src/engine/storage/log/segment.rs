@@ -62,12 +62,9 @@ impl SegmentHead {
         }
         match codec::decode::<Self>(FORMAT_VERSION, body) {
             Ok(head) => Ok(head.is_plausible().then_some(head)),
-            Err(MalformedError::Version {
-                found,
-                known: supported,
-            }) => Err(OpenError::Version {
+            Err(MalformedError::Version { found, supported }) => Err(OpenError::Version {
                 found: found.into(),
-                known: supported.into(),
+                supported: supported.into(),
             }),
             Err(_) => Ok(None),
         }

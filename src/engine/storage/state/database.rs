@@ -88,7 +88,7 @@ impl StateDatabase {
             Some(&[found]) => {
                 return Err(OpenError::Version {
                     found: found.into(),
-                    known: LEVEL.into(),
+                    supported: LEVEL.into(),
                 });
             }
             _ => return Err(OpenError::corrupt("the state has no format version")),

@@ -89,7 +89,9 @@ impl SimSender {
         let credit = tokio::select! {
             biased;
             closed = self.handle.closed() => return Err(TransportError::Closed(closed)),
-            credit = self.credit.clone().acquire_owned() => credit.map_err(|_| TransportError::Reset)?,
+            credit = self.credit.clone().acquire_owned() => {
+                credit.map_err(|_| TransportError::Reset)?
+            }
         };
         self.send_piece(Piece::Frame(frame, credit))
     }

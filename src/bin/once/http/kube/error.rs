@@ -128,9 +128,9 @@ impl KubeError {
     }
 
     pub(super) fn unknown_media_type() -> Self {
-        let message = "the body of the request was in an unknown format - accepted media types include: \
-             application/json-patch+json, application/merge-patch+json, \
-             application/apply-patch+yaml";
+        let message = "the body of the request was in an unknown format - accepted media types \
+            include: application/json-patch+json, application/merge-patch+json, \
+            application/apply-patch+yaml";
         Self::new(
             StatusCode::UNSUPPORTED_MEDIA_TYPE,
             "UnsupportedMediaType",

@@ -261,7 +261,13 @@ async fn newer_format_version_is_rejected() {
     });
     let error = open(&disk).err().unwrap();
     assert!(
-        matches!(error, OpenError::Version { found: 9, known: 1 }),
+        matches!(
+            error,
+            OpenError::Version {
+                found: 9,
+                supported: 1
+            }
+        ),
         "{error}"
     );
 }
