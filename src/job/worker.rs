@@ -474,7 +474,7 @@ impl Worker {
             }
             // The delay was computed for an outdated version of the job.
             StepOutcome::RetryAfter(_) if changed_during_step => {
-                self.set_due(completed.id, Some(0))
+                self.set_due(completed.id, Some(0));
             }
             StepOutcome::RetryAfter(delay) => {
                 let delay_ms: u64 = delay.as_millis().try_into().unwrap_or(u64::MAX);

@@ -466,7 +466,7 @@ impl Leases {
             match Lease::try_acquire(self, name).await {
                 Ok(ControlFlow::Break(lease)) => return Ok(lease),
                 Ok(ControlFlow::Continue(held_at)) => {
-                    lease_subscription.wait_for_change(name, held_at).await?
+                    lease_subscription.wait_for_change(name, held_at).await?;
                 }
                 Err(LeaseError::Offline) => sleep(RETRY_BACKOFF).await,
                 Err(error) => return Err(error),

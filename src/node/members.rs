@@ -112,10 +112,10 @@ pub(super) async fn send_request(
     request: MembersRequest,
 ) -> Result<Vec<MemberStatus>, MembersError> {
     let deadline = Instant::now() + network.write_timeout();
-    let response = network
+    let call = network
         .client()
         .request(RequestBody::Members(request), deadline);
-    let result = network.stop_token().run_until_cancelled(response).await;
+    let result = network.stop_token().run_until_cancelled(call).await;
     let response = result.unwrap_or(Err(RequestError::NetworkDown))?;
     let MembersResponse(members) = MembersResponse::from_response(response)?;
     Ok(members?)

@@ -259,18 +259,6 @@ pub(super) fn snapshot(node: &Node) -> NetworkStatus {
             addr: contact.addr,
         }
     });
-    let mut cells = Vec::new();
-    node.client.for_each_view(|view| {
-        if view.key.slot.is_empty() {
-            cells.push(CellStatus {
-                group: view.key.group,
-                version: view.version(),
-                decided: view.record().is_some(),
-                online: view.is_online(),
-                other_types: view.other_types().to_vec(),
-            });
-        }
-    });
     let wait_reason = match node.server {
         Some(_) => node.wait_tx.borrow().clone(),
         None => observer_wait_reason(links),
@@ -301,10 +289,27 @@ pub(super) fn snapshot(node: &Node) -> NetworkStatus {
             .leader
             .or_else(|| node.client.last_known_leader()),
         term: raft_status.term,
-        cells,
+        cells: open_cells(node),
         metrics: node.metrics.snapshot(),
         limits: node.limits,
     }
+}
+
+/// Returns the status of each cell that this node has a handle to.
+fn open_cells(node: &Node) -> Vec<CellStatus> {
+    let mut cells = Vec::new();
+    node.client.for_each_view(|view| {
+        if view.key.slot.is_empty() {
+            cells.push(CellStatus {
+                group: view.key.group,
+                version: view.version(),
+                decided: view.record().is_some(),
+                online: view.is_online(),
+                other_types: view.other_types().to_vec(),
+            });
+        }
+    });
+    cells
 }
 
 /// Waits until the node can write, logging the reason for the delay whenever it changes.

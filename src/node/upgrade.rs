@@ -170,7 +170,7 @@ fn status_from_handshakes(network: &Network) -> UpgradeStatus {
         } else {
             let peer = links.peer_named(&voter.name);
             let member = peer.filter(|peer| peer.network.is_some());
-            member.map(|peer| peer.level)
+            member.map(|member| member.level)
         };
         (voter.name, level)
     });

@@ -337,7 +337,7 @@ impl World {
         let incarnation = &mut self.observers[index];
         let addr = incarnation.network.local_addr();
         incarnation.crash = Some(ScheduledCrash::schedule(polls, false, move || {
-            net.kill(addr)
+            net.kill(addr);
         }));
     }
 

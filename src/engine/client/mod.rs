@@ -265,7 +265,7 @@ impl Client {
                     // backoff short, two concurrent changes would keep each other retrying in a
                     // busy loop.
                     None if matches!(body, RequestBody::Members(MembersRequest::Set(_))) => {
-                        sleep(backoff).await
+                        sleep(backoff).await;
                     }
                     None => {
                         let mut links = self.links.changes();

@@ -203,25 +203,24 @@ impl Raft {
             core_stopped: CancellationToken::new(),
             log_filter,
         });
-        let core_monitor = status::run_core_monitor(Arc::downgrade(&this));
-        tokio::spawn(this.log_filter.run(core_monitor));
-        tokio::spawn(snapshots::run_snapshot_policy(
-            Arc::downgrade(&this),
-            gate.clone(),
-        ));
-        tokio::spawn(membership_reconciler::run_membership_reconciler(
-            Arc::downgrade(&this),
-        ));
-        tokio::spawn(election::run_election_timer(
-            Arc::downgrade(&this),
-            election,
-        ));
-        tokio::spawn(check_quorum::run_check_quorum(
-            Arc::downgrade(&this),
-            gate,
-            timing,
-        ));
+        this.spawn_background_tasks(election, gate, timing);
         Ok(this)
+    }
+
+    /// Spawns the loops that run beside openraft. They hold weak references, so they do not keep
+    /// this voter alive.
+    fn spawn_background_tasks(
+        self: &Arc<Self>,
+        election: Arc<ElectionTimer>,
+        gate: ReplicationGate,
+        timing: Timing,
+    ) {
+        let weak = || Arc::downgrade(self);
+        tokio::spawn(self.log_filter.run(status::run_core_monitor(weak())));
+        tokio::spawn(snapshots::run_snapshot_policy(weak(), gate.clone()));
+        tokio::spawn(membership_reconciler::run_membership_reconciler(weak()));
+        tokio::spawn(election::run_election_timer(weak(), election));
+        tokio::spawn(check_quorum::run_check_quorum(weak(), gate, timing));
     }
 
     /// Calls into openraft. Returns `None` if the core has stopped or stops during the call.

@@ -45,7 +45,7 @@ impl OpenConnections {
     ) -> Arc<QuicConnection> {
         let connection = Arc::new(QuicConnection::new(connection, remote_addr));
         let mut connections = lock(&self.0);
-        connections.retain(|connection| connection.strong_count() > 0);
+        connections.retain(|weak| weak.strong_count() > 0);
         connections.push(Arc::downgrade(&connection));
         connection
     }

@@ -78,18 +78,18 @@ impl CurrentEndpoint {
 
     /// Waits until a new endpoint is needed.
     pub(super) async fn wait_for_rebind_request(&self) {
-        let mut state = self.state.subscribe();
+        let mut state_rx = self.state.subscribe();
         let is_binding = |state: &EndpointState| matches!(state, EndpointState::Binding);
         // Cannot fail, because `self` owns the sender.
-        let _ = state.wait_for(is_binding).await;
+        let _ = state_rx.wait_for(is_binding).await;
     }
 
     /// Waits until no rebind is in progress. The transport may then be open or closed.
     pub(super) async fn wait_until_bound(&self) {
-        let mut state = self.state.subscribe();
+        let mut state_rx = self.state.subscribe();
         let is_bound = |state: &EndpointState| !matches!(state, EndpointState::Binding);
         // Cannot fail, because `self` owns the sender.
-        let _ = state.wait_for(is_bound).await;
+        let _ = state_rx.wait_for(is_bound).await;
     }
 }
 

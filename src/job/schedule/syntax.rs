@@ -152,7 +152,7 @@ fn parse_single(text: &str, clock: &ZoneClock) -> Result<Tick, String> {
     let at: Timestamp = format!("{tick}{offset}").parse().map_err(|_| malformed())?;
     let in_zone = clock
         .tick_at(at)
-        .filter(|tick| clock.due(*tick) == Some(at));
+        .filter(|local| clock.due(*local) == Some(at));
     in_zone.ok_or_else(|| format!("{text:?} is ambiguous in the job's time zone: use UTC"))
 }
 

@@ -98,7 +98,7 @@ impl<'a> OptionCheck<'a> {
     fn check_global_options(&self, command: &OnceCommand) {
         match command {
             OnceCommand::Run(_) | OnceCommand::Lock(_) | OnceCommand::Claim(_) => {
-                self.check_store()
+                self.check_store();
             }
             OnceCommand::Create(_)
             | OnceCommand::Delete(_)
@@ -138,11 +138,11 @@ impl<'a> OptionCheck<'a> {
                 self.warn_unused(&[NAMESPACE], NO_NAMESPACE);
             }
             OnceCommand::Serve(_) => {
-                self.warn_unused(&[TICKET_FILE, ANSWER_WITHIN], "a voter is not a client")
+                self.warn_unused(&[TICKET_FILE, ANSWER_WITHIN], "a voter is not a client");
             }
             // These two wait for a voter that is starting.
             OnceCommand::Page(_) | OnceCommand::Kubeconfig(_) => {
-                self.check_offline(&[TICKET_FILE, RELAY])
+                self.check_offline(&[TICKET_FILE, RELAY]);
             }
             // `once ticket` prints its own note about a relay.
             OnceCommand::Ticket(_) => self.check_offline(&[TICKET_FILE, ANSWER_WITHIN]),

@@ -153,7 +153,7 @@ impl NamedSlot {
     ) -> Result<Arc<Record>, ApiError> {
         let random_id = || network.proposal_id(encoded);
         let id_from_client =
-            |id| ProposalId::new(proposal_nonce(id), network.node_id(), [0; 16], encoded);
+            |text| ProposalId::new(proposal_nonce(text), network.node_id(), [0; 16], encoded);
         let op = Op::Set {
             slot: self.key.slot.clone(),
             proposal: Proposal {

@@ -355,7 +355,7 @@ pub(super) struct Table<'a>(&'a Database);
 
 impl Table<'_> {
     /// Returns the message and exit code for a storage error in this transaction.
-    pub(super) fn to_cli_error(&self, error: StorageError) -> CliError {
+    pub(super) fn to_cli_error(self, error: StorageError) -> CliError {
         storage_error(&self.0.path, error)
     }
 

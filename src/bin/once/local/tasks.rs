@@ -91,7 +91,7 @@ impl Transaction<'_> {
         Ok(reply)
     }
 
-    fn to_error(&self, failure: LeaderError) -> TaskStoreError {
+    fn convert_error(&self, failure: LeaderError) -> TaskStoreError {
         match failure {
             LeaderError::Storage(error) => TaskStoreError::Local(self.table.to_cli_error(error)),
             _ => TaskError::Offline.into(),
@@ -175,7 +175,7 @@ impl TaskService for &Transaction<'_> {
         ready(
             response
                 .unwrap_or(Err(LeaderError::Indeterminate))
-                .map_err(|failure| self.to_error(failure)),
+                .map_err(|failure| self.convert_error(failure)),
         )
     }
 
@@ -187,7 +187,7 @@ impl TaskService for &Transaction<'_> {
         ready(
             response
                 .unwrap_or(Err(LeaderError::Indeterminate))
-                .map_err(|failure| self.to_error(failure)),
+                .map_err(|failure| self.convert_error(failure)),
         )
     }
 }

@@ -83,7 +83,7 @@ where
     loop {
         match request().await {
             Err(error) if error == offline && Instant::now() < deadline => {
-                sleep(RETRY_BACKOFF).await
+                sleep(RETRY_BACKOFF).await;
             }
             result => return result,
         }

@@ -312,7 +312,7 @@ impl TaskStore {
                     code: UNAVAILABLE | IN_DOUBT,
                     ..
                 }) if Instant::now() < deadline && !stop.is_cancelled() => {
-                    sleep(RETRY_BACKOFF).await
+                    sleep(RETRY_BACKOFF).await;
                 }
                 finished => return finished,
             }

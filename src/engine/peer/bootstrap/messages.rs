@@ -143,8 +143,8 @@ fn handle_voter_request(
             // A voter with a rolled-back disk may lead alone and announce a removal from an
             // outdated membership.
             let (term, index) = members_at;
-            let members_at = MembershipPosition { term, index };
-            let is_stale = |handler: Arc<dyn Handler>| handler.is_member_since(members_at);
+            let position = MembershipPosition { term, index };
+            let is_stale = |handler: Arc<dyn Handler>| handler.is_member_since(position);
             let is_removed = is_same_network && !links.handler().is_some_and(is_stale);
             identity.is_removed |= is_removed;
             if is_removed { Ok(()) } else { rejection }

@@ -233,8 +233,8 @@ async fn propose(
         network: NetworkId(links.random()),
         members: local_member.into_iter().chain(members).collect(),
     };
-    let previous = local.proposal().map(|previous| previous.network);
-    let accept = |identity: &mut Identity| identity.accept(proposal.clone(), previous);
+    let local_previous = local.proposal().map(|previous| previous.network);
+    let accept = |identity: &mut Identity| identity.accept(proposal.clone(), local_previous);
     if let Err(reason) = links.update_identity(accept)? {
         return Ok(vec![(local.name.clone(), MissingReason::Rejected(reason))]);
     }

@@ -261,7 +261,7 @@ impl fmt::Display for JobCommand {
             JobStep::Change(_) | JobStep::ChangeWith(..) => f.write_str("change")?,
             JobStep::SetOnFailure(_) => f.write_str("set what is done after failures of")?,
             JobStep::ClaimFailureReport { slot } => {
-                write!(f, "claim the failure report {slot} of")?
+                write!(f, "claim the failure report {slot} of")?;
             }
             JobStep::Notify(_) => f.write_str("notify of a failure of")?,
             JobStep::Succeed { slot, .. } => write!(f, "finish {slot}, succeeded, of")?,

@@ -316,7 +316,7 @@ fn create<R: RowsMut>(
     match &command.step {
         TaskStep::Claim(_) => task.attempt = Some(new_attempt(version, command, 1)),
         TaskStep::CreateWith(_, metadata) => {
-            task.extension = metadata_row(version, command, metadata)
+            task.extension = metadata_row(version, command, metadata);
         }
         _ => {}
     }

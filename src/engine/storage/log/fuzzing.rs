@@ -142,7 +142,7 @@ pub(crate) fn log_recovery(bytes: &[u8]) -> bool {
         payload: [7; 5].into(),
     };
     log.append(vec![next.clone()], |result| {
-        result.expect("no faults are injected")
+        result.expect("no faults are injected");
     });
     futures::executor::block_on(log.close());
     let log = open(&disk.kill()).expect("the log opened before");

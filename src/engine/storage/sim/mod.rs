@@ -174,7 +174,7 @@ impl SimDisk {
         if state.syncs_held && tokio::runtime::Handle::try_current().is_err() {
             state.blocked_syncs += 1;
             self.notify_waiters();
-            let is_held = |state: &mut State| state.syncs_held;
+            let is_held = |current: &mut State| current.syncs_held;
             state = self.0.changed.wait_while(state, is_held).unwrap();
             state.blocked_syncs -= 1;
         }

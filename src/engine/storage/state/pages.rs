@@ -253,11 +253,11 @@ pub(super) fn stage_page(transaction: &WriteTransaction, page: &StatePage) -> Re
     for (key, stored) in &page.rows {
         incoming.insert(key.as_slice(), stored.as_slice())?;
     }
-    let transfer = Transfer {
+    let progress = Transfer {
         snapshot: page.snapshot,
         next: page.next.clone(),
     };
-    meta.insert(TRANSFER, encode(&transfer).as_slice())?;
+    meta.insert(TRANSFER, encode(&progress).as_slice())?;
     Ok(())
 }
 

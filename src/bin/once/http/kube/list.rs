@@ -155,8 +155,8 @@ impl ListPage {
             if merged.tasks.len() > limit {
                 merged.tasks.truncate(limit);
                 let last = merged.tasks.last();
-                merged.cursor =
-                    last.map(|(namespace, status)| format!("{namespace}/{}", status.name));
+                merged.cursor = last
+                    .map(|(task_namespace, status)| format!("{task_namespace}/{}", status.name));
             }
             if merged.cursor.is_some() {
                 break;

@@ -208,7 +208,7 @@ fn memtable_matches_model_with_few_layers() {
             assert!(memtable.layers() <= 24, "{}", memtable.layers());
             match &flushing {
                 None if rng.random_bool(0.02) => {
-                    flushing = Some((memtable.freeze(), expected.clone()))
+                    flushing = Some((memtable.freeze(), expected.clone()));
                 }
                 Some((frozen, flushed_rows)) if rng.random_bool(0.05) => {
                     memtable.drop_flushed(frozen);
