@@ -46,11 +46,15 @@ pub(super) async fn run_contact_monitor(
         let current = status.borrow_and_update().clone();
         if current.leader.is_some() && current.leader != last_leader {
             metrics.leader_changes.increment();
-            let name = |id: Option<NodeId>| Some(current.members.nodes.get(&id?)?.name.as_str());
+            // A new or lagging voter can learn of a leader before the membership that names it.
+            let name = |id: Option<NodeId>| match current.members.nodes.get(&id?) {
+                Some(member) => Some(member.name.clone()),
+                None => Some(links.peer(id?)?.voter.as_ref()?.name.clone()),
+            };
             tracing::info!(
                 target: super::LEADER_CHANGES_TARGET,
-                leader = name(current.leader),
-                previous = name(last_leader),
+                leader = name(current.leader).as_deref(),
+                previous = name(last_leader).as_deref(),
                 term = current.term,
                 "new Raft leader"
             );
