@@ -233,6 +233,17 @@ impl Client {
             .unwrap_or(Err(RequestError::Offline))
     }
 
+    /// Waits for `backoff`, or until a change in the connections makes a retry worthwhile.
+    async fn wait_for_next_round(&self, body: &RequestBody, backoff: Duration) {
+        // This request makes the leader dial voters. If those connections cut the backoff short,
+        // two concurrent changes would keep each other retrying in a busy loop.
+        if matches!(body, RequestBody::Members(MembersRequest::Set(_))) {
+            sleep(backoff).await;
+        } else {
+            let _ = timeout(backoff, self.links.changes().changed()).await;
+        }
+    }
+
     /// Tries the voters in rounds. If one is unresponsive, the request is hedged to the next while
     /// the first stays in flight. Every attempt carries the same command, which takes effect at
     /// most once.
@@ -261,16 +272,7 @@ impl Client {
             let next_attempt_due = async {
                 match next {
                     Some(voter) => self.wait_for_hedge(voter, body).await,
-                    // This request makes the leader dial voters. If those connections cut the
-                    // backoff short, two concurrent changes would keep each other retrying in a
-                    // busy loop.
-                    None if matches!(body, RequestBody::Members(MembersRequest::Set(_))) => {
-                        sleep(backoff).await;
-                    }
-                    None => {
-                        let mut links = self.links.changes();
-                        let _ = timeout(backoff, links.changed()).await;
-                    }
+                    None => self.wait_for_next_round(body, backoff).await,
                 }
             };
             let response = tokio::select! {
@@ -493,3 +495,30 @@ macro_rules! impl_from_request_error {
     };
 }
 pub(crate) use impl_from_request_error;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::codec::AtMost;
+    use crate::node::tests::machines::SimCluster;
+
+    #[tokio::test(start_paused = true)]
+    async fn new_connection_ends_the_backoff_except_for_a_membership_change() {
+        const BACKOFF: Duration = Duration::from_secs(60);
+        let mut cluster = SimCluster::voters(1, "abc").await;
+        let node = cluster.nodes[&'a'].clone();
+        let wait = async |request| {
+            let start = Instant::now();
+            let body = RequestBody::Members(request);
+            node.client().wait_for_next_round(&body, BACKOFF).await;
+            start.elapsed()
+        };
+        let (list, change, _) = tokio::join!(
+            wait(MembersRequest::List),
+            wait(MembersRequest::Set(AtMost::new(Vec::new()))),
+            cluster.start('d', "abd")
+        );
+        assert!(list < BACKOFF, "{list:?}");
+        assert_eq!(change, BACKOFF);
+    }
+}

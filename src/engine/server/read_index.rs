@@ -134,6 +134,13 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
+    async fn slow_request_does_not_serve_the_reads_of_a_later_one_in_flight() {
+        let (reads, _) = start(&[(400, Some(1)), (400, Some(2))]);
+        let indexes = tokio::join!(reads.index(), read_after(&reads, 5));
+        assert_eq!(indexes, (Some(1), Some(2)));
+    }
+
+    #[tokio::test(start_paused = true)]
     async fn stalled_request_is_overtaken_by_a_later_one() {
         let (reads, _) = start(&[(4_000, None), (10, Some(2))]);
         let start = Instant::now();

@@ -32,10 +32,18 @@ async fn change_from_outdated_membership_is_aborted() {
     let raft = raft(&machines.nodes[&leader]).unwrap();
     let voters: Vec<Member> = old.target_voters().cloned().collect();
     let deadline = Instant::now() + Duration::from_secs(10);
-    let result = change_voters(raft, &old, &voters, |_| false, deadline).await;
-    assert_eq!(result, Err(WriteError::NotLeader.into()));
-    let current = members(&machines).await;
-    assert_eq!(names(&current), names(&new));
+    let without_c = voters
+        .iter()
+        .filter(|voter| voter.name != "c")
+        .cloned()
+        .collect();
+    // The first list equals the outdated membership, so it needs no entry. The second one does.
+    for list in [voters, without_c] {
+        let result = change_voters(raft, &old, &list, |_| false, deadline).await;
+        assert_eq!(result, Err(WriteError::NotLeader.into()));
+        let current = members(&machines).await;
+        assert_eq!(names(&current), names(&new));
+    }
 }
 
 fn voter_list(names: impl IntoIterator<Item = char>) -> Vec<(String, String)> {
