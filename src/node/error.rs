@@ -87,7 +87,7 @@ pub enum NetworkError {
     },
     /// This node's host name does not resolve.
     #[error(
-        "{addr} does not resolve: {reason}; check the address of this node in the list of voters"
+        "cannot resolve {addr}: {reason}; check the address of this node in the list of voters"
     )]
     Resolve {
         /// The address as given.
