@@ -74,21 +74,30 @@ async fn not_allowed() -> ApiError {
 }
 
 const INDEX_HTML: &str = include_str!("dashboard/index.html");
-const STYLE: &str = include_str!("dashboard/style.css");
+const STYLE: &str = include_str!("dashboard/page.css");
 
 const ICONS: [(&str, &str); 2] = [
-    ("/healthy.svg", include_str!("dashboard/healthy.svg")),
-    ("/unhealthy.svg", include_str!("dashboard/unhealthy.svg")),
+    ("/well.svg", include_str!("dashboard/well.svg")),
+    ("/ill.svg", include_str!("dashboard/ill.svg")),
 ];
 
-/// The dashboard's scripts. `main.js` loads the others.
+/// The dashboard's scripts. `page.js` loads the others.
+///
+/// The paths of all assets are released routes. During a rolling upgrade, a load balancer may send
+/// the request for one to a voter of another release.
 const SCRIPTS: [(&str, &str); 6] = [
-    ("/main.js", include_str!("dashboard/main.js")),
-    ("/cluster.js", include_str!("dashboard/cluster.js")),
-    ("/dom.js", include_str!("dashboard/dom.js")),
-    ("/jobs.js", include_str!("dashboard/jobs.js")),
-    ("/alerts.js", include_str!("dashboard/alerts.js")),
-    ("/format.js", include_str!("dashboard/format.js")),
+    ("/page.js", include_str!("dashboard/page.js")),
+    (
+        "/page_cluster.js",
+        include_str!("dashboard/page_cluster.js"),
+    ),
+    ("/page_dom.js", include_str!("dashboard/page_dom.js")),
+    ("/page_jobs.js", include_str!("dashboard/page_jobs.js")),
+    (
+        "/page_trouble.js",
+        include_str!("dashboard/page_trouble.js"),
+    ),
+    ("/page_words.js", include_str!("dashboard/page_words.js")),
 ];
 
 /// The content security policy: the dashboard may load only its own files and call only this API.
@@ -102,7 +111,7 @@ fn dashboard_routes() -> Router {
             get(|| static_file("text/html; charset=utf-8", INDEX_HTML)),
         )
         .route(
-            "/style.css",
+            "/page.css",
             get(|| static_file("text/css; charset=utf-8", STYLE)),
         )
         .route(

@@ -1,8 +1,8 @@
 // Derives alerts from the API's responses, each with its cause and remedy.
 
-import { h } from "./dom.js";
-import { button, history, historyButton, nameOf, recentRuns, runButton, actionFeedback } from "./jobs.js";
-import { capitalize, inlineCode, count, now, shellQuote, sentence, countdown, dateTimePhrase } from "./format.js";
+import { h } from "./page_dom.js";
+import { button, history, historyButton, nameOf, recentRuns, runButton, actionFeedback } from "./page_jobs.js";
+import { capitalize, inlineCode, count, now, shellQuote, sentence, countdown, dateTimePhrase } from "./page_words.js";
 
 // With more kinds of alerts than this, the summary omits their states.
 const KINDS_MAX = 4;

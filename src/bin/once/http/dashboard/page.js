@@ -1,10 +1,10 @@
 // The dashboard's entry point: polls this voter's API and renders the responses, alerts first.
 
-import { render, h, headings, sanitize } from "./dom.js";
-import { leaseRow, taskRow, voterRow } from "./cluster.js";
-import { button, jobRow, nameOf } from "./jobs.js";
-import { isQuorumAvailable, dismiss, summary, alertRow, collectAlerts } from "./alerts.js";
-import { capitalize, code, count, number, now, syncClock, since, countdown } from "./format.js";
+import { render, h, headings, sanitize } from "./page_dom.js";
+import { leaseRow, taskRow, voterRow } from "./page_cluster.js";
+import { button, jobRow, nameOf } from "./page_jobs.js";
+import { isQuorumAvailable, dismiss, summary, alertRow, collectAlerts } from "./page_trouble.js";
+import { capitalize, code, count, number, now, syncClock, since, countdown } from "./page_words.js";
 
 const POLL_INTERVAL_MS = 2000;
 // A background tab keeps polling, so that its title stays current.
@@ -204,7 +204,7 @@ function setHidden(id, isHidden) {
 function setHealth(health) {
   if (byId("now").className === health) return;
   byId("now").className = health;
-  byId("icon").href = health === "ill" ? "unhealthy.svg" : "healthy.svg";
+  byId("icon").href = health === "ill" ? "ill.svg" : "well.svg";
 }
 
 function showLogin({ hadToken }, isNew) {

@@ -1,8 +1,8 @@
 // Renders the rows for tasks, voters and leases.
 
-import { h } from "./dom.js";
-import { taskError } from "./alerts.js";
-import { ago, exactTime, duration, elapsed } from "./format.js";
+import { h } from "./page_dom.js";
+import { taskError } from "./page_trouble.js";
+import { ago, exactTime, duration, elapsed } from "./page_words.js";
 
 const STATE_CLASSES = { succeeded: "good", failed: "bad", abandoned: "bad", running: "wait" };
 

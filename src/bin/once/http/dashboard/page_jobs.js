@@ -1,7 +1,7 @@
 // Renders each job with its next run, recent runs and history.
 
-import { h, headings } from "./dom.js";
-import { ago, capitalize, inlineCode, count, exactTime, duration, now, shellQuote, elapsed, countdown } from "./format.js";
+import { h, headings } from "./page_dom.js";
+import { ago, capitalize, inlineCode, count, exactTime, duration, now, shellQuote, elapsed, countdown } from "./page_words.js";
 
 const STATUS = {
   SUCCESS: "succeeded",

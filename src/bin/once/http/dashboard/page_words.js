@@ -1,6 +1,6 @@
 // Formats times, durations, counts and text for display.
 
-import { h } from "./dom.js";
+import { h } from "./page_dom.js";
 
 const SECOND = 1000;
 const MINUTE = 60 * SECOND;
