@@ -14,7 +14,7 @@ fn bounded_list_matches_vec_and_rejects_excess_length() {
         let MalformedError::Body(reason) = error else {
             panic!("{error}");
         };
-        assert!(reason.contains("longer than it may be"), "{reason}");
+        assert!(reason.contains("exceeds its maximum length"), "{reason}");
     }
     // The length is within the limit, but the items are missing.
     assert!(decode::<AtMost<u64, 3>>(1, &encode(1, &3_u64)).is_err());

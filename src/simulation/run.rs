@@ -222,17 +222,17 @@ async fn check_recovery(world: &mut World) -> Result<(), String> {
     }
     if world.plan.slow.is_some() {
         wait_for_convergence(world).await?;
-        tracing::info!(target: "converged while slow", "met while slow");
+        tracing::info!(target: "simulation", "converged while slow");
         slow::check(world).await?;
     }
     lock_state(&world.state).stopped = true;
     wait_for_convergence(world).await?;
-    tracing::info!(target: "converged", "met");
+    tracing::info!(target: "simulation", "converged");
     lease_check::check(world).await?;
     // Check propagation before any further call could trigger it.
     let decided = lock_state(&world.state).history.decided();
     wait_for_propagation(world, &decided).await?;
-    tracing::info!(target: "decisions propagated", "told");
+    tracing::info!(target: "simulation", "decisions propagated");
     let networks = world.networks();
     let cells = lock_state(&world.state).cells;
     // Write every cell, rotating through the nodes. A quorum is up, so each write must be
@@ -251,7 +251,7 @@ async fn check_recovery(world: &mut World) -> Result<(), String> {
     {
         return Err("a call did not finish after healing".into());
     }
-    tracing::info!(target: "clients finished", "ended");
+    tracing::info!(target: "simulation", "clients finished");
     for network in &networks {
         let reads = (0..cells).map(|cell| read(&world.state, open(network, cell), cell));
         let results = futures::future::join_all(reads).await;
