@@ -169,7 +169,7 @@ define_metrics! {
     refused_old_disk: Counter, "raft_once_refusals_total" ["reason" = "old_disk"];
     /// Observers refused because `observer_links_max` was reached.
     refused_observer_links: Counter, "raft_once_refusals_total" ["reason" = "observer_links"];
-    /// Nodes that were told to retry shortly.
+    /// Nodes that were turned away and can retry shortly.
     refused_not_ready: Counter, "raft_once_refusals_total" ["reason" = "not_ready"];
     /// Malformed requests.
     refused_malformed: Counter, "raft_once_refusals_total" ["reason" = "malformed"];

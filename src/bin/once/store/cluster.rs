@@ -21,7 +21,7 @@ use crate::task_steps::new_claim_id;
 /// The delay before a failed request is retried.
 pub(crate) const RETRY_BACKOFF: Duration = Duration::from_millis(200);
 
-/// How long a request may take before the user is told which voters are unresponsive.
+/// How long a request may take before the command reports which voters are unresponsive.
 const SLOW_NOTICE_DELAY: Duration = Duration::from_millis(900);
 
 /// The number of consecutive checks without a quorum after which a long wait reports an outage.
