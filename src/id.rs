@@ -110,6 +110,7 @@ fn unhex(text: &str) -> Option<[u8; 32]> {
 
 /// The last 8 bytes of a group ID encode its kind. A cell's ID has no tag.
 const MAP_TAG: [u8; 8] = *b"once-map";
+const EXPIRING_MAP_TAG: [u8; 8] = *b"once-ttl";
 const TASKS_TAG: [u8; 8] = *b"oncetask";
 const JOBS_TAG: [u8; 8] = *b"oncejobs";
 const LEASES_TAG: [u8; 8] = *b"oncelock";
@@ -127,6 +128,8 @@ pub enum GroupKind {
     Jobs,
     /// The leases of a namespace.
     Leases,
+    /// Any number of slots whose entries expire.
+    ExpiringMap,
 }
 
 /// The ID of a [`Once`](crate::Once) cell, of an [`OnceMap`](crate::OnceMap), or of a namespace of
@@ -161,6 +164,16 @@ impl GroupId {
             .derive(store_id)
             .derive(type_name);
         Self::tagged(derived, MAP_TAG)
+    }
+
+    /// Returns the ID of the expiring map `store_id`. Releases without such maps cannot derive it,
+    /// so they never cache one of its values as permanent.
+    #[doc(hidden)]
+    pub fn of_expiring_map(store_id: impl AsRef<[u8]>, type_name: &str) -> Self {
+        let derived = UniqueId::from("raft_once_expiring_map")
+            .derive(store_id)
+            .derive(type_name);
+        Self::tagged(derived, EXPIRING_MAP_TAG)
     }
 
     /// Returns the internal map that holds the first type name of each map's store ID.
@@ -205,14 +218,20 @@ impl GroupId {
             GroupKind::Jobs
         } else if bytes.ends_with(&LEASES_TAG) {
             GroupKind::Leases
+        } else if bytes.ends_with(&EXPIRING_MAP_TAG) {
+            GroupKind::ExpiringMap
         } else {
             GroupKind::Cell
         }
     }
 
-    /// Returns whether this is a map, which has any number of keyed slots.
+    /// Returns whether this is a map of permanent slots.
     pub(crate) fn is_map(&self) -> bool {
         self.kind() == GroupKind::Map
+    }
+
+    pub(crate) fn is_expiring_map(&self) -> bool {
+        self.kind() == GroupKind::ExpiringMap
     }
 
     pub(crate) fn is_tasks(&self) -> bool {

@@ -6,6 +6,7 @@ use std::future::Future;
 use std::marker::PhantomData;
 use std::ops::RangeBounds;
 use std::sync::Arc;
+use std::time::Duration;
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -16,6 +17,7 @@ use crate::engine::protocol::{AsOf, KeyState, StateQuery};
 use crate::engine::state_machine::{Record, SlotKey, WatchKey};
 use crate::id::{GroupId, StoreId, Version};
 use crate::node::Network;
+use crate::once::expiring::ExpiringSlots;
 use crate::once::{
     BoxError, Claim, ClaimError, Error, ExclusiveError, InitError, OnceConfig, Pending, READER,
     ReadError, SlotOwner, SlotWriter, WRITER, When, exclusive, init,
@@ -32,7 +34,8 @@ use super::{OnceMapReader, decode, read_value};
 /// Each slot behaves like a [`Once`](crate::Once): the first committed value is permanent. Use a
 /// map for many small decisions of one kind, such as the owner of each shard or the entries of a
 /// ledger. A map can hold millions of slots, because voters keep them on disk and observers do not
-/// cache them.
+/// cache them. The entries of a map that is opened with [`expiring`](OnceMap::expiring) are not
+/// permanent but have a TTL.
 ///
 /// Reads are therefore `async`: a voter reads its disk, and an observer queries a voter. `Some` is
 /// final, whereas `None` may be stale unless it comes from
@@ -101,6 +104,8 @@ struct SharedMap {
     when: When,
     config: OnceConfig,
     store_id: StoreId,
+    /// Set if the entries expire.
+    expiring: Option<ExpiringSlots>,
 }
 
 /// Opening a map for writing. These constructors return immediately while the node connects in the
@@ -125,7 +130,7 @@ where
         store_id: impl Into<StoreId>,
         config: OnceConfig,
     ) -> Self {
-        Self::open(network, store_id.into(), config)
+        Self::open(network, store_id.into(), config, None)
     }
 
     /// Opens a map for reading and writing. Alias for [`writer`](Self::writer).
@@ -161,15 +166,26 @@ where
         store_id: impl Into<StoreId>,
         config: OnceConfig,
     ) -> OnceMapReader<K, V> {
-        OnceMap::<K, V, READER>::open(network, store_id.into(), config)
+        OnceMap::<K, V, READER>::open(network, store_id.into(), config, None)
     }
 
-    fn open(network: &Network, store_id: StoreId, config: OnceConfig) -> Self {
-        let group = GroupId::of_map(&store_id, config.type_name_of::<(K, V)>());
+    /// Opens a permanent map, or an expiring one if there is a `ttl`.
+    pub(super) fn open(
+        network: &Network,
+        store_id: StoreId,
+        config: OnceConfig,
+        ttl: Option<Duration>,
+    ) -> Self {
+        let type_name = config.type_name_of::<(K, V)>();
+        let group = match ttl {
+            None => GroupId::of_map(&store_id, type_name),
+            Some(_) => GroupId::of_expiring_map(&store_id, type_name),
+        };
         let subscription = Arc::new(Subscription::new(network, WatchKey::for_group(group)));
         Self {
             shared: Arc::new(SharedMap {
                 when: When::new(subscription.view().clone(), subscription.clone()),
+                expiring: ttl.map(|ttl| ExpiringSlots::new(subscription.clone(), ttl)),
                 subscription,
                 config,
                 store_id,
@@ -256,7 +272,11 @@ where
     }
 
     async fn read_record(&self, key: &K, as_of: AsOf) -> Result<Option<Arc<Record>>, ReadError> {
-        let watch_key = WatchKey::new(self.group_id(), encode_key(key).map_err(ReadError::Key)?);
+        let slot = encode_key(key).map_err(ReadError::Key)?;
+        if let Some(expiring) = &self.shared.expiring {
+            return Ok(expiring.read(slot, as_of).await?);
+        }
+        let watch_key = WatchKey::new(self.group_id(), slot);
         let state: KeyState = self
             .subscription()
             .read(as_of, StateQuery::Key(watch_key))
@@ -294,10 +314,14 @@ where
     /// [`ReadError::Offline`].
     pub async fn wait(&self, key: &K) -> Result<V, ReadError> {
         let subscription = self.subscribe(encode_key(key).map_err(ReadError::Key)?);
-        let record = subscription
-            .unless_down(subscription.view().wait_for_record())
-            .await?;
-        self.observe_and_decode(record).map_err(ReadError::Decode)
+        let record = match &self.shared.expiring {
+            Some(expiring) => expiring.wait(&subscription).await?,
+            None => {
+                let decided = subscription.view().wait_for_record();
+                subscription.unless_down(decided).await?.clone()
+            }
+        };
+        self.observe_and_decode(&record).map_err(ReadError::Decode)
     }
 
     fn subscribe(&self, slot: SlotKey) -> Arc<Subscription> {
@@ -440,6 +464,13 @@ where
         if let Some(value) = self.get(&key).await.map_err(InitError::from_read_error)? {
             return Ok(value);
         }
+        // Do not run an initializer whose value the cluster could not store.
+        if let Some(expiring) = &self.shared.expiring {
+            let is_supported = expiring.is_supported(self.subscription().deadline()).await;
+            if !is_supported.map_err(|error| InitError::from_read_error(error.into()))? {
+                return Err(InitError::Claim(ClaimError::Unreached));
+            }
+        }
         let subscription = self.subscribe(slot.clone());
         let record = init::get_or_init(self.slot_writer(&subscription, slot), init).await?;
         // The winner also returns the decoded value, because serde may skip fields.
@@ -502,6 +533,7 @@ where
             owner: SlotOwner::Map {
                 store_id: &self.shared.store_id,
                 type_name: config.type_name_of::<(K, V)>(),
+                expiring: self.shared.expiring.as_ref(),
             },
         }
     }

@@ -7,6 +7,7 @@
 
 mod changes;
 mod entries;
+mod expiring;
 mod handle;
 mod key;
 

@@ -117,8 +117,8 @@ pub enum ExclusiveError<T> {
     /// This node's ticket does not permit the write. The initializer did not run.
     #[error(transparent)]
     Denied(Denied),
-    /// Most voters reject this node, for example because of a wrong secret or a revoked ticket.
-    /// Retrying does not help.
+    /// Most voters reject this node, for example because of a wrong secret or a revoked ticket,
+    /// or their feature level is too low for an expiring map. Retrying does not help.
     #[error("the voters reject this node: {0}")]
     Refused(String),
     /// The cluster is running 20,000 exclusive initializers. This one did not run.

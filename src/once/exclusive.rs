@@ -6,6 +6,7 @@
 //! value is committed, so the next holder finds it. The slot's guarantees do not depend on the
 //! lease: if it expires early, a second initializer runs, but still only one value wins.
 
+use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,6 +15,7 @@ use serde::de::DeserializeOwned;
 use tokio::sync::{MutexGuard, oneshot};
 
 use super::error::{BoxError, ExclusiveError};
+use super::expiring::{ExpiringSlots, NEEDS_UPGRADE};
 use super::slot::{self, SlotWriter};
 use crate::engine::client::RequestError;
 use crate::engine::state_machine::{Op, Record, WatchKey};
@@ -58,11 +60,10 @@ where
     let decision_or = |error| view.record().cloned().ok_or(error);
     let (_guards, lease) = tokio::select! {
         biased;
-        record = view.wait_for_record() => return Ok(record.clone()),
-        result = acquire_exclusive(subscription) => match result {
-            Ok(acquired) if view.record().is_none() => acquired,
-            // The slot is decided, so `decision_or` returns its record and discards this error.
-            Ok(_) => return decision_or(ExclusiveError::Interrupted),
+        record = writer.wait_for_decision() => return Ok(record),
+        result = acquire_exclusive(&writer) => match result {
+            Ok(ControlFlow::Continue(acquired)) => acquired,
+            Ok(ControlFlow::Break(record)) => return Ok(record),
             Err(error) => return decision_or(error),
         },
         reason = wait_for_refusal(subscription.network()) => {
@@ -92,8 +93,9 @@ where
     // The initializer has had its effects, so a cancellation must no longer lose the value.
     let (tx, rx) = oneshot::channel();
     let owned_subscription = subscription.clone();
+    let expiring = writer.expiring().cloned();
     subscription.network().spawn_graceful(async move {
-        let _ = tx.send(commit(&owned_subscription, op).await);
+        let _ = tx.send(commit(&owned_subscription, expiring.as_ref(), op).await);
         drop(lease);
     });
     match rx.await {
@@ -106,10 +108,18 @@ where
     }
 }
 
-/// Waits until this caller alone may initialize the slot, and brings its view up to date.
-async fn acquire_exclusive<T>(
-    subscription: &Subscription,
-) -> Result<([MutexGuard<'_, ()>; 2], Lease), ExclusiveError<T>> {
+/// The locks that make one caller the initializer: two on this node, and the lease.
+type Exclusive<'a> = ([MutexGuard<'a, ()>; 2], Lease);
+
+/// Waits until this caller alone may initialize the slot, or breaks with the slot's decision.
+async fn acquire_exclusive<'a, T>(
+    writer: &SlotWriter<'a>,
+) -> Result<ControlFlow<Arc<Record>, Exclusive<'a>>, ExclusiveError<T>> {
+    let subscription = writer.subscription;
+    // Before waiting for the lock, so that callers are refused concurrently.
+    if let Some(expiring) = writer.expiring() {
+        check_supported(subscription, expiring).await?;
+    }
     let network = subscription.network();
     let contending = subscription
         .unless_down(subscription.view().contending.lock())
@@ -132,9 +142,27 @@ async fn acquire_exclusive<T>(
         let initializing = subscription
             .unless_down(subscription.view().initializing.lock())
             .await?;
-        match slot::catch_up(subscription).await {
-            Ok(()) if lease.is_held() => return Ok(([initializing, contending], lease)),
-            Ok(()) | Err(RequestError::Offline) => {}
+        match writer.read_decision().await {
+            Ok(Some(record)) => return Ok(ControlFlow::Break(record)),
+            Ok(None) if lease.is_held() => {
+                return Ok(ControlFlow::Continue(([initializing, contending], lease)));
+            }
+            Ok(None) | Err(RequestError::Offline) => {}
+            Err(error) => return Err(error.into()),
+        }
+    }
+}
+
+/// Fails if the cluster could not store the initializer's value. Waits through an outage.
+async fn check_supported<T>(
+    subscription: &Subscription,
+    expiring: &ExpiringSlots,
+) -> Result<(), ExclusiveError<T>> {
+    loop {
+        match expiring.is_supported(subscription.deadline()).await {
+            Ok(true) => return Ok(()),
+            Ok(false) => return Err(ExclusiveError::Refused(NEEDS_UPGRADE.into())),
+            Err(RequestError::Offline) => sleep(RETRY_BACKOFF).await,
             Err(error) => return Err(error.into()),
         }
     }
@@ -157,13 +185,18 @@ impl<T> From<CommitError> for ExclusiveError<T> {
 
 /// Proposes `op` until the slot is decided. This continues after the lease has expired, because the
 /// value may still win.
-async fn commit(subscription: &Subscription, op: Op) -> Result<Arc<Record>, CommitError> {
+async fn commit(
+    subscription: &Subscription,
+    expiring: Option<&ExpiringSlots>,
+    op: Op,
+) -> Result<Arc<Record>, CommitError> {
     let retry = async {
         loop {
-            let result = slot::commit(subscription, op.clone()).await;
-            match (subscription.view().record(), result) {
-                (Some(record), _) => return Ok(record.clone()),
-                (None, Ok(_) | Err(RequestError::Offline)) => sleep(RETRY_BACKOFF).await,
+            let result = slot::commit(subscription, expiring, op.clone()).await;
+            let cached = subscription.view().record().cloned();
+            match (cached, result.map(|reply| reply.record)) {
+                (Some(record), _) | (None, Ok(Some(record))) => return Ok(record),
+                (None, Ok(None) | Err(RequestError::Offline)) => sleep(RETRY_BACKOFF).await,
                 (None, Err(error)) => return Err(CommitError::Request(error)),
             }
         }

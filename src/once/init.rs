@@ -9,10 +9,9 @@ use serde::de::DeserializeOwned;
 
 use super::claim::Pending;
 use super::error::InitError;
-use super::slot::{SlotWriter, catch_up};
+use super::slot::SlotWriter;
 use crate::engine::client::RequestError;
 use crate::engine::state_machine::Record;
-use crate::subscription::Subscription;
 
 /// Returns the slot's decision, running `init` and proposing its result if there is none.
 ///
@@ -35,7 +34,7 @@ where
     view.load().await;
     // Read before waiting for the lock, so that during an outage callers time out concurrently
     // instead of one after another.
-    if let Some(record) = read_decision(subscription).await.map_err(read_failed)? {
+    if let Some(record) = writer.read_decision().await.map_err(read_failed)? {
         return Ok(record);
     }
     let _guard = match uncontended {
@@ -43,13 +42,13 @@ where
         Err(_) => {
             let guard = tokio::select! {
                 biased;
-                record = view.wait_for_record() => return Ok(record.clone()),
+                record = writer.wait_for_decision() => return Ok(record),
                 guard = subscription.unless_down(view.initializing.lock()) => {
                     guard.map_err(read_failed)?
                 }
             };
             // The previous holder of the lock may have decided the slot.
-            if let Some(record) = read_decision(subscription).await.map_err(read_failed)? {
+            if let Some(record) = writer.read_decision().await.map_err(read_failed)? {
                 return Ok(record);
             }
             guard
@@ -65,18 +64,4 @@ where
     };
     let outcome = writer.submit(Pending::from(value)).await;
     Ok(outcome.map_err(InitError::Claim)?.record)
-}
-
-/// Returns the slot's decision, or `None` if a quorum confirms that there is none.
-async fn read_decision(subscription: &Subscription) -> Result<Option<Arc<Record>>, RequestError> {
-    let view = subscription.view();
-    let caught_up = match view.record() {
-        Some(_) => Ok(()),
-        None => catch_up(subscription).await,
-    };
-    // The decision may have arrived although the request failed.
-    match view.record() {
-        Some(record) => Ok(Some(record.clone())),
-        None => caught_up.map(|()| None),
-    }
 }

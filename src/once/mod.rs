@@ -14,6 +14,7 @@ mod decided;
 mod decision;
 mod error;
 pub(crate) mod exclusive;
+pub(crate) mod expiring;
 mod handle;
 pub(crate) mod init;
 mod slot;

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use tokio::time::Instant;
 
 use crate::codec::{DecodeError, EncodeError};
 use crate::engine::client::{CommitResponse, RequestError, TypeCheck, TypeChecks};
@@ -17,6 +18,7 @@ use crate::id::{StoreId, Version};
 use super::claim::{Claim, Pending};
 use super::config::OnceConfig;
 use super::error::{ClaimError, Error};
+use super::expiring::ExpiringSlots;
 use crate::subscription::Subscription;
 
 /// Writes to one slot through a subscription to that slot or to its map.
@@ -35,6 +37,8 @@ pub(crate) enum SlotOwner<'a> {
     Map {
         store_id: &'a StoreId,
         type_name: &'a str,
+        /// Set if the map's entries expire.
+        expiring: Option<&'a ExpiringSlots>,
     },
 }
 
@@ -157,7 +161,7 @@ impl SlotWriter<'_> {
 
     /// Commits an operation. Later reads on this node observe its effect.
     async fn commit(&self, op: Op) -> Result<Reply, RequestError> {
-        let reply = commit(self.subscription, op).await?;
+        let reply = commit(self.subscription, self.expiring(), op).await?;
         self.after_decision(reply.record.as_deref(), reply.version);
         Ok(reply)
     }
@@ -177,11 +181,13 @@ impl SlotWriter<'_> {
                 SlotOwner::Map {
                     store_id,
                     type_name,
+                    ..
                 },
                 _,
             ) => self.check_type(|| {
                 TypeCheck::Map(
                     store_id.clone(),
+                    self.subscription.group().kind(),
                     self.subscription.proposal(type_name.into()),
                 )
             }),
@@ -198,6 +204,43 @@ impl SlotWriter<'_> {
 
     pub(super) fn cell_name(&self) -> Option<Box<CellName>> {
         self.subscription.view().name.clone().map(Box::new)
+    }
+
+    pub(super) fn expiring(&self) -> Option<&ExpiringSlots> {
+        match self.owner {
+            SlotOwner::Cell => None,
+            SlotOwner::Map { expiring, .. } => expiring,
+        }
+    }
+
+    /// Returns the slot's decision, or `None` if a quorum confirms that there is none. The
+    /// subscription must be to the slot itself.
+    pub(super) async fn read_decision(&self) -> Result<Option<Arc<Record>>, RequestError> {
+        if let Some(expiring) = self.expiring() {
+            return expiring.read(self.slot.clone(), AsOf::Now).await;
+        }
+        let view = self.subscription.view();
+        let caught_up = match view.record() {
+            Some(_) => Ok(()),
+            None => catch_up(self.subscription).await,
+        };
+        // The decision may have arrived although the request failed.
+        match view.record() {
+            Some(record) => Ok(Some(record.clone())),
+            None => caught_up.map(|()| None),
+        }
+    }
+
+    /// Waits until the slot is decided, which never ends if the node is down. The subscription must
+    /// be to the slot itself.
+    pub(super) async fn wait_for_decision(&self) -> Arc<Record> {
+        match self.expiring() {
+            None => self.subscription.view().wait_for_record().await.clone(),
+            Some(expiring) => match expiring.wait(self.subscription).await {
+                Ok(record) => record,
+                Err(_) => std::future::pending().await,
+            },
+        }
     }
 
     /// Returns the slot's decision if this node's view already has it.
@@ -221,8 +264,24 @@ impl SlotWriter<'_> {
 
 /// Commits a write to a slot of the subscription's group, and makes it visible through every handle
 /// on this node.
-pub(super) async fn commit(subscription: &Subscription, op: Op) -> Result<Reply, RequestError> {
-    let CommitResponse { reply, leader } = subscription.commit(op).await?;
+pub(super) async fn commit(
+    subscription: &Subscription,
+    expiring: Option<&ExpiringSlots>,
+    op: Op,
+) -> Result<Reply, RequestError> {
+    match (expiring, op) {
+        (Some(expiring), Op::Set { slot, proposal, .. }) => expiring.claim(slot, proposal).await,
+        (_, op) => commit_until(subscription, op, subscription.deadline()).await,
+    }
+}
+
+/// Commits one command before `deadline`, and makes its effect visible on this node.
+pub(super) async fn commit_until(
+    subscription: &Subscription,
+    op: Op,
+    deadline: Instant,
+) -> Result<Reply, RequestError> {
+    let CommitResponse { reply, leader } = subscription.commit_until(op, deadline).await?;
     let key = &subscription.view().key;
     let is_cell = key.group.is_cell();
     let is_whole_map = !is_cell && key.slot.is_empty();

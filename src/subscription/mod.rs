@@ -79,8 +79,16 @@ impl Subscription {
     /// Commits an operation within the write timeout and returns the response as `R`. Unlike
     /// `propose`, it suits operations that the leader may resolve without a commit.
     pub(crate) async fn commit<R: FromResponse>(&self, op: Op) -> Result<R, RequestError> {
-        let client = self.network.client();
-        let proposal = client.propose(self.group(), op, self.deadline());
+        self.commit_until(op, self.deadline()).await
+    }
+
+    /// Commits an operation before `deadline`, for a call that may need several.
+    pub(crate) async fn commit_until<R: FromResponse>(
+        &self,
+        op: Op,
+        deadline: Instant,
+    ) -> Result<R, RequestError> {
+        let proposal = self.network.client().propose(self.group(), op, deadline);
         self.run_request(proposal).await
     }
 
@@ -111,7 +119,8 @@ impl Subscription {
         self.read(as_of, query).await
     }
 
-    fn deadline(&self) -> Instant {
+    /// Returns when the write timeout of a call that starts now ends.
+    pub(crate) fn deadline(&self) -> Instant {
         Instant::now() + self.network.write_timeout()
     }
 

@@ -10,6 +10,7 @@
 //!
 //! Start reading at `Client::request`.
 
+mod cluster_level;
 mod own_writes;
 mod pending_loads;
 mod probe;
@@ -21,6 +22,7 @@ mod views;
 
 use std::collections::BTreeSet;
 use std::pin::pin;
+use std::sync::atomic::AtomicU32;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -51,7 +53,7 @@ use crate::engine::peer::{
 use crate::engine::protocol::{
     AsOf, HOPS_MAX, KeyState, MembersRequest, Request, RequestBody, Response, StateQuery,
 };
-use crate::engine::raft::{Payload, StreamKind};
+use crate::engine::raft::StreamKind;
 use crate::engine::server::{
     ATTEMPT_TIMEOUT, BackupPages, RequestQueue, Server, authorize_key, authorize_request,
 };
@@ -87,6 +89,8 @@ pub struct Client {
     /// The last known leader.
     leader: Mutex<Option<NodeId>>,
     last_refusal: Mutex<Option<String>>,
+    /// The highest feature level that a leader has reported to this node.
+    reported_level: AtomicU32,
     can_write: watch::Receiver<bool>,
     pub(crate) metrics: Arc<NodeMetrics>,
     pub(crate) type_checks: TypeChecks,
@@ -115,6 +119,7 @@ impl Client {
             server,
             leader: Mutex::default(),
             last_refusal: Mutex::default(),
+            reported_level: AtomicU32::new(level::INITIAL),
             can_write,
             metrics,
             type_checks: TypeChecks::default(),
@@ -157,18 +162,18 @@ impl Client {
     ) -> Result<Response, RequestError> {
         self.metrics.proposals.increment();
         let mut command = Command { group, op };
-        if level::required_for(&command) > level::INITIAL {
+        if level::required_for(&command) > self.known_level() {
             // Downgrade the command, because the leader may run an older release.
             command = level::downgrade(command, self.min_voter_level());
         }
         tracing::debug!(?group, %command, "proposed");
         let bytes = command.encode();
-        // The fast path for slot writes, which the leader need not inspect. It applies if this
-        // voter is the leader or can reach it.
-        let is_slot_write = matches!(command.op, Op::Set { .. } | Op::Touch { .. });
+        // The fast path for slot writes, which need nothing from the leader's state. It applies if
+        // this voter is the leader or can reach it.
+        let is_slot_write = command.op.is_slot_write();
         let fast_path = async {
             let server = self.server.as_ref().filter(|_| is_slot_write)?;
-            match server.try_write_locally(Payload(bytes.clone())).await {
+            match server.try_write_locally(&command, &bytes).await {
                 Some(response) => Some(response),
                 None => Box::pin(server.try_forward_write(&bytes, deadline)).await,
             }
@@ -326,11 +331,16 @@ impl Client {
             tracing::debug!(reason, "a voter refused a request of a newer release");
             return;
         }
+        self.report_refusal(reason);
+        sleep(REFUSAL_BACKOFF).await;
+    }
+
+    /// Records a refusal for the status, and logs it unless it repeats the last one.
+    pub(crate) fn report_refusal(&self, reason: String) {
         let previous = lock(&self.last_refusal).replace(reason.clone());
         if previous.as_ref() != Some(&reason) {
             tracing::warn!(reason, "a voter refused a request; retrying will not help");
         }
-        sleep(REFUSAL_BACKOFF).await;
     }
 
     /// Returns why a voter last refused a request of this node.

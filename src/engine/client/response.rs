@@ -10,6 +10,7 @@ use crate::engine::protocol::{
     KeyState, LeasesResponse, Levels, MemberStatus, Response, TasksResponse,
 };
 use crate::engine::raft::MembersRefused;
+use crate::engine::state_machine::expiring::EntryState;
 use crate::engine::state_machine::lease::{LeaseName, LeaseRow, LeaseState};
 use crate::engine::state_machine::task::TaskReply;
 use crate::engine::state_machine::{Decided, NamedCell, Range, Reply};
@@ -104,6 +105,7 @@ impl_from_response! {
     CommitResponse { Response::Committed { reply, leader } => Self { reply, leader } }
     ReadIndexResponse { Response::ReadIndex(index) => Self(index) }
     KeyState { Response::Key(state) => state }
+    EntryState { Response::Entry(state) => state }
     SlotsResponse { Response::Page { slots, next } => Self { slots, next } }
     CountResponse { Response::Count(count) => Self(count) }
     CellsResponse { Response::Cells { cells, next } => Self { cells, next } }

@@ -20,7 +20,7 @@ use super::{Client, View};
 use crate::engine::protocol::{AsOf, RequestBody, Response, StateQuery};
 use crate::engine::server::QUORUM_TIMEOUT;
 use crate::engine::state_machine::{CellName, Command, Op, Proposal, WatchKey};
-use crate::id::{GroupId, StoreId, Version};
+use crate::id::{GroupId, GroupKind, StoreId, Version};
 use crate::sync::lock;
 
 /// Checks per batch. With `BATCH_INTERVAL` this allows 100 checks a second, so a node that decides
@@ -91,7 +91,7 @@ pub(crate) enum TypeCheck {
     /// This node has decided the cell at this version.
     Cell(CellName, Version),
     /// This node has written to a map. The proposal's value is the map's type name.
-    Map(StoreId, Proposal),
+    Map(StoreId, GroupKind, Proposal),
 }
 
 #[derive(Default)]
@@ -117,7 +117,8 @@ impl TypeChecks {
         if queue.checked_maps.len() == MAPS_MAX {
             queue.checked_maps.clear();
         }
-        if queue.checks.len() == QUEUED_MAX || group.is_map() && !queue.checked_maps.insert(group) {
+        if queue.checks.len() == QUEUED_MAX || !group.is_cell() && !queue.checked_maps.insert(group)
+        {
             return None;
         }
         queue.checks.push_back(make_check());
@@ -163,10 +164,15 @@ async fn run_check(client: &Client, check: TypeCheck) {
             }
             view.inspect(|view| _ = view.other_types.set(types));
         }
-        TypeCheck::Map(store_id, proposal) => {
+        TypeCheck::Map(store_id, kind, proposal) => {
             let type_name = proposal.value.clone();
+            let mut slot = store_id.as_ref().to_vec();
+            // A permanent and an expiring map with one store ID are unrelated.
+            if kind == GroupKind::ExpiringMap {
+                slot.extend(b"/expiring");
+            }
             let op = Op::Set {
-                slot: store_id.as_ref().to_vec(),
+                slot,
                 proposal,
                 name: None,
             };

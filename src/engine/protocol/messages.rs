@@ -15,6 +15,7 @@ use crate::codec::{AtMost, Decode, Encode, versioned};
 use crate::engine::peer::voter_list::VOTERS_MAX;
 use crate::engine::peer::{Member, transfer_time};
 use crate::engine::raft::MembersRefused;
+use crate::engine::state_machine::expiring::{self, EntryState};
 use crate::engine::state_machine::{
     CellName, Command, Decided, NamedCell, Op, Range, Record, Reply, WatchKey, level,
 };
@@ -60,6 +61,9 @@ pub enum RequestBody {
     Clock,
     /// A lease query. Handled by the leader, which tracks session liveness.
     Leases { group: GroupId, query: LeasesQuery },
+    /// Removes an entry of an expiring map if its deadline has passed, and gets a read index that
+    /// reflects the result. Handled by the leader.
+    ExpireIfDue(WatchKey),
 }
 
 impl Request {
@@ -92,6 +96,11 @@ impl RequestBody {
                 query: JobsQuery::Details { .. },
                 ..
             } => 2,
+            Self::ExpireIfDue(_)
+            | Self::Read {
+                query: StateQuery::Entry(_),
+                ..
+            } => expiring::LEVEL,
             _ => level::INITIAL,
         }
     }
@@ -110,6 +119,9 @@ impl RequestBody {
                     Op::Task(step) => tasks::validate_proposal(step),
                     Op::JobStep(step) => jobs::validate_proposal(step),
                     Op::Level(_) => Err("only the leader may raise the feature level"),
+                    Op::Expiring(step) if step.as_claim().is_none() => {
+                        Err("only the leader may expire entries")
+                    }
                     _ => command.check(),
                 }?;
                 return Ok(Some(command));
@@ -120,7 +132,11 @@ impl RequestBody {
                 Err("there are no leases in this group")
             }
             Self::Members(request) => request.validate(),
-            Self::ReadIndex | Self::Read { .. } | Self::Clock | Self::Leases { .. } => Ok(()),
+            Self::ReadIndex
+            | Self::Read { .. }
+            | Self::Clock
+            | Self::Leases { .. }
+            | Self::ExpireIfDue(_) => Ok(()),
         }?;
         Ok(None)
     }
@@ -162,6 +178,8 @@ pub enum StateQuery {
     Leases { group: GroupId, from: String },
     /// Gets a task as stored, without liveness information.
     Task { group: GroupId, name: String },
+    /// Gets an entry of an expiring map, with its deadline.
+    Entry(WatchKey),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
@@ -214,6 +232,7 @@ pub enum Response {
         version: Version,
         leader: NodeId,
     },
+    Entry(EntryState),
 }
 
 impl Response {

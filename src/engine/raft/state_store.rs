@@ -20,6 +20,7 @@ use super::types::{
     LogId, Members, Payload, Snapshot, SnapshotData, SnapshotMeta, StoredMembership, Types,
     position, to_snapshot_meta,
 };
+use crate::engine::state_machine::expiring::{ExpiringCommand, ExpiringStep};
 use crate::engine::state_machine::lease::{self, LeaseName};
 use crate::engine::state_machine::{self, Command, Op, Record, Reply, SlotKey};
 use crate::engine::storage::{AppliedTo, VoterState};
@@ -183,6 +184,10 @@ fn applied_change(
         group: command.group,
         decided: match command.op {
             Op::Set { slot, .. } if has_won => Some(slot),
+            Op::Expiring(ExpiringCommand {
+                step: ExpiringStep::Claim(claim),
+                ..
+            }) if has_won => Some(claim.slot),
             _ => None,
         },
         leases,

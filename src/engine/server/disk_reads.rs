@@ -11,6 +11,7 @@ use super::reads;
 use super::watch::session::UPDATE_BYTES;
 use crate::engine::protocol::{JobsQuery, KeyState, RequestBody, Response, StateQuery, TasksQuery};
 use crate::engine::raft::BlockingPool;
+use crate::engine::state_machine::expiring::{self, DuePage, TimeBounds};
 use crate::engine::state_machine::{WatchKey, job, task};
 use crate::engine::storage::{RowsInMemory, StateReader, StorageError, VoterState};
 
@@ -103,6 +104,23 @@ impl DiskReads {
             }
             _ => None,
         };
+    }
+
+    /// Lists a page of due entries, and prefetches the rows that their removal reads.
+    pub(super) async fn due_entries(
+        &self,
+        now: TimeBounds,
+        cursor: Vec<u8>,
+        slots_max: usize,
+    ) -> Option<DuePage> {
+        let read = move |rows: &StateReader| {
+            let page = expiring::due(rows, now, &cursor, slots_max)?;
+            for key in &page.slots {
+                expiring::lifetime(rows, key.group, &key.slot)?;
+            }
+            Ok(page)
+        };
+        self.run(read).await
     }
 
     /// Runs `read` on a blocking thread. Returns `None` if the storage has failed or is closed.

@@ -52,6 +52,7 @@ use backup::BackupPermits;
 use disk_reads::DiskReads;
 use leader::Leader;
 use leader::cluster_clock::ClusterClock;
+use leader::expiry::SweepSignals;
 use peer_streams::PeerStreams;
 use read_index::ReadLoop;
 use route::ValidatedRequest;
@@ -63,7 +64,7 @@ use crate::engine::protocol::{
     AsOf, HOPS_MAX, KeyState, Request, RequestBody, Response, StateQuery,
 };
 use crate::engine::raft::{AppliedChange, ApplyListener, BlockingPool, Payload, Raft};
-use crate::engine::state_machine::{WatchKey, level};
+use crate::engine::state_machine::{Command, Op, WatchKey, level};
 use crate::engine::storage::{NotInMemory, RowsInMemory, StorageError, VoterState};
 use crate::id::{GroupId, NodeId};
 use crate::limits::{JobRules, Limits};
@@ -105,6 +106,7 @@ pub struct Server {
     leader_contact: Arc<tokio::sync::watch::Sender<LeaderContact>>,
     /// Signals that a task of any namespace may have changed.
     task_changes: tokio::sync::watch::Sender<()>,
+    sweep: SweepSignals,
     ticket_record_permits: Arc<Semaphore>,
     limits: Limits,
     metrics: Arc<NodeMetrics>,
@@ -148,6 +150,7 @@ impl Server {
             backups: BackupPermits::default(),
             leader_contact: Arc::default(),
             task_changes: tokio::sync::watch::Sender::new(()),
+            sweep: SweepSignals::default(),
             ticket_record_permits: Arc::new(Semaphore::new(tickets::CONCURRENT_RECORDINGS_MAX)),
             limits,
             metrics,
@@ -201,6 +204,8 @@ impl Server {
             ));
         self.links
             .spawn(backpressure::run_disk_stall_monitor(Arc::downgrade(self)));
+        self.links
+            .spawn(leader::expiry::run_sweep(Arc::downgrade(self)));
         let links = self.links.clone();
         let contact = self.leader_contact.clone();
         let contact_task = leader_contact::run_contact_monitor(
@@ -241,16 +246,24 @@ impl Server {
         self.leader_contact.subscribe()
     }
 
-    /// The fast path for a slot write on the leader. Returns `None` if it does not apply or the
-    /// outcome is indeterminate; the caller then retries on the general path. Without a quorum it
-    /// waits indefinitely.
-    pub(crate) async fn try_write_locally(&self, command: Payload) -> Option<Response> {
+    /// The fast path for a slot write on the leader. `bytes` is the encoded `command`. Returns
+    /// `None` if it does not apply or the outcome is indeterminate; the caller then retries on the
+    /// general path. Without a quorum it waits indefinitely.
+    pub(crate) async fn try_write_locally(
+        &self,
+        command: &Command,
+        bytes: &Arc<[u8]>,
+    ) -> Option<Response> {
         let voter = self.voter.get()?;
         let is_leader = self.leader_contact.borrow().leader == Some(self.local_id);
         if !is_leader || backpressure::is_overloaded(&voter.raft, &self.limits) {
             return None;
         }
-        let reply = voter.raft.write(command).await.ok()?;
+        let payload = match &command.op {
+            Op::Expiring(claim) => voter.leader.stamp(command.group, claim.step.clone()).ok()?,
+            _ => Payload(bytes.clone()),
+        };
+        let reply = voter.raft.write(payload).await.ok()?;
         Some(voter.leader.committed(reply))
     }
 
@@ -468,6 +481,7 @@ impl ApplyListener for Server {
         self.metrics.decisions.add(decisions.count() as u64);
         self.metrics.commands_applied.add(changes.len() as u64);
         self.watches.on_applied(changes);
+        self.sweep.on_applied(changes);
         if changes.iter().any(|change| change.group.is_tasks()) {
             self.task_changes.send_replace(());
         }

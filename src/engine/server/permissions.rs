@@ -32,8 +32,10 @@ pub(crate) fn authorize_request(
         }
         RequestBody::Jobs { group, .. } => scope.allows(Permission::Admin, *group),
         RequestBody::Leases { group, .. } => scope.allows(Permission::Run, *group),
+        // It only hastens what the leader would do anyway.
+        RequestBody::ExpireIfDue(key) => authorize_key(key, scope),
         RequestBody::Read { query, .. } => match query {
-            StateQuery::Key(key) => authorize_key(key, scope),
+            StateQuery::Key(key) | StateQuery::Entry(key) => authorize_key(key, scope),
             StateQuery::Page { group, .. }
             | StateQuery::Changes { group, .. }
             | StateQuery::Count(group)
@@ -124,7 +126,9 @@ fn required_permission(op: &Op) -> Permission {
     match op {
         Op::Task(task::TaskCommand { step, .. }) if step.needs_admin() => Permission::Admin,
         Op::JobStep(_) | Op::Level(_) => Permission::Admin,
-        Op::Set { .. } | Op::Touch { .. } | Op::Task(_) | Op::Lease(_) => Permission::Run,
+        Op::Set { .. } | Op::Touch { .. } | Op::Expiring(_) | Op::Task(_) | Op::Lease(_) => {
+            Permission::Run
+        }
         Op::Unused3(never) | Op::Unused4(never) => match *never {},
     }
 }

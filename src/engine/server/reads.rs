@@ -5,12 +5,15 @@ use crate::engine::protocol::{
     JobsResponse, KeyState, LeasesResponse, ObservedTask, Response, StateQuery, TasksResponse,
 };
 use crate::engine::state_machine::task::ClaimId;
-use crate::engine::state_machine::{Rows, WatchKey, cells, job, lease, names, slots, task};
+use crate::engine::state_machine::{
+    Rows, WatchKey, cells, expiring, job, lease, names, slots, task,
+};
 use crate::id::Version;
 
 pub(super) fn execute<R: Rows>(rows: &R, query: StateQuery) -> Result<Response, R::Error> {
     Ok(match query {
         StateQuery::Key(key) => Response::Key(key_state(rows, &key)?),
+        StateQuery::Entry(key) => Response::Entry(expiring::entry(rows, &key)?),
         StateQuery::Page { group, range } => {
             let (slots, next) = slots::page(rows, group, &range)?;
             Response::Page { slots, next }
@@ -62,7 +65,7 @@ pub(super) fn execute<R: Rows>(rows: &R, query: StateQuery) -> Result<Response, 
     })
 }
 
-/// Reads the version of a watch key, and its record if it is a decided cell or slot.
+/// Reads the version of a watch key, and its record if it is a permanently decided cell or slot.
 pub(super) fn key_state<R: Rows>(rows: &R, key: &WatchKey) -> Result<KeyState, R::Error> {
     let WatchKey { group, slot } = key;
     if let Some(name) = key.lease_name() {
@@ -75,6 +78,12 @@ pub(super) fn key_state<R: Rows>(rows: &R, key: &WatchKey) -> Result<KeyState, R
     let (version, record) = match (slot.is_empty(), group.is_cell()) {
         (true, true) => slots::cell(rows, *group)?,
         (true, false) => (slots::version(rows, *group)?, None),
+        // Views keep a record permanently, so a subscriber gets only the version of an entry.
+        (false, _) if group.is_expiring_map() => {
+            let lifetime = expiring::lifetime(rows, *group, slot)?;
+            let decided = lifetime.and_then(|lifetime| lifetime.decided);
+            (decided.unwrap_or_default(), None)
+        }
         (false, _) => {
             let record = slots::record(rows, *group, slot)?;
             let version = record

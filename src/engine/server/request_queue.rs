@@ -12,7 +12,7 @@ use crate::codec::AtMost;
 use crate::engine::peer::{FrameReceiver, FrameSender, Links, Peer};
 use crate::engine::protocol::{Request, RequestBody, Response};
 use crate::engine::raft::StreamKind;
-use crate::engine::state_machine::{Command, Op, Record, Reply, level};
+use crate::engine::state_machine::{Command, Record, Reply, level};
 use crate::id::NodeId;
 use crate::sync::lock;
 
@@ -218,8 +218,8 @@ fn expand_response(response: Response, request: &Request) -> Response {
     };
     let version = *version;
     let leader = *leader;
-    match Command::decode(command).map(|command| command.op) {
-        Ok(Op::Set { proposal, .. }) => {
+    match Command::decode(command).map(|command| command.op.proposal().cloned()) {
+        Ok(Some(proposal)) => {
             let record = Some(Arc::new(Record { proposal, version }));
             let reply = Reply {
                 record,

@@ -15,8 +15,6 @@ use super::{REQUEST_TIMEOUT_MAX, Server};
 use crate::codec::{AtMost, Decode, Encode, FRAME_BYTES_MAX, versioned};
 use crate::engine::peer::{FrameStream, Peer};
 use crate::engine::protocol::{Request, RequestBody, Response};
-use crate::engine::raft::Payload;
-use crate::engine::state_machine::Op;
 
 const VERSION: u8 = 1;
 
@@ -106,9 +104,7 @@ async fn handle_request(server: &Server, from: &Peer, request: &[u8]) -> Respons
 async fn try_fast_write(server: &Server, from: &Peer, request: &[u8]) -> Option<Response> {
     let request = Request::decode(request).ok()?;
     let command = request.body.validate().ok()??;
-    let is_eligible = matches!(command.op, Op::Set { .. } | Op::Touch { .. })
-        && !command.is_operator_action()
-        && request.ticket.is_none();
+    let is_eligible = command.op.is_slot_write() && request.ticket.is_none();
     let RequestBody::Commit(bytes) = request.body else {
         return None;
     };
@@ -120,7 +116,7 @@ async fn try_fast_write(server: &Server, from: &Peer, request: &[u8]) -> Option<
     let hops_left = request.hops_left;
     tracing::debug!(?group, %command, %peer, hops_left, "asked to commit");
     let request_timeout = Duration::from_millis(request.timeout_ms).min(REQUEST_TIMEOUT_MAX);
-    match timeout(request_timeout, server.try_write_locally(Payload(bytes))).await {
+    match timeout(request_timeout, server.try_write_locally(&command, &bytes)).await {
         Ok(response) => {
             let response = response?;
             server.metrics.proposals_of_others.increment();

@@ -121,6 +121,7 @@ async fn dispatch(leader: &Leader, validated: ValidatedRequest) -> Result<Respon
         RequestBody::Leases { group, query } => {
             Response::Leases(LeaseLeader(leader).handle_query(group, query).await?)
         }
+        RequestBody::ExpireIfDue(key) => Response::ReadIndex(leader.expire_if_due(key).await?),
         RequestBody::Members(request) => {
             return members::handle_request(leader, request, validated.deadline).await;
         }
@@ -135,7 +136,7 @@ async fn commit(
 ) -> Result<Response, LeaderError> {
     let group = command.group;
     // Jobs check the feature level themselves and return their own refusal.
-    if matches!(command.op, Op::Task(_)) && !leader.can_log(&command).await? {
+    if matches!(command.op, Op::Task(_) | Op::Expiring(_)) && !leader.can_log(&command).await? {
         let reason = "this needs a higher feature level: run `once upgrade --finalize`";
         return Ok(Response::refused(reason));
     }
@@ -148,6 +149,10 @@ async fn commit(
         Op::Task(step) => TaskLeader(leader).commit(group, step).await,
         Op::JobStep(step) => JobLeader(leader).commit(group, step).await,
         Op::Lease(step) => LeaseLeader(leader).commit(group, step).await,
+        Op::Expiring(expiring) => {
+            let stamped = leader.stamp(group, expiring.step)?;
+            Ok(leader.committed(leader.raft.write(stamped).await?))
+        }
         Op::Set { .. } | Op::Touch { .. } | Op::Level(_) => {
             Ok(leader.committed(leader.raft.write(bytes).await?))
         }

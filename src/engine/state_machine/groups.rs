@@ -51,7 +51,7 @@ pub(super) fn count_slot<R: RowsMut>(
     Ok(())
 }
 
-fn put_head<R: RowsMut>(rows: &mut R, group: GroupId, head: &GroupHead) {
+pub(super) fn put_head<R: RowsMut>(rows: &mut R, group: GroupId, head: &GroupHead) {
     rows.put(rows::key(HEAD, group, &[]), rows::pack(head));
 }
 

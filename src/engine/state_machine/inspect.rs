@@ -2,11 +2,12 @@
 
 use std::sync::LazyLock;
 
+use super::expiring::{self, Lifetime};
 use super::job::{JobId, JobRow};
 use super::lease::LeaseRow;
 use super::level;
 use super::names::CellName;
-use super::rows::{JOB, LEASE, LEVEL, NAME, RECORD, TABLES, TASK, unpack};
+use super::rows::{DEADLINE, JOB, LEASE, LEVEL, LIFETIME, NAME, RECORD, TABLES, TASK, unpack};
 use super::slots::Record;
 use super::task::TaskRow;
 use crate::codec::MalformedError;
@@ -46,6 +47,8 @@ pub(crate) fn inspect(key: &[u8], value: &[u8]) -> Result<InspectedRow, Malforme
             }
         }
         Some(&NAME) => CellName::from_key(key).map(|_| InspectedRow::Other),
+        Some(&LIFETIME) => unpack::<Lifetime>(value).map(|_| InspectedRow::Other),
+        Some(&DEADLINE) => expiring::parse_deadline_key(key).map(|_| InspectedRow::Other),
         Some(&TASK) => unpack::<TaskRow>(value).map(|_| InspectedRow::Task),
         Some(&JOB) => {
             let job: JobRow = unpack(value)?;
@@ -111,7 +114,7 @@ mod tests {
 
     #[test]
     fn empty_row_is_rejected_in_tables_that_restore_reads() {
-        for table in [RECORD, NAME, TASK, JOB, LEASE, LEVEL] {
+        for table in [RECORD, NAME, LIFETIME, DEADLINE, TASK, JOB, LEASE, LEVEL] {
             assert!(inspect(&[table], b"").is_err(), "{}", table as char);
         }
     }

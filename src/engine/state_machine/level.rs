@@ -64,11 +64,12 @@ pub(super) fn apply<R: RowsMut>(rows: &mut R, raise: Raise) -> Result<(), R::Err
 /// Returns the lowest level at which a cluster may log the command. The match has no wildcard, so
 /// that every new step must declare its level.
 pub(crate) fn required_for(command: &Command) -> u32 {
-    use super::{job, lease, task};
+    use super::{expiring, job, lease, task};
     match &command.op {
         Op::Set { .. } | Op::Touch { .. } => INITIAL,
         // Safe at any level: an older voter stops when it reads a level that it does not support.
         Op::Level(_) => INITIAL,
+        Op::Expiring(_) => expiring::LEVEL,
         Op::Unused3(never) | Op::Unused4(never) => match *never {},
         Op::Task(command) => match &command.step {
             task::TaskStep::Create(_)

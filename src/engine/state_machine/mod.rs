@@ -5,16 +5,18 @@
 //! rows.
 //!
 //! ```text
-//! command -> apply -> slots   cells and maps: write-once values
-//!                  -> task    actions that are claimed before they start
-//!                  -> job     actions with a schedule
-//!                  -> lease   named locks with fencing tokens
-//!                             all of them -> rows
+//! command -> apply -> slots      cells and maps: write-once values
+//!                  -> expiring   maps whose entries expire
+//!                  -> task       actions that are claimed before they start
+//!                  -> job        actions with a schedule
+//!                  -> lease      named locks with fencing tokens
+//!                                all of them -> rows
 //! ```
 //!
 //! Start reading at [`apply`].
 
 pub(crate) mod cells;
+pub(crate) mod expiring;
 #[cfg(test)]
 pub(crate) mod generate;
 mod groups;
@@ -77,6 +79,24 @@ pub enum Op {
     Lease(lease::LeaseCommand),
     /// Raises the feature level, excluding voters that do not support it. See `level`.
     Level(level::Raise),
+    /// A claim or a removal in an expiring map.
+    Expiring(expiring::ExpiringCommand),
+}
+
+impl Op {
+    /// Returns whether this is a write to a slot of a cell or map.
+    pub(crate) fn is_slot_write(&self) -> bool {
+        matches!(self, Self::Touch { .. }) || self.proposal().is_some()
+    }
+
+    /// Returns the value that this operation proposes for a slot.
+    pub(crate) fn proposal(&self) -> Option<&Proposal> {
+        match self {
+            Self::Set { proposal, .. } => Some(proposal),
+            Self::Expiring(command) => Some(&command.as_claim()?.proposal),
+            _ => None,
+        }
+    }
 }
 
 /// Describes the command without revealing its value.
@@ -91,6 +111,7 @@ impl fmt::Display for Command {
             Op::JobStep(command) => write!(f, "job {command}"),
             Op::Lease(command) => write!(f, "lease: {command}"),
             Op::Level(raise) => write!(f, "raise the level to {}", raise.0),
+            Op::Expiring(command) => command.fmt(f),
             Op::Unused3(never) | Op::Unused4(never) => match *never {},
         }
     }
@@ -165,6 +186,7 @@ pub fn apply<R: RowsMut>(
             }
         }
         Op::Level(raise) => level::apply(rows, *raise)?,
+        Op::Expiring(step) => reply.record = expiring::apply(rows, group, version, step)?,
         Op::Unused3(never) | Op::Unused4(never) => match *never {},
     }
     Ok(reply)
@@ -174,10 +196,16 @@ impl Command {
     /// Returns whether the operation suits the kind of group, which is encoded in the group ID.
     fn matches_group_kind(&self) -> bool {
         match (&self.op, self.group.kind()) {
-            (Op::Set { slot, .. } | Op::Touch { slot, .. }, GroupKind::Cell) => slot.is_empty(),
+            // Earlier releases take an expiring map for a cell and apply such a write, so this one
+            // must too. The empty slot is not a key of the map, and `check` refuses the write.
+            (
+                Op::Set { slot, .. } | Op::Touch { slot, .. },
+                GroupKind::Cell | GroupKind::ExpiringMap,
+            ) => slot.is_empty(),
             (Op::Set { slot, .. } | Op::Touch { slot, .. }, GroupKind::Map) => {
                 (1..=SLOT_BYTES_MAX).contains(&slot.len())
             }
+            (Op::Expiring(command), GroupKind::ExpiringMap) => command.has_valid_slot(),
             (Op::Task(_), GroupKind::Tasks) => true,
             (Op::JobStep(_), GroupKind::Jobs) => true,
             (Op::Lease(_), GroupKind::Leases) => true,
@@ -188,20 +216,23 @@ impl Command {
 
     /// Validates the command before it is proposed. Commands from a correct node always pass.
     pub(crate) fn check(&self) -> Result<(), &'static str> {
-        if !self.matches_group_kind() {
+        let is_expiring = matches!(self.op, Op::Expiring(_));
+        if !self.matches_group_kind() || is_expiring != self.group.is_expiring_map() {
             return Err("the command does not match the kind of its group");
         }
+        if let Some(proposal) = self.op.proposal() {
+            if proposal.value.len() > VALUE_BYTES_CAP {
+                return Err("the value exceeds the maximum size of a cell");
+            }
+            if !proposal.id.matches_value(&proposal.value) {
+                return Err("the value does not match its proposal ID");
+            }
+        }
         match &self.op {
-            Op::Set { proposal, .. } if proposal.value.len() > VALUE_BYTES_CAP => {
-                Err("the value exceeds the maximum size of a cell")
-            }
-            Op::Set { proposal, .. } if !proposal.id.matches_value(&proposal.value) => {
-                Err("the value does not match its proposal ID")
-            }
             Op::Set {
                 name: Some(name), ..
             } if !name.is_valid_for(self.group) => Err("the name does not match the cell"),
-            Op::Set { .. } | Op::Touch { .. } | Op::Level(_) => Ok(()),
+            Op::Set { .. } | Op::Touch { .. } | Op::Level(_) | Op::Expiring(_) => Ok(()),
             Op::Task(command) => command.check(),
             Op::JobStep(command) => command.check(),
             Op::Lease(command) => command.check(),

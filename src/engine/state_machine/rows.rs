@@ -1,8 +1,8 @@
 //! The state machine's storage interface and key schema: an ordered map from byte keys to byte
 //! values.
 //!
-//! A key starts with a one-byte table tag. In every table except `NAME`, the group ID follows. Each
-//! table's comment reads "rest of the key -> value".
+//! A key starts with a one-byte table tag. In every table except `NAME` and `DEADLINE`, the group
+//! ID follows. Each table's comment reads "rest of the key -> value".
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -28,6 +28,12 @@ tables! {
     HEAD = b'h';
     /// Version -> the slot, task or job that changed at that version.
     CHANGE = b'c';
+    /// Slot -> the lifetime of an entry of an expiring map, or its tombstone.
+    LIFETIME = b'l';
+    /// Time, group ID, slot -> nothing: when lifetimes end, across all maps.
+    DEADLINE = b'x';
+    /// Nothing -> the last claim of any slot of an expiring map that has no lifetime.
+    PURGED = b'y';
     /// Name -> task.
     TASK = b't';
     /// Nothing -> task totals.

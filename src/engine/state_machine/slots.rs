@@ -1,6 +1,7 @@
 //! Write-once registers, called slots. A cell has one slot, and a map has any number.
 //!
-//! Invariant: a record never changes once written. A new cell costs one row, plus one for its name.
+//! Invariant: a record never changes once written, and only an expiring map ever deletes one.
+//! A new cell costs one row, plus one for its name.
 
 use std::ops::Bound;
 use std::sync::Arc;
@@ -107,9 +108,11 @@ impl Range {
 pub fn version<R: Rows>(rows: &R, group: GroupId) -> Result<Version, R::Error> {
     match group.kind() {
         GroupKind::Cell => Ok(cell(rows, group)?.0),
-        GroupKind::Map | GroupKind::Tasks | GroupKind::Jobs | GroupKind::Leases => {
-            Ok(groups::head(rows, group)?.version)
-        }
+        GroupKind::Map
+        | GroupKind::ExpiringMap
+        | GroupKind::Tasks
+        | GroupKind::Jobs
+        | GroupKind::Leases => Ok(groups::head(rows, group)?.version),
     }
 }
 

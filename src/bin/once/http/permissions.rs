@@ -29,7 +29,7 @@ impl Permissions {
         match (scope.allows(required, group), scope.only_namespace()) {
             (Err(Denied::Namespace), Some(ticket_namespace)) => {
                 let remedy = match group.kind() {
-                    GroupKind::Cell | GroupKind::Map => {
+                    GroupKind::Cell | GroupKind::Map | GroupKind::ExpiringMap => {
                         "cells and maps need a ticket without --namespace"
                     }
                     _ => "select it with ?namespace=, or use a ticket without --namespace",

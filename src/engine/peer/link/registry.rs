@@ -221,6 +221,11 @@ impl Links {
         self.close_where(code::REFUSED, refusal_reason);
     }
 
+    /// Returns the feature level that this voter has applied, or 0 on an observer.
+    pub(crate) fn required_level(&self) -> u32 {
+        self.required_level.load(Ordering::SeqCst)
+    }
+
     /// Closes every link for whose peer `reason` returns `Some`.
     pub(super) fn close_where(&self, code: u32, reason: impl Fn(&Peer) -> Option<String>) {
         let links: Vec<_> = self.table().values().cloned().collect();

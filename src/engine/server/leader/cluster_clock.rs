@@ -11,10 +11,12 @@ use futures::future::join_all;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 
+use super::time_bounds::{ClockReading, QuorumReadings};
 use crate::clock::Clock;
 use crate::engine::protocol::{Request, RequestBody, Response};
 use crate::engine::server::request_queue::RequestQueue;
 use crate::engine::server::{ATTEMPT_TIMEOUT, Server};
+use crate::engine::state_machine::expiring::TimeBounds;
 use crate::id::NodeId;
 use crate::sync::lock;
 
@@ -34,6 +36,7 @@ pub(crate) const SKEW_MS_MAX: u64 = 60_000;
 pub(crate) struct ClusterClock {
     clock: Clock,
     last_sample: Mutex<Option<ClockSample>>,
+    last_readings: Mutex<Option<QuorumReadings>>,
     /// Notified when the local clock has jumped since the last comparison.
     jumped: Arc<Notify>,
 }
@@ -56,6 +59,7 @@ impl ClusterClock {
         Self {
             clock,
             last_sample: Mutex::default(),
+            last_readings: Mutex::default(),
             jumped: Arc::default(),
         }
     }
@@ -88,6 +92,17 @@ impl ClusterClock {
     /// action too early is worse than retaining its record too long.
     pub(super) fn latest_ms(&self) -> Option<u64> {
         Some(self.now_ms()?.saturating_add(self.sample()?.uncertainty_ms))
+    }
+
+    /// Returns the stricter bounds by which map entries expire: see `time_bounds`. Like `now_ms`,
+    /// it returns `None` until the clocks have been compared.
+    pub(super) fn bounds(&self) -> Option<TimeBounds> {
+        let readings = (*lock(&self.last_readings))?;
+        let bounds = readings.bounds(self.clock.now_ms());
+        if bounds.is_none() {
+            self.jumped.notify_one();
+        }
+        bounds
     }
 
     /// Records the offsets of a quorum's clocks from the local one, whose own offset is included.
@@ -196,27 +211,36 @@ async fn sync_clock(server: &Server) -> Option<i64> {
     let members = voter.raft.status().borrow().members.clone();
     let voters: Vec<NodeId> = members.target_voters().map(|member| member.id).collect();
     let others = voters.iter().filter(|id| **id != server.local_id);
-    let measurements = others.map(|id| measure_offset(server, *id));
-    let mut offsets_ms: Vec<i64> = join_all(measurements).await.into_iter().flatten().collect();
+    let local = ClockReading::local(server.clock.now_ms());
+    let measurements = join_all(others.map(|id| measure_offset(server, *id))).await;
+    let (mut offsets_ms, readings): (Vec<_>, _) = measurements.into_iter().flatten().unzip();
     offsets_ms.push(0);
     let cluster_clock = &voter.leader.clock;
     let is_quorum = !voters.is_empty() && offsets_ms.len() > voters.len() / 2;
-    is_quorum.then(|| cluster_clock.record_offsets(offsets_ms))
+    is_quorum.then(|| {
+        *lock(&cluster_clock.last_readings) = Some(QuorumReadings::new(local, readings));
+        cluster_clock.record_offsets(offsets_ms)
+    })
 }
 
 /// Measures how far another voter's clock is ahead, assuming symmetric latency (Cristian's
-/// algorithm).
-async fn measure_offset(server: &Server, voter: NodeId) -> Option<i64> {
+/// algorithm). Also returns the reading itself.
+async fn measure_offset(server: &Server, voter: NodeId) -> Option<(i64, ClockReading)> {
     let requests: &Arc<RequestQueue> = &server.requests;
     let request = Request::new(RequestBody::Clock, 0, Instant::now() + ATTEMPT_TIMEOUT);
     let sent_ms = server.clock.now_ms();
     let sent_at = Instant::now();
     let response = timeout(ATTEMPT_TIMEOUT, requests.send(voter, &request)).await;
     let one_way_ms = sent_at.elapsed().as_millis() as u64 / 2;
-    match response {
-        Ok(Response::Clock(remote_ms)) => Some(offset(remote_ms, sent_ms + one_way_ms)),
-        _ => None,
-    }
+    let Ok(Response::Clock(time_ms)) = response else {
+        return None;
+    };
+    let reading = ClockReading {
+        time_ms,
+        sent_at,
+        received_at: Instant::now(),
+    };
+    Some((offset(time_ms, sent_ms + one_way_ms), reading))
 }
 
 #[cfg(test)]

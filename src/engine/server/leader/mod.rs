@@ -2,12 +2,14 @@
 //! liveness tracker.
 
 pub(crate) mod cluster_clock;
+pub(crate) mod expiry;
 pub(crate) mod jobs;
 pub(crate) mod leases;
 pub(crate) mod liveness;
 pub(crate) mod liveness_monitor;
 pub(crate) mod members;
 pub(crate) mod tasks;
+mod time_bounds;
 
 use std::sync::Arc;
 use std::time::Duration;

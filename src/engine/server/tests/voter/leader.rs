@@ -3,7 +3,6 @@
 use super::*;
 use crate::engine::protocol::MembersRequest;
 use crate::engine::protocol::members::Levels;
-use crate::engine::raft::Payload;
 use crate::engine::server::leader::cluster_clock::SKEW_MS_MAX;
 use crate::engine::server::leader::{Leader, members};
 use crate::engine::state_machine::task::{ClaimId, Outcome, TaskCommand, TaskStep};
@@ -27,13 +26,12 @@ async fn list_members(leader: &Voter) -> Vec<(String, Option<String>)> {
 #[tokio::test(start_paused = true)]
 async fn write_uses_fast_path_for_role_of_voter() {
     let [leader, follower, _third] = Voter::network(&new_net()).await;
-    let (command, deadline) = (set(slot_key(1), 1).encode(), Instant::now() + TEST_TIMEOUT);
+    let command = set(slot_key(1), 1);
+    let bytes = command.encode();
+    let deadline = Instant::now() + TEST_TIMEOUT;
     for (voter, expected) in [(&leader, [true, false]), (&follower, [false, true])] {
-        let local = voter
-            .server
-            .try_write_locally(Payload(command.clone()))
-            .await;
-        let forwarded = voter.server.try_forward_write(&command, deadline).await;
+        let local = voter.server.try_write_locally(&command, &bytes).await;
+        let forwarded = voter.server.try_forward_write(&bytes, deadline).await;
         assert_eq!([local.is_some(), forwarded.is_some()], expected);
     }
 }
@@ -41,12 +39,11 @@ async fn write_uses_fast_path_for_role_of_voter() {
 #[tokio::test(start_paused = true)]
 async fn fast_path_is_disabled_under_backpressure() {
     let [leader] = Voter::network(&new_net()).await;
-    let write = |key, bytes| {
-        let command = Payload(set(slot_key(key), bytes).encode());
-        timeout(
-            ATTEMPT_TIMEOUT / 10,
-            leader.server.try_write_locally(command),
-        )
+    let write = async |key, bytes| {
+        let command = set(slot_key(key), bytes);
+        let encoded = command.encode();
+        let write = leader.server.try_write_locally(&command, &encoded);
+        timeout(ATTEMPT_TIMEOUT / 10, write).await
     };
     leader.disk.hold_syncs();
     // The first write reaches the disk, and the others queue behind it.

@@ -1,0 +1,152 @@
+//! The leader's part of expiring maps: it stamps commands with the time, and sweeps due entries.
+//!
+//! The sweep commits one small page at a time, so that other writes wait for at most one page
+//! however many entries are due. A page grows with the entries that were decided during the
+//! previous one, so the sweep also keeps up when commits are slow and claims are many.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use futures::future::try_join_all;
+use tokio::sync::Notify;
+use tokio::time::{sleep, timeout};
+
+use super::{Leader, LeaderError};
+use crate::codec::AtMost;
+use crate::engine::raft::{AppliedChange, Payload};
+use crate::engine::server::{QUORUM_TIMEOUT, Server};
+use crate::engine::state_machine::expiring::{
+    self, EXPIRE_SLOTS_MAX, ExpiringCommand, ExpiringStep, Rest, TimeBounds,
+};
+use crate::engine::state_machine::{Command, Op, Reply, SlotKey, WatchKey};
+use crate::id::{GroupId, Version};
+
+/// How often the leader looks for due entries while any entry exists.
+const SWEEP_INTERVAL: Duration = Duration::from_millis(200);
+
+const PAGE_SLOTS_MIN: usize = 128;
+const PAGE_SLOTS_MAX: usize = 4_096;
+
+/// What the sweep learns from the apply loop.
+#[derive(Default)]
+pub(crate) struct SweepSignals {
+    /// Notified when the deadline index may have stopped being empty.
+    wake: Arc<Notify>,
+    /// The entries decided since the sweep last read this count.
+    decided: AtomicUsize,
+}
+
+impl SweepSignals {
+    pub(crate) fn on_applied(&self, changes: &[AppliedChange]) {
+        let decisions = changes.iter().filter(|change| change.decided.is_some());
+        let count = decisions
+            .filter(|change| change.group.is_expiring_map())
+            .count();
+        if count > 0 {
+            self.decided.fetch_add(count, Ordering::Relaxed);
+            self.wake.notify_one();
+        }
+    }
+
+    /// Returns the size of the next page. An entry is swept twice if it leaves a tombstone.
+    fn take_page_slots(&self) -> usize {
+        let decided = self.decided.swap(0, Ordering::Relaxed);
+        PAGE_SLOTS_MAX.min(PAGE_SLOTS_MIN + 2 * decided.min(PAGE_SLOTS_MAX))
+    }
+}
+
+impl Leader {
+    /// Stamps and encodes a step. Fails if the time is unknown, or if this voter has not applied
+    /// the required feature level; the client then retries.
+    pub(crate) fn stamp(&self, group: GroupId, step: ExpiringStep) -> Result<Payload, LeaderError> {
+        if self.links.required_level() < expiring::LEVEL {
+            return Err(LeaderError::NotLeader);
+        }
+        let now = self.time_bounds()?;
+        let op = Op::Expiring(ExpiringCommand { now, step });
+        Ok(Payload(Command { group, op }.encode()))
+    }
+
+    /// Removes an entry if it is due, ahead of the sweep. Returns the version from which reads
+    /// reflect the result.
+    pub(crate) async fn expire_if_due(&self, key: WatchKey) -> Result<Version, LeaderError> {
+        let version = self.confirm_leadership().await?;
+        let now = self.time_bounds()?;
+        let lifetime = expiring::lifetime(&self.rows()?, key.group, &key.slot)?;
+        if lifetime.is_some_and(|lifetime| lifetime.is_due(now)) {
+            Ok(self.expire(key.group, vec![key.slot]).await?.version)
+        } else {
+            Ok(version)
+        }
+    }
+
+    async fn expire(&self, group: GroupId, slots: Vec<SlotKey>) -> Result<Reply, LeaderError> {
+        let command = self.stamp(group, ExpiringStep::Expire(AtMost::new(slots)))?;
+        Ok(self.raft.write(command).await?)
+    }
+
+    /// Commits the removal of these slots, with at least one command per map.
+    async fn expire_all(&self, keys: Vec<WatchKey>) -> Result<(), LeaderError> {
+        let mut maps = BTreeMap::<GroupId, Vec<SlotKey>>::new();
+        for key in keys {
+            maps.entry(key.group).or_default().push(key.slot);
+        }
+        let mut commits = Vec::new();
+        for (group, slots) in &maps {
+            for chunk in slots.chunks(EXPIRE_SLOTS_MAX) {
+                commits.push(self.expire(*group, chunk.to_vec()));
+            }
+        }
+        try_join_all(commits).await.map(drop)
+    }
+
+    fn time_bounds(&self) -> Result<TimeBounds, LeaderError> {
+        self.clock.bounds().ok_or(LeaderError::NotLeader)
+    }
+}
+
+/// Sweeps due entries whenever this voter leads, until it is dropped. Without entries it sleeps.
+pub(crate) async fn run_sweep(server: Weak<Server>) {
+    loop {
+        let Some(this) = server.upgrade() else { return };
+        let mut contact = this.leader_contact();
+        let is_leader = contact.borrow_and_update().leader == Some(this.local_id);
+        let wake = this.sweep.wake.clone();
+        // After a failure, it is unknown whether entries remain.
+        let has_entries = is_leader && sweep(&this).await != Some(Rest::Nothing);
+        drop(this);
+        tokio::select! {
+            () = sleep(SWEEP_INTERVAL), if has_entries => {}
+            () = wake.notified(), if is_leader && !has_entries => sleep(SWEEP_INTERVAL).await,
+            changed = contact.changed() => if changed.is_err() { return },
+        }
+    }
+}
+
+/// Removes all due entries and returns what remains, or `None` if a step fails.
+async fn sweep(server: &Server) -> Option<Rest> {
+    let leader = &server.voter.get()?.leader;
+    // Without a cursor, each page would first skip the deletions of all earlier pages, which stay
+    // in the memtable until the next flush.
+    let mut cursor = Vec::new();
+    server.sweep.take_page_slots();
+    loop {
+        // While the time is unknown nothing is due, but the scan still shows if entries exist.
+        let now = leader.time_bounds().unwrap_or_default();
+        let slots_max = server.sweep.take_page_slots();
+        let page = server
+            .disk_reads
+            .due_entries(now, cursor, slots_max)
+            .await?;
+        let commit = timeout(QUORUM_TIMEOUT, leader.expire_all(page.slots.clone()));
+        commit.await.ok()?.ok()?;
+        match page.rest {
+            Rest::Due(next) => cursor = next,
+            // The removed entries may have left tombstones.
+            Rest::Nothing if !page.slots.is_empty() => return Some(Rest::NotDue),
+            rest => return Some(rest),
+        }
+    }
+}

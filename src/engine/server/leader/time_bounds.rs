@@ -1,0 +1,133 @@
+//! Bounds on the time that hold even if one voter's clock is wrong, by any amount.
+//!
+//! The cluster clock trusts the leader's own clock within a minute of the others, which is too
+//! coarse for a TTL of seconds. These bounds come from the middle readings of a quorum instead, and
+//! advance with the monotonic clock. Of the two latest readings at least one is correct, so no
+//! reading up to the second latest is ahead of all correct clocks, and likewise for the earliest.
+
+use tokio::time::Instant;
+
+use super::cluster_clock::SKEW_MS_MAX;
+use crate::engine::state_machine::expiring::TimeBounds;
+
+/// A voter's wall time, which it read at some moment between `sent_at` and `received_at`.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct ClockReading {
+    pub(super) time_ms: u64,
+    pub(super) sent_at: Instant,
+    pub(super) received_at: Instant,
+}
+
+impl ClockReading {
+    pub(super) fn local(time_ms: u64) -> Self {
+        let now = Instant::now();
+        Self {
+            time_ms,
+            sent_at: now,
+            received_at: now,
+        }
+    }
+
+    fn earliest_ms(&self, now: Instant) -> u64 {
+        let elapsed_ms = (now - self.received_at).as_millis() as u64;
+        self.time_ms.saturating_add(elapsed_ms)
+    }
+
+    /// Adds a millisecond each for the truncated reading and the truncated duration.
+    fn latest_ms(&self, now: Instant) -> u64 {
+        let elapsed_ms = (now - self.sent_at).as_millis() as u64;
+        self.time_ms.saturating_add(elapsed_ms + 2)
+    }
+}
+
+/// The readings that determine the bounds until the clocks are compared again.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct QuorumReadings {
+    local: ClockReading,
+    early: ClockReading,
+    late: ClockReading,
+}
+
+impl QuorumReadings {
+    /// Selects the middle readings. `local` must have been taken before the others were requested.
+    pub(super) fn new(local: ClockReading, mut readings: Vec<ClockReading>) -> Self {
+        readings.push(local);
+        let now = Instant::now();
+        readings.sort_by_key(|reading| reading.earliest_ms(now));
+        let early = readings[(readings.len() - 1) / 2];
+        readings.sort_by_key(|reading| reading.latest_ms(now));
+        let late = readings[readings.len() / 2];
+        Self { local, early, late }
+    }
+
+    /// Returns the bounds when the local clock shows `local_ms`, or `None` if that clock has jumped
+    /// so far that the clocks must be compared again.
+    pub(super) fn bounds(&self, local_ms: u64) -> Option<TimeBounds> {
+        let now = Instant::now();
+        // The monotonic clock stops while the machine is suspended. That cannot be told from a wall
+        // clock that was set forward, so the difference counts toward the upper bound only.
+        let missed_ms = local_ms.saturating_sub(self.local.latest_ms(now));
+        (missed_ms <= SKEW_MS_MAX).then(|| TimeBounds {
+            earliest_ms: self.early.earliest_ms(now),
+            latest_ms: self.late.latest_ms(now).saturating_add(missed_ms),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    const NOW: u64 = 1_000_000_000;
+
+    fn readings(local_ms: u64, others_ms: &[u64]) -> QuorumReadings {
+        let others = others_ms.iter().copied().map(ClockReading::local);
+        QuorumReadings::new(ClockReading::local(local_ms), others.collect())
+    }
+
+    fn bounds(readings: &QuorumReadings, local_ms: u64) -> Option<(u64, u64)> {
+        let bounds = readings.bounds(local_ms)?;
+        Some((bounds.earliest_ms, bounds.latest_ms))
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn one_wrong_clock_of_three_has_no_effect() {
+        for wrong in [0, NOW - 900, NOW + 900, u64::MAX] {
+            let expected = Some((NOW, NOW + 2));
+            assert_eq!(bounds(&readings(wrong, &[NOW, NOW]), wrong), expected);
+            assert_eq!(bounds(&readings(NOW, &[wrong, NOW]), NOW), expected);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn two_clocks_that_disagree_span_the_bounds() {
+        for (local, other) in [(NOW, NOW + 900), (NOW + 900, NOW)] {
+            let readings = readings(local, &[other]);
+            assert_eq!(bounds(&readings, local), Some((NOW, NOW + 902)));
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn round_trip_widens_the_bounds() {
+        let local = ClockReading::local(0);
+        tokio::time::advance(Duration::from_millis(300)).await;
+        let slow = ClockReading {
+            time_ms: NOW,
+            sent_at: local.sent_at,
+            received_at: Instant::now(),
+        };
+        let readings = QuorumReadings::new(local, vec![slow, slow]);
+        tokio::time::advance(Duration::from_millis(700)).await;
+        assert_eq!(bounds(&readings, 1_000), Some((NOW + 700, NOW + 1_002)));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn suspension_or_forward_jump_raises_only_the_upper_bound() {
+        let readings = readings(NOW, &[NOW, NOW]);
+        assert_eq!(bounds(&readings, NOW + 5_000), Some((NOW, NOW + 5_000)));
+        assert_eq!(bounds(&readings, NOW - 5_000), Some((NOW, NOW + 2)));
+        assert_eq!(bounds(&readings, NOW + 2 * SKEW_MS_MAX), None);
+    }
+}

@@ -1,0 +1,134 @@
+//! Reads and writes the slots of an expiring map.
+//!
+//! Invariant: no view ever holds a record of such a map, because views treat records as permanent.
+//! Every read goes to a voter's state, and a subscription only signals when to read again.
+
+use std::ops::ControlFlow;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::slot;
+use crate::engine::client::{ReadIndexResponse, RequestError};
+use crate::engine::protocol::{AsOf, RequestBody, StateQuery};
+use crate::engine::state_machine::expiring::{
+    self, EntryState, ExpiringClaim, ExpiringCommand, ExpiringStep, TimeBounds,
+};
+use crate::engine::state_machine::{Op, Proposal, Record, Reply, SlotKey, WatchKey};
+use crate::id::Version;
+use crate::subscription::{KeyWatcher, Subscription};
+
+/// Why a cluster cannot store expiring entries.
+pub(crate) const NEEDS_UPGRADE: &str = "expiring maps need feature level 3; upgrade all voters, \
+    then call Network::finalize_upgrade or run `once upgrade --finalize`";
+
+#[derive(Clone)]
+pub(crate) struct ExpiringSlots {
+    /// The subscription to the whole map.
+    map: Arc<Subscription>,
+    ttl_ms: u64,
+}
+
+impl ExpiringSlots {
+    /// Rounds `ttl` up to whole milliseconds, so that no entry expires early.
+    pub(crate) fn new(map: Arc<Subscription>, ttl: Duration) -> Self {
+        let ttl_ms = ttl.as_nanos().div_ceil(1_000_000);
+        let ttl_ms = ttl_ms.try_into().unwrap_or(u64::MAX);
+        Self { map, ttl_ms }
+    }
+
+    /// Returns whether the cluster's feature level permits expiring maps, and logs a warning if
+    /// not. It waits until `deadline`, because a new cluster raises its level after it has started.
+    pub(crate) async fn is_supported(&self, deadline: Instant) -> Result<bool, RequestError> {
+        let client = self.map.network().client();
+        if client.known_level() >= expiring::LEVEL {
+            return Ok(true);
+        }
+        let raised = client.wait_for_level(expiring::LEVEL, deadline);
+        let is_supported = self.map.unless_down(raised).await??;
+        if !is_supported {
+            client.report_refusal(NEEDS_UPGRADE.into());
+        }
+        Ok(is_supported)
+    }
+
+    /// Commits a claim within the write timeout. The reply has a record.
+    pub(super) async fn claim(
+        &self,
+        slot: SlotKey,
+        proposal: Proposal,
+    ) -> Result<Reply, RequestError> {
+        let deadline = self.map.deadline();
+        if !self.is_supported(deadline).await? {
+            return Err(RequestError::Offline);
+        }
+        self.map.view().load().await;
+        loop {
+            let step = ExpiringStep::Claim(ExpiringClaim {
+                slot: slot.clone(),
+                proposal: proposal.clone(),
+                ttl_ms: self.ttl_ms,
+                read_version: self.map.view().cached_version(),
+            });
+            let now = TimeBounds::default();
+            let op = Op::Expiring(ExpiringCommand { now, step });
+            // A stale claim advances the view, so the next one names a later version.
+            let reply = slot::commit_until(&self.map, op, deadline).await?;
+            if reply.record.is_some() {
+                return Ok(reply);
+            }
+            if Instant::now() >= deadline {
+                return Err(RequestError::Offline);
+            }
+        }
+    }
+
+    /// Reads an entry. If this node's clock has passed its deadline, the leader decides whether it
+    /// has expired: a wrong clock here then costs a request but hides nothing, and a partitioned
+    /// voter does not serve the entry indefinitely.
+    pub(crate) async fn read(
+        &self,
+        slot: SlotKey,
+        as_of: AsOf,
+    ) -> Result<Option<Arc<Record>>, RequestError> {
+        let key = WatchKey::new(self.map.group(), slot);
+        let mut entry = self.read_entry(&key, as_of).await?;
+        let now_ms = self.map.network().clock().now_ms();
+        if matches!(entry, Some((_, deadline_ms)) if deadline_ms <= now_ms) {
+            let expire = RequestBody::ExpireIfDue(key.clone());
+            let ReadIndexResponse(version) = self.map.request(expire).await?;
+            entry = self.read_entry(&key, AsOf::AtLeast(version)).await?;
+        }
+        Ok(entry.map(|(record, _)| record))
+    }
+
+    async fn read_entry(
+        &self,
+        key: &WatchKey,
+        as_of: AsOf,
+    ) -> Result<Option<(Arc<Record>, u64)>, RequestError> {
+        let state: EntryState = self.map.read(as_of, StateQuery::Entry(key.clone())).await?;
+        // Later reads may go to another voter, which must not bring back an expired entry.
+        self.map.observe_version(state.version, None);
+        Ok(state.entry)
+    }
+
+    /// Waits until the slot to which `subscription` belongs has an entry, also through outages.
+    pub(crate) async fn wait(
+        &self,
+        subscription: &Subscription,
+    ) -> Result<Arc<Record>, RequestError> {
+        let view = subscription.view();
+        let mut watcher = KeyWatcher::new(subscription, None);
+        loop {
+            let version = view.cached_version().max(self.map.view().cached_version());
+            let read = self.read(view.key.slot.clone(), AsOf::AtLeast(version));
+            let vacant = ControlFlow::Continue(Version::ZERO);
+            let found = read.await.map(|it| it.map_or(vacant, ControlFlow::Break));
+            if let Some(record) = watcher.break_or_wait(found).await? {
+                return Ok(record);
+            }
+        }
+    }
+}
