@@ -2,7 +2,6 @@
 
 use axum::body::Body;
 use futures::StreamExt;
-use hyper::StatusCode;
 
 use super::response::ApiError;
 
@@ -19,7 +18,7 @@ pub(super) async fn read(body: Body, bytes_max: usize) -> Result<Option<Vec<u8>>
     while length <= DISCARDED_BYTES_MAX
         && let Some(chunk) = chunks.next().await
     {
-        let incomplete = |_| ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, "the body is incomplete");
+        let incomplete = |_| ApiError::bad_request("", "the body is incomplete");
         let chunk = chunk.map_err(incomplete)?;
         length += chunk.len();
         if length <= bytes_max {
