@@ -18,6 +18,98 @@ pub mod codec {
     };
 }
 
+pub mod expiring {
+    use std::convert::Infallible;
+    use std::sync::Arc;
+    use std::time::Duration;
+
+    use crate::engine::client::RequestError;
+    use crate::engine::protocol::AsOf;
+    use crate::engine::state_machine::{Record, SlotKey, WatchKey};
+    use crate::id::{GroupId, StoreId};
+    use crate::node::Network;
+    use crate::once::expiring::ExpiringSlots;
+    use crate::once::{ClaimError, OnceConfig, Pending, SlotOwner, SlotWriter};
+    use crate::subscription::Subscription;
+
+    /// One key of an expiring map, with encoded values and client-chosen proposal IDs.
+    pub struct RawEntry {
+        map: Arc<Subscription>,
+        store_id: StoreId,
+        type_name: &'static str,
+        slot: SlotKey,
+    }
+
+    impl RawEntry {
+        pub fn new(
+            network: &Network,
+            store_id: StoreId,
+            type_name: &'static str,
+            slot: SlotKey,
+        ) -> Self {
+            let group = GroupId::of_expiring_map(&store_id, type_name);
+            Self {
+                map: Arc::new(Subscription::new(network, WatchKey::for_group(group))),
+                store_id,
+                type_name,
+                slot,
+            }
+        }
+
+        /// Returns whether the cluster's feature level permits expiring maps.
+        pub async fn is_supported(&self) -> Result<bool, RequestError> {
+            self.reader().is_supported(self.map.deadline()).await
+        }
+
+        /// Reads the entry linearizably.
+        pub async fn read(&self) -> Result<Option<Arc<Record>>, RequestError> {
+            self.reader().read(self.slot.clone(), AsOf::Now).await
+        }
+
+        /// Waits until the key has an entry that is no older than the last read.
+        pub async fn wait(&self) -> Result<Arc<Record>, RequestError> {
+            let subscription = Subscription::new(self.map.network(), self.key());
+            self.reader().wait(&subscription).await
+        }
+
+        /// Proposes `encoded` and returns the winning record. `nonce` replaces the random part of
+        /// the proposal's ID.
+        pub async fn claim(
+            &self,
+            encoded: Vec<u8>,
+            nonce: Option<[u8; 16]>,
+            ttl: Duration,
+        ) -> Result<Arc<Record>, ClaimError<()>> {
+            let mut proposal = self.map.proposal(encoded);
+            proposal.id.random = nonce.unwrap_or(proposal.id.random);
+            // A bound `Pending` sends its proposal instead of encoding its value.
+            let mut pending = Pending::from(());
+            let Ok(_) = pending.bind_to(&self.key(), |()| Ok::<_, Infallible>(proposal));
+            let slots = ExpiringSlots::new(self.map.clone(), ttl);
+            let config = OnceConfig::new();
+            let writer = SlotWriter {
+                subscription: &self.map,
+                slot: self.slot.clone(),
+                config: &config,
+                owner: SlotOwner::Map {
+                    store_id: &self.store_id,
+                    type_name: self.type_name,
+                    expiring: Some(&slots),
+                },
+            };
+            Ok(writer.submit(pending).await?.record)
+        }
+
+        fn key(&self) -> WatchKey {
+            WatchKey::new(self.map.group(), self.slot.clone())
+        }
+
+        fn reader(&self) -> ExpiringSlots {
+            ExpiringSlots::new(self.map.clone(), Duration::ZERO)
+        }
+    }
+}
+
 /// Values of `#[non_exhaustive]` types, which the command's unit tests cannot construct.
 #[cfg(feature = "testing")]
 pub mod fixtures {

@@ -18,9 +18,13 @@ pub(super) struct Contract {
 
 impl Contract {
     pub(super) fn of(node: &Node) -> Self {
+        Self::at(node.addr)
+    }
+
+    pub(super) fn at(addr: SocketAddr) -> Self {
         Self {
-            addr: node.addr,
-            description: node.ask("GET", "/api/openapi.json").expect(200),
+            addr,
+            description: ask(addr, "GET", "/api/openapi.json", &[], None).expect(200),
             seen: BTreeSet::new(),
         }
     }

@@ -1,7 +1,7 @@
 //! What clients, proxies and caches expect of the HTTP API.
 
 use std::io::Write;
-use std::net::{SocketAddr, TcpStream};
+use std::net::{Shutdown, SocketAddr, TcpStream};
 
 use serde_json::json;
 
@@ -86,7 +86,13 @@ fn strict_request_for_a_held_lease_fails_with_409() {
 #[apply(test_case!)]
 fn unencoded_slash_is_not_taken_for_an_empty_cell() {
     let node = Node::start(1, "");
-    for path in ["cells/a/b", "maps/a/b/c", "maps/a", "leases/a/b"] {
+    for path in [
+        "cells/a/b",
+        "maps/a/b/c",
+        "maps/a",
+        "expiring-maps/a/b/c",
+        "leases/a/b",
+    ] {
         let refused = node.ask("GET", &format!("/api/{path}")).expect(400);
         assert!(refused.to_string().contains("%2F"), "{path}: {refused}");
     }
@@ -119,11 +125,40 @@ fn client_can_finish_sending_a_refused_body() {
 }
 
 #[apply(test_case!)]
+fn truncated_body_gets_400_and_is_not_stored() {
+    let node = Node::start(1, "");
+    for request in [
+        "PUT /api/cells/c",
+        "PUT /api/expiring-maps/m/k?ttl=1h",
+        "POST /api/jobs",
+    ] {
+        let mut stream = TcpStream::connect(node.addr).unwrap();
+        stream.set_read_timeout(Some(HANG_TIMEOUT)).unwrap();
+        let head = format!(
+            "{request} HTTP/1.1\r\nHost: x\r\nAuthorization: Bearer {TOKEN}\r\n\
+             Content-Type: application/json\r\nContent-Length: 9\r\n\r\n"
+        );
+        stream.write_all((head + "half").as_bytes()).unwrap();
+        stream.shutdown(Shutdown::Write).unwrap();
+        let refused = Answer::read(stream).expect(400);
+        assert_eq!(refused["error"]["message"], "the body is incomplete");
+    }
+    node.ask("GET", "/api/cells/c").expect(404);
+    node.ask("GET", "/api/expiring-maps/m/k").expect(404);
+}
+
+#[apply(test_case!)]
 fn revocation_ends_waiting_requests() {
     let node = Node::start(1, "");
     let ticket = bearer(&node, "--name old");
-    let waiting = ["cells/later", "cells/never", "maps/m/k", "leases/free"]
-        .map(|path| send(node.addr, &format!("GET /api/{path}?wait=50s"), &ticket, "").unwrap());
+    let waiting = [
+        "cells/later",
+        "cells/never",
+        "maps/m/k",
+        "expiring-maps/m/k",
+        "leases/free",
+    ]
+    .map(|path| send(node.addr, &format!("GET /api/{path}?wait=50s"), &ticket, "").unwrap());
     until("the voter has accepted the ticket", || {
         node.lab.once("tickets").out.contains("old")
     });

@@ -18,6 +18,7 @@ mod crowds;
 mod dial_turns;
 mod examples;
 mod exit_codes;
+mod expiring_maps;
 mod failed_disk;
 mod hanging_dns;
 mod health;

@@ -233,13 +233,15 @@ fn ask_as_described(
     headers: &[(&str, &str)],
 ) -> Answer {
     let place = path.replace("{name}", "a").replace("{key}", "b");
-    let id = if path.contains("leases") && method != "GET" {
+    let required = if path.contains("leases") && method != "GET" {
         "id=a"
+    } else if path.contains("expiring") && method == "PUT" {
+        "ttl=1h"
     } else {
         ""
     };
     let body = (method == "PUT").then_some("x");
-    let place = format!("{place}?{id}&{query}");
+    let place = format!("{place}?{required}&{query}");
     ask(node.addr, method, &place, headers, body)
 }
 
@@ -248,7 +250,7 @@ fn description_holds_for_cells_and_leases() {
     let node = Node::start(1, "");
     let mut contract = Contract::of(&node);
     let operations = contract.operations_of_programs();
-    assert_eq!(operations.len(), 7);
+    assert_eq!(operations.len(), 9);
     for operation in &operations {
         let (path, method) = operation;
         let reads = method == "GET" && !path.contains("leases");

@@ -5,6 +5,7 @@ from concurrent.futures import ThreadPoolExecutor
 from once_client import AuthenticatedClient
 from once_client.api.api import list_leases, list_tasks, status
 from once_client.api.cells import read_cell, read_key, write_cell, write_key
+from once_client.api.expiring_maps import read_expiring_key, write_expiring_key
 from once_client.api.jobs import (
     apply_job,
     create_job,
@@ -38,6 +39,14 @@ def cells_and_maps():
 
     write_key.sync("owners", "shard/7", client=client, body=File(b"web-1"))
     assert read_key.sync("owners", "shard/7", client=client).payload.read() == b"web-1"
+
+
+def expiring_maps():
+    assert isinstance(read_expiring_key.sync("webhooks", "evt-1", client=client), Error)
+    for id, won in [("web-1", "true"), ("web-2", "false")]:
+        response = write_expiring_key.sync_detailed("webhooks", "evt-1", client=client, body=File(b"seen"), ttl="24h", id=id)
+        assert response.headers["Once-Won"] == won
+    assert read_expiring_key.sync("webhooks", "evt-1", client=client).payload.read() == b"seen"
 
 
 def leader_election():
@@ -81,6 +90,7 @@ def jobs():
 assert status.sync(client=client).leader == "a"
 assert list_tasks.sync(client=client).tasks[0]["metadata"]["name"] == "migrate"
 cells_and_maps()
+expiring_maps()
 leader_election()
 jobs()
 print("all recipes passed")

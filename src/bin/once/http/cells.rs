@@ -59,12 +59,8 @@ impl NamedSlot {
     fn from_key_path(
         path: Result<Path<(String, String)>, PathRejection>,
     ) -> Result<Self, ApiError> {
-        let Path((name, key)) = path?;
-        check_name("name", &name)?;
-        check_name("key", &key)?;
-        let mut slot = SlotKey::new();
-        key.encode(&mut slot);
-        let map = GroupId::of_map(StoreId::from(name), MAP_TYPE);
+        let (store_id, slot) = parse_key_path(path)?;
+        let map = GroupId::of_map(store_id, MAP_TYPE);
         Ok(Self {
             key: WatchKey::new(map, slot),
             name: None,
@@ -129,20 +125,12 @@ impl NamedSlot {
         let params = Parameters::parse(uri, &["id"])?;
         let id = params.name("id")?;
         let network = &api.network;
-        let too_large = || ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, cell_value::TOO_LARGE);
-        let value = body::read(body, BYTES_MAX).await?.ok_or_else(too_large)?;
-        cell_value::check(&value).map_err(|message| ApiError::bad_request("", message))?;
-        let encoded = cell_value::encode(&value);
+        let encoded = read_encoded_value(body).await?;
         let record = match self.read_local(network).await? {
             Some(record) => record,
             None => self.propose(network, &encoded, id).await?,
         };
-        let is_won = match id {
-            Some(id) => record.proposal.id.random == proposal_nonce(id),
-            None => *record.proposal.value == encoded,
-        };
-        let headers = [(WON, if is_won { "true" } else { "false" })];
-        Ok((headers, value_response(&record)).into_response())
+        Ok(write_response(&record, &encoded, id))
     }
 
     async fn propose(
@@ -172,22 +160,52 @@ impl NamedSlot {
     }
 }
 
+/// Returns the map and the key that a request path names.
+pub(super) fn parse_key_path(
+    path: Result<Path<(String, String)>, PathRejection>,
+) -> Result<(StoreId, SlotKey), ApiError> {
+    let Path((name, key)) = path?;
+    check_name("name", &name)?;
+    check_name("key", &key)?;
+    let mut slot = SlotKey::new();
+    key.encode(&mut slot);
+    Ok((StoreId::from(name), slot))
+}
+
+/// Reads the body of a write, and encodes it as it is stored.
+pub(super) async fn read_encoded_value(body: Body) -> Result<Vec<u8>, ApiError> {
+    let too_large = || ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, cell_value::TOO_LARGE);
+    let value = body::read(body, BYTES_MAX).await?.ok_or_else(too_large)?;
+    cell_value::check(&value).map_err(|message| ApiError::bad_request("", message))?;
+    Ok(cell_value::encode(&value))
+}
+
 /// Derives the random part of a proposal ID from a client-chosen ID, so that a retry at any voter
 /// is the same proposal.
-fn proposal_nonce(client_id: &str) -> [u8; 16] {
+pub(super) fn proposal_nonce(client_id: &str) -> [u8; 16] {
     let hash = blake3::derive_key("raft-once proposal of a program v1", client_id.as_bytes());
     *hash.first_chunk().expect("a BLAKE3 hash has 32 bytes")
 }
 
-fn offline_error() -> ApiError {
+pub(super) fn offline_error() -> ApiError {
     ApiError::offline(
         "no majority of the voters responded: retry, or try another voter; a value that you sent \
          may still win",
     )
 }
 
+/// Builds the response to a write of `encoded` with the client ID `id`, where `record` has won.
+pub(super) fn write_response(record: &Record, encoded: &[u8], id: Option<&str>) -> Response {
+    let is_won = match id {
+        Some(id) => record.proposal.id.random == proposal_nonce(id),
+        None => *record.proposal.value == *encoded,
+    };
+    let headers = [(WON, if is_won { "true" } else { "false" })];
+    (headers, value_response(record)).into_response()
+}
+
 /// Builds a response whose body is the raw value.
-fn value_response(record: &Record) -> Response {
+pub(super) fn value_response(record: &Record) -> Response {
     let value = cell_value::decode(&record.proposal.value);
     let content_type = match std::str::from_utf8(&value) {
         Ok(_) => "text/plain; charset=utf-8",
@@ -215,7 +233,7 @@ struct CellPath {
 #[derive(IntoParams)]
 #[into_params(parameter_in = Path)]
 #[allow(dead_code, reason = "only describes the API for OpenAPI")]
-struct KeyPath {
+pub(super) struct KeyPath {
     /// The name of the map. `OnceMap::<String, String>` in Rust uses the same names.
     #[param(
         min_length = 1,
@@ -236,7 +254,7 @@ struct KeyPath {
 #[derive(ToSchema)]
 #[schema(min_length = 1, format = Binary)]
 #[allow(dead_code, reason = "only describes the API for OpenAPI")]
-struct ValueBytes(String);
+pub(super) struct ValueBytes(String);
 
 /// The value has not been written yet.
 #[derive(IntoResponses)]
@@ -254,7 +272,7 @@ pub(super) struct TooManyWaiters(ErrorView);
 #[derive(IntoResponses)]
 #[response(status = 413)]
 #[allow(dead_code, reason = "only describes the API for OpenAPI")]
-struct TooLong(ErrorView);
+pub(super) struct TooLong(ErrorView);
 
 /// Read a cell.
 #[utoipa::path(

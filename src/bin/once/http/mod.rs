@@ -2,7 +2,8 @@
 //!
 //! ```text
 //! connection -> Port::serve (limits) -> axum -> health.rs
-//!                                            -> auth.rs -> api.rs, cells.rs, leases.rs, jobs.rs
+//!                                            -> auth.rs -> api.rs, cells.rs, expiring_maps.rs,
+//!                                                          leases.rs, jobs.rs
 //!                                            -> kube/
 //! ```
 //!
@@ -18,6 +19,7 @@ mod body;
 mod cells;
 mod certificate_authority;
 mod client_certificate;
+mod expiring_maps;
 mod front_proxy;
 mod health;
 mod jobs;

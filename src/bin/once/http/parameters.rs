@@ -33,6 +33,21 @@ impl Parameters {
         Ok(Self(params))
     }
 
+    /// Works like [`parse`](Self::parse), but rejects a repeated parameter instead of taking its
+    /// last value, as the endpoints of earlier releases must continue to do.
+    pub(super) fn parse_unique(uri: &Uri, allowed: &[&str]) -> Result<Self, ApiError> {
+        let params = Self::parse(uri, allowed)?;
+        let pairs = form_urlencoded::parse(uri.query().unwrap_or("").as_bytes());
+        let is_repeated = |name: &&&str| pairs.filter(|(given, _)| given == **name).count() > 1;
+        match allowed.iter().find(is_repeated) {
+            Some(name) => Err(ApiError::bad_request(
+                name,
+                format!("{name} must be given only once"),
+            )),
+            None => Ok(params),
+        }
+    }
+
     pub(super) fn get(&self, name: &str) -> Option<&str> {
         self.0.get(name).map(String::as_str)
     }

@@ -14,7 +14,9 @@ use utoipa::openapi::security::{HttpAuthScheme, HttpBuilder, SecurityScheme};
 use utoipa::{Modify, OpenApi};
 
 use super::response::{ApiError, with_content_type};
-use super::{Api, Port, Timeouts, Token, api, auth, cells, jobs, kube, leases, overview};
+use super::{
+    Api, Port, Timeouts, Token, api, auth, cells, expiring_maps, jobs, kube, leases, overview,
+};
 
 const TIMEOUTS: Timeouts = Timeouts {
     head: Duration::from_secs(5),
@@ -23,7 +25,12 @@ const TIMEOUTS: Timeouts = Timeouts {
 
 /// The path prefixes under which an unmatched route gets a 400, because a client would mistake a
 /// 404 for a missing value.
-const NAMED_PATHS: [&str; 3] = ["/api/cells/", "/api/maps/", "/api/leases/"];
+const NAMED_PATHS: [&str; 4] = [
+    "/api/cells/",
+    "/api/maps/",
+    "/api/expiring-maps/",
+    "/api/leases/",
+];
 
 /// Serves the API and the dashboard forever.
 pub(crate) async fn serve_api(api: Api, port: &Port, token: Token) {
@@ -34,6 +41,7 @@ pub(crate) async fn serve_api(api: Api, port: &Port, token: Token) {
         .route("/api/tasks", get(api::tasks))
         .route("/api/leases", get(api::leases))
         .merge(cells::routes())
+        .merge(expiring_maps::routes())
         .merge(leases::routes())
         .route("/api/overview", get(overview::overview))
         .merge(jobs::routes())
@@ -151,6 +159,8 @@ async fn static_file(content_type: &'static str, text: impl Into<String>) -> Res
         cells::write_cell,
         cells::read_key,
         cells::write_key,
+        expiring_maps::read_entry,
+        expiring_maps::write_entry,
         leases::show,
         leases::hold,
         leases::release,

@@ -1,0 +1,156 @@
+//! The HTTP endpoints for maps whose entries expire. Bodies and headers are those of `cells.rs`.
+//!
+//! They have their own routes, so that a request without a TTL cannot write a permanent value.
+//! Unlike a cell, an entry is never served from this voter's copy alone, because it may have been
+//! replaced, and a retry would then be told that it holds a key that another client has won.
+
+use std::sync::Arc;
+
+use axum::Router;
+use axum::body::Body;
+use axum::extract::rejection::PathRejection;
+use axum::extract::{Extension, Path, State};
+use axum::routing::get;
+use hyper::{StatusCode, Uri};
+use raft_once::internal::expiring::RawEntry;
+use raft_once::{GroupId, Permission};
+use utoipa::IntoResponses;
+
+use super::api::{Api, ApiResult};
+use super::cells::{self, KeyPath, TooLong, TooManyWaiters, ValueBytes, offline_error};
+use super::parameters::Parameters;
+use super::permissions::Permissions;
+use super::permits::RequestPermit;
+use super::response::{ApiError, CommonErrors, ErrorView, Offline};
+use crate::cell_value::MAP_TYPE;
+
+pub(super) fn routes() -> Router<Arc<Api>> {
+    let methods = get(read_entry).put(write_entry);
+    Router::new().route("/api/expiring-maps/{name}/{key}", methods)
+}
+
+/// Opens the entry that a request path addresses, if the client has the `required` permission.
+fn open(
+    api: &Api,
+    permissions: &Permissions,
+    required: Permission,
+    path: Result<Path<(String, String)>, PathRejection>,
+) -> Result<RawEntry, ApiError> {
+    let (store_id, slot) = cells::parse_key_path(path)?;
+    permissions.check(required, GroupId::of_expiring_map(&store_id, MAP_TYPE))?;
+    Ok(RawEntry::new(&api.network, store_id, MAP_TYPE, slot))
+}
+
+/// Fails if the cluster's feature level is too low. The status is not 5xx, which clients retry.
+async fn check_supported(entry: &RawEntry) -> Result<(), ApiError> {
+    if entry.is_supported().await.map_err(|_| offline_error())? {
+        return Ok(());
+    }
+    let message = "expiring maps need feature level 3: upgrade all voters, then run `once upgrade \
+                   --finalize`";
+    Err(ApiError::new(StatusCode::CONFLICT, message))
+}
+
+/// The key has not been written, or its entry has expired.
+#[derive(IntoResponses)]
+#[response(status = 404)]
+#[allow(dead_code, reason = "only describes the API for OpenAPI")]
+struct NoEntry(ErrorView);
+
+/// The cluster's feature level is below 3. Nothing was written.
+#[derive(IntoResponses)]
+#[response(status = 409)]
+#[allow(dead_code, reason = "only describes the API for OpenAPI")]
+struct NeedsUpgrade(ErrorView);
+
+/// Read a key of an expiring map.
+#[utoipa::path(
+    get,
+    path = "/api/expiring-maps/{name}/{key}",
+    operation_id = "readExpiringKey",
+    params(
+        KeyPath,
+        ("wait" = Option<String>, Query, pattern = "^([1-9]|[1-4][0-9]|50|[1-9][0-9]{0,3}m)s$", description = "How long to wait for the value to be written, such as 30s."),
+    ),
+    responses(
+        (status = 200, description = "The value, which does not change until it expires.",
+            content((inline(ValueBytes) = "application/octet-stream"), (String = "text/plain; charset=utf-8")),
+            headers(("Once-Version" = u64, description = "The log version of the write. Later writes have greater versions."))),
+        NoEntry, NeedsUpgrade, TooManyWaiters, CommonErrors, Offline,
+    )
+)]
+pub(super) async fn read_entry(
+    State(api): State<Arc<Api>>,
+    Extension(permissions): Extension<Permissions>,
+    Extension(permit): Extension<RequestPermit>,
+    path: Result<Path<(String, String)>, PathRejection>,
+    uri: Uri,
+) -> ApiResult {
+    let entry = open(&api, &permissions, Permission::Read, path)?;
+    let wait = Parameters::parse_unique(&uri, &["wait"])?.wait()?;
+    check_supported(&entry).await?;
+    let mut record = entry.read().await.map_err(|_| offline_error())?;
+    if let (None, Some(wait)) = (&record, wait) {
+        let result = match permit
+            .long_poll(&api.long_polls, wait, entry.wait())
+            .await?
+        {
+            Some(written) => written.map(Some),
+            // The quorum may have been lost during the wait, and only a quorum can confirm that the
+            // key is vacant.
+            None => entry.read().await,
+        };
+        record = result.map_err(|_| offline_error())?;
+    }
+    let message = "the value has not been written yet, or has expired: write it with PUT, or wait \
+                   for it with ?wait=30s";
+    let record = record.ok_or_else(|| ApiError::new(StatusCode::NOT_FOUND, message))?;
+    Ok(cells::value_response(&record))
+}
+
+/// Write a key of an expiring map unless it has a value. Responds with the winning value.
+///
+/// Once that value has expired, the key can be written again, and a retry is a new write.
+#[utoipa::path(
+    put,
+    path = "/api/expiring-maps/{name}/{key}",
+    operation_id = "writeExpiringKey",
+    params(
+        KeyPath,
+        ("ttl" = String, Query, pattern = "^([1-9][0-9]{0,7}m?s|[1-9][0-9]{0,3}[mhd])$",
+            description = "How long the value lasts if this write wins, such as 24h. A retry does not extend it."),
+        ("id" = Option<String>, Query, min_length = 1, max_length = 200, pattern = r"^[^\x00-\x1f\x7f-\x9f]*$",
+            description =
+                "An ID unique to your client. With it, you win if the stored value was written with \
+                 this ID; without it, you win if the stored value equals yours. Retry with the same ID."),
+    ),
+    request_body(description = "The value: 1 to 1,048,571 bytes.", content((inline(ValueBytes) = "application/octet-stream"))),
+    responses(
+        (status = 200, description = "The value that was written first since the key was last vacant.",
+            content((inline(ValueBytes) = "application/octet-stream"), (String = "text/plain; charset=utf-8")),
+            headers(
+                ("Once-Won" = bool, description = "Whether your write won; see `id`."),
+                ("Once-Version" = u64, description = "The log version of the write. Later writes have greater versions."),
+            )),
+        NeedsUpgrade, TooLong, CommonErrors, Offline,
+    )
+)]
+pub(super) async fn write_entry(
+    State(api): State<Arc<Api>>,
+    Extension(permissions): Extension<Permissions>,
+    path: Result<Path<(String, String)>, PathRejection>,
+    uri: Uri,
+    body: Body,
+) -> ApiResult {
+    let entry = open(&api, &permissions, Permission::Run, path)?;
+    let params = Parameters::parse_unique(&uri, &["ttl", "id"])?;
+    let message = "ttl is required: pass how long the value lasts, as in ?ttl=24h";
+    let ttl = params.duration("ttl")?;
+    let ttl = ttl.ok_or_else(|| ApiError::bad_request("ttl", message))?;
+    let id = params.name("id")?;
+    let encoded = cells::read_encoded_value(body).await?;
+    check_supported(&entry).await?;
+    let claimed = entry.claim(encoded.clone(), id.map(cells::proposal_nonce), ttl);
+    let record = claimed.await.map_err(|_| offline_error())?;
+    Ok(cells::write_response(&record, &encoded, id))
+}
