@@ -1,7 +1,8 @@
 //! The samples of the README and of docs/library.md do what their text says, also after a restart.
-//! They are files here, so that tests can call them; the pages have the same text. So does
-//! `examples/service.rs`.
+//! They are files here, so that tests can call them; the pages have the same text. So do
+//! `examples/service.rs` and `examples/idempotency.rs`.
 
+mod idempotency;
 mod replica;
 #[cfg(feature = "cli")]
 mod service;

@@ -1,0 +1,270 @@
+//! `examples/idempotency.rs` as three processes, with a charge that the tests observe and delay.
+
+use std::fs::{self, OpenOptions};
+use std::io::{Read, Write};
+use std::net::{Shutdown, TcpStream};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use axum::http::StatusCode;
+use rustix::process::{Pid, Signal, kill_process};
+use tempfile::TempDir;
+
+use super::replica::{self, Replica};
+use crate::support::wait::{HANG_TIMEOUT, until, until_async};
+
+#[path = "../../../examples/idempotency.rs"]
+mod example;
+
+const NAMES: [&str; 3] = ["a", "b", "c"];
+const DAY: Duration = Duration::from_secs(24 * 3600);
+
+/// An order whose charge has its effect, and then waits for [`Service::finish_charges`].
+const SLOW: &str = "slow";
+
+/// An order whose charge fails at replica `a`.
+const FAILS_AT_A: &str = "fails at a";
+
+/// Records the replica's name in the key's ledger. The receipt differs for each charge.
+async fn charge(key: String, order: String) -> Result<example::Response, example::BoxError> {
+    let name = std::env::var("RAFT_ONCE_NAME")?;
+    let data_dir = PathBuf::from(std::env::var("RAFT_ONCE_DATA_DIR")?);
+    let path = data_dir.with_file_name(format!("{key}.ledger"));
+    let mut ledger = OpenOptions::new().create(true).append(true).open(&path)?;
+    ledger.write_all(name.as_bytes())?;
+    let receipt = format!("charged by {}", fs::read_to_string(path)?);
+    if order == SLOW {
+        let finish = data_dir.with_file_name("finish");
+        until_async("the charge may finish", || finish.exists()).await;
+    }
+    if order == FAILS_AT_A && name == "a" {
+        return Err("the provider is unreachable".into());
+    }
+    Ok((StatusCode::CREATED, receipt))
+}
+
+/// The response to a charge that followed those of the other replicas in `names`.
+fn charged_by(names: &str) -> (u16, String) {
+    (201, format!("charged by {names}"))
+}
+
+struct Service {
+    dir: TempDir,
+    voters: String,
+}
+
+impl Service {
+    /// Starts three replicas, and waits until each has served a request.
+    fn start() -> (Self, [Server; 3]) {
+        let (dir, voters) = (replica::folder(), replica::voters(&NAMES));
+        let servers = NAMES.map(|name| Server::start(name, &voters, dir.path()));
+        for server in &servers {
+            // A new cluster refuses until it has raised its feature level.
+            until("the replica serves", || server.pay("ready", "x").0 == 201);
+        }
+        (Self { dir, voters }, servers)
+    }
+
+    fn restart(&self, name: &str) -> Server {
+        Server::start(name, &self.voters, self.dir.path())
+    }
+
+    /// Returns the names of the replicas that have charged for `key`, in order.
+    fn ledger(&self, key: &str) -> String {
+        fs::read_to_string(self.dir.path().join(format!("{key}.ledger"))).unwrap_or_default()
+    }
+
+    /// Sends a slow order, and waits until its charge has had its effect.
+    fn start_charge(&self, server: &Server, key: &str) -> TcpStream {
+        let stream = server.send(key, SLOW);
+        until("the charge starts", || !self.ledger(key).is_empty());
+        stream
+    }
+
+    fn finish_charges(&self) {
+        fs::write(self.dir.path().join("finish"), "").unwrap();
+    }
+}
+
+/// A replica, which is killed when it is dropped.
+struct Server {
+    replica: Replica,
+    addr: String,
+}
+
+impl Server {
+    fn start(name: &str, voters: &str, dir: &Path) -> Self {
+        let replica = Replica::start(name, voters, dir);
+        let addr = replica.says("HTTP at ");
+        Self { replica, addr }
+    }
+
+    /// Sends a request, which has no `Idempotency-Key` if `key` is empty.
+    fn send(&self, key: &str, order: &str) -> TcpStream {
+        let mut stream = TcpStream::connect(&self.addr).unwrap();
+        stream.set_read_timeout(Some(HANG_TIMEOUT)).unwrap();
+        let header = match key {
+            "" => String::new(),
+            _ => format!("Idempotency-Key: {key}\r\n"),
+        };
+        let length = order.len();
+        let request = format!(
+            "POST /payments HTTP/1.1\r\nHost: x\r\nConnection: close\r\n{header}\
+             Content-Length: {length}\r\n\r\n{order}"
+        );
+        stream.write_all(request.as_bytes()).unwrap();
+        stream
+    }
+
+    fn pay(&self, key: &str, order: &str) -> (u16, String) {
+        response(self.send(key, order))
+    }
+}
+
+fn read_to_end(mut stream: TcpStream) -> String {
+    let mut text = String::new();
+    stream.read_to_string(&mut text).unwrap();
+    text
+}
+
+fn response(stream: TcpStream) -> (u16, String) {
+    let text = read_to_end(stream);
+    let (head, body) = text.split_once("\r\n\r\n").expect("a response");
+    (
+        head.split(' ').nth(1).unwrap().parse().unwrap(),
+        body.into(),
+    )
+}
+
+/// Disconnects, and waits until the server has closed the connection and so dropped the handler.
+fn disconnect(stream: TcpStream) {
+    stream.shutdown(Shutdown::Write).unwrap();
+    assert_eq!(read_to_end(stream), "");
+}
+
+#[test]
+fn duplicates_get_the_first_response_and_other_requests_are_refused() {
+    if replica::is_one() {
+        return example::main().unwrap();
+    }
+    let (_service, [a, b, c]) = Service::start();
+    let racing = [&a, &b, &c, &a, &b, &c].map(|server| server.send("k", "20 EUR"));
+    let responses = racing.map(response);
+    assert_eq!(responses[0].0, 201);
+    assert!(
+        responses.iter().all(|it| *it == responses[0]),
+        "{responses:?}"
+    );
+    assert_eq!(b.pay("k", "21 EUR").0, 422);
+    assert_eq!(c.pay("k", "20 EUR"), responses[0]);
+    assert_eq!(a.pay("", "20 EUR").0, 400);
+    assert_eq!(a.pay(&"k".repeat(256), "20 EUR").0, 400);
+}
+
+#[test]
+fn concurrent_duplicates_wait_for_the_first_charge() {
+    if replica::is_one() {
+        return example::serve(DAY, charge).unwrap();
+    }
+    let (service, [a, b, c]) = Service::start();
+    let first = service.start_charge(&a, "k");
+    let duplicates = [&a, &b, &c].map(|server| server.send("k", SLOW));
+    let different = b.send("k", "another order");
+    // Other keys are not blocked, and a duplicate that did not wait would overtake them.
+    for (server, name) in [&a, &b, &c].into_iter().zip(NAMES) {
+        assert_eq!(server.pay(name, "x"), charged_by(name));
+    }
+    service.finish_charges();
+    for stream in duplicates.into_iter().chain([first]) {
+        assert_eq!(response(stream), charged_by("a"));
+    }
+    assert_eq!(response(different).0, 422);
+    assert_eq!(service.ledger("k"), "a");
+}
+
+#[test]
+fn charge_survives_a_disconnect() {
+    if replica::is_one() {
+        return example::serve(DAY, charge).unwrap();
+    }
+    let (service, [a, b, _c]) = Service::start();
+    disconnect(service.start_charge(&a, "k"));
+    let retry = b.send("k", SLOW);
+    service.finish_charges();
+    assert_eq!(response(retry), charged_by("a"));
+    assert_eq!(service.ledger("k"), "a");
+}
+
+#[test]
+fn shutdown_waits_for_the_charge_of_a_disconnected_client() {
+    if replica::is_one() {
+        return example::serve(DAY, charge).unwrap();
+    }
+    let (service, [mut a, b, _c]) = Service::start();
+    disconnect(service.start_charge(&a, "k"));
+    kill_process(Pid::from_child(&a.replica.process), Signal::TERM).unwrap();
+    a.replica.says("draining");
+    assert_eq!(b.pay("other", "x"), charged_by("b"));
+    service.finish_charges();
+    let exited = until("the replica exits", || {
+        a.replica.process.try_wait().unwrap()
+    });
+    assert!(exited.success());
+    assert_eq!(b.pay("k", SLOW), charged_by("a"));
+}
+
+#[test]
+fn response_survives_the_replica_that_sent_it() {
+    if replica::is_one() {
+        return example::serve(DAY, charge).unwrap();
+    }
+    let (service, [a, b, c]) = Service::start();
+    assert_eq!(a.pay("k", "x"), charged_by("a"));
+    drop(a);
+    for server in [&b, &c, &service.restart("a")] {
+        assert_eq!(server.pay("k", "x"), charged_by("a"));
+    }
+    assert_eq!(service.ledger("k"), "a");
+}
+
+/// This is the gap that the example documents. The test waits for the dead replica's lease.
+#[test]
+fn charge_is_repeated_if_its_replica_dies_before_the_commit() {
+    if replica::is_one() {
+        return example::serve(DAY, charge).unwrap();
+    }
+    let (service, [a, b, c]) = Service::start();
+    let _first = service.start_charge(&a, "k");
+    let duplicate = b.send("k", SLOW);
+    drop(a);
+    service.finish_charges();
+    assert_eq!(response(duplicate), charged_by("ab"));
+    for server in [&c, &service.restart("a")] {
+        assert_eq!(server.pay("k", SLOW), charged_by("ab"));
+    }
+    assert_eq!(service.ledger("k"), "ab");
+}
+
+#[test]
+fn failed_charge_is_not_stored() {
+    if replica::is_one() {
+        return example::serve(DAY, charge).unwrap();
+    }
+    let (_service, [a, b, _c]) = Service::start();
+    assert_eq!(a.pay("k", FAILS_AT_A).0, 502);
+    assert_eq!(b.pay("k", FAILS_AT_A), charged_by("ab"));
+    assert_eq!(a.pay("k", FAILS_AT_A), charged_by("ab"));
+}
+
+#[test]
+fn expired_key_serves_another_request() {
+    if replica::is_one() {
+        return example::serve(Duration::from_secs(1), charge).unwrap();
+    }
+    let (_service, [a, b, _c]) = Service::start();
+    assert_eq!(a.pay("k", "first"), charged_by("a"));
+    let second = until("the key expires", || {
+        Some(b.pay("k", "second")).filter(|(status, _)| *status != 422)
+    });
+    assert_eq!(second, charged_by("ab"));
+}
