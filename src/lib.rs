@@ -14,6 +14,7 @@
 //! | a value that one replica creates, while the others wait | [`Once::get_or_init_exclusive`] |
 //! | to know who was first | [`Once::claim`] |
 //! | a permanent owner for each of many keys | [`OnceMap`] |
+//! | idempotency keys, or other entries with a TTL | [`OnceMap::expiring`] |
 //! | an action that one process runs, while the others wait | [`task`] |
 //! | leader election, with the leader's address | [`Leases::lead`](lease::Leases::lead) |
 //! | a distributed lock, or a share of the work | [`lease`] |
@@ -86,6 +87,8 @@
 //! * **At most once** (P9): at most one process starts a claimed action until the [`task`] is
 //!   reset.
 //! * **Membership changes** (P10): voters can be added, removed or replaced while writes continue.
+//! * **Expiry** (P11): an entry of an [expiring map](OnceMap::expiring) has the guarantees of a
+//!   cell until its TTL has passed.
 //!
 //! These hold under any crash, restart, partition, loss, duplication, reordering, delay, pause and
 //! clock jump, and when unsynced disk writes vanish or tear.

@@ -7,7 +7,6 @@
 
 mod changes;
 mod entries;
-mod expiring;
 mod handle;
 mod key;
 

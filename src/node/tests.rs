@@ -2,6 +2,7 @@
 
 mod clock_skew;
 mod disks;
+mod expiry;
 mod health;
 mod hostile;
 pub(crate) mod machines;

@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::slot;
-use crate::engine::client::{ReadIndexResponse, RequestError};
+use super::commit::commit_until;
+use crate::engine::client::{ReadIndexResponse, RequestError, has_level, known_level};
 use crate::engine::protocol::{AsOf, RequestBody, StateQuery};
 use crate::engine::state_machine::expiring::{
     self, EntryState, ExpiringClaim, ExpiringCommand, ExpiringStep, TimeBounds,
@@ -39,14 +39,14 @@ impl ExpiringSlots {
     }
 
     /// Returns whether the cluster's feature level permits expiring maps, and logs a warning if
-    /// not. It waits until `deadline`, because a new cluster raises its level after it has started.
+    /// not. Fails if that is still unknown at `deadline`.
     pub(crate) async fn is_supported(&self, deadline: Instant) -> Result<bool, RequestError> {
         let client = self.map.network().client();
-        if client.known_level() >= expiring::LEVEL {
+        if known_level(client) >= expiring::LEVEL {
             return Ok(true);
         }
-        let raised = client.wait_for_level(expiring::LEVEL, deadline);
-        let is_supported = self.map.unless_down(raised).await??;
+        let check = has_level(client, expiring::LEVEL, deadline);
+        let is_supported = self.map.unless_down(check).await??;
         if !is_supported {
             client.report_refusal(NEEDS_UPGRADE.into());
         }
@@ -74,7 +74,7 @@ impl ExpiringSlots {
             let now = TimeBounds::default();
             let op = Op::Expiring(ExpiringCommand { now, step });
             // A stale claim advances the view, so the next one names a later version.
-            let reply = slot::commit_until(&self.map, op, deadline).await?;
+            let reply = commit_until(&self.map, op, deadline).await?;
             if reply.record.is_some() {
                 return Ok(reply);
             }

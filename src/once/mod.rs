@@ -9,6 +9,7 @@
 
 mod cell;
 mod claim;
+mod commit;
 mod config;
 mod decided;
 mod decision;

@@ -7,15 +7,15 @@ use std::sync::Arc;
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use tokio::time::Instant;
 
 use crate::codec::{DecodeError, EncodeError};
-use crate::engine::client::{CommitResponse, RequestError, TypeCheck, TypeChecks};
+use crate::engine::client::{RequestError, TypeCheck, TypeChecks};
 use crate::engine::protocol::{AsOf, KeyState, StateQuery};
 use crate::engine::state_machine::{CellName, Op, Proposal, Record, Reply, SlotKey, WatchKey};
 use crate::id::{StoreId, Version};
 
 use super::claim::{Claim, Pending};
+use super::commit::commit_until;
 use super::config::OnceConfig;
 use super::error::{ClaimError, Error};
 use super::expiring::ExpiringSlots;
@@ -273,34 +273,6 @@ pub(super) async fn commit(
         (Some(expiring), Op::Set { slot, proposal, .. }) => expiring.claim(slot, proposal).await,
         (_, op) => commit_until(subscription, op, subscription.deadline()).await,
     }
-}
-
-/// Commits one command before `deadline`, and makes its effect visible on this node.
-pub(super) async fn commit_until(
-    subscription: &Subscription,
-    op: Op,
-    deadline: Instant,
-) -> Result<Reply, RequestError> {
-    let CommitResponse { reply, leader } = subscription.commit_until(op, deadline).await?;
-    let key = &subscription.view().key;
-    let is_cell = key.group.is_cell();
-    let is_whole_map = !is_cell && key.slot.is_empty();
-    subscription.observe_version(
-        reply.version,
-        reply.record.clone().filter(|_| !is_whole_map),
-    );
-    // The leader applies a write before it responds. Any other node may lag, so it remembers the
-    // write to provide read-your-writes.
-    let network = subscription.network();
-    if leader != network.node_id() {
-        let state = KeyState {
-            version: reply.version,
-            record: reply.record.clone().filter(|_| is_cell),
-        };
-        let group_key = WatchKey::for_group(key.group);
-        network.client().remember_write(group_key, state);
-    }
-    Ok(reply)
 }
 
 /// Brings the view of a single slot up to date with everything that was committed before the call.

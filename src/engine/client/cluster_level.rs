@@ -1,7 +1,8 @@
 //! What this node knows about the cluster's feature level. The level never decreases, so a cached
 //! value is a lower bound.
 
-use std::sync::atomic::Ordering;
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
@@ -12,39 +13,52 @@ use crate::executor::boxed_in_runtime;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-impl Client {
-    /// Returns a lower bound of the cluster's feature level.
-    pub(crate) fn known_level(&self) -> u32 {
-        let reported = self.reported_level.load(Ordering::Relaxed);
-        reported.max(self.links.required_level())
-    }
+/// How long a level must stay too low before that is reported, because a new cluster raises its
+/// level only after it has started.
+const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(3);
 
-    /// Waits until the cluster has reached `level`. Returns `false` if it was still lower when
-    /// `deadline` passed, and an error if that is unknown.
-    pub(crate) async fn wait_for_level(
-        &self,
-        level: u32,
-        deadline: Instant,
-    ) -> Result<bool, RequestError> {
-        boxed_in_runtime(async {
-            let mut result = Err(RequestError::Offline);
-            while Instant::now() < deadline {
-                let request = self.request(RequestBody::Members(MembersRequest::Levels), deadline);
-                if let Ok(levels) = request.await.and_then(Levels::from_response) {
-                    self.reported_level
-                        .fetch_max(levels.network, Ordering::Relaxed);
-                    result = Ok(false);
-                } else if self.min_voter_level() < level {
-                    // A leader of the first release does not understand the request.
-                    result = Ok(false);
+#[derive(Default)]
+pub(super) struct ClusterLevel {
+    /// The highest level that a leader has reported.
+    reported: AtomicU32,
+    /// When this node first found the level too low.
+    too_low_since: OnceLock<Instant>,
+}
+
+/// Returns a lower bound of the cluster's feature level.
+pub(crate) fn known_level(client: &Client) -> u32 {
+    let reported = client.level.reported.load(Ordering::Relaxed);
+    reported.max(client.links.required_level())
+}
+
+/// Returns whether the cluster has reached `level`, or an error if that is unknown at `deadline`.
+pub(crate) async fn has_level(
+    client: &Client,
+    level: u32,
+    deadline: Instant,
+) -> Result<bool, RequestError> {
+    boxed_in_runtime(async {
+        while Instant::now() < deadline {
+            let response = client.request(RequestBody::Members(MembersRequest::Levels), deadline);
+            let is_known = match response.await.and_then(Levels::from_response) {
+                Ok(levels) => {
+                    let reported = &client.level.reported;
+                    reported.fetch_max(levels.network, Ordering::Relaxed);
+                    true
                 }
-                if self.known_level() >= level {
-                    return Ok(true);
-                }
-                sleep(POLL_INTERVAL).await;
+                // A leader of the first release does not understand the request.
+                Err(_) => client.min_voter_level() < level,
+            };
+            if known_level(client) >= level {
+                return Ok(true);
             }
-            result
-        })
-        .await
-    }
+            let too_low_since = || client.level.too_low_since.get_or_init(Instant::now);
+            if is_known && too_low_since().elapsed() >= BOOTSTRAP_TIMEOUT {
+                return Ok(false);
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+        Err(RequestError::Offline)
+    })
+    .await
 }

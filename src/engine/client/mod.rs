@@ -22,7 +22,6 @@ mod views;
 
 use std::collections::BTreeSet;
 use std::pin::pin;
-use std::sync::atomic::AtomicU32;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -31,6 +30,7 @@ use futures::stream::FuturesUnordered;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
+pub(crate) use cluster_level::{has_level, known_level};
 #[cfg(feature = "jobs")]
 pub(crate) use response::JobStepResponse;
 pub(crate) use response::{
@@ -41,6 +41,7 @@ pub(crate) use type_conflicts::{TypeCheck, TypeChecks};
 pub(crate) use view::View;
 pub(crate) use views::{LEASE_UNWATCHABLE, ViewGuard};
 
+use cluster_level::ClusterLevel;
 use pending_loads::PendingLoads;
 use subscriber::Subscriber;
 use view::ViewContext;
@@ -89,8 +90,7 @@ pub struct Client {
     /// The last known leader.
     leader: Mutex<Option<NodeId>>,
     last_refusal: Mutex<Option<String>>,
-    /// The highest feature level that a leader has reported to this node.
-    reported_level: AtomicU32,
+    level: ClusterLevel,
     can_write: watch::Receiver<bool>,
     pub(crate) metrics: Arc<NodeMetrics>,
     pub(crate) type_checks: TypeChecks,
@@ -119,7 +119,7 @@ impl Client {
             server,
             leader: Mutex::default(),
             last_refusal: Mutex::default(),
-            reported_level: AtomicU32::new(level::INITIAL),
+            level: ClusterLevel::default(),
             can_write,
             metrics,
             type_checks: TypeChecks::default(),
@@ -162,7 +162,7 @@ impl Client {
     ) -> Result<Response, RequestError> {
         self.metrics.proposals.increment();
         let mut command = Command { group, op };
-        if level::required_for(&command) > self.known_level() {
+        if level::required_for(&command) > known_level(self).max(level::INITIAL) {
             // Downgrade the command, because the leader may run an older release.
             command = level::downgrade(command, self.min_voter_level());
         }

@@ -52,7 +52,7 @@ use backup::BackupPermits;
 use disk_reads::DiskReads;
 use leader::Leader;
 use leader::cluster_clock::ClusterClock;
-use leader::expiry::SweepSignals;
+use leader::expiry::{self, SweepSignals};
 use peer_streams::PeerStreams;
 use read_index::ReadLoop;
 use route::ValidatedRequest;
@@ -204,8 +204,7 @@ impl Server {
             ));
         self.links
             .spawn(backpressure::run_disk_stall_monitor(Arc::downgrade(self)));
-        self.links
-            .spawn(leader::expiry::run_sweep(Arc::downgrade(self)));
+        self.links.spawn(expiry::run_sweep(Arc::downgrade(self)));
         let links = self.links.clone();
         let contact = self.leader_contact.clone();
         let contact_task = leader_contact::run_contact_monitor(
@@ -260,7 +259,9 @@ impl Server {
             return None;
         }
         let payload = match &command.op {
-            Op::Expiring(claim) => voter.leader.stamp(command.group, claim.step.clone()).ok()?,
+            Op::Expiring(claim) => {
+                expiry::stamp(&voter.leader, command.group, claim.step.clone()).ok()?
+            }
             _ => Payload(bytes.clone()),
         };
         let reply = voter.raft.write(payload).await.ok()?;

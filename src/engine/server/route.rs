@@ -8,7 +8,7 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 use super::leader::jobs::JobLeader;
 use super::leader::leases::LeaseLeader;
 use super::leader::tasks::TaskLeader;
-use super::leader::{Leader, LeaderError, members};
+use super::leader::{Leader, LeaderError, expiry, members};
 use super::{ATTEMPT_TIMEOUT, RunningVoter, Server, tickets};
 use crate::engine::protocol::{Request, RequestBody, Response};
 use crate::engine::raft::Payload;
@@ -121,7 +121,9 @@ async fn dispatch(leader: &Leader, validated: ValidatedRequest) -> Result<Respon
         RequestBody::Leases { group, query } => {
             Response::Leases(LeaseLeader(leader).handle_query(group, query).await?)
         }
-        RequestBody::ExpireIfDue(key) => Response::ReadIndex(leader.expire_if_due(key).await?),
+        RequestBody::ExpireIfDue(key) => {
+            Response::ReadIndex(expiry::expire_if_due(leader, key).await?)
+        }
         RequestBody::Members(request) => {
             return members::handle_request(leader, request, validated.deadline).await;
         }
@@ -150,7 +152,7 @@ async fn commit(
         Op::JobStep(step) => JobLeader(leader).commit(group, step).await,
         Op::Lease(step) => LeaseLeader(leader).commit(group, step).await,
         Op::Expiring(expiring) => {
-            let stamped = leader.stamp(group, expiring.step)?;
+            let stamped = expiry::stamp(leader, group, expiring.step)?;
             Ok(leader.committed(leader.raft.write(stamped).await?))
         }
         Op::Set { .. } | Op::Touch { .. } | Op::Level(_) => {

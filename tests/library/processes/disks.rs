@@ -2,9 +2,10 @@
 //! and used again.
 
 use std::path::Path;
+use std::time::Duration;
 
 use raft_once::backup::{self, BackupError};
-use raft_once::{Network, NetworkBuilder, NetworkError, Once};
+use raft_once::{Network, NetworkBuilder, NetworkError, Once, OnceMap};
 
 use crate::support::ports::free_addr;
 use crate::support::process::{Cluster, Node, SECRET, Spec};
@@ -436,4 +437,33 @@ async fn a_backup_becomes_a_new_network_with_the_same_values() {
     let refused = backup::restore(&file, &nowhere, "a").await.unwrap_err();
     assert!(matches!(refused, BackupError::Damaged(_)), "{refused}");
     assert!(!nowhere.exists());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn restored_entries_keep_their_deadlines() {
+    let dir = tempfile::tempdir().unwrap();
+    let [data, restored] = ["data", "restored"].map(|name| dir.path().join(name));
+    let open = |network: &Network, ttl| OnceMap::<u64, u64>::expiring(network, "keys", ttl);
+    let network = solo("127.0.0.1:0", &data).start().await.unwrap();
+    for seconds in [2, 3_600] {
+        let map = open(&network, Duration::from_secs(seconds));
+        finish("a write", map.write(seconds, 1)).await.unwrap();
+    }
+    let file = tempfile::tempfile().unwrap();
+    let saving = backup::save(&network, &file);
+    finish("a backup", saving).await.unwrap();
+    network.shutdown().await;
+
+    backup::restore(&file, &restored, "a").await.unwrap();
+    let network = solo("127.0.0.1:0", &restored).start().await.unwrap();
+    let map = open(&network, Duration::MAX);
+    let swept = async {
+        while map.len().await != Ok(1) {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    };
+    finish("the earlier entry is removed", swept).await;
+    assert_eq!(map.get_linearizable(&3_600).await, Ok(Some(1)));
+    assert!(map.claim(2, 2).await.unwrap().is_won());
+    network.shutdown().await;
 }

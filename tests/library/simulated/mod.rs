@@ -6,6 +6,7 @@ mod claims;
 mod closures;
 mod ensure;
 mod exclusive;
+mod expiring;
 mod failover;
 mod gateways;
 mod growth;

@@ -57,54 +57,60 @@ impl SweepSignals {
     }
 }
 
-impl Leader {
-    /// Stamps and encodes a step. Fails if the time is unknown, or if this voter has not applied
-    /// the required feature level; the client then retries.
-    pub(crate) fn stamp(&self, group: GroupId, step: ExpiringStep) -> Result<Payload, LeaderError> {
-        if self.links.required_level() < expiring::LEVEL {
-            return Err(LeaderError::NotLeader);
-        }
-        let now = self.time_bounds()?;
-        let op = Op::Expiring(ExpiringCommand { now, step });
-        Ok(Payload(Command { group, op }.encode()))
+/// Stamps and encodes a step. Fails if the time is unknown, or if this voter has not applied
+/// the required feature level; the client then retries.
+pub(crate) fn stamp(
+    leader: &Leader,
+    group: GroupId,
+    step: ExpiringStep,
+) -> Result<Payload, LeaderError> {
+    if leader.links.required_level() < expiring::LEVEL {
+        return Err(LeaderError::NotLeader);
     }
+    let now = time_bounds(leader)?;
+    let op = Op::Expiring(ExpiringCommand { now, step });
+    Ok(Payload(Command { group, op }.encode()))
+}
 
-    /// Removes an entry if it is due, ahead of the sweep. Returns the version from which reads
-    /// reflect the result.
-    pub(crate) async fn expire_if_due(&self, key: WatchKey) -> Result<Version, LeaderError> {
-        let version = self.confirm_leadership().await?;
-        let now = self.time_bounds()?;
-        let lifetime = expiring::lifetime(&self.rows()?, key.group, &key.slot)?;
-        if lifetime.is_some_and(|lifetime| lifetime.is_due(now)) {
-            Ok(self.expire(key.group, vec![key.slot]).await?.version)
-        } else {
-            Ok(version)
+/// Removes an entry if it is due, ahead of the sweep. Returns the version from which reads
+/// reflect the result.
+pub(crate) async fn expire_if_due(leader: &Leader, key: WatchKey) -> Result<Version, LeaderError> {
+    let version = leader.confirm_leadership().await?;
+    let now = time_bounds(leader)?;
+    let lifetime = expiring::lifetime(&leader.rows()?, key.group, &key.slot)?;
+    if lifetime.is_some_and(|lifetime| lifetime.is_due(now)) {
+        Ok(expire(leader, key.group, vec![key.slot]).await?.version)
+    } else {
+        Ok(version)
+    }
+}
+
+async fn expire(
+    leader: &Leader,
+    group: GroupId,
+    slots: Vec<SlotKey>,
+) -> Result<Reply, LeaderError> {
+    let command = stamp(leader, group, ExpiringStep::Expire(AtMost::new(slots)))?;
+    Ok(leader.raft.write(command).await?)
+}
+
+/// Commits the removal of these slots, with at least one command per map.
+async fn expire_all(leader: &Leader, keys: Vec<WatchKey>) -> Result<(), LeaderError> {
+    let mut maps = BTreeMap::<GroupId, Vec<SlotKey>>::new();
+    for key in keys {
+        maps.entry(key.group).or_default().push(key.slot);
+    }
+    let mut commits = Vec::new();
+    for (group, slots) in &maps {
+        for chunk in slots.chunks(EXPIRE_SLOTS_MAX) {
+            commits.push(expire(leader, *group, chunk.to_vec()));
         }
     }
+    try_join_all(commits).await.map(drop)
+}
 
-    async fn expire(&self, group: GroupId, slots: Vec<SlotKey>) -> Result<Reply, LeaderError> {
-        let command = self.stamp(group, ExpiringStep::Expire(AtMost::new(slots)))?;
-        Ok(self.raft.write(command).await?)
-    }
-
-    /// Commits the removal of these slots, with at least one command per map.
-    async fn expire_all(&self, keys: Vec<WatchKey>) -> Result<(), LeaderError> {
-        let mut maps = BTreeMap::<GroupId, Vec<SlotKey>>::new();
-        for key in keys {
-            maps.entry(key.group).or_default().push(key.slot);
-        }
-        let mut commits = Vec::new();
-        for (group, slots) in &maps {
-            for chunk in slots.chunks(EXPIRE_SLOTS_MAX) {
-                commits.push(self.expire(*group, chunk.to_vec()));
-            }
-        }
-        try_join_all(commits).await.map(drop)
-    }
-
-    fn time_bounds(&self) -> Result<TimeBounds, LeaderError> {
-        self.clock.bounds().ok_or(LeaderError::NotLeader)
-    }
+fn time_bounds(leader: &Leader) -> Result<TimeBounds, LeaderError> {
+    leader.clock.bounds().ok_or(LeaderError::NotLeader)
 }
 
 /// Sweeps due entries whenever this voter leads, until it is dropped. Without entries it sleeps.
@@ -134,13 +140,13 @@ async fn sweep(server: &Server) -> Option<Rest> {
     server.sweep.take_page_slots();
     loop {
         // While the time is unknown nothing is due, but the scan still shows if entries exist.
-        let now = leader.time_bounds().unwrap_or_default();
+        let now = time_bounds(leader).unwrap_or_default();
         let slots_max = server.sweep.take_page_slots();
         let page = server
             .disk_reads
             .due_entries(now, cursor, slots_max)
             .await?;
-        let commit = timeout(QUORUM_TIMEOUT, leader.expire_all(page.slots.clone()));
+        let commit = timeout(QUORUM_TIMEOUT, expire_all(leader, page.slots.clone()));
         commit.await.ok()?.ok()?;
         match page.rest {
             Rest::Due(next) => cursor = next,

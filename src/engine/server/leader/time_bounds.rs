@@ -7,8 +7,11 @@
 
 use tokio::time::Instant;
 
-use super::cluster_clock::SKEW_MS_MAX;
 use crate::engine::state_machine::expiring::TimeBounds;
+
+/// The forward jump of the local clock above which there are no bounds, in milliseconds. It limits
+/// how much a jump can prolong a TTL.
+const JUMP_MS_MAX: u64 = 60_000;
 
 /// A voter's wall time, which it read at some moment between `sent_at` and `received_at`.
 #[derive(Debug, Clone, Copy)]
@@ -67,7 +70,7 @@ impl QuorumReadings {
         // The monotonic clock stops while the machine is suspended. That cannot be told from a wall
         // clock that was set forward, so the difference counts toward the upper bound only.
         let missed_ms = local_ms.saturating_sub(self.local.latest_ms(now));
-        (missed_ms <= SKEW_MS_MAX).then(|| TimeBounds {
+        (missed_ms <= JUMP_MS_MAX).then(|| TimeBounds {
             earliest_ms: self.early.earliest_ms(now),
             latest_ms: self.late.latest_ms(now).saturating_add(missed_ms),
         })
@@ -128,6 +131,6 @@ mod tests {
         let readings = readings(NOW, &[NOW, NOW]);
         assert_eq!(bounds(&readings, NOW + 5_000), Some((NOW, NOW + 5_000)));
         assert_eq!(bounds(&readings, NOW - 5_000), Some((NOW, NOW + 2)));
-        assert_eq!(bounds(&readings, NOW + 2 * SKEW_MS_MAX), None);
+        assert_eq!(bounds(&readings, NOW + 2 * JUMP_MS_MAX), None);
     }
 }

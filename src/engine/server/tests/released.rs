@@ -17,6 +17,7 @@ use crate::engine::protocol::{
 };
 use crate::engine::raft::MembersRefused;
 use crate::engine::raft::tests::released::page;
+use crate::engine::state_machine::expiring::EntryState;
 use crate::engine::state_machine::job::{self, JobId, SPEC_BYTES_MAX, Slot};
 use crate::engine::state_machine::tests::released::{
     NOW_MS, claim, executions, history, job, lease, record, session, task, tick,
@@ -610,6 +611,26 @@ fn health_lines() -> Vec<Line> {
     ]
 }
 
+fn expiring_lines() -> Vec<Line> {
+    let key = WatchKey::new(
+        GroupId::of_expiring_map(StoreId::from("map"), "u64"),
+        vec![1],
+    );
+    let read = RequestBody::Read {
+        as_of: AsOf::Now,
+        query: StateQuery::Entry(key.clone()),
+    };
+    let entry = EntryState {
+        version: version(70_001),
+        entry: Some((record("value"), NOW_MS)),
+    };
+    vec![
+        request_line("Read, Entry", read),
+        request_line("ExpireIfDue", RequestBody::ExpireIfDue(key)),
+        response_line("Entry", Response::Entry(entry)),
+    ]
+}
+
 #[test]
 fn client_protocol_matches_released_bytes() {
     let lines = [
@@ -625,6 +646,7 @@ fn client_protocol_matches_released_bytes() {
         stream_lines(),
         batch_and_ticket_lines(),
         health_lines(),
+        expiring_lines(),
         constant_lines(),
     ];
     let text = include_str!("../released.txt");

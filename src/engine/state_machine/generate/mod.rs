@@ -8,8 +8,10 @@ pub(crate) mod task;
 use rand::rngs::StdRng;
 use rand::{Rng, RngExt};
 
+use super::expiring::{ExpiringClaim, ExpiringCommand, ExpiringStep, TimeBounds};
 use super::level::{LEVEL, Raise};
 use super::{CellName, Command, Op, Proposal, Record, Reply, SlotKey};
+use crate::codec::AtMost;
 use crate::id::{GroupId, NodeId, ProposalId, StoreId, Version};
 
 pub(crate) use lcg::Lcg;
@@ -121,10 +123,29 @@ pub(crate) fn valid_command(rng: &mut StdRng, index: u64) -> Command {
     Command { group, op }
 }
 
+fn expiring_command(rng: &mut StdRng) -> ExpiringCommand {
+    let step = if rng.random() {
+        ExpiringStep::Expire(AtMost::new(list(rng, |rng| bytes(rng, 1))))
+    } else {
+        ExpiringStep::Claim(ExpiringClaim {
+            slot: bytes(rng, 1),
+            proposal: proposal(rng),
+            ttl_ms: number(rng),
+            read_version: version(rng),
+        })
+    };
+    let now = TimeBounds {
+        earliest_ms: number(rng),
+        latest_ms: number(rng),
+    };
+    ExpiringCommand { now, step }
+}
+
 /// Generates any decodable command, valid or not.
 pub(crate) fn any_command(rng: &mut StdRng) -> Command {
     let slot = bytes(rng, 3);
-    let op = match rng.random_range(0..6) {
+    let op = match rng.random_range(0..7) {
+        6 => Op::Expiring(expiring_command(rng)),
         5 => Op::Level(Raise(rng.random_range(0..=LEVEL))),
         0 => Op::Task(task::command(rng)),
         1 => Op::JobStep(job::command(rng)),
@@ -139,7 +160,8 @@ pub(crate) fn any_command(rng: &mut StdRng) -> Command {
             name: maybe(rng, |rng| cell_name(rng).into()),
         },
     };
-    let group = match rng.random_range(0..6) {
+    let group = match rng.random_range(0..7) {
+        6 => GroupId::of_expiring_map(StoreId::from("map"), "u64"),
         0 => cell_name(rng).group(),
         1 => map(),
         2 => GroupId::of_tasks("default"),

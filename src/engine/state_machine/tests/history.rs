@@ -18,6 +18,7 @@ const FOURTH: &str = include_str!("../fixtures/history-4.txt");
 const FIFTH: &str = include_str!("../fixtures/history-5.txt");
 const SIXTH: &str = include_str!("../fixtures/history-6.txt");
 const NOTIFICATIONS: &str = include_str!("../fixtures/history-notifications.txt");
+const EXPIRING: &str = include_str!("../fixtures/history-expiring.txt");
 
 const NOW_MS: u64 = 1_704_067_200_000;
 
@@ -470,6 +471,21 @@ fn notification_commands() -> Vec<Command> {
     commands
 }
 
+/// Level 3: entries that are lost against, purged, left as a tombstone, claimed late and replaced.
+fn expiring_commands() -> Vec<Command> {
+    use super::expiring::{claim, command, expire};
+    let later_ms = NOW_MS + 60_000;
+    vec![
+        command(NOW_MS, claim(1, 10, 60_000, 0)),
+        command(NOW_MS, claim(2, 11, 60_000, 0)),
+        command(NOW_MS, claim(3, 12, 60_000, 0)),
+        command(later_ms - 1, claim(2, 13, 60_000, 3)),
+        command(later_ms, expire(&[1, 2])),
+        command(later_ms, claim(2, 13, 60_000, 3)),
+        command(later_ms, claim(3, 14, 60_000, 3)),
+    ]
+}
+
 /// Strips the job commands of builds before 0.1.0 from a fixture. No release wrote them, so this
 /// also asserts that they fail to decode instead of being misread.
 fn without_prerelease_jobs(fixture: &str) -> String {
@@ -529,4 +545,5 @@ fn released_commands_replies_and_rows_match_fixtures() {
     check(&level_2_task_commands(), FIFTH);
     check(&level_2_job_commands(), SIXTH);
     check(&notification_commands(), NOTIFICATIONS);
+    check(&expiring_commands(), EXPIRING);
 }
