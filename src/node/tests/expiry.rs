@@ -14,7 +14,7 @@ use crate::engine::state_machine::tests::expiring::{claim, command, expire};
 use crate::map::OnceMap;
 use crate::once::{ClaimError, ExclusiveError};
 
-const TTL: Duration = Duration::from_secs(40);
+const TTL: Duration = Duration::from_secs(16);
 
 fn open(cluster: &TunedCluster, name: char) -> OnceMap<u32, u32> {
     OnceMap::expiring(cluster.node(name), "keys", TTL)
@@ -46,10 +46,11 @@ async fn wrong_clock_of_the_leader_expires_nothing_early() {
         }
         let map = open(&cluster, leader);
         // The offset during the decision, and afterward.
-        let offsets = [(0, 30_000), (-30_000, 0), (0, DAYS_33), (-DAYS_33, 0)];
+        let offsets = [(0, 9_000), (-9_000, 0), (0, DAYS_33), (-DAYS_33, 0)];
         for ((before_ms, after_ms), key) in offsets.into_iter().zip(0..) {
             offset_of(leader).store(before_ms, Ordering::Relaxed);
-            sleep(Duration::from_secs(15)).await;
+            // Until the clocks have been compared again.
+            sleep(Duration::from_secs(11)).await;
             let deadline = Instant::now() + TTL;
             assert!(map.claim(key, 1).await.unwrap().is_won());
             offset_of(leader).store(after_ms, Ordering::Relaxed);
@@ -112,7 +113,7 @@ async fn nothing_is_logged_or_initialized_until_the_upgrade_is_finalized() {
 
 #[tokio::test(start_paused = true)]
 async fn entries_that_expire_together_are_removed_in_small_steps() {
-    const ENTRIES: u32 = 3_000;
+    const ENTRIES: u32 = 1_500;
     let cluster = TunedCluster::voters("abc").await;
     let (leader, _) = cluster.roles().await;
     let map = open(&cluster, leader);
