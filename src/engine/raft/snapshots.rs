@@ -10,13 +10,18 @@ use openraft::async_runtime::watch::WatchReceiver;
 use tokio::time::{Instant, sleep};
 
 use super::Raft;
+use super::blocking::BlockingPool;
 use super::config::{IDLE_SNAPSHOT_DELAY, LOG_BYTES_KEPT};
 use super::replication_gate::ReplicationGate;
 use super::state_store::persist;
+use crate::engine::storage::VoterState;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Populates the key filter, then triggers snapshots and compaction until the voter is dropped.
+/// How long maintenance may delay the next check.
+const MAINTENANCE_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// Maintains the state and triggers snapshots and compaction until the voter is dropped.
 pub(super) async fn run_snapshot_policy(raft: Weak<Raft>, gate: ReplicationGate) {
     let parts = |voter: Arc<Raft>| (voter.state.clone(), voter.blocking.clone());
     let Some((state, blocking)) = raft.upgrade().map(parts) else {
@@ -28,23 +33,15 @@ pub(super) async fn run_snapshot_policy(raft: Weak<Raft>, gate: ReplicationGate)
     if persist(&state, &blocking).await.is_err() {
         return;
     }
-    let mut cursor = None;
-    loop {
-        let state = state.clone();
-        // An error means that the state is closed or has failed.
-        match blocking
-            .run_on_writer(move || state.populate_key_filter(cursor))
-            .await
-        {
-            Ok(Ok(Some(last))) => cursor = Some(last),
-            _ => break,
-        }
-    }
+    let mut is_maintaining = maintain(&state, &blocking).await;
     let mut applied = None;
     let mut last_applied_at = Instant::now();
     loop {
         sleep(CHECK_INTERVAL).await;
         let Some(raft) = raft.upgrade() else { return };
+        if is_maintaining || state.needs_maintenance() {
+            is_maintaining = maintain(&state, &blocking).await;
+        }
         if raft.state.has_grown() {
             check_free_space(&raft).await;
         }
@@ -78,6 +75,21 @@ pub(super) async fn run_snapshot_policy(raft: Weak<Raft>, gate: ReplicationGate)
                 .await;
         }
     }
+}
+
+/// Runs steps of the state's background work, and returns whether some may remain. Each step is a
+/// separate job, so that a flush waits for at most one.
+async fn maintain(state: &VoterState, blocking: &BlockingPool) -> bool {
+    let started_at = Instant::now();
+    while started_at.elapsed() < MAINTENANCE_TIMEOUT {
+        let state = state.clone();
+        let step = blocking.run_on_writer(move || state.maintain()).await;
+        // An error means that the state is closed or has failed.
+        if !matches!(step, Ok(Ok(true))) {
+            return false;
+        }
+    }
+    true
 }
 
 async fn check_free_space(raft: &Raft) {

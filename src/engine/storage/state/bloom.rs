@@ -5,7 +5,7 @@
 
 use std::hash::{DefaultHasher, Hasher};
 use std::sync::OnceLock;
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 /// Gives each stage a false-positive rate of about 1%.
 const BITS_PER_KEY: usize = 10;
@@ -19,13 +19,12 @@ const FIRST_STAGE_KEYS: usize = 1 << 16;
 const STAGES: usize = 8;
 
 /// The total capacity, which takes 21 MB. Beyond it, every lookup goes to redb.
-const KEYS_MAX: usize = FIRST_STAGE_KEYS * ((1 << STAGES) - 1);
+pub(super) const KEYS_MAX: usize = FIRST_STAGE_KEYS * ((1 << STAGES) - 1);
 
 #[derive(Default)]
 pub(super) struct KeyFilter {
     stages: [OnceLock<Box<[AtomicU64]>>; STAGES],
     count: AtomicUsize,
-    is_complete: AtomicBool,
 }
 
 impl KeyFilter {
@@ -49,16 +48,14 @@ impl KeyFilter {
         }
     }
 
-    /// Enables negative answers. Call it once all keys that redb had at startup are inserted.
-    pub(super) fn set_complete(&self) {
-        self.is_complete.store(true, Ordering::Release);
+    /// Returns the approximate number of distinct keys that were inserted.
+    pub(super) fn keys(&self) -> usize {
+        self.count.load(Ordering::Relaxed)
     }
 
     /// Returns whether redb definitely has no row with this key.
     pub(super) fn is_absent(&self, key: &[u8]) -> bool {
-        self.is_complete.load(Ordering::Acquire)
-            && self.count.load(Ordering::Relaxed) <= KEYS_MAX
-            && !self.contains(hash(key))
+        self.keys() <= KEYS_MAX && !self.contains(hash(key))
     }
 
     fn contains(&self, hash: u64) -> bool {
@@ -95,11 +92,6 @@ mod tests {
     fn no_false_negatives_and_few_false_positives() {
         let filter = KeyFilter::default();
         let key = |n: u32| n.to_be_bytes();
-        assert!(
-            !filter.is_absent(&key(0)),
-            "an incomplete filter rules nothing out"
-        );
-        filter.set_complete();
         assert!(filter.is_absent(&key(0)));
         let count = 3 * FIRST_STAGE_KEYS as u32;
         (0..count).for_each(|n| filter.insert(&key(n)));

@@ -50,7 +50,7 @@ pub(super) fn compact_if_mostly_free(
     transaction.open_table(META)?.remove(MOSTLY_FREE)?;
     transaction.commit()?;
     // The mark may be months old.
-    let is_still_free = is_mostly_free(&*StoredRows::open(database)?, file_bytes)?;
+    let is_still_free = is_mostly_free(&*StoredRows::open(database, None)?, file_bytes)?;
     if is_still_free {
         database.compact(CompactionMode::Balanced)?;
     }

@@ -12,10 +12,11 @@ use redb::{
 use tokio::time::Instant;
 
 use super::StateConfig;
-use super::bloom::KeyFilter;
 use super::compaction::compact_if_mostly_free;
+use super::key_filters::{KeyFilters, needs_new_filter};
 use super::memtable::{Memtable, RowChanges};
 use super::page_file::{Backend, PageFile};
+use super::retention::IndexSize;
 use super::stored::StoredRows;
 use super::tables::{
     BATCHES, FORMAT, MEMBERSHIP, META, ROWS, create_tables, encode_batch, set_format_from_level,
@@ -34,11 +35,9 @@ pub(super) struct StateDatabase {
     /// Must precede `database`, so that its read transaction is dropped first.
     current: Mutex<CurrentState>,
     pub(super) config: StateConfig,
-    /// Covers the stored rows and the rows of incoming snapshot pages.
-    pub(super) key_filter: KeyFilter,
     pub(super) database: Database,
     /// Serializes write transactions.
-    writer: Mutex<()>,
+    writer: Mutex<WriterState>,
     pub(super) file: Arc<PageFile>,
     /// The size of the file at the last free-space check.
     pub(super) last_checked_bytes: AtomicU64,
@@ -54,6 +53,13 @@ pub(super) struct StateDatabase {
 struct CurrentState {
     memtable: Memtable,
     stored: Arc<StoredRows>,
+}
+
+/// What write transactions maintain in memory.
+#[derive(Default)]
+pub(super) struct WriterState {
+    pub(super) key_filters: KeyFilters,
+    pub(super) index_size: IndexSize,
 }
 
 /// How long after its last page a follower may still request the changes since that snapshot.
@@ -77,7 +83,7 @@ impl StateDatabase {
             }
             let meta = database.begin_read()?.open_table(META)?;
             let format = meta.get(FORMAT)?.map(|format| format.value().to_vec());
-            let stored = StoredRows::open(&database)?;
+            let stored = StoredRows::open(&database, None)?;
             Ok((stored, database, format))
         };
         let result = catch_unwind(AssertUnwindSafe(open));
@@ -97,7 +103,6 @@ impl StateDatabase {
         Ok(Self {
             current: Mutex::new(CurrentState { memtable, stored }),
             config,
-            key_filter: KeyFilter::default(),
             database,
             writer: Mutex::default(),
             file,
@@ -159,7 +164,7 @@ impl StateDatabase {
             // There is nothing to write, but a poisoned or closed state must still fail.
             return self.guarded(|| Ok(()));
         }
-        self.write(Durability::None, |_| Ok(()))
+        self.write(Durability::None, |_, _| Ok(()))
     }
 
     /// Flushes the memtable and runs `change` in one transaction. Reads and new commits proceed
@@ -167,9 +172,9 @@ impl StateDatabase {
     pub(super) fn write<T>(
         &self,
         durability: Durability,
-        change: impl FnOnce(&WriteTransaction) -> Result<T, Error>,
+        change: impl FnOnce(&WriteTransaction, &mut WriterState) -> Result<T, Error>,
     ) -> Result<T, StorageError> {
-        let _writer = lock(&self.writer);
+        let mut writer = lock(&self.writer);
         self.guarded(|| {
             let frozen = lock(&self.current).memtable.freeze();
             let mut transaction = self.database.begin_write()?;
@@ -178,15 +183,37 @@ impl StateDatabase {
             transaction.set_quick_repair(matches!(durability, Durability::Immediate));
             transaction.set_durability(durability)?;
             if let Some(at) = frozen.at {
-                self.write_memtable(&transaction, &frozen, at)?;
+                self.write_memtable(&transaction, &mut writer, &frozen, at)?;
             }
-            let output = change(&transaction)?;
+            let output = change(&transaction, &mut writer)?;
             transaction.commit()?;
-            let stored = StoredRows::open(&self.database)?;
+            let stored = StoredRows::open(&self.database, writer.key_filters.complete.clone())?;
             let mut current = lock(&self.current);
             current.memtable.drop_flushed(&frozen);
             current.stored = stored;
             Ok(output)
+        })
+    }
+
+    pub(super) fn needs_new_filter(&self) -> bool {
+        needs_new_filter(&lock(&self.current).stored, self.config.filter_slack_keys)
+    }
+
+    /// Runs one step of building a key filter, if one is needed. Returns whether it did.
+    pub(super) fn build_key_filter(&self) -> Result<bool, StorageError> {
+        let mut writer = lock(&self.writer);
+        let filters = &mut writer.key_filters;
+        if !filters.is_building() && !self.needs_new_filter() {
+            return Ok(false);
+        }
+        self.guarded(|| {
+            let latest = lock(&self.current).stored.clone();
+            filters.build(&latest, self.config.maintenance_step_rows)?;
+            if !filters.is_building() {
+                let stored = StoredRows::open(&self.database, filters.complete.clone())?;
+                lock(&self.current).stored = stored;
+            }
+            Ok(true)
         })
     }
 
@@ -195,6 +222,7 @@ impl StateDatabase {
     fn write_memtable(
         &self,
         transaction: &WriteTransaction,
+        writer: &mut WriterState,
         changes: &Memtable,
         at: LogPosition,
     ) -> Result<(), Error> {
@@ -218,7 +246,7 @@ impl StateDatabase {
                 rows.remove(key.as_slice())?;
                 continue;
             };
-            self.key_filter.insert(key);
+            writer.key_filters.insert(key);
             let version = version.to_be_bytes();
             let bytes = version.len() + value.len();
             let mut stored = rows.insert_reserve(key.as_slice(), bytes)?;
@@ -228,7 +256,9 @@ impl StateDatabase {
         }
         let mut stored_batches = transaction.open_table(BATCHES)?;
         for (version, keys) in batches {
-            stored_batches.insert(version, encode_batch(at.term, keys).as_slice())?;
+            let batch = encode_batch(at.term, keys);
+            writer.index_size.add(&batch);
+            stored_batches.insert(version, batch.as_slice())?;
         }
         let mut meta = transaction.open_table(META)?;
         if let Some(membership) = &changes.membership {

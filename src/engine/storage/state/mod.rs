@@ -4,6 +4,7 @@
 //! read  -> StateReader   a consistent snapshot
 //! write -> StateWriter   the changes of a batch of entries -> commit -> Memtable
 //! persist                flushes the memtable and fsyncs, after which the log may be purged
+//! maintain               background work, in bounded steps
 //! next_page_request, stage_page, install   snapshot transfer to a lagging follower
 //! ```
 //!
@@ -13,10 +14,12 @@
 mod bloom;
 mod compaction;
 mod database;
+mod key_filters;
 mod memtable;
 mod page_file;
 mod pages;
 mod reader;
+mod retention;
 mod stored;
 mod tables;
 #[cfg(test)]
@@ -33,6 +36,7 @@ use super::disk::Disk;
 use super::error::{OpenError, StorageError};
 use super::spool::{self, SpoolError, SpoolReader, SpoolWriter};
 use database::StateDatabase;
+use retention::IndexSize;
 use tables::{BATCHES, META, MOSTLY_FREE, read_applied};
 
 pub(crate) use pages::{PageRequest, StatePage};
@@ -40,8 +44,8 @@ pub(crate) use reader::{NotInMemory, RowsInMemory, StateReader};
 pub(crate) use tables::AppliedTo;
 pub(crate) use writer::StateWriter;
 
-/// The number of versions for which the changed keys are retained. A follower that lags further
-/// receives a full snapshot.
+/// The number of versions for which the changed keys are retained, unless they take too much of the
+/// file. A follower that lags further receives a full snapshot.
 pub(crate) const RETAINED_VERSIONS_MAX: u64 = 1_000_000;
 
 /// The size limit of the memtable. A Raft snapshot usually flushes it earlier. If the disk is slow,
@@ -54,6 +58,12 @@ pub(crate) struct StateConfig {
     pub(crate) cache_bytes_max: usize,
     /// See [`RETAINED_VERSIONS_MAX`].
     pub(crate) retained_versions_max: u64,
+    /// A smaller change index is never pruned for its size.
+    pub(crate) retained_bytes_min: u64,
+    /// The number of deleted keys that the key filter may hold in any state, however small.
+    pub(crate) filter_slack_keys: u64,
+    /// The most rows that one call of [`VoterState::maintain`] handles.
+    pub(crate) maintenance_step_rows: usize,
     /// The approximate number of changed rows that are stored under one version.
     pub(crate) batch_rows: usize,
     /// See [`MEMTABLE_BYTES_MAX`].
@@ -67,6 +77,9 @@ impl Default for StateConfig {
         Self {
             cache_bytes_max: 16 * 1024 * 1024,
             retained_versions_max: RETAINED_VERSIONS_MAX,
+            retained_bytes_min: 1024 * 1024,
+            filter_slack_keys: 65_536,
+            maintenance_step_rows: 16_384,
             batch_rows: 1_024,
             memtable_bytes_max: MEMTABLE_BYTES_MAX,
             compaction_bytes_min: compaction::FILE_BYTES_MIN,
@@ -161,28 +174,27 @@ impl VoterState {
 
     /// Makes all commits durable, prunes the change index, and returns the applied position.
     pub(crate) fn persist(&self) -> Result<AppliedTo, StorageError> {
-        self.shared.write(Durability::Immediate, |transaction| {
-            let mut batches = transaction.open_table(BATCHES)?;
-            let applied = read_applied(&batches, &transaction.open_table(META)?)?;
-            let version = applied.at.map_or(0, |at| at.index);
-            let oldest_retained = version.saturating_sub(self.shared.config.retained_versions_max);
-            let oldest_retained = oldest_retained.min(
-                self.shared
-                    .oldest_pinned_version()
-                    .unwrap_or(oldest_retained),
-            );
-            batches.retain_in(..oldest_retained, |_, _| false)?;
-            Ok(applied)
-        })
+        self.shared
+            .write(Durability::Immediate, |transaction, writer| {
+                let mut batches = transaction.open_table(BATCHES)?;
+                let applied = read_applied(&batches, &transaction.open_table(META)?)?;
+                let (config, file_bytes) = (&self.shared.config, self.shared.file.bytes());
+                let pinned = self.shared.oldest_pinned_version();
+                let index_size = &mut writer.index_size;
+                index_size.prune(&mut batches, config, file_bytes, pinned)?;
+                Ok(applied)
+            })
     }
 
-    /// Adds the next chunk of stored keys to the Bloom filter and returns the last of them, to be
-    /// passed as `after`. Returns `None` when the filter is complete, or cannot be used.
-    pub(crate) fn populate_key_filter(
-        &self,
-        after: Option<Vec<u8>>,
-    ) -> Result<Option<Vec<u8>>, StorageError> {
-        StateReader::without_memtable(&self.shared)?.populate_key_filter(after)
+    /// Returns whether [`maintain`](Self::maintain) has work to begin. Never blocks on the disk.
+    pub(crate) fn needs_maintenance(&self) -> bool {
+        self.shared.needs_new_filter()
+    }
+
+    /// Runs one bounded step of building the key filter. Call it again until it returns `false`,
+    /// which means that there was nothing to do.
+    pub(crate) fn maintain(&self) -> Result<bool, StorageError> {
+        self.shared.build_key_filter()
     }
 
     /// Returns the request for the next snapshot page that this state needs. See
@@ -194,18 +206,24 @@ impl VoterState {
     /// Stages a snapshot page and returns the request for the next one. An unexpected page is
     /// ignored.
     pub(crate) fn stage_page(&self, page: &StatePage) -> Result<PageRequest, StorageError> {
-        let key_filter = &self.shared.key_filter;
-        page.rows.iter().for_each(|(key, _)| key_filter.insert(key));
         self.count_received(page);
-        let stage = |transaction: &_| pages::stage_page(transaction, page);
-        self.shared.write(Durability::None, stage)?;
+        self.shared.write(Durability::None, |transaction, writer| {
+            let keys = page.rows.iter().map(|(key, _)| key);
+            keys.for_each(|key| writer.key_filters.insert(key));
+            pages::stage_page(transaction, page)
+        })?;
         self.next_page_request()
     }
 
     /// Atomically and durably installs the snapshot at `at`, all of whose pages must be staged.
     pub(crate) fn install(&self, at: LogPosition, membership: &[u8]) -> Result<(), StorageError> {
-        let install = |transaction: &_| pages::install(transaction, at, membership);
-        if self.shared.write(Durability::Immediate, install)? {
+        let is_installed = self
+            .shared
+            .write(Durability::Immediate, |transaction, writer| {
+                writer.index_size = IndexSize::default();
+                pages::install(transaction, at, membership)
+            })?;
+        if is_installed {
             Ok(())
         } else {
             Err(StorageError::Read(
@@ -243,7 +261,7 @@ impl VoterState {
         if !StateReader::without_memtable(&self.shared)?.is_mostly_free(bytes)? {
             return Ok(());
         }
-        self.shared.write(Durability::Immediate, |transaction| {
+        self.shared.write(Durability::Immediate, |transaction, _| {
             transaction.open_table(META)?.insert(MOSTLY_FREE, &[][..])?;
             Ok(())
         })

@@ -1,9 +1,8 @@
 //! Snapshot reads of the state: the memtable, then the Bloom filter, then redb.
 
-use std::ops::Bound;
 use std::sync::Arc;
 
-use redb::{ReadableTable, ReadableTableMetadata};
+use redb::ReadableTable;
 
 use super::compaction::is_mostly_free;
 use super::database::StateDatabase;
@@ -14,13 +13,6 @@ use super::tables::{AppliedTo, BATCHES, META, split_row};
 use crate::codec::MalformedError;
 use crate::engine::state_machine::{KeyRange, Rows};
 use crate::engine::storage::error::StorageError;
-
-/// If redb has more rows at startup, the Bloom filter is not used, because populating it would read
-/// the whole file: half a gigabyte at this size.
-const FILTERED_ROWS_MAX: u64 = 1_000_000;
-
-/// The number of keys that one call adds to the Bloom filter.
-const POPULATE_CHUNK_KEYS: usize = 10_000;
 
 /// A snapshot of the state, unaffected by later commits. Do not hold it for long: see
 /// [`StoredRows`].
@@ -70,36 +62,6 @@ impl StateReader {
                 |membership| membership.to_vec(),
             ),
         }
-    }
-
-    pub(super) fn populate_key_filter(
-        &self,
-        after: Option<Vec<u8>>,
-    ) -> Result<Option<Vec<u8>>, StorageError> {
-        self.shared.guarded(|| {
-            let rows = &self.stored.rows;
-            let transaction = &self.stored.transaction;
-            // The filter also stays off if snapshot pages were staged before this start, because it
-            // would lack their keys.
-            if after.is_none()
-                && (rows.len()? > FILTERED_ROWS_MAX
-                    || pages::read_transfer(&transaction.open_table(META)?)?.is_some())
-            {
-                return Ok(None);
-            }
-            let after = after.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
-            let mut last = None;
-            let remaining = rows.range((after, Bound::Unbounded))?;
-            for row in remaining.take(POPULATE_CHUNK_KEYS) {
-                let (key, _) = row?;
-                self.shared.key_filter.insert(key.value());
-                last = Some(key.value().to_vec());
-            }
-            if last.is_none() {
-                self.shared.key_filter.set_complete();
-            }
-            Ok(last)
-        })
     }
 
     /// Returns the request for the next page. It ignores the memtable, because pages are staged in
@@ -158,7 +120,7 @@ impl Rows for RowsInMemory<'_> {
     fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, NotInMemory> {
         match self.0.memtable.get(key) {
             Some(row) => Ok(row.value.clone()),
-            None if self.0.shared.key_filter.is_absent(key) => Ok(None),
+            None if self.0.stored.is_absent(key) => Ok(None),
             None => Err(NotInMemory::NeedsDisk),
         }
     }
@@ -180,7 +142,7 @@ impl Rows for StateReader {
             if let Some(row) = self.memtable.get(key) {
                 return Ok(row.value.clone());
             }
-            if self.shared.key_filter.is_absent(key) {
+            if self.stored.is_absent(key) {
                 return Ok(None);
             }
             match self.stored.rows.get(key)? {

@@ -57,7 +57,9 @@ impl Rows for StateWriter {
 }
 
 impl RowsMut for StateWriter {
-    fn put(&mut self, key: Vec<u8>, value: Vec<u8>) {
+    fn put(&mut self, key: Vec<u8>, mut value: Vec<u8>) {
+        // An encoder's spare capacity would stay in the memtable, which counts only the length.
+        value.shrink_to_fit();
         self.changes.insert(key, ChangedRow::new(Some(value)));
     }
 

@@ -111,7 +111,7 @@ fn absent_key_is_not_read_from_disk() {
         ..StateConfig::default()
     };
     let state = VoterState::open(&dyn_disk, config, None).unwrap();
-    populate_key_filter(&state);
+    maintain(&state);
     write(&state, 2);
     let get = |key| state.read().unwrap().get(&[key]);
     assert_eq!(get(1), Ok(Some(vec![1; 3_000])));

@@ -1,6 +1,7 @@
 //! Model-based tests of the state on a simulated disk, against in-memory maps.
 
 mod bit_rot;
+mod churn;
 mod crash;
 mod lifecycle;
 mod memory;
@@ -33,15 +34,12 @@ fn open(disk: &SimDisk) -> Result<VoterState, OpenError> {
         ..StateConfig::default()
     };
     let state = VoterState::open(&disk, config, None)?;
-    populate_key_filter(&state);
+    maintain(&state);
     Ok(state)
 }
 
-fn populate_key_filter(state: &VoterState) {
-    let mut cursor = None;
-    while let Ok(Some(last)) = state.populate_key_filter(cursor) {
-        cursor = Some(last);
-    }
+fn maintain(state: &VoterState) {
+    while state.maintain() == Ok(true) {}
 }
 
 fn read_all(rows: &impl Rows<Error = StorageError>) -> Result<Model, StorageError> {

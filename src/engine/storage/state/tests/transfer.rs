@@ -374,7 +374,7 @@ fn stale_snapshot_is_not_installed() {
     assert!(install(&leader, &follower).is_err());
 }
 
-/// At startup the Bloom filter is populated only from the stored rows, not from staged ones.
+/// The Bloom filter that is built at startup must cover the staged rows too.
 #[test]
 fn rows_staged_before_restart_are_found() {
     let (leader, disk) = (with_rows(1, 100), SimDisk::new(2));

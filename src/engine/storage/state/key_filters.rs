@@ -1,0 +1,107 @@
+//! Builds the key filter at startup, and replaces it when most of its keys have been deleted,
+//! because a Bloom filter cannot forget a key.
+//!
+//! Invariant: a snapshot's filter has every key that is stored or staged in that snapshot. A new
+//! filter is built in steps between write transactions and also receives every key that is written
+//! meanwhile. Open readers keep the filter of their snapshot.
+
+use std::ops::Bound;
+use std::sync::Arc;
+
+use redb::{Error, ReadableTable, TableError};
+
+use super::bloom::{KEYS_MAX, KeyFilter};
+use super::stored::StoredRows;
+use super::tables::INCOMING;
+
+/// A state with more rows at startup gets no filter, because building it would read the whole file.
+const FILTERED_ROWS_MAX: u64 = 1_000_000;
+
+/// The filters that a write transaction must add its keys to.
+#[derive(Default)]
+pub(super) struct KeyFilters {
+    pub(super) complete: Option<Arc<KeyFilter>>,
+    next: Option<PartialFilter>,
+}
+
+#[derive(Default)]
+struct PartialFilter {
+    filter: KeyFilter,
+    /// Staged keys are read before stored ones, because an install between two steps moves keys in
+    /// that direction.
+    has_staged_keys: bool,
+    /// The last key that was read.
+    after: Option<Vec<u8>>,
+}
+
+/// Returns whether a new filter is worth reading all keys. A filter is replaced once it has twice
+/// as many keys as there are rows, plus `slack_keys`, so each written key pays for reading one.
+pub(super) fn needs_new_filter(stored: &StoredRows, slack_keys: u64) -> bool {
+    let rows = stored.row_count;
+    match &stored.key_filter {
+        None => rows <= FILTERED_ROWS_MAX,
+        Some(filter) => {
+            let live_keys = rows + stored.staged_count;
+            live_keys <= KEYS_MAX as u64 / 2 && filter.keys() as u64 > 2 * live_keys + slack_keys
+        }
+    }
+}
+
+impl KeyFilters {
+    /// Adds a key. Must be called before redb makes the row visible.
+    pub(super) fn insert(&self, key: &[u8]) {
+        if let Some(filter) = &self.complete {
+            filter.insert(key);
+        }
+        if let Some(next) = &self.next {
+            next.filter.insert(key);
+        }
+    }
+
+    pub(super) fn is_building(&self) -> bool {
+        self.next.is_some()
+    }
+
+    /// Adds up to `keys_max` keys to the next filter, and completes it after the last key. `stored`
+    /// must be the latest snapshot.
+    pub(super) fn build(&mut self, stored: &StoredRows, keys_max: usize) -> Result<(), Error> {
+        let next = self.next.get_or_insert_default();
+        let after = next.after.take();
+        let start = after.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
+        let mut remaining = keys_max;
+        let mut add = |key: &[u8]| {
+            next.filter.insert(key);
+            remaining -= 1;
+            if remaining == 0 {
+                next.after = Some(key.to_vec());
+            }
+            remaining > 0
+        };
+        if next.has_staged_keys {
+            stored.scan_keys(start, &mut add)?;
+        } else {
+            scan_staged_keys(stored, start, &mut add)?;
+        }
+        if next.after.is_none() && std::mem::replace(&mut next.has_staged_keys, true) {
+            self.complete = self.next.take().map(|done| Arc::new(done.filter));
+        }
+        Ok(())
+    }
+}
+
+fn scan_staged_keys(
+    stored: &StoredRows,
+    start: Bound<&[u8]>,
+    visit: &mut dyn FnMut(&[u8]) -> bool,
+) -> Result<(), Error> {
+    let staged = match stored.transaction.open_table(INCOMING) {
+        Err(TableError::TableDoesNotExist(_)) => return Ok(()),
+        staged => staged?,
+    };
+    for row in staged.range((start, Bound::Unbounded))? {
+        if !visit(row?.0.value()) {
+            break;
+        }
+    }
+    Ok(())
+}
