@@ -82,6 +82,7 @@ pub(super) async fn run_snapshot_policy(raft: Weak<Raft>, gate: ReplicationGate)
 async fn maintain(state: &VoterState, blocking: &BlockingPool) -> bool {
     let started_at = Instant::now();
     while started_at.elapsed() < MAINTENANCE_TIMEOUT {
+        state.before_maintenance().await;
         let state = state.clone();
         let step = blocking.run_on_writer(move || state.maintain()).await;
         // An error means that the state is closed or has failed.

@@ -1,12 +1,10 @@
 //! Compaction of redb's file, which never shrinks by itself. A running voter checks how much of the
 //! file is free. If nearly all of it is, the next start compacts it.
 
-use redb::{
-    CompactionMode, Database, Error, ReadableDatabase, ReadableTable, ReadableTableMetadata,
-};
+use redb::{CompactionMode, Database, Error, ReadableDatabase, ReadableTable};
 
 use super::stored::StoredRows;
-use super::tables::{BATCHES, META, MOSTLY_FREE};
+use super::tables::{META, MOSTLY_FREE};
 
 /// Smaller files are never compacted.
 pub(super) const FILE_BYTES_MIN: u64 = 64 * 1024 * 1024;
@@ -22,14 +20,10 @@ const FILE_TO_ROWS_MAX: u64 = 8;
 
 /// Returns whether the rows occupy only a small part of `file_bytes`. Reads all rows.
 pub(super) fn is_mostly_free(stored: &StoredRows, file_bytes: u64) -> Result<bool, Error> {
-    if stored.rows.len()? > ROWS_MAX {
+    if stored.row_count > ROWS_MAX {
         return Ok(false);
     }
-    let batches = stored.transaction.open_table(BATCHES)?.stats()?;
-    let used_bytes = [stored.rows.stats()?, batches]
-        .iter()
-        .map(|table| table.stored_bytes() + table.metadata_bytes() + table.fragmented_bytes())
-        .sum::<u64>();
+    let used_bytes = stored.used_bytes()?;
     Ok(used_bytes <= ROW_BYTES_MAX && used_bytes < file_bytes / FILE_TO_ROWS_MAX)
 }
 

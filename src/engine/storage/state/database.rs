@@ -13,15 +13,14 @@ use tokio::time::Instant;
 
 use super::StateConfig;
 use super::compaction::compact_if_mostly_free;
+use super::flush::{WriterState, write_memtable};
 use super::key_filters::{KeyFilters, needs_new_filter};
+use super::layout;
 use super::memtable::{Memtable, RowChanges};
 use super::page_file::{Backend, PageFile};
-use super::retention::IndexSize;
 use super::stored::StoredRows;
-use super::tables::{
-    BATCHES, FORMAT, MEMBERSHIP, META, ROWS, create_tables, encode_batch, set_format_from_level,
-};
-use crate::engine::state_machine::level::{self, LEVEL};
+use super::tables::{FORMAT, META, create_tables};
+use crate::engine::state_machine::level::LEVEL;
 use crate::engine::storage::disk::Disk;
 use crate::engine::storage::error::{OpenError, StorageError};
 use crate::engine::storage::health::Health;
@@ -55,12 +54,8 @@ struct CurrentState {
     stored: Arc<StoredRows>,
 }
 
-/// What write transactions maintain in memory.
-#[derive(Default)]
-pub(super) struct WriterState {
-    pub(super) key_filters: KeyFilters,
-    pub(super) index_size: IndexSize,
-}
+/// A flush of this size is followed by a commit that frees the pages it has replaced.
+const LARGE_FLUSH_BYTES: usize = 4 * 1024 * 1024;
 
 /// How long after its last page a follower may still request the changes since that snapshot.
 const PINNED_VERSION_TTL: Duration = Duration::from_secs(600);
@@ -177,13 +172,10 @@ impl StateDatabase {
         let mut writer = lock(&self.writer);
         self.guarded(|| {
             let frozen = lock(&self.current).memtable.freeze();
-            let mut transaction = self.database.begin_write()?;
-            // Quick repair stores the allocator state with the commit, so that a restart after a
-            // crash does not scan the whole file.
-            transaction.set_quick_repair(matches!(durability, Durability::Immediate));
-            transaction.set_durability(durability)?;
+            let transaction = self.begin_write(durability)?;
             if let Some(at) = frozen.at {
-                self.write_memtable(&transaction, &mut writer, &frozen, at)?;
+                let batch_rows = self.config.batch_rows;
+                write_memtable(&transaction, &mut writer, &frozen, at, batch_rows)?;
             }
             let output = change(&transaction, &mut writer)?;
             transaction.commit()?;
@@ -191,6 +183,15 @@ impl StateDatabase {
             let mut current = lock(&self.current);
             current.memtable.drop_flushed(&frozen);
             current.stored = stored;
+            drop(current);
+            let is_large = frozen.bytes() >= LARGE_FLUSH_BYTES;
+            drop(frozen);
+            // The previous snapshot was open during the commit, so redb frees the replaced pages
+            // only at the end of the next durable one. If that were the next flush, the file would
+            // hold three copies of a tree with random keys instead of two.
+            if is_large && matches!(durability, Durability::Immediate) {
+                self.begin_write(durability)?.commit()?;
+            }
             Ok(output)
         })
     }
@@ -210,64 +211,46 @@ impl StateDatabase {
             let latest = lock(&self.current).stored.clone();
             filters.build(&latest, self.config.maintenance_step_rows)?;
             if !filters.is_building() {
-                let stored = StoredRows::open(&self.database, filters.complete.clone())?;
-                lock(&self.current).stored = stored;
+                self.reopen_stored(filters)?;
             }
             Ok(true)
         })
     }
 
-    /// Writes the changes up to `at`, and indexes them in batches of about `batch_rows` rows for
-    /// incremental snapshots.
-    fn write_memtable(
-        &self,
-        transaction: &WriteTransaction,
-        writer: &mut WriterState,
-        changes: &Memtable,
-        at: LogPosition,
-    ) -> Result<(), Error> {
-        let changed_rows = changes.rows();
-        let mut versions: Vec<u64> = changed_rows.iter().map(|(_, row)| row.version).collect();
-        versions.sort_unstable();
-        let batch_ends = versions
-            .chunks_exact(self.config.batch_rows)
-            .filter_map(|chunk| chunk.last());
-        // Each row belongs to the first batch that does not end before its change.
-        let mut batches: BTreeMap<u64, Vec<&Vec<u8>>> =
-            batch_ends.map(|end| (*end, Vec::new())).collect();
-        batches.insert(at.index, Vec::new());
-        let mut rows = transaction.open_table(ROWS)?;
-        for (key, row) in changed_rows {
-            let Some((version, keys)) = batches.range_mut(row.version..).next() else {
-                return Err(Error::Corrupted("a change after the last entry".into()));
-            };
-            keys.push(key);
-            let Some(value) = &row.value else {
-                rows.remove(key.as_slice())?;
-                continue;
-            };
-            writer.key_filters.insert(key);
-            let version = version.to_be_bytes();
-            let bytes = version.len() + value.len();
-            let mut stored = rows.insert_reserve(key.as_slice(), bytes)?;
-            let (version_bytes, value_bytes) = stored.as_mut().split_at_mut(version.len());
-            version_bytes.copy_from_slice(&version);
-            value_bytes.copy_from_slice(value);
+    pub(super) fn needs_migration(&self) -> bool {
+        lock(&self.current).stored.needs_migration
+    }
+
+    /// Runs one step of the migration to compact rows, if any are left. Returns whether it did.
+    pub(super) fn migrate(&self) -> Result<bool, StorageError> {
+        let writer = lock(&self.writer);
+        if !self.needs_migration() {
+            return Ok(false);
         }
-        let mut stored_batches = transaction.open_table(BATCHES)?;
-        for (version, keys) in batches {
-            let batch = encode_batch(at.term, keys);
-            writer.index_size.add(&batch);
-            stored_batches.insert(version, batch.as_slice())?;
-        }
-        let mut meta = transaction.open_table(META)?;
-        if let Some(membership) = &changes.membership {
-            meta.insert(MEMBERSHIP, &**membership)?;
-        }
-        if changes.get(&level::key()).is_some() {
-            set_format_from_level(&rows, &mut meta)?;
-        }
+        self.guarded(|| {
+            // Only a durable commit lets redb reuse the pages of the plain rows.
+            let transaction = self.begin_write(Durability::Immediate)?;
+            layout::migrate(&transaction, self.config.maintenance_step_rows)?;
+            transaction.commit()?;
+            self.reopen_stored(&writer.key_filters)?;
+            Ok(true)
+        })
+    }
+
+    /// Gives new readers the latest commit, which must have the same rows as the previous one.
+    fn reopen_stored(&self, filters: &KeyFilters) -> Result<(), Error> {
+        let stored = StoredRows::open(&self.database, filters.complete.clone())?;
+        lock(&self.current).stored = stored;
         Ok(())
+    }
+
+    fn begin_write(&self, durability: Durability) -> Result<WriteTransaction, Error> {
+        let mut transaction = self.database.begin_write()?;
+        // Quick repair stores the allocator state with the commit, so that a restart after a crash
+        // does not scan the whole file.
+        transaction.set_quick_repair(matches!(durability, Durability::Immediate));
+        transaction.set_durability(durability)?;
+        Ok(transaction)
     }
 
     /// Runs a redb operation. An error poisons the state, and so does a panic, which redb may raise

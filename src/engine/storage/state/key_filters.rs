@@ -5,7 +5,6 @@
 //! filter is built in steps between write transactions and also receives every key that is written
 //! meanwhile. Open readers keep the filter of their snapshot.
 
-use std::ops::Bound;
 use std::sync::Arc;
 
 use redb::{Error, ReadableTable, TableError};
@@ -30,8 +29,8 @@ struct PartialFilter {
     /// Staged keys are read before stored ones, because an install between two steps moves keys in
     /// that direction.
     has_staged_keys: bool,
-    /// The last key that was read.
-    after: Option<Vec<u8>>,
+    /// The key at which the next step resumes, or `None` to start at the first key.
+    resume_at: Option<Vec<u8>>,
 }
 
 /// Returns whether a new filter is worth reading all keys. A filter is replaced once it has twice
@@ -66,23 +65,23 @@ impl KeyFilters {
     /// must be the latest snapshot.
     pub(super) fn build(&mut self, stored: &StoredRows, keys_max: usize) -> Result<(), Error> {
         let next = self.next.get_or_insert_default();
-        let after = next.after.take();
-        let start = after.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
+        let start = &next.resume_at.take().unwrap_or_default();
         let mut remaining = keys_max;
         let mut add = |key: &[u8]| {
+            if remaining == 0 {
+                next.resume_at = Some(key.to_vec());
+                return false;
+            }
             next.filter.insert(key);
             remaining -= 1;
-            if remaining == 0 {
-                next.after = Some(key.to_vec());
-            }
-            remaining > 0
+            true
         };
         if next.has_staged_keys {
             stored.scan_keys(start, &mut add)?;
         } else {
             scan_staged_keys(stored, start, &mut add)?;
         }
-        if next.after.is_none() && std::mem::replace(&mut next.has_staged_keys, true) {
+        if next.resume_at.is_none() && std::mem::replace(&mut next.has_staged_keys, true) {
             self.complete = self.next.take().map(|done| Arc::new(done.filter));
         }
         Ok(())
@@ -91,14 +90,14 @@ impl KeyFilters {
 
 fn scan_staged_keys(
     stored: &StoredRows,
-    start: Bound<&[u8]>,
+    start: &[u8],
     visit: &mut dyn FnMut(&[u8]) -> bool,
 ) -> Result<(), Error> {
     let staged = match stored.transaction.open_table(INCOMING) {
         Err(TableError::TableDoesNotExist(_)) => return Ok(()),
         staged => staged?,
     };
-    for row in staged.range((start, Bound::Unbounded))? {
+    for row in staged.range(start..)? {
         if !visit(row?.0.value()) {
             break;
         }

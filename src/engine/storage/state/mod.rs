@@ -11,10 +11,14 @@
 //! A commit is readable immediately but is not durable. After a crash the state reverts to the last
 //! [`VoterState::persist`] or [`VoterState::install`], and the log is reapplied from there.
 
+mod block;
 mod bloom;
+mod compact;
 mod compaction;
 mod database;
+mod flush;
 mod key_filters;
+mod layout;
 mod memtable;
 mod page_file;
 mod pages;
@@ -188,13 +192,20 @@ impl VoterState {
 
     /// Returns whether [`maintain`](Self::maintain) has work to begin. Never blocks on the disk.
     pub(crate) fn needs_maintenance(&self) -> bool {
-        self.shared.needs_new_filter()
+        self.shared.needs_new_filter() || self.shared.needs_migration()
     }
 
-    /// Runs one bounded step of building the key filter. Call it again until it returns `false`,
-    /// which means that there was nothing to do.
+    /// Await this before [`maintain`](Self::maintain), which fsyncs while it migrates rows.
+    pub(crate) async fn before_maintenance(&self) {
+        if self.shared.needs_migration() {
+            self.before_sync().await;
+        }
+    }
+
+    /// Runs one bounded step of building the key filter or of migrating rows to the compact layout.
+    /// Call it again until it returns `false`, which means that there was nothing to do.
     pub(crate) fn maintain(&self) -> Result<bool, StorageError> {
-        self.shared.build_key_filter()
+        Ok(self.shared.build_key_filter()? || self.shared.migrate()?)
     }
 
     /// Returns the request for the next snapshot page that this state needs. See

@@ -9,11 +9,14 @@
 
 use redb::{Error, ReadOnlyTable, ReadableTable, WriteTransaction};
 
+use super::layout;
+use super::stored::StoredRows;
 use super::tables::{
-    BATCHES, INCOMING, MEMBERSHIP, META, ROWS, TRANSFER, batch_keys, decode, encode, encode_batch,
-    set_format_from_level, split_row,
+    BATCHES, INCOMING, MEMBERSHIP, META, TRANSFER, batch_keys, decode, encode, encode_batch,
+    raise_format, split_row,
 };
 use crate::codec::{Decode, Encode, MalformedError, versioned};
+use crate::engine::state_machine::level;
 use crate::engine::storage::LogPosition;
 
 /// The format version of an encoded page.
@@ -122,12 +125,11 @@ pub(super) struct SnapshotId {
     pub(super) at: LogPosition,
 }
 
-type RowTable = ReadOnlyTable<&'static [u8], &'static [u8]>;
 type Batches = ReadOnlyTable<u64, &'static [u8]>;
 
 /// Reads the page that `request` asks for. Returns `None` if the follower has all pages.
 pub(super) fn next_page(
-    rows: &RowTable,
+    rows: &StoredRows,
     batches: &Batches,
     SnapshotId { source, at }: SnapshotId,
     request: &PageRequest,
@@ -182,24 +184,30 @@ pub(super) fn next_page(
 
 type PageRows = (Vec<(Vec<u8>, Vec<u8>)>, Option<PageCursor>);
 
-fn all_rows(rows: &RowTable, from: &PageCursor, bytes_max: usize) -> Result<PageRows, Error> {
-    let mut page_rows = Vec::new();
+/// Returns a value with its version prefix, as a page carries it.
+fn with_version(version: u64, value: &[u8]) -> Vec<u8> {
+    [&version.to_be_bytes(), value].concat()
+}
+
+fn all_rows(rows: &StoredRows, from: &PageCursor, bytes_max: usize) -> Result<PageRows, Error> {
+    let (mut page_rows, mut next) = (Vec::new(), None);
     let mut bytes = 0;
-    for row in rows.range(from.key.as_slice()..)? {
-        let (key, stored) = row?;
-        let key = key.value().to_vec();
+    rows.scan(&from.key, None, &mut |key, version, value| {
+        let key = key.to_vec();
         if bytes >= bytes_max {
-            return Ok((page_rows, Some(PageCursor { batch: 0, key })));
+            next = Some(PageCursor { batch: 0, key });
+            return false;
         }
-        let stored = stored.value().to_vec();
+        let stored = with_version(version, value);
         bytes += key.len() + stored.len();
         page_rows.push((key, stored));
-    }
-    Ok((page_rows, None))
+        true
+    })?;
+    Ok((page_rows, next))
 }
 
 fn changed_rows(
-    rows: &RowTable,
+    rows: &StoredRows,
     batches: &Batches,
     from: &PageCursor,
     bytes_max: usize,
@@ -209,23 +217,23 @@ fn changed_rows(
     for batch in batches.range(from.batch..)? {
         let (version, batch) = batch?;
         let version = version.value();
-        let is_unsent = |key: &&[u8]| version > from.batch || *key >= from.key.as_slice();
-        for key in batch_keys(batch.value()).filter(is_unsent) {
+        let is_unsent = |key: &Vec<u8>| version > from.batch || *key >= from.key;
+        for key in batch_keys(batch.value())?.into_iter().filter(is_unsent) {
             if bytes >= bytes_max {
                 let next = PageCursor {
                     batch: version,
-                    key: key.to_vec(),
+                    key,
                 };
                 return Ok((page_rows, Some(next)));
             }
-            let stored = match rows.get(key)? {
+            let stored = match rows.get(&key)? {
                 None => Vec::new(),
-                Some(stored) if split_row(stored.value())?.0 == version => stored.value().to_vec(),
+                Some((changed_at, value)) if changed_at == version => with_version(version, &value),
                 // The row has changed again and is sent with a later batch.
                 Some(_) => continue,
             };
             bytes += key.len() + stored.len();
-            page_rows.push((key.to_vec(), stored));
+            page_rows.push((key, stored));
         }
     }
     Ok((page_rows, None))
@@ -292,29 +300,23 @@ pub(super) fn install(
         }) if snapshot.at == at && is_newer => snapshot,
         _ => return Ok(false),
     };
+    meta.insert(MEMBERSHIP, membership)?;
+    meta.remove(TRANSFER)?;
+    let staged = transaction.open_table(INCOMING)?;
+    if let Some(stored) = staged.get(level::key().as_slice())? {
+        raise_format(&mut meta, split_row(stored.value())?.1)?;
+    }
+    drop((meta, staged));
     if snapshot.is_full {
-        transaction.delete_table(ROWS)?;
-        transaction.rename_table(INCOMING, ROWS)?;
+        layout::replace_with_staged(transaction)?;
     } else {
-        let mut rows = transaction.open_table(ROWS)?;
-        for row in transaction.open_table(INCOMING)?.iter()? {
-            let (key, stored) = row?;
-            match stored.value() {
-                [] => drop(rows.remove(key.value())?),
-                stored => drop(rows.insert(key.value(), stored)?),
-            }
-        }
-        drop(rows);
-        transaction.delete_table(INCOMING)?;
+        layout::merge_staged(transaction)?;
     }
     // The snapshot carries no change index, so followers behind `at` need a full snapshot from this
     // voter.
     transaction.delete_table(BATCHES)?;
-    let batch = encode_batch(at.term, []);
+    let batch = encode_batch(at.term, &[], false);
     let mut batches = transaction.open_table(BATCHES)?;
     batches.insert(at.index, batch.as_slice())?;
-    meta.insert(MEMBERSHIP, membership)?;
-    meta.remove(TRANSFER)?;
-    set_format_from_level(&transaction.open_table(ROWS)?, &mut meta)?;
     Ok(true)
 }

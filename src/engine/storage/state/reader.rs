@@ -2,14 +2,12 @@
 
 use std::sync::Arc;
 
-use redb::ReadableTable;
-
 use super::compaction::is_mostly_free;
 use super::database::StateDatabase;
 use super::memtable::{Memtable, RowVisitor};
 use super::pages::{self, PageRequest, StatePage};
 use super::stored::StoredRows;
-use super::tables::{AppliedTo, BATCHES, META, split_row};
+use super::tables::{AppliedTo, BATCHES, META};
 use crate::codec::MalformedError;
 use crate::engine::state_machine::{KeyRange, Rows};
 use crate::engine::storage::error::StorageError;
@@ -91,7 +89,7 @@ impl StateReader {
         };
         self.shared.guarded(|| {
             let batches = self.stored.transaction.open_table(BATCHES)?;
-            pages::next_page(&self.stored.rows, &batches, snapshot, request, bytes_max)
+            pages::next_page(&self.stored, &batches, snapshot, request, bytes_max)
         })
     }
 }
@@ -145,10 +143,7 @@ impl Rows for StateReader {
             if self.stored.is_absent(key) {
                 return Ok(None);
             }
-            match self.stored.rows.get(key)? {
-                Some(stored) => Ok(Some(split_row(stored.value())?.1.to_vec())),
-                None => Ok(None),
-            }
+            Ok(self.stored.get(key)?.map(|(_, value)| value))
         })
     }
 
@@ -159,14 +154,8 @@ impl Rows for StateReader {
     ) -> Result<(), StorageError> {
         let scan_stored = |visitor: &mut RowVisitor<'_>| {
             self.shared.guarded(|| {
-                let range = range.start.as_slice()..range.end.as_slice();
-                for row in self.stored.rows.range(range)? {
-                    let (key, stored) = row?;
-                    if !visitor(key.value(), split_row(stored.value())?.1) {
-                        break;
-                    }
-                }
-                Ok(())
+                let visit_row = &mut |key: &[u8], _, value: &[u8]| visitor(key, value);
+                self.stored.scan(&range.start, Some(&range.end), visit_row)
             })
         };
         self.memtable.scan(range, &scan_stored, visit)

@@ -15,7 +15,7 @@ pub(super) struct IndexSize(Option<u64>);
 impl IndexSize {
     pub(super) fn add(&mut self, batch: &[u8]) {
         if let Some(bytes) = &mut self.0 {
-            *bytes += batch.len() as u64;
+            *bytes += allocated_bytes(batch);
         }
     }
 
@@ -43,7 +43,7 @@ impl IndexSize {
                 oldest_retained = version.value();
                 break;
             }
-            bytes = bytes.saturating_sub(keys.value().len() as u64);
+            bytes = bytes.saturating_sub(allocated_bytes(keys.value()));
         }
         batches.retain_in(..oldest_retained, |_, _| false)?;
         self.0 = Some(bytes);
@@ -51,7 +51,14 @@ impl IndexSize {
     }
 }
 
+/// Returns about the space that a batch takes. redb's pages have sizes that are powers of two.
+fn allocated_bytes(batch: &[u8]) -> u64 {
+    batch.len().next_power_of_two() as u64
+}
+
 fn measure(batches: &Table<u64, &'static [u8]>) -> Result<u64, Error> {
     let sizes = batches.iter()?;
-    sizes.map(|batch| Ok(batch?.1.value().len() as u64)).sum()
+    sizes
+        .map(|batch| Ok(allocated_bytes(batch?.1.value())))
+        .sum()
 }

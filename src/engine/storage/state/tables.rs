@@ -2,13 +2,20 @@
 
 use redb::{Database, Error, ReadableTable, Table, TableDefinition};
 
+use super::block::{BlockReader, BlockWriter};
 use crate::codec::{self, Decode, Encode, MalformedError};
 use crate::engine::state_machine::level;
 use crate::engine::storage::LogPosition;
 use crate::engine::storage::error::StorageError;
 
-/// Key -> the version at which the row last changed, and its value.
+pub(super) type Bytes = &'static [u8];
+pub(super) type BytesTable<'a> = Table<'a, Bytes, Bytes>;
+
+/// The plain rows. Key -> the version at which the row last changed, and its value.
 pub(super) const ROWS: TableDefinition<&[u8], &[u8]> = TableDefinition::new("rows");
+/// The [compact](super::compact) rows. The tables exist only if `COMPACT_TOTALS` does.
+pub(super) const INDEX: TableDefinition<&[u8], &[u8]> = TableDefinition::new("index");
+pub(super) const HEAP: TableDefinition<&[u8], &[u8]> = TableDefinition::new("heap");
 /// The change index. Version -> the batch that ends there: the term of its last entry, and the keys
 /// that it changed. The last batch gives the applied position.
 pub(super) const BATCHES: TableDefinition<u64, &[u8]> = TableDefinition::new("batches");
@@ -20,11 +27,28 @@ pub(super) const INCOMING: TableDefinition<&[u8], &[u8]> = TableDefinition::new(
 pub(super) const MEMBERSHIP: &str = "membership";
 pub(super) const TRANSFER: &str = "transfer";
 pub(super) const FORMAT: &str = "format";
+pub(super) const COMPACT_TOTALS: &str = "compact totals";
 /// Present if the next start should compact the file.
 pub(super) const MOSTLY_FREE: &str = "mostly free";
 
 /// The version of this module's own encodings.
 const FORMAT_VERSION: u8 = 1;
+
+/// The feature level from which rows and batches are compact.
+const COMPACT_FORMAT: u8 = 3;
+
+/// Follows the term in a compact batch. A plain one has the high byte of a key's length there.
+const COMPACT_BATCH: u8 = 0xff;
+
+/// A change of a stored row.
+pub(super) struct RowChange<'a> {
+    pub(super) key: &'a [u8],
+    /// The new version and value, or `None` for a deletion.
+    pub(super) row: Option<(u64, &'a [u8])>,
+}
+
+/// Receives a row's key, version and value, and returns whether to continue the scan.
+pub(super) type StoredRowVisitor<'a> = dyn FnMut(&[u8], u64, &[u8]) -> bool + 'a;
 
 /// The last applied position and membership.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -34,19 +58,29 @@ pub(crate) struct AppliedTo {
     pub(crate) membership: Vec<u8>,
 }
 
-/// Sets the format version to the cluster's feature level. An older build then rejects this
+/// Raises the format version to the feature level in `level_row`. An older build then rejects this
 /// directory, even if no other voter is there to reject that build.
-pub(super) fn set_format_from_level(
-    rows: &impl ReadableTable<&'static [u8], &'static [u8]>,
-    meta: &mut Table<&'static str, &'static [u8]>,
+pub(super) fn raise_format(
+    meta: &mut Table<&'static str, Bytes>,
+    level_row: &[u8],
 ) -> Result<(), Error> {
-    let Some(stored) = rows.get(level::key().as_slice())? else {
-        return Ok(());
-    };
-    let level = level::decode_row(split_row(stored.value())?.1);
+    let level = level::decode_row(level_row);
     let level = level.map_err(|error| Error::Corrupted(error.to_string()))?;
-    meta.insert(FORMAT, &[level as u8][..])?;
+    let format = read_format(meta)?.max(level as u8);
+    meta.insert(FORMAT, &[format][..])?;
     Ok(())
+}
+
+fn read_format(meta: &impl ReadableTable<&'static str, Bytes>) -> Result<u8, Error> {
+    let format = meta.get(FORMAT)?;
+    let format = format.and_then(|format| format.value().first().copied());
+    Ok(format.unwrap_or(FORMAT_VERSION))
+}
+
+/// Returns whether the compact encodings may be written. It depends on the format version in the
+/// same transaction, so no commit has compact data and a version that an older build accepts.
+pub(super) fn is_compact(meta: &impl ReadableTable<&'static str, Bytes>) -> Result<bool, Error> {
+    Ok(read_format(meta)? >= COMPACT_FORMAT)
 }
 
 pub(super) fn create_tables(database: &Database) -> Result<(), Error> {
@@ -97,24 +131,40 @@ pub(super) fn split_row(stored: &[u8]) -> Result<(u64, &[u8]), Error> {
     Ok((u64::from_be_bytes(*number), value))
 }
 
-pub(super) fn encode_batch<'a>(term: u64, keys: impl IntoIterator<Item = &'a Vec<u8>>) -> Vec<u8> {
+/// Encodes a batch with sorted `keys`.
+pub(super) fn encode_batch(term: u64, keys: &[&[u8]], is_compact: bool) -> Vec<u8> {
     let mut batch = term.to_be_bytes().to_vec();
+    if is_compact {
+        let mut block = BlockWriter::default();
+        keys.iter().for_each(|key| block.push(key, &[]));
+        batch.push(COMPACT_BATCH);
+        batch.extend(block.bytes());
+        return batch;
+    }
     for key in keys {
         batch.extend((key.len() as u32).to_be_bytes());
-        batch.extend(key);
+        batch.extend(*key);
     }
     batch
 }
 
 /// Returns the keys that a batch changed, in order.
-pub(super) fn batch_keys(batch: &[u8]) -> impl Iterator<Item = &[u8]> {
-    let mut remaining = batch.get(8..).unwrap_or_default();
-    std::iter::from_fn(move || {
-        let (length, tail) = remaining.split_first_chunk()?;
-        let (key, tail) = tail.split_at_checked(u32::from_be_bytes(*length) as usize)?;
-        remaining = tail;
-        Some(key)
-    })
+pub(super) fn batch_keys(batch: &[u8]) -> Result<Vec<Vec<u8>>, Error> {
+    let (mut remaining, mut keys) = (split_row(batch)?.1, Vec::new());
+    if let [COMPACT_BATCH, block @ ..] = remaining {
+        let mut rows = BlockReader::new(block);
+        while let Some((key, _)) = rows.next_row()? {
+            keys.push(key.to_vec());
+        }
+        return Ok(keys);
+    }
+    while let Some((length, tail)) = remaining.split_first_chunk()
+        && let Some((key, rest)) = tail.split_at_checked(u32::from_be_bytes(*length) as usize)
+    {
+        keys.push(key.to_vec());
+        remaining = rest;
+    }
+    Ok(keys)
 }
 
 /// Reports a row that this build cannot decode.

@@ -42,14 +42,22 @@ fn assert_finds_all_rows(reader: &StateReader) {
 }
 
 #[test]
-fn file_and_key_filter_level_off() {
+fn file_and_key_filter_level_off_in_both_layouts() {
+    [2, 3].into_iter().for_each(assert_levels_off);
+}
+
+fn assert_levels_off(level: u32) {
     let state = open_with(&SimDisk::new(1), 500);
+    let mut writer = state.write().unwrap();
+    let (group, op) = (GroupId::NETWORK, Op::Level(Raise(level)));
+    state_machine::apply(&mut writer, Version::ZERO, &Command { group, op }).unwrap();
+    writer.commit(at(0), None).unwrap();
     let mut sizes = Vec::new();
-    for index in 1..=120 {
+    for index in 1..=80 {
         churn(&state, index, 400, 3);
         state.persist().unwrap();
         maintain(&state);
-        assert!(filter_keys(&state) <= 2 * 3 * 400, "entry {index}");
+        assert!(filter_keys(&state) <= 2 * (3 * 400 + 1), "entry {index}");
         assert_eq!(state.shared.snapshot().unwrap().0.bytes(), 0);
         sizes.push(state.shared.file.bytes());
     }

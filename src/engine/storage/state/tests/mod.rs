@@ -3,6 +3,8 @@
 mod bit_rot;
 mod churn;
 mod crash;
+mod footprint;
+mod layout;
 mod lifecycle;
 mod memory;
 mod space;
