@@ -58,7 +58,8 @@ const MEMTABLE_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct StateConfig {
-    /// The size of redb's page cache.
+    /// The size of redb's page cache and write buffer. It can be small, because the operating
+    /// system caches the file too.
     pub(crate) cache_bytes_max: usize,
     /// See [`RETAINED_VERSIONS_MAX`].
     pub(crate) retained_versions_max: u64,
@@ -79,7 +80,7 @@ pub(crate) struct StateConfig {
 impl Default for StateConfig {
     fn default() -> Self {
         Self {
-            cache_bytes_max: 16 * 1024 * 1024,
+            cache_bytes_max: 4 * 1024 * 1024,
             retained_versions_max: RETAINED_VERSIONS_MAX,
             retained_bytes_min: 1024 * 1024,
             filter_slack_keys: 65_536,
