@@ -10,6 +10,8 @@ use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
 use tokio::process::{ChildStdin, ChildStdout};
 use tokio::time::timeout;
 
+use crate::hosts::Host;
+
 /// What a process that is no part of this program needs to die with it, even if this is killed
 /// outright. It replaces itself by the command, so that the process id stays.
 const DIES_WITH_PARENT: [&str; 4] = ["setpriv", "--pdeathsig", "KILL", "--"];
@@ -24,13 +26,25 @@ pub struct Child {
 impl Child {
     /// What it says goes to a file beside its data.
     pub fn start(name: &str, program: &Path, args: &[String], folder: &Path) -> Result<Self> {
+        Self::start_on(&Host::local(), name, program, args, folder)
+    }
+
+    /// Starts a server on `host`, with its output in a file beside its data.
+    pub fn start_on(
+        host: &Host,
+        name: &str,
+        program: &Path,
+        args: &[String],
+        folder: &Path,
+    ) -> Result<Self> {
         let mut command = match find(DIES_WITH_PARENT[0]) {
             Some(setpriv) => {
                 let mut command = Command::new(setpriv);
-                command.args(&DIES_WITH_PARENT[1..]).arg(program);
+                command.args(&DIES_WITH_PARENT[1..]);
+                command.args(&host.prefix).arg(program);
                 command
             }
-            None => Command::new(program),
+            None => host.command(program),
         };
         command.args(args).stdin(Stdio::null());
         let log = folder.join(format!("{name}.log"));
@@ -40,6 +54,8 @@ impl Child {
     }
 
     fn spawn(name: &str, mut command: Command, log: PathBuf) -> Result<Self> {
+        // etcd would send its peer traffic to a proxy.
+        command.env_remove("HTTP_PROXY").env_remove("http_proxy");
         let process = command
             .spawn()
             .with_context(|| format!("{name} does not start"))?;
@@ -91,8 +107,18 @@ impl Driven {
     /// `args` come after the hidden word that makes it a node; returns what it said when it was
     /// ready.
     pub async fn start(name: &str, args: &[String], folder: &Path) -> Result<(Self, String)> {
+        Self::start_on(&Host::local(), name, args, folder).await
+    }
+
+    /// Starts a node on `host`, and returns what it said when it was ready.
+    pub async fn start_on(
+        host: &Host,
+        name: &str,
+        args: &[String],
+        folder: &Path,
+    ) -> Result<(Self, String)> {
         let log = folder.join(format!("{name}.log"));
-        let mut command = Command::new(std::env::current_exe()?);
+        let mut command = host.command(&std::env::current_exe()?);
         command
             .args(args)
             .stdin(Stdio::piped())

@@ -4,13 +4,13 @@
 //! $ cargo run --release --manifest-path benches/peers/Cargo.toml
 //! ```
 //!
-//! It writes `docs/benchmarks.md` and its charts. Every server is a process of its own, also
-//! raft-once's voters and mosaik's nodes, which are this program once more. Systems take turns in
-//! rounds, so that whatever else the machine does hits all alike. All of it is on loopback, in a
-//! network namespace of its own where one can be made.
+//! It writes `docs/benchmarks.md` and its charts. Every server is a separate process; raft-once's
+//! voters and mosaik's nodes are this program again. Systems take turns in rounds, so that other
+//! load on the machine affects all alike. Everything runs in a private network namespace if one can
+//! be created.
 //!
-//! Where to look: `workloads/` is what is asked, `systems/` is who is asked, `ours.rs` is how a
-//! cell is claimed with raft-once, `report/` is what comes of it.
+//! `workloads/` defines the measurements, `systems/` starts and drives each system, `ours.rs` has
+//! the calls into raft-once, and `report/` writes the page.
 
 #![cfg_attr(
     not(feature = "mosaik"),
@@ -24,6 +24,9 @@
 
 mod child;
 mod driven;
+mod footprint;
+mod hosts;
+mod http;
 mod isolation;
 mod load;
 mod options;
@@ -41,24 +44,23 @@ mod workloads;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, bail, ensure};
+use anyhow::{Result, anyhow, bail, ensure};
 use tokio::signal::unix::{SignalKind, signal};
 
 use options::Options;
-use plan::Plan;
 use report::machine;
-use report::page::Page;
+use report::page::Block;
 use report::section::Section;
 use run::Run;
 use systems::{Available, voter};
 
 /// Of one workload, and of all together: twice what they take.
 const TIME_LIMIT: Duration = Duration::from_secs(600);
-const TIME_LIMIT_OF_ALL: Duration = Duration::from_secs(1_800);
+const TIME_LIMIT_OF_ALL: Duration = Duration::from_secs(2_700);
 /// Of `--quick`.
 const TIME_LIMIT_OF_QUICK: Duration = Duration::from_secs(120);
-/// Where `--cells` or `--slots` says how many there are to be.
-const TIME_LIMIT_OF_CELLS: Duration = Duration::from_secs(2 * 3_600);
+/// Of one workload whose size or duration an option sets.
+const TIME_LIMIT_OF_CUSTOM: Duration = Duration::from_secs(2 * 3_600);
 
 fn main() -> ExitCode {
     let args: Vec<String> = std::env::args().skip(1).collect();
@@ -121,61 +123,56 @@ async fn measure(options: &Options, isolated: bool) -> Result<ExitCode> {
         "figures of a debug build mean nothing: use --release"
     );
     let start = Instant::now();
-    let (mut plan, limit_of_all) = if options.quick {
-        (Plan::quick(), TIME_LIMIT_OF_QUICK)
-    } else {
-        (Plan::full(), TIME_LIMIT_OF_ALL)
-    };
-    plan.many_cells = options.cells.unwrap_or(plan.many_cells);
-    plan.many_slots = options.slots.unwrap_or(plan.many_slots);
-    let mut run = Run::new(plan, Available::look(isolated))?;
-    for missing in &run.available.missing {
-        eprintln!("{missing}");
-    }
-    let mut page = Page {
-        machine: machine::describe(run.data(), &run.available, isolated),
-        settings: machine::settings(),
-        sections: Vec::new(),
-        missing: run.available.missing.clone(),
-        command: options.command(),
-        seconds: 0,
-    };
+    let mut run = Run::new(options.plan(), Available::look(isolated)?)?;
+    let machine = machine::describe(run.data(), &run.available);
+    let folder = options.folder()?;
     let mut failed = false;
-    for workload in workloads::NAMES {
+    for (workload, systems) in workloads::ALL {
         if !options.runs(workload) {
             continue;
         }
+        let missing = run.available.missing.iter();
+        let missing = missing.filter(|(system, _)| systems.contains(system));
+        let mut missing: Vec<String> = missing.map(|(_, why)| why.clone()).collect();
+        for why in &missing {
+            eprintln!("{why}");
+        }
         let since = Instant::now();
-        eprint!("{workload} .. ");
-        let limit = match options.cells.or(options.slots) {
-            Some(_) => TIME_LIMIT_OF_CELLS,
-            None => TIME_LIMIT.min(limit_of_all.saturating_sub(start.elapsed())),
-        };
+        eprint!("{workload} ... ");
+        let limit = time_limit(options, workload, start.elapsed());
         let found = tokio::time::timeout(limit, perform(workload, &mut run)).await;
-        let found = found.unwrap_or_else(|_| Err(anyhow::anyhow!("not done in {limit:?}")));
-        match found {
-            Ok(sections) => {
-                eprintln!("{} s", since.elapsed().as_secs());
-                for gap in sections.iter().flat_map(|section| &section.gaps) {
-                    eprintln!("  {gap}");
-                    // The page names what is missing; the error stays in the log.
-                    let what = gap.split(": ").next().unwrap_or_default();
-                    page.missing.push(what.to_owned());
-                }
-                page.sections.extend(sections);
+        // A workload that fails or is skipped leaves its part of the page as it is.
+        let sections = match found.unwrap_or_else(|_| Err(anyhow!("not done in {limit:?}"))) {
+            Ok(sections) if sections.is_empty() => {
+                eprintln!("skipped");
+                failed |= !options.only.is_empty();
+                continue;
             }
+            Ok(sections) => sections,
             Err(error) => {
                 eprintln!("failed: {error:#}");
-                page.missing.push(format!("`{workload}` failed: {error:#}"));
                 failed = true;
+                continue;
             }
+        };
+        eprintln!("{} s", since.elapsed().as_secs());
+        for gap in sections.iter().flat_map(|section| &section.gaps) {
+            eprintln!("  {gap}");
+            // The page names what is missing; the error stays in the log.
+            missing.push(gap.split(": ").next().unwrap_or_default().to_owned());
         }
+        let block = Block {
+            workload,
+            sections,
+            missing,
+            machine: [machine.clone(), machine::systems(systems, &run.available)].concat(),
+            command: options.command(workload),
+            seconds: since.elapsed().as_secs(),
+        };
+        println!("{}", block.to_markdown());
+        block.write(&folder)?;
     }
-    page.seconds = start.elapsed().as_secs();
-    print!("{}", page.to_markdown());
-    let folder = options.folder()?;
-    page.write(&folder)?;
-    eprintln!("written to {}", folder.join("benchmarks.md").display());
+    eprintln!("results are in {}", folder.join("benchmarks.md").display());
     Ok(if failed {
         ExitCode::FAILURE
     } else {
@@ -183,8 +180,27 @@ async fn measure(options: &Options, isolated: bool) -> Result<ExitCode> {
     })
 }
 
+fn time_limit(options: &Options, workload: &str, elapsed: Duration) -> Duration {
+    if workload == "steady" {
+        let steady = options.plan().steady;
+        steady.interval * steady.intervals + TIME_LIMIT
+    } else if !options.sizes.is_empty() {
+        TIME_LIMIT_OF_CUSTOM
+    } else if options.quick {
+        TIME_LIMIT_OF_QUICK.saturating_sub(elapsed)
+    } else if options.only.is_empty() {
+        TIME_LIMIT.min(TIME_LIMIT_OF_ALL.saturating_sub(elapsed))
+    } else {
+        TIME_LIMIT
+    }
+}
+
 async fn perform(workload: &str, run: &mut Run) -> Result<Vec<Section>> {
     match workload {
+        "loopback" => workloads::native::on_loopback(run).await,
+        "zone" => workloads::native::in_a_zone(run).await,
+        "http" => workloads::http::measure(run).await,
+        "footprint" => workloads::footprint::measure(run).await,
         "claims" => workloads::claims::measure(run).await,
         "idle" => workloads::idle::measure(run).await,
         "failover" => workloads::failover::measure(run).await,

@@ -1,33 +1,62 @@
-//! What the arguments say.
+//! Command-line options.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 
+use crate::plan::Plan;
 use crate::workloads;
 
 pub const HELP: &str = "\
-raft-once beside etcd, hiqlite, mosaik and Redis, on this machine, in one run.
+Measures raft-once beside etcd, hiqlite, mosaik and Redis on this machine.
 
   cargo run --release --manifest-path benches/peers/Cargo.toml [-- OPTIONS]
 
-  --quick            small counts, to see whether it works; its figures mean little
-  --cells N          how many cells the workload `many` decides; 100000 if left out
-  --slots N          how many slots the workload `slots` decides; 100000 if left out
-  --only NAME,..     only these workloads: claims, failover, idle, many, slots, reads, opening
-  --out FOLDER       where benchmarks.md and its charts go; by default docs/ of the repository,
-                     and with --quick or --only peers-report/ in the target folder
-  --help             this
+  --only NAME,...  Run only these workloads: loopback, zone, http, footprint, failover, expiring,
+                   steady, claims, idle, opening, many, slots, reads [default: all but steady]
+  --update         With --only, rewrite those workloads' sections of docs/benchmarks.md
+  --out DIR        Where benchmarks.md and its charts go [default: docs/; with --quick, or --only
+                   without --update, peers-report/ in the target directory]
+  --quick          Use small sizes, as a smoke test
+  --rounds N       Turns per system and client count [default: 5]
+  --turn-ms N      Duration of a turn [default: 1500]
+  --operations N   End a turn after N claims [default: 5000 in claims and many]
+  --kills N        Raft leaders killed in failover [default: 5]
+  --sizes N,...    Cell counts in footprint, ascending [default: 20000,100000]
+  --cells N        Cells in many [default: 100000]
+  --slots N        Map entries in slots [default: 100000]
+  --minutes N      Duration of steady [default: 20]
+  --help           Print this help
 
-A peer that is not installed is skipped, and the page says so:
-  apt-get install etcd-server redis-server iproute2
+ETCD, REDIS and ONCE name the programs etcd, redis-server and once; the default is to search PATH.
+A missing system is skipped. benches/peers/README.md says how to install them.
 ";
 
-#[derive(Debug, Clone, PartialEq, Eq)]
+const ROUNDS_OF: &[&str] = &[
+    "loopback", "zone", "http", "expiring", "claims", "many", "opening", "reads",
+];
+const TURNS_OF: &[&str] = &["loopback", "zone", "http", "expiring", "claims", "many"];
+
+/// The options that take numbers, each with the workloads that it affects.
+const SIZES: [(&str, &[&str]); 8] = [
+    ("--rounds", ROUNDS_OF),
+    ("--turn-ms", TURNS_OF),
+    ("--operations", TURNS_OF),
+    ("--kills", &["failover"]),
+    ("--sizes", &["footprint"]),
+    ("--cells", &["many"]),
+    ("--slots", &["slots"]),
+    ("--minutes", &["steady"]),
+];
+
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Options {
     pub quick: bool,
-    pub cells: Option<u64>,
-    pub slots: Option<u64>,
+    pub update: bool,
+    /// The positive numbers of each option in [`SIZES`] that was given.
+    pub sizes: BTreeMap<String, Vec<u32>>,
     pub only: Vec<String>,
     pub out: Option<PathBuf>,
     pub help: bool,
@@ -35,53 +64,79 @@ pub struct Options {
 
 impl Options {
     pub fn parse(args: &[String]) -> Result<Self> {
-        let mut options = Self {
-            quick: false,
-            cells: None,
-            slots: None,
-            only: Vec::new(),
-            out: None,
-            help: false,
-        };
+        let mut options = Self::default();
         let mut args = args.iter();
         while let Some(arg) = args.next() {
             let mut value = || args.next().with_context(|| format!("{arg} needs a value"));
             match arg.as_str() {
                 "--quick" => options.quick = true,
-                "--cells" => {
-                    options.cells = Some(value()?.parse().context("--cells needs a number")?)
-                }
-                "--slots" => {
-                    options.slots = Some(value()?.parse().context("--slots needs a number")?)
-                }
+                "--update" => options.update = true,
                 "--only" => options.only = value()?.split(',').map(String::from).collect(),
                 "--out" => options.out = Some(value()?.into()),
                 "--help" | "-h" => options.help = true,
-                _ => bail!("{arg}: no such option; --help says which there are"),
+                _ if SIZES.iter().any(|(name, _)| name == arg) => {
+                    options.sizes.insert(arg.clone(), numbers(arg, value()?)?);
+                }
+                _ => bail!("{arg}: no such option; see --help"),
             }
         }
-        ensure!(options.cells != Some(0), "--cells needs at least one cell");
-        ensure!(options.slots != Some(0), "--slots needs at least one slot");
         for name in &options.only {
             ensure!(
-                workloads::NAMES.contains(&name.as_str()),
+                workloads::names().contains(&name.as_str()),
                 "{name}: no such workload; there are {}",
-                workloads::NAMES.join(", ")
+                workloads::names().join(", ")
             );
         }
+        ensure!(
+            !options.update || !(options.quick || options.out.is_some()),
+            "--update writes to docs/, so it excludes --quick and --out"
+        );
+        ensure!(
+            !options.sizes.contains_key("--minutes") || options.runs("steady"),
+            "--minutes needs --only steady"
+        );
         Ok(options)
     }
 
     pub fn runs(&self, workload: &str) -> bool {
-        self.only.is_empty() || self.only.iter().any(|name| name == workload)
+        if self.only.is_empty() {
+            return workload != "steady";
+        }
+        self.only.iter().any(|name| name == workload)
     }
 
-    /// The page of the repository is only ever replaced by a whole one.
+    pub fn plan(&self) -> Plan {
+        let mut plan = if self.quick {
+            Plan::quick()
+        } else {
+            Plan::full()
+        };
+        for (option, numbers) in &self.sizes {
+            let number = numbers[0];
+            match option.as_str() {
+                "--rounds" => plan.rounds = number as usize,
+                "--turn-ms" => plan.within = Duration::from_millis(number.into()),
+                "--operations" => {
+                    plan.operations = number.into();
+                    plan.turn_operations = number.into();
+                }
+                "--kills" => plan.kills = number as usize,
+                "--sizes" => plan.sizes = numbers.iter().copied().map(u64::from).collect(),
+                "--cells" => plan.many_cells = number.into(),
+                "--slots" => plan.many_slots = number.into(),
+                "--minutes" => plan.steady.intervals = number,
+                _ => unreachable!("`parse` accepts only the options in SIZES"),
+            }
+        }
+        plan
+    }
+
+    /// Returns the directory of the page. A partial run changes docs/ only with `--update`.
     pub fn folder(&self) -> Result<PathBuf> {
         if let Some(out) = &self.out {
             return Ok(out.clone());
         }
-        if self.quick || !self.only.is_empty() {
+        if self.quick || !(self.only.is_empty() || self.update) {
             let program = std::env::current_exe()?;
             let target = program.parent().and_then(Path::parent);
             return Ok(target
@@ -92,28 +147,46 @@ impl Options {
         Ok(root.canonicalize()?)
     }
 
-    /// As one would type it.
-    pub fn command(&self) -> String {
-        let mut command =
-            "cargo run --release --manifest-path benches/peers/Cargo.toml".to_string();
-        let mut options = Vec::new();
+    /// Returns the command that repeats one workload of this run.
+    pub fn command(&self, workload: &str) -> String {
+        let features = match (cfg!(feature = "hiqlite"), cfg!(feature = "mosaik")) {
+            (true, true) => "",
+            (true, false) => " --no-default-features --features hiqlite",
+            (false, true) => " --no-default-features --features mosaik",
+            (false, false) => " --no-default-features",
+        };
+        let mut command = format!(
+            "cargo run --release{features} --manifest-path benches/peers/Cargo.toml -- \\\n    \
+             --only {workload}"
+        );
         if self.quick {
-            options.push("--quick".to_string());
+            command += " --quick";
         }
-        if let Some(cells) = self.cells {
-            options.push(format!("--cells {cells}"));
-        }
-        if let Some(slots) = self.slots {
-            options.push(format!("--slots {slots}"));
-        }
-        if !self.only.is_empty() {
-            options.push(format!("--only {}", self.only.join(",")));
-        }
-        if !options.is_empty() {
-            command += &format!(" -- {}", options.join(" "));
+        for (option, _) in SIZES.iter().filter(|(_, of)| of.contains(&workload)) {
+            if let Some(numbers) = self.sizes.get(*option) {
+                let numbers: Vec<String> = numbers.iter().map(u32::to_string).collect();
+                command += &format!(" {option} {}", numbers.join(","));
+            }
         }
         command
     }
+}
+
+fn numbers(option: &str, value: &str) -> Result<Vec<u32>> {
+    let numbers = value.split(',').map(|word| {
+        let number = word.parse().ok().filter(|number| *number > 0);
+        number.with_context(|| format!("{option} needs a positive number, not {word:?}"))
+    });
+    let numbers: Vec<u32> = numbers.collect::<Result<_>>()?;
+    ensure!(
+        option == "--sizes" || numbers.len() == 1,
+        "{option} takes one number"
+    );
+    ensure!(
+        numbers.is_sorted_by(|a, b| a < b),
+        "{option} needs ascending numbers"
+    );
+    Ok(numbers)
 }
 
 #[cfg(test)]
@@ -129,15 +202,13 @@ mod tests {
     fn options_are_understood_or_refused() {
         let options = parse("--quick --only idle,reads").expect("both are there");
         assert!(options.quick && options.runs("reads") && !options.runs("claims"));
-        assert!(options.command().ends_with("-- --quick --only idle,reads"));
-        assert!(parse("").expect("none is needed").runs("claims"));
-        let options = parse("--only many --cells 1000000").expect("a number");
-        assert_eq!(options.cells, Some(1_000_000));
-        assert!(
-            options
-                .command()
-                .ends_with("-- --cells 1000000 --only many")
-        );
+        assert!(options.command("idle").ends_with("--only idle --quick"));
+        let options = parse("").expect("none is needed");
+        assert!(options.runs("claims") && !options.runs("steady"));
+        let options = parse("--cells 1000000 --sizes 5,7").expect("numbers");
+        assert_eq!(options.plan().many_cells, 1_000_000);
+        assert_eq!(options.plan().sizes, [5, 7]);
+        assert!(options.command("many").ends_with("many --cells 1000000"));
         for wrong in [
             "--only nothing",
             "--only",
@@ -145,6 +216,10 @@ mod tests {
             "--cells",
             "--cells 0",
             "--slots 0",
+            "--rounds 1,2",
+            "--sizes 7,5",
+            "--minutes 5",
+            "--update --quick",
         ] {
             assert!(parse(wrong).is_err(), "{wrong}");
         }

@@ -1,7 +1,13 @@
 //! What raft-once is asked to do: the one place that calls it.
 
-use anyhow::{Result, ensure};
+use std::fmt;
+use std::str::FromStr;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
 use raft_once::{Network, Once, OnceMap};
+
+use crate::plan::{numbered_key, random_key};
 
 /// The names of the voters.
 pub const VOTERS: [&str; 3] = ["a", "b", "c"];
@@ -34,6 +40,89 @@ pub async fn claim_slot(map: &OnceMap<u64, String>, number: u64, value: String) 
     let claim = map.claim(number, value).await?;
     ensure!(claim.is_won(), "somebody else has claimed a fresh slot");
     Ok(())
+}
+
+/// What a claim writes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Store {
+    /// A cell of its own.
+    Cells,
+    /// An entry of a map with ascending `u64` keys.
+    IntegerMap,
+    /// An entry of a map with the keys of [`numbered_key`].
+    StringMap,
+    /// An entry of a map with the keys of [`random_key`].
+    RandomMap,
+    /// An entry of an expiring map with this TTL and the keys of [`random_key`].
+    ExpiringMap(Duration),
+}
+
+impl Store {
+    pub fn open(self, network: &Network) -> Writer {
+        match self {
+            Self::Cells => Writer::Cells(network.clone()),
+            Self::IntegerMap => Writer::Integers(map(network)),
+            Self::StringMap => Writer::Strings(OnceMap::writer(network, "keys"), numbered_key),
+            Self::RandomMap => Writer::Strings(OnceMap::writer(network, "keys"), random_key),
+            Self::ExpiringMap(ttl) => {
+                let map = OnceMap::<String, String>::expiring(network, "expiring", ttl);
+                Writer::Strings(map, random_key)
+            }
+        }
+    }
+}
+
+/// One word, for a request to a voter.
+impl fmt::Display for Store {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Cells => f.write_str("cells"),
+            Self::IntegerMap => f.write_str("integers"),
+            Self::StringMap => f.write_str("strings"),
+            Self::RandomMap => f.write_str("random"),
+            Self::ExpiringMap(ttl) => write!(f, "expiring={}", ttl.as_millis()),
+        }
+    }
+}
+
+impl FromStr for Store {
+    type Err = anyhow::Error;
+
+    fn from_str(word: &str) -> Result<Self> {
+        Ok(match word {
+            "cells" => Self::Cells,
+            "integers" => Self::IntegerMap,
+            "strings" => Self::StringMap,
+            "random" => Self::RandomMap,
+            _ => {
+                let ttl_ms = word.strip_prefix("expiring=").context("unknown store")?;
+                Self::ExpiringMap(Duration::from_millis(ttl_ms.parse()?))
+            }
+        })
+    }
+}
+
+/// A [`Store`] that is open on one node.
+#[derive(Clone)]
+pub enum Writer {
+    Cells(Network),
+    Integers(OnceMap<u64, String>),
+    Strings(OnceMap<String, String>, fn(u64) -> String),
+}
+
+impl Writer {
+    /// Claims the cell or entry with this number, and fails unless it was empty.
+    pub async fn claim(&self, number: u64, value: String) -> Result<()> {
+        match self {
+            Self::Cells(network) => claim(network, number, value).await,
+            Self::Integers(map) => claim_slot(map, number, value).await,
+            Self::Strings(map, key) => {
+                let claim = map.claim(key(number), value).await?;
+                ensure!(claim.is_won(), "a new map entry was already claimed");
+                Ok(())
+            }
+        }
+    }
 }
 
 /// The term in which this node leads; 0 if it does not.

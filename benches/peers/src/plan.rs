@@ -5,9 +5,38 @@ use std::time::Duration;
 /// Bytes of every value that is written, where the size is not what is measured.
 pub const VALUE_BYTES: usize = 100;
 
-/// The value that every system is given.
+/// More claims than any system completes in a turn.
+pub const UNLIMITED: u64 = 10_000_000;
+
+/// Returns random ASCII text, so that no system gains from compression.
 pub fn value(bytes: usize) -> String {
-    "v".repeat(bytes)
+    let mut text = vec![0_u8; bytes];
+    rand::fill(&mut text[..]);
+    for byte in &mut text {
+        *byte = b'0' + *byte % 64;
+    }
+    String::from_utf8(text).expect("64 characters from '0' are ASCII")
+}
+
+/// Returns a key that counts up.
+pub fn numbered_key(number: u64) -> String {
+    format!("slot-{number}")
+}
+
+/// Returns 32 hex digits that are spread like an idempotency key and unique to `number`.
+pub fn random_key(number: u64) -> String {
+    // Multiplication by an odd number is a bijection.
+    const ODD: u128 = 0x9e37_79b9_7f4a_7c15_f39c_c060_5ced_c835;
+    format!("{:032x}", u128::from(number).wrapping_mul(ODD))
+}
+
+/// An open-loop load that runs for a number of reporting intervals.
+#[derive(Debug, Clone, Copy)]
+pub struct Steady {
+    pub intervals: u32,
+    pub interval: Duration,
+    pub claims_per_second: u32,
+    pub ttl: Duration,
 }
 
 /// Clients with one claim in flight each.
@@ -24,13 +53,15 @@ const fn crowd(clients: u64, value_bytes: usize) -> Crowd {
     }
 }
 
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone)]
 pub struct Plan {
     /// Systems take turns so often; what is reported is over all rounds together.
     pub rounds: usize,
     /// One measurement of a round: no more than so many operations, and none begun after so long.
     pub operations: u64,
     pub within: Duration,
+    /// Replaces `operations` in the workloads that give each system the same time per turn.
+    pub turn_operations: u64,
     /// Where throughput is measured.
     pub crowds: [Crowd; 3],
     /// Clients with one claim in flight each, where it is about something else.
@@ -57,6 +88,9 @@ pub struct Plan {
     pub kills: usize,
     /// Reads in a measurement.
     pub reads: u64,
+    /// The cell counts at which `footprint` measures, ascending.
+    pub sizes: Vec<u64>,
+    pub steady: Steady,
 }
 
 impl Plan {
@@ -65,6 +99,7 @@ impl Plan {
             rounds: 5,
             operations: 5_000,
             within: Duration::from_millis(1_500),
+            turn_operations: UNLIMITED,
             crowds: [
                 crowd(64, VALUE_BYTES),
                 crowd(256, VALUE_BYTES),
@@ -83,6 +118,13 @@ impl Plan {
             watch: Duration::from_secs(10),
             kills: 5,
             reads: 20_000_000,
+            sizes: vec![20_000, 100_000],
+            steady: Steady {
+                intervals: 20,
+                interval: Duration::from_secs(60),
+                claims_per_second: 2_000,
+                ttl: Duration::from_secs(60),
+            },
         }
     }
 
@@ -92,6 +134,7 @@ impl Plan {
             rounds: 2,
             operations: 200,
             within: Duration::from_millis(300),
+            turn_operations: 500,
             warm_up: 5,
             opened_singly: 5,
             opened_at_once: 50,
@@ -104,6 +147,13 @@ impl Plan {
             watch: Duration::from_secs(1),
             kills: 1,
             reads: 1_000_000,
+            sizes: vec![200, 500],
+            steady: Steady {
+                intervals: 7,
+                interval: Duration::from_secs(1),
+                claims_per_second: 50,
+                ttl: Duration::from_secs(2),
+            },
             ..Self::full()
         }
     }

@@ -4,6 +4,8 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 
+use crate::samples::Samples;
+
 /// Memory of a process that is in RAM, in bytes.
 pub fn resident(id: u32) -> Result<u64> {
     let status = std::fs::read_to_string(format!("/proc/{id}/status"))?;
@@ -32,6 +34,16 @@ pub fn processor(id: u32) -> Result<Duration> {
 /// The same for all of these processes.
 pub fn processor_of_all(ids: &[u32]) -> Result<Duration> {
     ids.iter().map(|id| processor(*id)).sum()
+}
+
+/// Runs a measurement, and attaches the CPU time that these processes used meanwhile.
+pub async fn metered(
+    ids: &[u32],
+    measurement: impl Future<Output = Result<Samples>>,
+) -> Result<Samples> {
+    let before = processor_of_all(ids)?;
+    let samples = measurement.await?;
+    Ok(samples.with_processor(processor_of_all(ids)?.saturating_sub(before)))
 }
 
 /// Packets that loopback has carried, as this process can see it.

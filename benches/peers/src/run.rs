@@ -69,6 +69,11 @@ impl Run {
         self.load(self.plan.operations, self.plan.within, clients)
     }
 
+    /// Returns a measurement that normally ends by time rather than by count.
+    pub fn turn(&mut self, clients: u64) -> Load {
+        self.load(self.plan.turn_operations, self.plan.within, clients)
+    }
+
     /// What comes before it.
     pub fn warm_up(&mut self, clients: u64) -> Load {
         let count = self.plan.warm_up.max(clients);

@@ -1,18 +1,21 @@
 //! What it was measured on and with.
 
+use std::io::Write;
 use std::os::linux::fs::MetadataExt;
 use std::path::Path;
 use std::process::Command;
+use std::time::Instant;
 
 use crate::child::find;
 use crate::report::format;
+use crate::report::section::{ETCD, HIQLITE, MOSAIK, ONCE, OURS, REDIS};
 use crate::systems::Available;
 
 /// The versions that this program was built with.
 const LOCK: &str = include_str!("../../Cargo.lock");
 
 /// Lines of `name: what it is`, for the page.
-pub fn describe(data: &Path, available: &Available, isolated: bool) -> Vec<(String, String)> {
+pub fn describe(data: &Path, available: &Available) -> Vec<(String, String)> {
     let mut lines: Vec<(String, String)> = Vec::new();
     let mut line = |name: &str, value: String| lines.push((name.into(), value));
     line("Date", said("date", &["-u", "+%Y-%m-%d"]));
@@ -24,8 +27,12 @@ pub fn describe(data: &Path, available: &Available, isolated: bool) -> Vec<(Stri
     );
     line("Disk", disk(data));
     line(
+        "Append and fsync, median",
+        fsync(data).unwrap_or(UNKNOWN.into()),
+    );
+    line(
         "Network",
-        if isolated {
+        if available.isolated {
             "loopback, in a network namespace that has nothing else".into()
         } else {
             "loopback".into()
@@ -34,54 +41,79 @@ pub fn describe(data: &Path, available: &Available, isolated: bool) -> Vec<(Stri
     line("Busy before the run", load_average());
     line("raft-once", commit());
     line("Compiler", said("rustc", &["--version"]));
-    let first_line = |program: &Path| {
-        let version = said(&program.display().to_string(), &["--version"]);
-        version.lines().next().unwrap_or_default().to_string()
-    };
-    if let Some(etcd) = &available.etcd {
-        line("etcd", first_line(etcd));
-    }
-    if let Some(redis) = &available.redis {
-        line("Redis", first_line(redis));
-    }
-    if cfg!(feature = "hiqlite") {
-        line("hiqlite", locked("hiqlite"));
-    }
-    if available.mosaik {
-        line("mosaik", locked("mosaik"));
-    }
     let crates = ["openraft", "iroh", "redb", "tokio", "etcd-client", "redis"];
     let crates = crates.map(|name| format!("{name} {}", locked(name)));
     line("Crates", crates.join(", "));
     lines
 }
 
-/// Settings that differ from what a system does by default; everything else is as it comes.
-pub fn settings() -> Vec<(&'static str, &'static str)> {
-    vec![
-        (
-            "raft-once",
-            "three voters, each a process with a `data_dir`; an observer in the process that \
-             measures; links encrypted, as they always are",
-        ),
-        (
-            "etcd",
-            "three members, each a process with a `--data-dir`; plain HTTP; `--log-level=error`",
-        ),
-        (
-            "hiqlite",
-            "three nodes, each a process with a `data_dir`; plain HTTP; `LogSync::Immediate`, \
-             because by default it does not fsync a write before the answer",
-        ),
-        (
-            "Redis",
-            "one server; `--appendonly yes --appendfsync always --save \"\"`; plain TCP",
-        ),
-        (
-            "mosaik",
-            "three nodes, each a process, in memory; a relay server on loopback; no DHT",
-        ),
-    ]
+/// Returns the versions and the non-default settings of those `systems` that are available.
+pub fn systems(systems: &[&str], available: &Available) -> Vec<(String, String)> {
+    let first_line = |program: &Path| {
+        let version = said(&program.display().to_string(), &["--version"]);
+        version.lines().next().unwrap_or_default().to_string()
+    };
+    let mut lines = Vec::new();
+    for system in systems {
+        if available.missing.iter().any(|(name, _)| name == system) {
+            continue;
+        }
+        let version = match *system {
+            ONCE => available.once.as_deref().map(first_line),
+            ETCD => available.etcd.as_deref().map(first_line),
+            REDIS => available.redis.as_deref().map(first_line),
+            HIQLITE => Some(locked("hiqlite")),
+            MOSAIK => Some(locked("mosaik")),
+            _ => None,
+        };
+        lines.extend(version.map(|version| (system.to_string(), version)));
+        let settings = SETTINGS.iter().filter(|(name, _)| name == system);
+        lines.extend(settings.map(|(_, text)| (format!("{system} settings"), text.to_string())));
+    }
+    lines
+}
+
+/// The settings that differ from each system's defaults.
+const SETTINGS: [(&str, &str); 6] = [
+    (
+        OURS,
+        "three voters, each a process with a `data_dir`; encrypted connections",
+    ),
+    (
+        ONCE,
+        "three voters, each a process with a `--data-dir`; plain HTTP with a ticket",
+    ),
+    (
+        ETCD,
+        "three members, each a process with a `--data-dir`; no TLS; `--log-level=error`",
+    ),
+    (
+        HIQLITE,
+        "three nodes, each a process with a `data_dir`; no TLS; `LogSync::Immediate`, because by \
+         default it responds before the fsync",
+    ),
+    (
+        REDIS,
+        "one server, no replica; `--appendonly yes --appendfsync always --save \"\"`; no TLS",
+    ),
+    (
+        MOSAIK,
+        "three nodes, each a process, in memory; a relay server on loopback; no DHT",
+    ),
+];
+
+/// Returns the median time to append 100 bytes to a file in `data` and fsync it.
+fn fsync(data: &Path) -> std::io::Result<String> {
+    let mut file = tempfile::tempfile_in(data)?;
+    let mut times = Vec::new();
+    for _ in 0..101 {
+        let start = Instant::now();
+        file.write_all(&[1; 100])?;
+        file.sync_data()?;
+        times.push(start.elapsed());
+    }
+    times.sort_unstable();
+    Ok(format::duration(times[times.len() / 2]))
 }
 
 fn processor() -> String {

@@ -2,6 +2,7 @@
 
 pub mod chart;
 pub mod format;
+pub mod headline;
 pub mod machine;
 pub mod page;
 pub mod section;

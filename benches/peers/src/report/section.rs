@@ -2,15 +2,17 @@
 
 use super::chart::Chart;
 use super::format;
+use super::headline::Headline;
 
 /// The systems, by the names that the page uses.
 pub const OURS: &str = "raft-once";
+pub const ONCE: &str = "`once serve`";
 pub const ETCD: &str = "etcd";
 pub const HIQLITE: &str = "hiqlite";
 pub const REDIS: &str = "Redis";
 pub const MOSAIK: &str = "mosaik";
 
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub struct Section {
     pub title: String,
     /// What was asked, and how.
@@ -21,6 +23,8 @@ pub struct Section {
     pub losses: Vec<String>,
     /// What could not be measured of a peer, and why.
     pub gaps: Vec<String>,
+    /// Rows for the table at the top of the page.
+    pub headlines: Vec<Headline>,
 }
 
 #[derive(Debug, Clone)]

@@ -4,16 +4,32 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
-use etcd_client::{Client, Compare, CompareOp, ConnectOptions, KvClient, Txn, TxnOp};
+use base64::prelude::{BASE64_STANDARD, Engine};
+use etcd_client::{Client, Compare, CompareOp, ConnectOptions, KvClient, PutOptions, Txn, TxnOp};
+use hyper::Request;
 
 use crate::child::Child;
+use crate::footprint::Footprint;
+use crate::hosts::Host;
+use crate::http;
 use crate::load::{self, Load};
-use crate::plan::{VALUE_BYTES, value};
+use crate::plan::{VALUE_BYTES, numbered_key, random_key, value};
 use crate::ports;
 use crate::prober::Prober;
+use crate::proc;
 use crate::samples::Samples;
 
 const NAMES: [&str; 3] = ["etcd0", "etcd1", "etcd2"];
+const CONNECTS_IN_FLIGHT_MAX: u64 = 32;
+
+/// How keys get their TTL.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Leases {
+    /// Each key expires on its own, which costs a grant before each transaction.
+    PerKey,
+    /// All keys of a measurement expire together.
+    Shared,
+}
 
 pub struct Etcd {
     program: PathBuf,
@@ -23,14 +39,35 @@ pub struct Etcd {
 
 struct Member {
     name: &'static str,
+    host: Host,
     client_port: u16,
     peer_port: u16,
     process: Option<Child>,
 }
 
 impl Member {
+    fn address(&self) -> String {
+        format!("{}:{}", self.host.ip, self.client_port)
+    }
+
     fn url(&self) -> String {
-        format!("http://127.0.0.1:{}", self.client_port)
+        format!("http://{}", self.address())
+    }
+
+    /// Opens `count` connections.
+    async fn clients(&self, count: u64) -> Result<Vec<Client>> {
+        let connect = async || {
+            let mut client = self.connect().await?;
+            // The client connects at its first request.
+            client.get("none", None).await?;
+            anyhow::Ok(client)
+        };
+        let mut clients = Vec::new();
+        while (clients.len() as u64) < count {
+            let batch = (count - clients.len() as u64).min(CONNECTS_IN_FLIGHT_MAX);
+            clients.extend(futures::future::try_join_all((0..batch).map(|_| connect())).await?);
+        }
+        Ok(clients)
     }
 
     async fn connect(&self) -> Result<Client> {
@@ -41,13 +78,19 @@ impl Member {
 
 impl Etcd {
     pub async fn start(program: &Path, folder: PathBuf) -> Result<Self> {
+        Self::start_on(Host::three_local(), program, folder).await
+    }
+
+    pub async fn start_on(hosts: [Host; 3], program: &Path, folder: PathBuf) -> Result<Self> {
         std::fs::create_dir_all(&folder)?;
         let ports = ports::free_tcp::<6>()?;
         let members = NAMES
             .iter()
+            .zip(hosts)
             .zip(ports.chunks(2))
-            .map(|(name, ports)| Member {
+            .map(|((name, host), ports)| Member {
                 name,
+                host,
                 client_port: ports[0],
                 peer_port: ports[1],
                 process: None,
@@ -67,7 +110,7 @@ impl Etcd {
     }
 
     fn start_member(&mut self, n: usize) -> Result<()> {
-        let peer = |member: &Member| format!("http://127.0.0.1:{}", member.peer_port);
+        let peer = |member: &Member| format!("http://{}:{}", member.host.ip, member.peer_port);
         let cluster: Vec<String> = self
             .members
             .iter()
@@ -88,7 +131,13 @@ impl Etcd {
             ("log-level", "error".into()),
         ];
         let args: Vec<String> = options.iter().map(|(k, v)| format!("--{k}={v}")).collect();
-        let process = Child::start(member.name, &self.program, &args, &self.folder)?;
+        let process = Child::start_on(
+            &member.host,
+            member.name,
+            &self.program,
+            &args,
+            &self.folder,
+        )?;
         self.members[n].process = Some(process);
         Ok(())
     }
@@ -117,6 +166,19 @@ impl Etcd {
         processes.map(Child::id).collect()
     }
 
+    /// Returns each running member's memory and disk use.
+    pub fn footprints(&self) -> Result<Vec<Footprint>> {
+        let members = self.members.iter().filter_map(|member| {
+            let id = member.process.as_ref()?.id();
+            Some(Footprint::of(
+                id,
+                &self.folder.join(member.name),
+                "member/wal",
+            ))
+        });
+        members.collect()
+    }
+
     /// Which member leads.
     pub async fn leader(&self) -> Result<usize> {
         for (n, member) in self.members.iter().enumerate() {
@@ -134,18 +196,55 @@ impl Etcd {
         let leader = self.leader().await?;
         let other = (leader + 1) % self.members.len();
         let member = &self.members[if at_leader { leader } else { other }];
-        let mut clients = Vec::new();
-        for _ in 0..load.clients {
-            let mut client = member.connect().await?.kv_client();
-            // It connects at its first request.
-            client.get("none", None).await?;
-            clients.push(client);
-        }
-        load::run(load, move |client, slot| {
-            let client = clients[client as usize].clone();
-            claim(client, slot, value(load.value_bytes))
-        })
-        .await
+        let clients = member.clients(load.clients).await?;
+        let claims = load::run(load, move |client, slot| {
+            let client = clients[client as usize].kv_client();
+            claim(client, numbered_key(slot), value(load.value_bytes), None)
+        });
+        proc::metered(&self.ids(), claims).await
+    }
+
+    /// Claims random keys with a TTL at the leader.
+    pub async fn claim_expiring(
+        &self,
+        leases: Leases,
+        ttl: Duration,
+        load: Load,
+    ) -> Result<Samples> {
+        let ttl = i64::try_from(ttl.as_secs())?;
+        let leader = &self.members[self.leader().await?];
+        let clients = leader.clients(load.clients).await?;
+        let shared = match leases {
+            Leases::PerKey => None,
+            Leases::Shared => Some(clients[0].lease_client().grant(ttl, None).await?.id()),
+        };
+        let claims = load::run(load, move |client, slot| {
+            let client = &clients[client as usize];
+            let (keys, mut leases) = (client.kv_client(), client.lease_client());
+            async move {
+                let lease = match shared {
+                    Some(lease) => lease,
+                    None => leases.grant(ttl, None).await?.id(),
+                };
+                claim(keys, random_key(slot), value(load.value_bytes), Some(lease)).await
+            }
+        });
+        proc::metered(&self.ids(), claims).await
+    }
+
+    /// Claims through the leader's JSON gateway.
+    pub async fn claim_by_http(&self, load: Load) -> Result<Samples> {
+        let address = self.members[self.leader().await?].address();
+        let request = move |slot| {
+            let key = BASE64_STANDARD.encode(numbered_key(slot));
+            let value = BASE64_STANDARD.encode(value(load.value_bytes));
+            let compare = format!(r#"{{"key":"{key}","target":"VERSION","version":0}}"#);
+            let put = format!(r#"{{"request_put":{{"key":"{key}","value":"{value}"}}}}"#);
+            let body = format!(r#"{{"compare":[{compare}],"success":[{put}]}}"#);
+            Ok(Request::post("/v3/kv/txn").body(body)?)
+        };
+        let won = |response: &http::Response| response.body().contains(r#""succeeded":true"#);
+        http::run(&address, &self.ids(), load, request, won).await
     }
 
     /// As many decided slots as another system holds cells.
@@ -177,15 +276,14 @@ impl Etcd {
         }
         Ok(Prober::start(first, move |slot| {
             let client = &clients[slot as usize % clients.len()];
-            claim(client.clone(), slot, value(VALUE_BYTES))
+            claim(client.clone(), numbered_key(slot), value(VALUE_BYTES), None)
         }))
     }
 }
 
-async fn claim(mut client: KvClient, slot: u64, value: String) -> Result<()> {
-    let key = format!("slot-{slot}");
+async fn claim(mut client: KvClient, key: String, value: String, lease: Option<i64>) -> Result<()> {
     let unclaimed = Compare::version(key.as_str(), CompareOp::Equal, 0);
-    let put = TxnOp::put(key, value, None);
+    let put = TxnOp::put(key, value, lease.map(|id| PutOptions::new().with_lease(id)));
     let txn = Txn::new().when([unclaimed]).and_then([put]);
     let answer = client.txn(txn).await?;
     ensure!(

@@ -7,60 +7,81 @@ pub mod hiqlite;
 pub mod mosaik;
 #[cfg(feature = "mosaik")]
 pub mod mosaik_node;
+pub mod once_serve;
 pub mod raft_once;
 pub mod redis;
 pub mod voter;
 
 use std::path::PathBuf;
 
+use anyhow::{Context, Result, ensure};
+
 use crate::child::find;
+use crate::report::section::{ETCD, HIQLITE, MOSAIK, ONCE, REDIS};
 
 /// Which of them can run here, and for those that cannot, what to do about it.
 pub struct Available {
     pub etcd: Option<PathBuf>,
     pub redis: Option<PathBuf>,
+    pub once: Option<PathBuf>,
     pub mosaik: bool,
-    /// A line for each that is missing.
-    pub missing: Vec<String>,
+    /// Whether this process has its own network namespace.
+    pub isolated: bool,
+    /// Each system that is missing, with a line that says why.
+    pub missing: Vec<(&'static str, String)>,
 }
 
 impl Available {
     /// `isolated`: nothing but loopback can be reached from here.
-    pub fn look(isolated: bool) -> Self {
+    pub fn look(isolated: bool) -> Result<Self> {
         let mut missing = Vec::new();
-        let mut program = |name: &str, system: &str, packages: &str| {
-            let found = find(name);
+        let mut program = |system, name: &str, variable: &str| {
+            let found = locate(name, variable)?;
             if found.is_none() {
-                missing.push(format!(
-                    "{system} was skipped: `{name}` is not installed. \
-                     `apt-get install {packages}` brings it."
-                ));
+                let why = format!("`{name}` is not in `PATH`, and `{variable}` is not set");
+                missing.push((system, format!("{system} was skipped: {why}.")));
             }
-            found
+            anyhow::Ok(found)
         };
-        let etcd = program("etcd", "etcd", "etcd-server");
-        let redis = program("redis-server", "Redis", "redis-server");
+        let etcd = program(ETCD, "etcd", "ETCD")?;
+        let redis = program(REDIS, "redis-server", "REDIS")?;
+        let once = program(ONCE, "once", "ONCE")?;
         if !cfg!(feature = "hiqlite") {
-            missing
-                .push("hiqlite was skipped: this was built without the feature `hiqlite`.".into());
+            let why = "hiqlite was skipped: this was built without the feature `hiqlite`.";
+            missing.push((HIQLITE, why.into()));
         }
         let mosaik = cfg!(feature = "mosaik");
         if !mosaik {
-            missing.push("mosaik was skipped: this was built without the feature `mosaik`.".into());
+            let why = "mosaik was skipped: this was built without the feature `mosaik`.";
+            missing.push((MOSAIK, why.into()));
         } else if !isolated {
-            missing.push(
-                "mosaik was skipped: its nodes look for servers on the internet, so they run only \
+            let why = "mosaik was skipped: its nodes look for servers on the internet, so they run only \
                  where nothing but loopback can be reached, and no network namespace could be made \
                  here. `apt-get install iproute2 util-linux`, and root or unprivileged user \
-                 namespaces, make that possible."
-                    .into(),
-            );
+                 namespaces, make that possible.";
+            missing.push((MOSAIK, why.into()));
         }
-        Self {
+        Ok(Self {
             etcd,
             redis,
+            once,
             mosaik: mosaik && isolated,
+            isolated,
             missing,
-        }
+        })
     }
+}
+
+/// Returns the program that the environment variable names, or else the one in `PATH`.
+fn locate(name: &str, variable: &str) -> Result<Option<PathBuf>> {
+    let Some(path) = std::env::var_os(variable).filter(|path| !path.is_empty()) else {
+        return Ok(find(name));
+    };
+    let path = std::path::absolute(path).with_context(|| format!("invalid {variable}"))?;
+    ensure!(
+        path.is_file(),
+        "{variable} names {}, which is not a file; set it to the path of `{name}`",
+        path.display()
+    );
+    Ok(Some(path))
 }

@@ -9,9 +9,12 @@ use raft_once::{Network, Ticket};
 
 use super::voter;
 use crate::child::Driven;
+use crate::footprint::Footprint;
+use crate::hosts::Host;
 use crate::load::Load;
-use crate::ours::VOTERS;
+use crate::ours::{Store, VOTERS};
 use crate::ports;
+use crate::proc;
 use crate::samples::Samples;
 
 /// No voter takes so long to decide its part of very many cells.
@@ -30,18 +33,27 @@ pub struct RaftOnce {
     observer: Network,
     voters: BTreeMap<&'static str, Driven>,
     folder: PathBuf,
+    hosts: [Host; 3],
     addresses: Vec<String>,
 }
 
 impl RaftOnce {
     pub async fn start(folder: PathBuf) -> Result<Self> {
+        Self::start_on(Host::three_local(), folder).await
+    }
+
+    pub async fn start_on(hosts: [Host; 3], folder: PathBuf) -> Result<Self> {
         std::fs::create_dir_all(&folder)?;
         let ports = ports::free_udp::<3>()?;
-        let addresses: Vec<String> = ports.iter().map(|p| format!("127.0.0.1:{p}")).collect();
+        let addresses: Vec<String> = hosts
+            .iter()
+            .zip(ports)
+            .map(|(host, port)| format!("{}:{port}", host.ip))
+            .collect();
         let mut voters = BTreeMap::new();
         let mut ticket = String::new();
         for name in VOTERS {
-            let (voter, said) = start_voter(name, &folder, &addresses).await?;
+            let (voter, said) = start_voter(name, &hosts, &folder, &addresses).await?;
             voters.insert(name, voter);
             ticket = said;
         }
@@ -51,6 +63,7 @@ impl RaftOnce {
             observer,
             voters,
             folder,
+            hosts,
             addresses,
         };
         for name in VOTERS {
@@ -62,6 +75,14 @@ impl RaftOnce {
 
     pub fn ids(&self) -> Vec<u32> {
         self.voters.values().map(Driven::id).collect()
+    }
+
+    /// Returns each voter's memory and disk use.
+    pub fn footprints(&self) -> Result<Vec<Footprint>> {
+        let voters = self.voters.iter();
+        voters
+            .map(|(name, voter)| Footprint::of(voter.id(), &self.folder.join(name), "log"))
+            .collect()
     }
 
     pub fn observer(&self) -> &Network {
@@ -93,9 +114,15 @@ impl RaftOnce {
     }
 
     pub async fn claim(&mut self, client: Client, load: Load) -> Result<Samples> {
+        self.claim_in(Store::Cells, client, load).await
+    }
+
+    /// Claims in `store`, and meters the voters' CPU time.
+    pub async fn claim_in(&mut self, store: Store, client: Client, load: Load) -> Result<Samples> {
+        let (ids, request) = (self.ids(), format!("claim {store}"));
         match self.voter_of(client).await? {
-            None => voter::claim(&self.observer, load).await,
-            Some(name) => self.samples(name, "claim", load).await,
+            None => proc::metered(&ids, voter::claim(&self.observer, store, load)).await,
+            Some(name) => proc::metered(&ids, self.samples(name, &request, load)).await,
         }
     }
 
@@ -108,7 +135,8 @@ impl RaftOnce {
 
     async fn samples(&mut self, name: &str, what: &str, load: Load) -> Result<Samples> {
         let request = format!("{what} {}", load.to_words());
-        Samples::from_line(&self.voter(name)?.ask(&request).await?)
+        let within = load.within + Duration::from_secs(60);
+        Samples::from_line(&self.voter(name)?.ask_within(&request, within).await?)
     }
 
     /// Decides so many cells (`fill`) or slots (`fill-slots`), through all voters at once.
@@ -136,7 +164,7 @@ impl RaftOnce {
 
     /// Starts a voter that was killed, on its data and at its address.
     pub async fn start_again(&mut self, name: &'static str) -> Result<()> {
-        let (voter, _) = start_voter(name, &self.folder, &self.addresses).await?;
+        let (voter, _) = start_voter(name, &self.hosts, &self.folder, &self.addresses).await?;
         self.voters.insert(name, voter);
         Ok(())
     }
@@ -165,6 +193,7 @@ impl RaftOnce {
 
 async fn start_voter(
     name: &str,
+    hosts: &[Host; 3],
     folder: &std::path::Path,
     addresses: &[String],
 ) -> Result<(Driven, String)> {
@@ -172,5 +201,7 @@ async fn start_voter(
     let data = data.to_str().context("a folder with an odd name")?;
     let mut args = vec![voter::WORD.into(), name.into(), data.into()];
     args.extend_from_slice(addresses);
-    Driven::start(name, &args, folder).await
+    let index = VOTERS.iter().position(|voter| *voter == name);
+    let host = &hosts[index.context("unknown voter")?];
+    Driven::start_on(host, name, &args, folder).await
 }

@@ -8,8 +8,9 @@ use redis::aio::MultiplexedConnection;
 
 use crate::child::Child;
 use crate::load::{self, Load};
-use crate::plan::value;
+use crate::plan::{numbered_key, random_key, value};
 use crate::ports;
+use crate::proc;
 use crate::samples::Samples;
 
 pub struct Redis {
@@ -61,15 +62,29 @@ impl Redis {
 
     /// Each client has a connection of its own.
     pub async fn claim(&self, load: Load) -> Result<Samples> {
+        self.set_all(load, numbered_key, None).await
+    }
+
+    /// Claims random keys with a TTL.
+    pub async fn claim_expiring(&self, ttl: Duration, load: Load) -> Result<Samples> {
+        self.set_all(load, random_key, Some(ttl)).await
+    }
+
+    async fn set_all(
+        &self,
+        load: Load,
+        key: fn(u64) -> String,
+        ttl: Option<Duration>,
+    ) -> Result<Samples> {
         let mut connections = Vec::new();
         for _ in 0..load.clients {
             connections.push(self.connect().await?);
         }
-        load::run(load, move |client, slot| {
+        let claims = load::run(load, move |client, slot| {
             let value = value(load.value_bytes);
-            claim(connections[client as usize].clone(), slot, value)
-        })
-        .await
+            claim(connections[client as usize].clone(), key(slot), value, ttl)
+        });
+        proc::metered(&self.ids(), claims).await
     }
 
     /// As many decided slots as another system holds cells.
@@ -80,9 +95,17 @@ impl Redis {
     }
 }
 
-async fn claim(mut connection: MultiplexedConnection, slot: u64, value: String) -> Result<()> {
+async fn claim(
+    mut connection: MultiplexedConnection,
+    key: String,
+    value: String,
+    ttl: Option<Duration>,
+) -> Result<()> {
     let mut set = redis::cmd("SET");
-    set.arg(format!("slot-{slot}")).arg(value).arg("NX");
+    set.arg(key).arg(value).arg("NX");
+    if let Some(ttl) = ttl {
+        set.arg("EX").arg(ttl.as_secs());
+    }
     let answer: Option<String> = set.query_async(&mut connection).await?;
     ensure!(
         answer.is_some(),

@@ -8,7 +8,7 @@ use raft_once::Network;
 
 use crate::driven;
 use crate::load::{self, Load};
-use crate::ours::{self, VOTERS};
+use crate::ours::{self, Store, VOTERS};
 use crate::plan::{VALUE_BYTES, value};
 use crate::prober::Prober;
 use crate::samples::Samples;
@@ -63,8 +63,8 @@ impl Voter {
                 Ok(String::new())
             }
             ["leads"] => Ok(ours::leads_in_term(&self.network).to_string()),
-            ["claim", ref load @ ..] => {
-                let samples = claim(&self.network, Load::from_words(load)?).await?;
+            ["claim", store, ref load @ ..] => {
+                let samples = claim(&self.network, store.parse()?, Load::from_words(load)?).await?;
                 Ok(samples.to_line())
             }
             ["open", ref load @ ..] => {
@@ -115,11 +115,11 @@ impl Voter {
 
 // An observer does the same.
 
-pub async fn claim(network: &Network, load: Load) -> Result<Samples> {
-    let network = network.clone();
-    load::run(load, move |_, cell| {
-        let network = network.clone();
-        async move { ours::claim(&network, cell, value(load.value_bytes)).await }
+pub async fn claim(network: &Network, store: Store, load: Load) -> Result<Samples> {
+    let writer = store.open(network);
+    load::run(load, move |_, number| {
+        let writer = writer.clone();
+        async move { writer.claim(number, value(load.value_bytes)).await }
     })
     .await
 }

@@ -9,7 +9,6 @@ use anyhow::Result;
 use super::{bar, median, shown};
 use crate::load::{self, Load};
 use crate::plan::{Crowd, VALUE_BYTES, value};
-use crate::proc::processor_of_all;
 use crate::report::chart::{Chart, Scale};
 use crate::report::format;
 use crate::report::section::{
@@ -121,18 +120,6 @@ impl Systems {
         targets
     }
 
-    /// The servers that a target asks.
-    fn processes(&self, target: Target) -> Vec<u32> {
-        match target {
-            Target::Ours(_) => self.ours.ids(),
-            Target::Etcd { .. } => self.etcd.iter().flat_map(Etcd::ids).collect(),
-            #[cfg(feature = "hiqlite")]
-            Target::Hiqlite { .. } => self.hiqlite.ids(),
-            Target::Redis => self.redis.iter().flat_map(Redis::ids).collect(),
-            Target::Disk => Vec::new(),
-        }
-    }
-
     async fn claim(&mut self, target: Target, load: Load) -> Result<Samples> {
         match target {
             Target::Ours(client) => self.ours.claim(client, load).await,
@@ -141,7 +128,10 @@ impl Systems {
                 None => Ok(Samples::default()),
             },
             #[cfg(feature = "hiqlite")]
-            Target::Hiqlite { at_leader } => self.hiqlite.claim(at_leader, load).await,
+            Target::Hiqlite { at_leader } => {
+                let ids = self.hiqlite.ids();
+                crate::proc::metered(&ids, self.hiqlite.claim(at_leader, load)).await
+            }
             Target::Redis => match &self.redis {
                 Some(redis) => redis.claim(load).await,
                 None => Ok(Samples::default()),
@@ -204,11 +194,7 @@ async fn ask_in_turn(
         let warm_up = sized(run.warm_up(crowd.clients));
         systems.claim(*target, warm_up).await?;
         let measured = sized(run.measure(crowd.clients));
-        let processes = systems.processes(*target);
-        let before = processor_of_all(&processes)?;
-        let found = systems.claim(*target, measured).await?;
-        let used = processor_of_all(&processes)?.saturating_sub(before);
-        samples.add(found.with_processor(used));
+        samples.add(systems.claim(*target, measured).await?);
     }
     found.rotate_right(round % count);
     Ok(())
@@ -243,12 +229,11 @@ fn latency(found: &Found) -> Section {
     }
     Section {
         title: "A claim of a fresh cell, one client".into(),
-        text: "One claim after another, each of a cell that was not claimed before. In raft-once a \
-               cell is a `Once`, opened for the claim. In etcd it is a key, put by a transaction if \
-               its version is 0. In Redis it is a key, by `SET NX`. Every system answers when the \
-               claim is on disk; in Redis that is one disk. \"CPU\" is what all servers of a \
-               system take for one claim. The clients of raft-once are part of its voters, those \
-               of etcd and Redis are not counted."
+        text: "One client claims one new key after another. raft-once opens a `Once` and claims \
+               it, etcd runs a transaction that puts the key if its version is 0, and Redis \
+               runs `SET NX`. Every system responds after an fsync, which in Redis is on one \
+               disk. CPU is that of all servers per claim, so it includes embedded clients but \
+               no others."
             .into(),
         tables: vec![table],
         charts: vec![Chart {
@@ -260,20 +245,22 @@ fn latency(found: &Found) -> Section {
         }],
         losses: losses("A claim from one client", &figures, Better::Lower),
         gaps: Vec::new(),
+        headlines: Vec::new(),
     }
 }
 
 fn throughput(together: &[(Crowd, Found)]) -> Section {
     let mut section = Section {
         title: "Claims of fresh cells, many clients".into(),
-        text: "The same with many clients, each with one claim in flight. Those of etcd and Redis are \
-               in one process and have a connection each. Those of raft-once are tasks of the node \
-               that is named."
+        text: "Each client has one claim in flight. The clients of etcd and Redis share a \
+               process and have one connection each; those of raft-once and hiqlite are tasks \
+               in the named node."
             .into(),
         tables: Vec::new(),
         charts: Vec::new(),
         losses: Vec::new(),
         gaps: Vec::new(),
+        headlines: Vec::new(),
     };
     for (crowd, found) in together {
         let what = format!(

@@ -10,6 +10,7 @@ use crate::plan::{VALUE_BYTES, value};
 use crate::prober::{EVERY, Prober, now};
 use crate::report::chart::{Chart, Scale};
 use crate::report::format;
+use crate::report::headline::{Headline, Quantity};
 use crate::report::section::{Better, ETCD, Figure, OURS, Section, Table, losses, ratio_to};
 use crate::run::Run;
 use crate::samples::Samples;
@@ -132,9 +133,9 @@ fn section(found: &Found) -> Section {
     Section {
         title: "The leader is killed".into(),
         text: format!(
-            "The test kills the leader, and begins a write every {}. It measures the time from the \
-             kill to the first answer to a later write. Elections have default settings. The \
-             client of etcd already knows the other members.",
+            "A write starts every {}, and the Raft leader gets SIGKILL. The figure is the \
+               time from the kill until a later write is acknowledged. etcd's client is already \
+               connected to the other members.",
             format::duration(EVERY)
         ),
         tables: vec![table],
@@ -147,5 +148,11 @@ fn section(found: &Found) -> Section {
         }],
         losses: losses("Time without a leader", &figures, Better::Lower),
         gaps: Vec::new(),
+        headlines: vec![Headline {
+            what: "Raft leader killed, until the next write".into(),
+            ours: Quantity::duration(found.observer.median()),
+            etcd: Quantity::duration(found.etcd.median()),
+            embedded: Quantity::duration(found.voter.median()),
+        }],
     }
 }

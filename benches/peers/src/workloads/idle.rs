@@ -227,11 +227,10 @@ fn section(run: &Run, empty: &[Rest], full: &[Rest], gaps: Vec<String>) -> Secti
     Section {
         title: "At rest".into(),
         text: format!(
-            "Resident memory of a server process, on average, and the share of one core that all \
-             of its processes together take over {watch} s, {settle} s after they were last used. \
-             Every node of mosaik holds a handle on each of its cells. In the other systems no client \
-             holds anything. The relay server that mosaik needs is not counted. Below 0.1 % the \
-             clock of the kernel sees nothing."
+            "Memory is the mean resident set of a server. CPU is the share of one core that \
+               all servers use over {watch} s, starting {settle} s after the last write, with a \
+               resolution of 0.1%. Each mosaik node holds a handle on each cell, and its relay \
+               server is not counted; in the other systems, clients hold nothing."
         ),
         tables: vec![table],
         charts: vec![Chart {
@@ -247,5 +246,6 @@ fn section(run: &Run, empty: &[Rest], full: &[Rest], gaps: Vec<String>) -> Secti
         }],
         losses: losses_of_all,
         gaps,
+        headlines: Vec::new(),
     }
 }

@@ -127,9 +127,10 @@ pub async fn measure(run: &mut Run) -> Result<Vec<Section>> {
     Ok(vec![Section {
         title: "Many cells".into(),
         text: format!(
-            "{} cells are decided through all three voters, with {} claims in flight in each: {:.0} \
-             a second. Claims are made in the leader. {} s later no cell is in use, and all nodes \
-             are looked at for {} s. Then a voter is killed and started again.",
+            "The three voters decide {} cells, with {} claims in flight in each, at {:.0} per \
+               second. The measured claims run in the Raft leader. After {} s without writes, \
+               the idle cluster is observed for {} s, and then one voter is killed and \
+               restarted.",
             format::count(count as usize),
             run.plan.clients,
             count as f64 / filled.as_secs_f64(),
@@ -140,5 +141,6 @@ pub async fn measure(run: &mut Run) -> Result<Vec<Section>> {
         charts: Vec::new(),
         losses: Vec::new(),
         gaps: Vec::new(),
+        headlines: Vec::new(),
     }])
 }

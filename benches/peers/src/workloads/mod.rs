@@ -3,23 +3,41 @@
 
 pub mod claims;
 pub mod failover;
+pub mod footprint;
+pub mod http;
 pub mod idle;
 pub mod many;
+pub mod native;
 pub mod opening;
 pub mod reads;
 pub mod slots;
+mod turns;
 
 use std::time::Duration;
 
 use crate::report::chart::Bar;
 use crate::report::format;
-use crate::report::section::{Figure, OURS};
+use crate::report::section::{ETCD, Figure, HIQLITE, MOSAIK, ONCE, OURS, REDIS};
 use crate::samples::Samples;
 
-/// The names that `--only` takes, in the order in which they run.
-pub const NAMES: [&str; 7] = [
-    "claims", "failover", "idle", "many", "slots", "reads", "opening",
+/// The names that `--only` takes, in the order in which they run, each with the systems it uses.
+pub const ALL: [(&str, &[&str]); 11] = [
+    ("loopback", &[OURS, ETCD]),
+    ("zone", &[OURS, ETCD]),
+    ("http", &[ONCE, ETCD]),
+    ("footprint", &[OURS, ETCD]),
+    ("failover", &[OURS, ETCD]),
+    ("claims", &[OURS, ETCD, HIQLITE, REDIS]),
+    ("idle", &[OURS, ETCD, REDIS, MOSAIK]),
+    ("opening", &[OURS, MOSAIK]),
+    ("many", &[OURS]),
+    ("slots", &[OURS]),
+    ("reads", &[]),
 ];
+
+pub fn names() -> [&'static str; ALL.len()] {
+    ALL.map(|(name, _)| name)
+}
 
 /// The median of samples, as a figure.
 fn median(system: &'static str, case: &str, samples: &Samples) -> Option<Figure> {

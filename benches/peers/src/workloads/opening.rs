@@ -182,15 +182,15 @@ fn section(found: &[(&'static str, &str, &Found, u64)], gaps: Vec<String>) -> Se
     }
     Section {
         title: "Cells are opened".into(),
-        text:
-            "These cells were never opened before. A `Once` of mosaik is a Raft group of its own, \
-               in memory. Its first node opens the cell and leads it, then the two others open it, \
-               and only then is it written."
-                .into(),
+        text: "Each cell is opened for the first time. A `Once` in mosaik is its own in-memory \
+               Raft group: the first node opens and leads it, and the other two open it before \
+               it is written."
+            .into(),
         tables: vec![table],
         charts,
         losses: lost,
         gaps,
+        headlines: Vec::new(),
     }
 }
 

@@ -57,11 +57,13 @@ pub async fn measure(run: &mut Run) -> Result<Vec<Section>> {
     }
     Ok(vec![Section {
         title: "A read of a decided cell".into(),
-        text: "In the process that holds the handle, with no network: a loop on one core.".into(),
+        text: "A loop on one core reads a handle in its own process, without using the network."
+            .into(),
         tables: vec![table],
         charts: Vec::new(),
         losses,
         gaps: Vec::new(),
+        headlines: Vec::new(),
     }])
 }
 

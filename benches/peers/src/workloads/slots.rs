@@ -68,13 +68,14 @@ pub async fn measure(run: &mut Run) -> Result<Vec<Section>> {
     Ok(vec![Section {
         title: "Many slots of one map".into(),
         text: format!(
-            "{} slots of a `OnceMap` are decided through all three voters, with {clients} claims in \
-             flight in each.",
+            "The three voters decide {} slots of a `OnceMap`, with {clients} claims in flight \
+               in each. Disk is the length of all files, including the Raft log.",
             format::count(count as usize),
         ),
         tables: vec![table],
         charts: Vec::new(),
         losses: Vec::new(),
         gaps: Vec::new(),
+        headlines: Vec::new(),
     }])
 }
