@@ -201,6 +201,8 @@ async fn perform(workload: &str, run: &mut Run) -> Result<Vec<Section>> {
         "zone" => workloads::native::in_a_zone(run).await,
         "http" => workloads::http::measure(run).await,
         "footprint" => workloads::footprint::measure(run).await,
+        "expiring" => workloads::expiring::measure(run).await,
+        "steady" => workloads::steady::measure(run).await,
         "claims" => workloads::claims::measure(run).await,
         "idle" => workloads::idle::measure(run).await,
         "failover" => workloads::failover::measure(run).await,

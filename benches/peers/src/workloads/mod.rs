@@ -2,6 +2,7 @@
 //! fail without the others.
 
 pub mod claims;
+pub mod expiring;
 pub mod failover;
 pub mod footprint;
 pub mod http;
@@ -11,6 +12,7 @@ pub mod native;
 pub mod opening;
 pub mod reads;
 pub mod slots;
+pub mod steady;
 mod turns;
 
 use std::time::Duration;
@@ -21,12 +23,14 @@ use crate::report::section::{ETCD, Figure, HIQLITE, MOSAIK, ONCE, OURS, REDIS};
 use crate::samples::Samples;
 
 /// The names that `--only` takes, in the order in which they run, each with the systems it uses.
-pub const ALL: [(&str, &[&str]); 11] = [
+pub const ALL: [(&str, &[&str]); 13] = [
     ("loopback", &[OURS, ETCD]),
     ("zone", &[OURS, ETCD]),
     ("http", &[ONCE, ETCD]),
     ("footprint", &[OURS, ETCD]),
     ("failover", &[OURS, ETCD]),
+    ("expiring", &[OURS, ETCD, REDIS]),
+    ("steady", &[OURS]),
     ("claims", &[OURS, ETCD, HIQLITE, REDIS]),
     ("idle", &[OURS, ETCD, REDIS, MOSAIK]),
     ("opening", &[OURS, MOSAIK]),
