@@ -143,7 +143,7 @@ impl World {
                 self.voters[n].disk.fail_after_changes(changes);
                 true
             }
-            "clock jump" => {
+            "clock jump" if self.plan.expiry.is_none() => {
                 self.jump_clock(n);
                 is_up
             }
@@ -254,6 +254,9 @@ impl World {
     /// Ends all faults and starts every voter that is down.
     pub(super) async fn heal(&mut self) -> Result<(), String> {
         self.heal_links();
+        if self.plan.expiry.is_some() {
+            self.correct_clocks();
+        }
         self.reap_crashed();
         self.cancel_crashes();
         self.restore_disks().await?;

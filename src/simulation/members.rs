@@ -8,7 +8,7 @@ use rand::seq::SliceRandom;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::disks::has_log;
-use super::plan::NAMES;
+use super::plan::{NAMES, VoterClocks};
 use super::world::{World, addr};
 use crate::engine::storage::SimDisk;
 use crate::{MemberRole, MemberStatus, MembersError, Network};
@@ -32,7 +32,10 @@ impl World {
     pub(super) fn change_voters(&mut self) -> bool {
         let mut machines: Vec<usize> = (0..self.voters.len()).collect();
         machines.shuffle(&mut self.rng);
-        machines.truncate([1, 3, 3, 3, 5, 5][self.rng.random_range(0..6)]);
+        // A single voter has no other clock to compare its own with.
+        let has_wrong_clock = self.plan.expiry == Some(VoterClocks::OneWrong);
+        let fewest = if has_wrong_clock { 3 } else { 1 };
+        machines.truncate([fewest, 3, 3, 3, 5, 5][self.rng.random_range(0..6)]);
         let voters = voter_list(&machines);
         self.spawn_operator(move |network| {
             let voters = voters.clone();

@@ -4,14 +4,17 @@
 //!
 //! - `plan`: the parameters that a seed selects
 //! - `world`: the nodes, and how they start and crash
-//! - `faults`, `disks`, `polls`, `slow`: fault injection
-//! - `client`, `subscriber`, `tasks`, `leases`, `jobs`, `members`: workloads
+//! - `faults`, `clocks`, `disks`, `polls`, `slow`: fault injection
+//! - `client`, `subscriber`, `tasks`, `leases`, `jobs`, `expiring`, `members`: workloads
 //! - `run`: runs one seed and checks the result
 //!
 //! Start reading at `run::run`.
 
 mod client;
+mod clocks;
 mod disks;
+mod expiring;
+mod expiring_check;
 mod faults;
 mod handle;
 #[cfg(feature = "jobs")]

@@ -47,6 +47,19 @@ pub(super) struct Plan {
     pub(super) has_jobs: bool,
     /// Links and disks that are slow from the start until after the faults have ended.
     pub(super) slow: Option<Slowness>,
+    /// Set if the clients use an expiring map instead of the other workloads.
+    pub(super) expiry: Option<VoterClocks>,
+}
+
+/// Which voters' clocks may be wrong in a run with an expiring map. An observer's always may.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum VoterClocks {
+    /// Entries must expire neither early nor late.
+    Correct,
+    /// One at a time, in a cluster that never shrinks to one voter. No entry may expire early.
+    OneWrong,
+    /// Entries may expire at any time, but all other guarantees hold.
+    AnyWrong,
 }
 
 impl Plan {
@@ -82,6 +95,7 @@ impl Plan {
             #[cfg(feature = "jobs")]
             has_jobs: false,
             slow: None,
+            expiry: None,
         };
         let mut rng = StdRng::seed_from_u64(seed ^ 0x510);
         if rng.random_bool(0.3) {
@@ -100,6 +114,26 @@ impl Plan {
             }
         } else {
             plan
+        }
+    }
+
+    /// Replaces the workloads with clients of an expiring map, which leaves the steps to it. The
+    /// other workloads also assume that no clock is behind.
+    pub(super) fn with_expiry(self) -> Self {
+        let clocks = match self.seed % 8 {
+            1 | 5 => VoterClocks::Correct,
+            3 => VoterClocks::AnyWrong,
+            _ if self.voters == 1 => VoterClocks::Correct,
+            _ => VoterClocks::OneWrong,
+        };
+        Self {
+            expiry: Some(clocks),
+            clients_per_node: 2,
+            cells: 1,
+            // Entries need simulated time to expire.
+            think_ms: self.think_ms.clamp(200, 600),
+            has_leases: false,
+            ..self
         }
     }
 }

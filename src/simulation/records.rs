@@ -7,6 +7,7 @@ use crate::Version;
 #[cfg(feature = "jobs")]
 use crate::job::Slot;
 use crate::lease::Lease;
+use crate::testing::expiring::ExpiringHistory;
 
 /// The number of slots that the nodes share.
 pub(super) const SLOTS: u32 = 7;
@@ -33,6 +34,32 @@ pub(super) type Ticks = BTreeMap<Slot, StartedTick>;
 pub(super) struct StartedTick {
     pub(super) version: Version,
     pub(super) has_succeeded: bool,
+}
+
+/// A claim of an expiring key that has returned a result.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct ReturnedClaim {
+    pub(super) key: u32,
+    pub(super) value: u64,
+    pub(super) ttl_ms: u64,
+    /// The highest version that is known to precede the command that was answered.
+    pub(super) read_version: Version,
+}
+
+/// What the clients of the expiring map have done.
+#[derive(Default)]
+pub(super) struct ExpiringRecords {
+    pub(super) history: ExpiringHistory,
+    pub(super) claims: Vec<ReturnedClaim>,
+    pub(super) counts: BTreeMap<&'static str, u64>,
+}
+
+impl ExpiringRecords {
+    /// Returns the claim of `key` whose late copy is the hardest to tell from a new claim.
+    pub(super) fn last_claim(&self, key: u32) -> Option<ReturnedClaim> {
+        let claims = self.claims.iter().filter(|claim| claim.key == key);
+        claims.max_by_key(|claim| claim.read_version).copied()
+    }
 }
 
 /// The leases and slots that the workloads hold.

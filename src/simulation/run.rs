@@ -11,7 +11,7 @@ use super::client::{SharedState, lock_state};
 use super::handle::{Handle, is_slot, open};
 use super::plan::Plan;
 use super::world::{RECOVERY_TIMEOUT, World, wait_until};
-use super::{lease_check, polls, slow, tasks};
+use super::{expiring_check, lease_check, polls, slow, tasks};
 use crate::Error;
 use crate::engine::raft::seed_elections;
 use crate::testing::{Call, Checked, Outcome};
@@ -87,6 +87,7 @@ async fn simulate(plan: &Plan) -> Report {
     let mut world = World::new(plan);
     STARTED_AT.set(Some(world.started_at));
     let outcome = run_scenario(&mut world).await;
+    expiring_check::check_history(&mut world);
     let history = std::mem::take(&mut lock_state(&world.state).history);
     let verdict = history.check();
     let mut violations = PANICS.take();
@@ -193,6 +194,11 @@ async fn run_scenario(world: &mut World) -> Result<(), String> {
         if world.with_probability(0.5) {
             world.add_cell();
         }
+        if let Some(clocks) = world.plan.expiry
+            && world.with_probability(0.2)
+        {
+            world.disturb_clocks(clocks);
+        }
         world.inject_fault().await?;
     }
     if has_panicked() || !world.violations.is_empty() {
@@ -261,6 +267,9 @@ async fn check_recovery(world: &mut World) -> Result<(), String> {
         if world.plan.has_jobs {
             super::jobs::check(&world.state, network).await?;
         }
+    }
+    if world.plan.expiry.is_some() {
+        expiring_check::check_recovery(world).await?;
     }
     Ok(())
 }

@@ -55,6 +55,21 @@ const MIN_COVERAGE: [(&str, u64); 32] = [
     ("slow failover", 1),
 ];
 
+/// The minimum counts per 16 seeds with an expiring map.
+const MIN_EXPIRY_COVERAGE: [(&str, u64); 11] = [
+    ("expiring entries", 200),
+    ("expiring keys claimed again", 150),
+    ("expiring keys seen vacant", 70),
+    ("expiring keys initialized", 16),
+    ("expiring waits ended", 120),
+    ("expiring claims retried", 4),
+    ("stale claims repeated", 4),
+    ("late copies rejected", 90),
+    ("leader's clock ahead", 20),
+    ("leader's clock behind", 20),
+    ("other voter's clock wrong", 60),
+];
+
 fn from_env(name: &str, default: u64) -> u64 {
     let value = std::env::var(name).ok();
     value.map_or(default, |value| value.parse().expect("a number"))
@@ -137,7 +152,7 @@ fn slow_cluster_is_repaired_in_seed_465() {
 
 #[test]
 fn no_mix_of_faults_breaks_a_guarantee() {
-    run_seeds(plan, &MIN_COVERAGE);
+    run_seeds(plan, SEEDS, &MIN_COVERAGE);
 }
 
 #[cfg(feature = "jobs")]
@@ -147,15 +162,24 @@ fn no_mix_of_faults_starts_a_tick_twice() {
         has_jobs: true,
         ..plan(seed)
     };
-    run_seeds(with_jobs, &[("ticks started", 16)]);
+    run_seeds(with_jobs, SEEDS, &[("ticks started", 16)]);
+}
+
+#[test]
+fn no_mix_of_faults_expires_an_entry_early() {
+    run_seeds(
+        |seed| plan(seed).with_expiry(),
+        SEEDS / 2,
+        &MIN_EXPIRY_COVERAGE,
+    );
 }
 
 /// Runs the configured seeds in parallel. `min_coverage` lists the minimum event counts per 16
 /// seeds.
-fn run_seeds(plan: impl Fn(u64) -> Plan + Sync, min_coverage: &[(&str, u64)]) {
+fn run_seeds(plan: impl Fn(u64) -> Plan + Sync, default_seeds: u64, min_coverage: &[(&str, u64)]) {
     init_logging();
     let first = from_env("RAFT_ONCE_SIM_FIRST", 0);
-    let seeds = from_env("RAFT_ONCE_SIM_SEEDS", SEEDS);
+    let seeds = from_env("RAFT_ONCE_SIM_SEEDS", default_seeds);
     let next = AtomicU64::new(first);
     let total: Mutex<BTreeMap<&'static str, u64>> = Mutex::default();
     let failed: Mutex<Vec<String>> = Mutex::default();
@@ -188,7 +212,7 @@ fn run_seeds(plan: impl Fn(u64) -> Plan + Sync, min_coverage: &[(&str, u64)]) {
         failed[0]
     );
     // Skip the coverage check when replaying one seed or running one shard of many.
-    if first == 0 && seeds >= SEEDS {
+    if first == 0 && seeds >= default_seeds {
         for (label, min_count) in min_coverage {
             let times = total.get(label).copied().unwrap_or_default();
             assert!(

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
 use rand::rngs::StdRng;
@@ -13,6 +13,7 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use super::client::{Client, SharedState, lock_state, run_watcher};
+use super::expiring::ExpiringClient;
 use super::leases;
 use super::plan::{NAMES, Plan};
 use super::polls::ScheduledCrash;
@@ -30,7 +31,7 @@ pub(super) const RECOVERY_TIMEOUT: Duration = Duration::from_secs(10);
 /// The maximum number of task polls before a scheduled crash.
 const CRASH_POLLS_MAX: u64 = 10_000;
 
-/// January 1, 2026, in milliseconds since the Unix epoch. No wall clock starts earlier.
+/// January 1, 2026, in milliseconds since the Unix epoch. A correct clock starts here.
 const EPOCH_MS: u64 = 1_767_225_600_000;
 
 /// The maximum clock skew of a machine, in hours.
@@ -63,7 +64,7 @@ pub(super) struct Voter {
     pub(super) backup: Option<SimDisk>,
     /// The voter's own disk while a substitute is in use.
     pub(super) detached: Option<DetachedDisk>,
-    clock: MachineClock,
+    pub(super) clock: MachineClock,
 }
 
 /// The kind of disk that stands in for a voter's own.
@@ -82,12 +83,28 @@ pub(super) struct DetachedDisk {
 
 /// A machine's clock skew, in milliseconds.
 #[derive(Default, Clone)]
-struct MachineClock(Arc<AtomicU64>);
+pub(super) struct MachineClock(Arc<AtomicI64>);
 
 impl MachineClock {
     fn set_hours(&self, hours: u64) {
-        self.0.store(hours * 3_600_000, Ordering::Relaxed);
+        self.set_ms(hours as i64 * 3_600_000);
     }
+
+    pub(super) fn set_ms(&self, skew_ms: i64) {
+        self.0.store(skew_ms, Ordering::Relaxed);
+    }
+}
+
+/// The state of the clock faults in a run with an expiring map.
+#[derive(Default)]
+pub(super) struct ClockFaults {
+    /// The clock that all observers share.
+    pub(super) observers: MachineClock,
+    /// The machine whose clock is wrong, if only one may be.
+    pub(super) wrong: Option<usize>,
+    /// When a voter's clock first went wrong.
+    pub(super) first_at: Option<Instant>,
+    pub(super) corrected_at: Option<Instant>,
 }
 
 pub(super) struct World {
@@ -110,6 +127,7 @@ pub(super) struct World {
     /// Membership changes in progress. `changed_at` is when the last one finished.
     pub(super) changes: JoinSet<bool>,
     pub(super) changed_at: Instant,
+    pub(super) clock_faults: ClockFaults,
 }
 
 pub(super) fn addr(n: usize) -> SocketAddr {
@@ -148,6 +166,7 @@ impl World {
             crashed: JoinSet::new(),
             changes: JoinSet::new(),
             changed_at: Instant::now(),
+            clock_faults: ClockFaults::default(),
             plan: plan.clone(),
         };
         world.reset_speeds();
@@ -167,13 +186,17 @@ impl World {
         let net = self.net.counts();
         let disks = self.voters.iter().map(|voter| voter.disk.changes());
         let faults: u64 = self.counts.values().sum();
-        let history = lock_state(&self.state).history.len() as u64;
+        let shared = lock_state(&self.state);
+        let history = (shared.history.len() + shared.expiring.history.len()) as u64;
         net.delivered + net.dropped + disks.sum::<u64>() + faults + history
     }
 
     /// Spawns the workloads of a newly started node.
-    fn spawn_workloads(&mut self, network: Network) -> Incarnation {
+    fn spawn_workloads(&mut self, network: Network, is_observer: bool) -> Incarnation {
         self.last_incarnation += 1;
+        if self.plan.expiry.is_some() {
+            return self.spawn_expiring_clients(network, is_observer);
+        }
         let number = self.last_incarnation;
         let state = &self.state;
         let mut clients = JoinSet::new();
@@ -234,6 +257,28 @@ impl World {
         }
     }
 
+    fn spawn_expiring_clients(&mut self, network: Network, is_observer: bool) -> Incarnation {
+        let mut clients = JoinSet::new();
+        for _ in 0..self.plan.clients_per_node {
+            let client = ExpiringClient {
+                state: self.state.clone(),
+                network: network.clone(),
+                rng: StdRng::from_seed(self.rng.random()),
+                started_at: self.started_at,
+                think_ms: self.plan.think_ms,
+                is_observer,
+            };
+            clients.spawn(client.run());
+        }
+        Incarnation {
+            number: self.last_incarnation,
+            network,
+            clients,
+            stream_tasks: JoinSet::new(),
+            crash: None,
+        }
+    }
+
     /// Makes a machine's clock jump.
     pub(super) fn jump_clock(&mut self, n: usize) {
         let hours = self.rng.random_range(0..CLOCK_HOURS_MAX);
@@ -256,7 +301,7 @@ impl World {
         let ahead_ms = clock.0.clone();
         let clock = move || {
             let ahead_ms = ahead_ms.load(Ordering::Relaxed);
-            EPOCH_MS + ahead_ms + started_at.elapsed().as_millis() as u64
+            EPOCH_MS.saturating_add_signed(ahead_ms) + started_at.elapsed().as_millis() as u64
         };
         Network::builder("simulated")
             .voters(voters)
@@ -283,18 +328,21 @@ impl World {
         }
         let network =
             started.map_err(|error| format!("voter {} failed to start: {error}", NAMES[n]))?;
-        let incarnation = self.spawn_workloads(network);
+        let incarnation = self.spawn_workloads(network, false);
         self.voters[n].incarnation = Some(incarnation);
         Ok(())
     }
 
     pub(super) async fn start_observer(&mut self) -> Result<(), String> {
-        let clock = MachineClock::default();
-        clock.set_hours(self.rng.random_range(0..CLOCK_HOURS_MAX));
+        let mut clock = self.clock_faults.observers.clone();
+        if self.plan.expiry.is_none() {
+            clock = MachineClock::default();
+            clock.set_hours(self.rng.random_range(0..CLOCK_HOURS_MAX));
+        }
         let started = self.node_builder("observer", &clock).start().await;
         let network = started.map_err(|error| format!("an observer failed to start: {error}"))?;
         self.set_latencies(None, network.local_addr());
-        let incarnation = self.spawn_workloads(network);
+        let incarnation = self.spawn_workloads(network, true);
         self.observers.push(incarnation);
         Ok(())
     }

@@ -9,6 +9,8 @@ mod check;
 mod cluster;
 #[cfg(all(test, feature = "own-tests"))]
 mod cross_check;
+#[cfg(test)]
+pub(crate) mod expiring;
 mod history;
 mod linearizability;
 mod lines;

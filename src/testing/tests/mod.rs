@@ -1,4 +1,5 @@
 //! Unit tests of `testing`.
 
 mod check;
+mod expiring;
 mod lines;
