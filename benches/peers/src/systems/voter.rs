@@ -27,6 +27,7 @@ pub async fn run(args: &[String]) -> Result<()> {
     let network = Network::builder("peers")
         .voters(voters.map(|(name, addr)| (*name, addr.clone())))
         .name(name)
+        .secret("a secret of this benchmark")
         .data_dir(folder)
         .start()
         .await;

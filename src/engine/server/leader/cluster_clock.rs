@@ -36,7 +36,8 @@ pub(crate) const SKEW_MS_MAX: u64 = 60_000;
 pub(crate) struct ClusterClock {
     clock: Clock,
     last_sample: Mutex<Option<ClockSample>>,
-    last_readings: Mutex<Option<QuorumReadings>>,
+    /// The last readings, and the voters of which they are a quorum.
+    last_readings: Mutex<Option<(QuorumReadings, Vec<NodeId>)>>,
     /// Notified when the local clock has jumped since the last comparison.
     jumped: Arc<Notify>,
 }
@@ -97,7 +98,7 @@ impl ClusterClock {
     /// Returns the stricter bounds by which map entries expire: see `time_bounds`. Like `now_ms`,
     /// it returns `None` until the clocks have been compared.
     pub(super) fn bounds(&self) -> Option<TimeBounds> {
-        let readings = (*lock(&self.last_readings))?;
+        let readings = lock(&self.last_readings).as_ref()?.0;
         let bounds = readings.bounds(self.clock.now_ms());
         if bounds.is_none() {
             self.jumped.notify_one();
@@ -211,16 +212,21 @@ async fn sync_clock(server: &Server) -> Option<i64> {
     let members = voter.raft.status().borrow().members.clone();
     let voters: Vec<NodeId> = members.target_voters().map(|member| member.id).collect();
     let others = voters.iter().filter(|id| **id != server.local_id);
+    let cluster_clock = &voter.leader.clock;
+    // A quorum of the previous voters may have been a single clock.
+    lock(&cluster_clock.last_readings).take_if(|(_, previous)| *previous != voters);
     let local = ClockReading::local(server.clock.now_ms());
     let measurements = join_all(others.map(|id| measure_offset(server, *id))).await;
-    let (mut offsets_ms, readings): (Vec<_>, _) = measurements.into_iter().flatten().unzip();
+    let (mut offsets_ms, mut readings): (Vec<_>, Vec<_>) =
+        measurements.into_iter().flatten().unzip();
+    readings.extend(voters.contains(&server.local_id).then_some(local));
     offsets_ms.push(0);
-    let cluster_clock = &voter.leader.clock;
     let is_quorum = !voters.is_empty() && offsets_ms.len() > voters.len() / 2;
-    is_quorum.then(|| {
-        *lock(&cluster_clock.last_readings) = Some(QuorumReadings::new(local, readings));
-        cluster_clock.record_offsets(offsets_ms)
-    })
+    if readings.len() > voters.len() / 2 {
+        let readings = QuorumReadings::new(local, readings);
+        *lock(&cluster_clock.last_readings) = Some((readings, voters));
+    }
+    is_quorum.then(|| cluster_clock.record_offsets(offsets_ms))
 }
 
 /// Measures how far another voter's clock is ahead, assuming symmetric latency (Cristian's
@@ -336,6 +342,20 @@ mod tests {
         local.store(START_MS + SKEW_MS_MAX, Ordering::Relaxed);
         assert_eq!(cluster_clock.now_ms(), Some(START_MS + SKEW_MS_MAX));
         assert_eq!(cluster_clock.latest_ms(), cluster_clock.now_ms());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn bounds_outlast_a_failed_sync_only_while_the_voters_are_the_same() {
+        let voters = TunedCluster::voters("abc").await;
+        let server = voters.server('a');
+        let cluster_clock = &server.voter.get().unwrap().leader.clock;
+        voters.isolate('a');
+        assert_eq!(sync_clock(server).await, None);
+        assert!(cluster_clock.bounds().is_some());
+        // As if the readings were from before the cluster grew.
+        lock(&cluster_clock.last_readings).as_mut().unwrap().1 = vec![server.local_id];
+        assert_eq!(sync_clock(server).await, None);
+        assert_eq!(cluster_clock.bounds(), None);
     }
 
     #[tokio::test(start_paused = true)]

@@ -52,9 +52,9 @@ pub(super) struct QuorumReadings {
 }
 
 impl QuorumReadings {
-    /// Selects the middle readings. `local` must have been taken before the others were requested.
+    /// Selects the middle ones of a quorum's `readings`, which must not be empty. `local` must have
+    /// been taken before the others were requested, and is among them if this node is a voter.
     pub(super) fn new(local: ClockReading, mut readings: Vec<ClockReading>) -> Self {
-        readings.push(local);
         let now = Instant::now();
         readings.sort_by_key(|reading| reading.earliest_ms(now));
         let early = readings[(readings.len() - 1) / 2];
@@ -86,8 +86,9 @@ mod tests {
     const NOW: u64 = 1_000_000_000;
 
     fn readings(local_ms: u64, others_ms: &[u64]) -> QuorumReadings {
+        let local = ClockReading::local(local_ms);
         let others = others_ms.iter().copied().map(ClockReading::local);
-        QuorumReadings::new(ClockReading::local(local_ms), others.collect())
+        QuorumReadings::new(local, others.chain([local]).collect())
     }
 
     fn bounds(readings: &QuorumReadings, local_ms: u64) -> Option<(u64, u64)> {
@@ -121,7 +122,7 @@ mod tests {
             sent_at: local.sent_at,
             received_at: Instant::now(),
         };
-        let readings = QuorumReadings::new(local, vec![slow, slow]);
+        let readings = QuorumReadings::new(local, vec![local, slow, slow]);
         tokio::time::advance(Duration::from_millis(700)).await;
         assert_eq!(bounds(&readings, 1_000), Some((NOW + 700, NOW + 1_002)));
     }
