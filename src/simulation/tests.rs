@@ -152,7 +152,7 @@ fn slow_cluster_is_repaired_in_seed_465() {
 
 #[test]
 fn no_mix_of_faults_breaks_a_guarantee() {
-    run_seeds(plan, SEEDS, &MIN_COVERAGE);
+    run_seeds(plan, 1, &MIN_COVERAGE);
 }
 
 #[cfg(feature = "jobs")]
@@ -162,24 +162,20 @@ fn no_mix_of_faults_starts_a_tick_twice() {
         has_jobs: true,
         ..plan(seed)
     };
-    run_seeds(with_jobs, SEEDS, &[("ticks started", 16)]);
+    run_seeds(with_jobs, 1, &[("ticks started", 16)]);
 }
 
 #[test]
 fn no_mix_of_faults_expires_an_entry_early() {
-    run_seeds(
-        |seed| plan(seed).with_expiry(),
-        SEEDS / 2,
-        &MIN_EXPIRY_COVERAGE,
-    );
+    run_seeds(|seed| plan(seed).with_expiry(), 2, &MIN_EXPIRY_COVERAGE);
 }
 
-/// Runs the configured seeds in parallel. `min_coverage` lists the minimum event counts per 16
-/// seeds.
-fn run_seeds(plan: impl Fn(u64) -> Plan + Sync, default_seeds: u64, min_coverage: &[(&str, u64)]) {
+/// Runs the configured number of seeds, divided by `divisor`, in parallel. `min_coverage` lists the
+/// minimum event counts per 16 seeds.
+fn run_seeds(plan: impl Fn(u64) -> Plan + Sync, divisor: u64, min_coverage: &[(&str, u64)]) {
     init_logging();
     let first = from_env("RAFT_ONCE_SIM_FIRST", 0);
-    let seeds = from_env("RAFT_ONCE_SIM_SEEDS", default_seeds);
+    let seeds = from_env("RAFT_ONCE_SIM_SEEDS", SEEDS).div_ceil(divisor);
     let next = AtomicU64::new(first);
     let total: Mutex<BTreeMap<&'static str, u64>> = Mutex::default();
     let failed: Mutex<Vec<String>> = Mutex::default();
@@ -212,7 +208,7 @@ fn run_seeds(plan: impl Fn(u64) -> Plan + Sync, default_seeds: u64, min_coverage
         failed[0]
     );
     // Skip the coverage check when replaying one seed or running one shard of many.
-    if first == 0 && seeds >= default_seeds {
+    if first == 0 && seeds >= SEEDS / divisor {
         for (label, min_count) in min_coverage {
             let times = total.get(label).copied().unwrap_or_default();
             assert!(
