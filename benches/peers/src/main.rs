@@ -183,7 +183,7 @@ async fn measure(options: &Options, isolated: bool) -> Result<ExitCode> {
 fn time_limit(options: &Options, workload: &str, elapsed: Duration) -> Duration {
     if workload == "steady" {
         let steady = options.plan().steady;
-        steady.interval * steady.intervals + TIME_LIMIT
+        2 * steady.interval * steady.intervals + TIME_LIMIT
     } else if !options.sizes.is_empty() {
         TIME_LIMIT_OF_CUSTOM
     } else if options.quick {

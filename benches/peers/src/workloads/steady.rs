@@ -23,6 +23,8 @@ use crate::systems::raft_once::{Client, RaftOnce};
 const IN_FLIGHT_MAX: usize = 100_000;
 /// Growth is reported from the end of this interval on.
 const WARM_UP_INTERVALS: usize = 5;
+/// The plain map only provides the baseline latency, which includes its snapshots by then.
+const PLAIN_INTERVALS_MAX: u32 = 2;
 
 type Figure = fn(&Footprint) -> u64;
 
@@ -50,29 +52,27 @@ struct Interval {
 
 pub async fn measure(run: &mut Run) -> Result<Vec<Section>> {
     let plan = run.plan.steady;
-    let stores = [Store::ExpiringMap(plan.ttl), Store::RandomMap];
-    let mut expiring = RaftOnce::start(run.folder("expiring")).await?;
-    let mut plain = RaftOnce::start(run.folder("plain")).await?;
-    for (cluster, store) in [&mut expiring, &mut plain].into_iter().zip(stores) {
-        cluster
-            .claim_in(store, Client::Observer, run.warm_up(1))
-            .await?;
-    }
+    let expiring = load(run, plan, Store::ExpiringMap(plan.ttl)).await?;
+    let intervals = plan.intervals.min(PLAIN_INTERVALS_MAX);
+    let plain = load(run, Steady { intervals, ..plan }, Store::RandomMap).await?;
+    Ok(vec![section(plan, &expiring, &plain)])
+}
+
+/// Runs the load on a new cluster.
+async fn load(run: &mut Run, plan: Steady, store: Store) -> Result<Vec<Interval>> {
+    let mut cluster = RaftOnce::start(run.folder("steady")).await?;
+    let warm_up = run.warm_up(1);
+    cluster.claim_in(store, Client::Observer, warm_up).await?;
     let per_interval = u64::from(plan.claims_per_second) * plan.interval.as_secs();
-    let first = run.numbers(per_interval * u64::from(plan.intervals));
     let schedule = Schedule {
         plan,
-        first,
+        first: run.numbers(per_interval * u64::from(plan.intervals)),
         per_interval,
         start: Instant::now(),
     };
-    let found = tokio::try_join!(
-        schedule.run(&expiring, stores[0]),
-        schedule.run(&plain, stores[1]),
-    )?;
-    expiring.stop().await;
-    plain.stop().await;
-    Ok(vec![section(plan, &found.0, &found.1)])
+    let intervals = schedule.run(&cluster, store).await?;
+    cluster.stop().await;
+    Ok(intervals)
 }
 
 #[derive(Clone, Copy)]
@@ -189,9 +189,10 @@ fn summary(expiring: &[Interval], plain: &[Interval]) -> Table {
             )
         };
         let what = format!("{name} of a voter, peak up to minute {WARM_UP_INTERVALS}; afterwards");
+        let none = || "-".to_owned();
         table
             .rows
-            .push(vec![what, growth(expiring), growth(plain), "-".into()]);
+            .push(vec![what, growth(expiring), none(), none()]);
     }
     table
 }
@@ -219,7 +220,7 @@ fn by_interval(map: &str, intervals: &[Interval], baseline: Option<&[Interval]>)
             format::count(interval.failed),
             own.shown(),
         ]);
-        row.extend(baseline.map(|baseline| own.ratio_to(&p99(&baseline[index..=index]))));
+        row.extend(baseline.map(|baseline| own.ratio_to(&p99(baseline))));
         table.rows.push(row);
     }
     table
@@ -231,14 +232,14 @@ fn section(plan: Steady, expiring: &[Interval], plain: &[Interval]) -> Section {
         text: format!(
             "An observer starts {} claims per second for {} s, whether or not earlier ones have \
              completed, with random keys of 32 hex digits and random {VALUE_BYTES}-byte values. \
-             Latency counts from the scheduled start, and includes failed claims. One cluster has \
-             a map with a TTL of {} s, and another a plain map. **Both clusters run at the same \
-             time** on the same cores and disk, so a burst of work in one can delay the other.\n\n\
+             Latency counts from the scheduled start, and includes failed claims. The map has \
+             a TTL of {} s. Afterward, a new cluster gets the same load on a plain map for {} s.\n\n\
              Sizes are those of the three voters at the end of each minute, on disk as `du` counts \
              them. CPU is that of all three, as a share of one core.",
             format::count(plan.claims_per_second as usize),
             format::count((plan.interval * plan.intervals).as_secs() as usize),
             plan.ttl.as_secs(),
+            plan.interval.as_secs() * plain.len() as u64,
         ),
         tables: vec![
             summary(expiring, plain),
