@@ -53,12 +53,12 @@ impl BlockWriter {
 }
 
 fn shared_prefix(a: &[u8], b: &[u8]) -> usize {
-    a.iter().zip(b).take_while(|(a, b)| a == b).count()
+    a.iter().zip(b).take_while(|(x, y)| x == y).count()
 }
 
 fn shared_suffix(a: &[u8], b: &[u8]) -> usize {
     let pairs = a.iter().rev().zip(b.iter().rev());
-    pairs.take_while(|(a, b)| a == b).count()
+    pairs.take_while(|(x, y)| x == y).count()
 }
 
 fn write_length(bytes: &mut Vec<u8>, mut length: usize) {
