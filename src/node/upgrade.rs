@@ -129,7 +129,21 @@ fn has_tried_all_voters(network: &Network) -> bool {
 }
 
 pub(super) async fn finalize(network: &Network) -> Result<UpgradeStatus, UpgradeError> {
-    let status = status(network).await?;
+    let before = require_all_upgraded(status(network).await?)?;
+    if !before.can_finalize() {
+        return Ok(before);
+    }
+    let after = request(network, MembersRequest::RaiseLevel).await?;
+    // The leader raises nothing if a voter has disconnected or been rolled back in the meantime.
+    if after.level > before.level {
+        Ok(after)
+    } else {
+        require_all_upgraded(after)
+    }
+}
+
+/// Fails if a voter is unreachable or runs an older release.
+fn require_all_upgraded(status: UpgradeStatus) -> Result<UpgradeStatus, UpgradeError> {
     let owned = |names: Vec<&str>| names.into_iter().map(String::from).collect();
     if !status.missing().is_empty() {
         return Err(UpgradeError::Missing(owned(status.missing())));
@@ -137,11 +151,7 @@ pub(super) async fn finalize(network: &Network) -> Result<UpgradeStatus, Upgrade
     if !status.outdated().is_empty() {
         return Err(UpgradeError::Outdated(owned(status.outdated())));
     }
-    if status.can_finalize() {
-        request(network, MembersRequest::RaiseLevel).await
-    } else {
-        Ok(status)
-    }
+    Ok(status)
 }
 
 async fn request(
