@@ -137,8 +137,9 @@ async fn partial_frame_is_charged_and_excess_is_rejected_immediately() {
     target.close().await;
 }
 
-/// Spawns a UDP proxy to `target` that forwards only the dialer's first packet, and one more after
-/// a Retry. This stalls the handshake, which is counted in `started` once the acceptor responds.
+/// Spawns a UDP proxy to `target` that forwards the dialer's packets until the acceptor responds
+/// with anything but a Retry. This stalls the handshake, which is then counted in `started`.
+/// Retransmissions pass until then, because a busy machine drops datagrams even on loopback.
 async fn spawn_stalling_proxy(target: SocketAddr, started: Arc<AtomicUsize>) -> SocketAddr {
     let local = SocketAddr::from(([127, 0, 0, 1], 0));
     let near = tokio::net::UdpSocket::bind(local).await.unwrap();
@@ -146,20 +147,19 @@ async fn spawn_stalling_proxy(target: SocketAddr, started: Arc<AtomicUsize>) -> 
     let addr = near.local_addr().unwrap();
     tokio::spawn(async move {
         let (mut packet, mut response) = (vec![0; 2_048], vec![0; 2_048]);
-        let (mut may_pass, mut dialer, mut is_counted) = (true, None, false);
+        let (mut dialer, mut is_stalled) = (None, false);
         loop {
             tokio::select! {
                 Ok((bytes, from)) = near.recv_from(&mut packet) => {
                     dialer = Some(from);
-                    if std::mem::take(&mut may_pass) {
+                    if !is_stalled {
                         let _ = far.send_to(&packet[..bytes], target).await;
                     }
                 }
                 Ok((bytes, _)) = far.recv_from(&mut response) => {
                     // A long header of type 3 is a retry.
                     let is_retry = response[0] & 0xf0 == 0xf0;
-                    may_pass |= is_retry;
-                    if !is_retry && !std::mem::replace(&mut is_counted, true) {
+                    if !is_retry && !std::mem::replace(&mut is_stalled, true) {
                         started.fetch_add(1, Ordering::Relaxed);
                     }
                     if let Some(dialer) = dialer {
