@@ -5,7 +5,7 @@ use std::time::Duration;
 use openraft::{Config, SnapshotPolicy};
 
 /// How many log entries are retained behind the last snapshot, so that a briefly absent follower
-/// catches up from the log. It is also the number of new entries that triggers a snapshot.
+/// catches up from the log. It is also the most new entries before a snapshot is triggered.
 pub(crate) const LOG_ENTRIES_KEPT: u64 = 50_000;
 
 /// The log size that triggers a snapshot and compaction, regardless of the number of entries.
@@ -39,6 +39,10 @@ const QUEUED_TICKS_MAX: u64 = 1 << 20;
 /// The pipeline depth per follower. A deeper pipeline only costs memory, because entries that
 /// arrive meanwhile are batched into the next request.
 pub(super) const APPENDS_IN_FLIGHT_MAX: usize = 3;
+
+/// The longest that a proposal waits for an earlier batch to commit. On slower links and disks,
+/// batches follow each other at this interval and are pipelined.
+pub(super) const BATCH_DELAY_MAX: Duration = Duration::from_millis(2);
 
 /// How long a commit notification is delayed so that it can piggyback on the next entries. Without
 /// further writes, followers apply an entry this much later. Linearizable reads are not delayed,

@@ -2,8 +2,8 @@
 //! order.
 //!
 //! ```text
-//! server -> Raft::write -> log_store (append, fsync) -> peers (replicate)
-//!                              quorum -> state_store (apply) -> reply
+//! server -> Raft::write -> proposals (batch) -> log_store (append, fsync) -> peers (replicate)
+//!                                                   quorum -> state_store (apply) -> reply
 //! ```
 //!
 //! Start reading at `Raft::start`. No other module depends on openraft. The timeouts are in
@@ -28,6 +28,7 @@ mod membership_reconciler;
 mod messages;
 mod offline;
 mod peers;
+mod proposals;
 mod replication_gate;
 mod runtime;
 mod serve;
@@ -49,7 +50,7 @@ use openraft::errors::{ClientWriteError, RaftError};
 use openraft::impls::ProgressResponder;
 use openraft_rt::Instant as _;
 use tokio::runtime::Handle;
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
@@ -76,6 +77,7 @@ use election::ElectionTimer;
 use log_filter::LogFilter;
 use log_store::LogStore;
 use messages::{RaftRequest, RaftResponse};
+use proposals::Proposal;
 use replication_gate::ReplicationGate;
 use state_store::StateStore;
 
@@ -93,6 +95,7 @@ pub(crate) struct Raft {
     pub(crate) log: Log,
     election: Arc<ElectionTimer>,
     links: Arc<Links>,
+    proposals: mpsc::Sender<Proposal>,
     applied: watch::Receiver<u64>,
     status: watch::Receiver<RaftStatus>,
     blocking: BlockingPool,
@@ -187,6 +190,7 @@ impl Raft {
             .map_err(|error| to_error(&error))?;
         let (status, publish_status) = status::watch(core.clone());
         tokio::spawn(publish_status);
+        let (proposals, queued_proposals) = proposals::queue();
         let this = Arc::new(Self {
             local_id,
             core,
@@ -194,6 +198,7 @@ impl Raft {
             log,
             election: election.clone(),
             links,
+            proposals,
             applied,
             status,
             blocking,
@@ -203,7 +208,7 @@ impl Raft {
             core_stopped: CancellationToken::new(),
             log_filter,
         });
-        this.spawn_background_tasks(election, gate, timing);
+        this.spawn_background_tasks(election, gate, timing, queued_proposals);
         Ok(this)
     }
 
@@ -214,9 +219,11 @@ impl Raft {
         election: Arc<ElectionTimer>,
         gate: ReplicationGate,
         timing: Timing,
+        queued_proposals: mpsc::Receiver<Proposal>,
     ) {
         let weak = || Arc::downgrade(self);
         tokio::spawn(self.log_filter.run(status::run_core_monitor(weak())));
+        tokio::spawn(proposals::run_proposer(weak(), queued_proposals));
         tokio::spawn(snapshots::run_snapshot_policy(weak(), gate.clone()));
         tokio::spawn(membership_reconciler::run_membership_reconciler(weak()));
         tokio::spawn(election::run_election_timer(weak(), election));
@@ -284,16 +291,14 @@ impl Raft {
     pub(crate) async fn write(&self, command: Payload) -> Result<Reply, WriteError> {
         let started_at = Instant::now();
         let (responder, completion) = ProgressResponder::complete_only();
-        let send = |core: OpenRaft| async move {
-            let sent = core.client_write_ff(command, Some(responder)).await;
-            sent.map_err(RaftError::Fatal)
+        let proposal = Proposal::Awaited(command, responder);
+        let commit = async {
+            self.proposals.send(proposal).await.ok()?;
+            completion.await.ok()
         };
-        let sent = self.call(send).await;
-        write_result(sent)?;
-        // Only the submission needs `CoreCall`; waiting for the result is safe to cancel.
         let outcome = tokio::select! {
             biased;
-            result = completion => result.ok(),
+            result = commit => result,
             () = self.core_stopped.cancelled() => None,
         };
         let outcome = outcome.map(|result| result.map_err(RaftError::APIError));
@@ -304,9 +309,8 @@ impl Raft {
 
     /// Appends a command if this voter is the leader in `term`, without waiting for it to commit.
     pub(crate) async fn append_in_term(&self, term: u64, command: Payload) {
-        let append = |core: OpenRaft| async move { core.write(command).with_leader(term).await };
-        // An error means that the core has stopped.
-        let _ = self.call(append).await;
+        // An error means that this voter has stopped.
+        let _ = self.proposals.send(Proposal::InTerm(command, term)).await;
     }
 
     /// Runs the ReadIndex protocol: returns the index that a voter must apply before it serves a

@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use openraft::alias::{
     CommittedLeaderIdOf, EntryOf, LogIdOf, SnapshotMetaOf, SnapshotOf, StoredMembershipOf, VoteOf,
+    WriteResponderOf,
 };
 use openraft::{EntryPayload, Membership};
 
@@ -31,6 +32,7 @@ openraft::declare_raft_types!(
 );
 
 pub(super) type RaftEntry = EntryOf<Types>;
+pub(super) type Responder = WriteResponderOf<Types>;
 pub(super) type LogId = LogIdOf<Types>;
 pub(super) type RaftVote = VoteOf<Types>;
 pub(super) type StoredMembership = StoredMembershipOf<Types>;
