@@ -1,8 +1,10 @@
-//! Snapshot and log compaction policy. openraft triggers snapshots by entry count; this adds
-//! triggers for log size and idleness.
+//! Snapshot and log compaction policy. openraft triggers a snapshot at a fixed entry count; this
+//! adds staggered triggers below that count and for the memtable, and triggers for log size and
+//! idleness.
 //!
 //! Invariant: the log is purged only up to a state that is durable.
 
+use std::ops::Range;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -11,10 +13,12 @@ use tokio::time::{Instant, sleep};
 
 use super::Raft;
 use super::blocking::BlockingPool;
-use super::config::{IDLE_SNAPSHOT_DELAY, LOG_BYTES_KEPT};
+use super::config::{IDLE_SNAPSHOT_DELAY, LOG_BYTES_KEPT, LOG_ENTRIES_KEPT};
 use super::replication_gate::ReplicationGate;
 use super::state_store::persist;
+use super::types::LogId;
 use crate::engine::storage::VoterState;
+use crate::id::NodeId;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -69,12 +73,33 @@ pub(super) async fn run_snapshot_policy(raft: Weak<Raft>, gate: ReplicationGate)
         // The first snapshot records the voters. Without it, the disk of a single-voter cluster
         // looks new.
         let is_first = metrics.snapshot.is_none();
-        if metrics.last_applied > metrics.snapshot && (is_idle || is_due || is_first) {
+        let index = |id: Option<LogId>| id.map_or(0, |id| id.index());
+        let is_filling = has_many_changes(
+            raft.local_id,
+            index(metrics.snapshot)..index(metrics.last_applied),
+            state.memtable_percent(),
+        );
+        // openraft ignores a trigger while it builds a snapshot.
+        let is_needed = is_idle || is_due || is_first || is_filling;
+        if metrics.last_applied > metrics.snapshot && is_needed {
             let _ = raft
                 .call(|core| async move { core.trigger().snapshot().await })
                 .await;
         }
     }
+}
+
+/// Returns whether the entries since the last snapshot, or their rows, are enough for the next one.
+///
+/// All voters apply the same entries, so with equal thresholds they would all flush at once and no
+/// quorum would be fast. Each therefore draws its own for each snapshot, as in ZooKeeper: 75 to
+/// 100% of the entries, and 50 to 75% of the memtable, whose rest takes the writes during the flush.
+fn has_many_changes(voter: NodeId, unsaved: Range<u64>, memtable_percent: u64) -> bool {
+    // Fibonacci hashing, which needs no state and is the same in every run of a simulation.
+    let hash = (voter.as_u64() ^ unsaved.start).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+    let jitter = (hash >> 32) % 26;
+    let entries = unsaved.end.saturating_sub(unsaved.start);
+    entries >= LOG_ENTRIES_KEPT / 100 * (75 + jitter) || memtable_percent >= 50 + jitter
 }
 
 /// Runs steps of the state's background work, and returns whether some may remain. Each step is a
@@ -98,4 +123,22 @@ async fn check_free_space(raft: &Raft) {
     state.before_sync().await;
     // An error means that the state is closed or has failed.
     let _ = raft.blocking.run(move || state.check_free_space()).await;
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    #[test]
+    fn thresholds_differ_between_voters_and_leave_room_in_the_memtable() {
+        let thresholds = (1..=200).map(|id| {
+            let is_due =
+                |entries, percent| has_many_changes(NodeId::from_u64(id), 7..7 + entries, percent);
+            assert!(!is_due(LOG_ENTRIES_KEPT * 3 / 4 - 1, 0) && is_due(LOG_ENTRIES_KEPT, 0));
+            (0..100).find(|percent| is_due(1, *percent)).unwrap()
+        });
+        assert_eq!(thresholds.collect::<BTreeSet<_>>(), (50..=75).collect());
+    }
 }

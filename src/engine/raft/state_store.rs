@@ -146,7 +146,7 @@ pub(super) fn apply(
                 let mut reply =
                     state_machine::apply(&mut rows, version, &command).map_err(io::Error::other)?;
                 // Thousands of replies may carry the same large value, so they share one copy.
-                if let Some(record) = &mut reply.record {
+                if let (Some(record), Some(_)) = (&mut reply.record, &responder) {
                     let interned = records.entry(record.version);
                     *record = interned.or_insert_with(|| record.clone()).clone();
                 }

@@ -1,13 +1,13 @@
-//! Tests a single voter without a server: snapshots, disk accounting and shutdown.
+//! Tests a single voter without a server: batching, snapshots, disk accounting and shutdown.
 
 use std::future::pending;
 use std::time::Duration;
 
 use futures::future::try_join_all;
 use tokio::sync::oneshot;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
-use super::super::config::{IDLE_SNAPSHOT_DELAY, LOG_BYTES_KEPT};
+use super::super::config::{BATCH_DELAY_MAX, IDLE_SNAPSHOT_DELAY, LOG_BYTES_KEPT};
 use super::super::core_call::CoreCall;
 use super::super::{Raft, RaftParts, Timing};
 use super::voters::{applied, durable, set, voter, voters};
@@ -37,6 +37,48 @@ async fn single_voter(config: StateConfig) -> (Arc<Raft>, SimDisk, SimCluster) {
     raft.initialize(members).await.unwrap();
     sleep(2 * SECOND).await;
     (raft, sim, machines)
+}
+
+#[tokio::test(start_paused = true)]
+async fn sequential_writes_are_not_delayed() {
+    let (raft, _, _machines) = single_voter(StateConfig::default()).await;
+    let started_at = Instant::now();
+    for _ in 0..10 {
+        raft.write(set(0, vec![7])).await.unwrap();
+    }
+    assert_eq!(started_at.elapsed(), Duration::ZERO);
+}
+
+#[tokio::test(start_paused = true)]
+async fn proposals_wait_briefly_for_an_uncommitted_batch() {
+    let (raft, disk, _machines) = single_voter(StateConfig::default()).await;
+    let term = raft.status().borrow().term;
+    let last_index = || raft.log.last().unwrap().index;
+    let before = last_index();
+    disk.hold_syncs();
+    for _ in 0..3 {
+        raft.append_in_term(term, set(0, vec![7])).await;
+        // Lets all other tasks run without advancing the time.
+        for _ in 0..100 {
+            tokio::task::yield_now().await;
+        }
+        assert_eq!(last_index(), before + 1);
+    }
+    sleep(2 * BATCH_DELAY_MAX).await;
+    assert_eq!(last_index(), before + 3);
+}
+
+#[tokio::test(start_paused = true)]
+async fn snapshot_is_taken_before_the_memtable_is_full() {
+    let config = StateConfig {
+        memtable_bytes_max: 10_000,
+        ..StateConfig::default()
+    };
+    let (raft, _, _machines) = single_voter(config).await;
+    raft.write(set(0, vec![7; 8_000])).await.unwrap();
+    assert!(!raft.state.is_full());
+    sleep(2 * SECOND).await;
+    assert_eq!(durable(&raft), Some(applied(&raft)));
 }
 
 #[tokio::test(start_paused = true)]

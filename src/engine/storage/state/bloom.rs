@@ -7,8 +7,9 @@ use std::hash::{DefaultHasher, Hasher};
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
-/// Gives each stage a false-positive rate of about 1%.
-const BITS_PER_KEY: usize = 10;
+/// Gives each stage a false-positive rate of about 0.15%. The rates of all stages add up, and a false
+/// positive costs a read from redb.
+const BITS_PER_KEY: usize = 16;
 const PROBES: usize = 6;
 
 /// All bits of a key lie in one block, which is the size of a CPU cache line.
@@ -18,7 +19,7 @@ const BLOCK_WORDS: usize = 8;
 const FIRST_STAGE_KEYS: usize = 1 << 16;
 const STAGES: usize = 8;
 
-/// The total capacity, which takes 21 MB. Beyond it, every lookup goes to redb.
+/// The total capacity, which takes 33 MB. Beyond it, every lookup goes to redb.
 pub(super) const KEYS_MAX: usize = FIRST_STAGE_KEYS * ((1 << STAGES) - 1);
 
 #[derive(Default)]
@@ -100,7 +101,7 @@ mod tests {
             .filter(|n| !filter.is_absent(&key(*n)))
             .count();
         assert!(
-            false_positives < count as usize / 25,
+            false_positives < count as usize / 200,
             "{false_positives} of {count}"
         );
         filter.count.store(KEYS_MAX + 1, Ordering::Relaxed);

@@ -127,7 +127,7 @@ impl StateDatabase {
     /// Commits a batch that ends at `at` to the memtable.
     pub(super) fn commit(
         &self,
-        changes: RowChanges,
+        changes: &RowChanges,
         at: LogPosition,
         new_membership: Option<&[u8]>,
     ) -> Result<(), StorageError> {
@@ -139,9 +139,8 @@ impl StateDatabase {
         })
     }
 
-    /// Returns whether the memtable exceeds its limit and must be flushed.
-    pub(super) fn is_full(&self) -> bool {
-        lock(&self.current).memtable.bytes() > self.config.memtable_bytes_max
+    pub(super) fn memtable_bytes(&self) -> usize {
+        lock(&self.current).memtable.bytes()
     }
 
     /// Returns a consistent view of the state: the memtable and the redb snapshot beneath it.

@@ -30,28 +30,26 @@ pub(super) fn write_memtable(
     if let Some(membership) = &changes.membership {
         meta.insert(MEMBERSHIP, &**membership)?;
     }
-    if let Some(level_row) = changes
-        .get(&level::key())
-        .and_then(|row| row.value.as_ref())
-    {
+    if let Some(level_row) = changes.get(&level::key()).and_then(|row| row.value) {
         raise_format(&mut meta, level_row)?;
     }
     let has_compact_batches = is_compact(&meta)?;
     drop(meta);
 
-    let changed_rows = changes.rows();
-    let versions = changed_rows.iter().map(|(_, row)| row.version);
+    let changed_rows: Vec<_> = changes.rows_from(&[]).collect();
+    let versions = changed_rows.iter().map(|row| row.version);
     let ends = batch_ends(versions.collect(), at.index, batch_rows)?;
     // Each row belongs to the first batch that does not end before its change.
     let batch_of = |version| ends.partition_point(|end| *end < version);
     let mut batches = vec![Vec::new(); ends.len()];
-    let row_changes = changed_rows.into_iter().map(|(key, changed)| {
+    let row_changes = changed_rows.into_iter().map(|changed| {
+        let key = changed.key;
         let batch = batch_of(changed.version);
-        batches[batch].push(key.as_slice());
+        batches[batch].push(key);
         if changed.value.is_some() {
             writer.key_filters.insert(key);
         }
-        let row = changed.value.as_deref().map(|value| (ends[batch], value));
+        let row = changed.value.map(|value| (ends[batch], value));
         RowChange { key, row }
     });
     layout::write_rows(transaction, row_changes)?;

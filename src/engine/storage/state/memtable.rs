@@ -1,34 +1,23 @@
-//! The memtable: committed changes that are not yet in redb, as a stack of copy-on-write layers.
+//! The memtable: committed changes that are not yet in redb, as a stack of immutable [runs](Run)
+//! that are merged by size (size-tiered compaction).
 //!
 //! It is flushed in one transaction with the next Raft snapshot, because flushing a single batch
 //! would dirty almost as many B-tree pages as flushing many.
 
-use std::collections::BTreeMap;
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BinaryHeap};
 use std::sync::Arc;
 
+use super::run::{self, ChangedRow, Run};
 use crate::engine::state_machine::KeyRange;
 use crate::engine::storage::LogPosition;
 use crate::engine::storage::error::StorageError;
 
-/// The approximate memory that a row takes besides its key and value.
-const ROW_OVERHEAD_BYTES: usize = 100;
+/// No merge produces a larger run, which bounds how long it delays a commit.
+const RUN_BYTES_MAX: usize = 4 * 1024 * 1024;
 
-/// Changed rows by key.
-pub(super) type RowChanges = BTreeMap<Vec<u8>, ChangedRow>;
-
-#[derive(Clone)]
-pub(super) struct ChangedRow {
-    /// `None` is a tombstone.
-    pub(super) value: Option<Vec<u8>>,
-    /// The last index of the commit that last changed the row, or 0 before the commit.
-    pub(super) version: u64,
-}
-
-impl ChangedRow {
-    pub(super) fn new(value: Option<Vec<u8>>) -> Self {
-        Self { value, version: 0 }
-    }
-}
+/// The uncommitted changes of a batch by key. `None` is a tombstone.
+pub(super) type RowChanges = BTreeMap<Vec<u8>, Option<Vec<u8>>>;
 
 /// The effect of the log entries that are not yet in redb. A clone is an immutable snapshot that
 /// shares the rows.
@@ -38,89 +27,72 @@ pub(super) struct Memtable {
     pub(super) at: Option<LogPosition>,
     /// The latest membership, if it has changed.
     pub(super) membership: Option<Arc<[u8]>>,
-    /// Oldest first. A later layer shadows the same key in earlier ones.
-    layers: Vec<Arc<RowChanges>>,
-    /// The number of leading layers that are being flushed.
-    frozen_layers: usize,
-    bytes: usize,
+    /// Oldest first. A later run shadows the same key in earlier ones.
+    runs: Arc<Vec<Arc<Run>>>,
+    /// The number of leading runs that are being flushed.
+    frozen_runs: usize,
 }
 
 impl Memtable {
     /// Adds the changes of a batch that ends at `at`.
     pub(super) fn add(
         &mut self,
-        mut changes: RowChanges,
+        changes: &RowChanges,
         at: LogPosition,
         new_membership: Option<&[u8]>,
     ) {
-        for (key, row) in &mut changes {
-            row.version = at.index;
-            self.bytes += ROW_OVERHEAD_BYTES + key.len() + row.value.as_ref().map_or(0, Vec::len);
-        }
-        // Usually no reader shares the top layer, and the changes are merged into it. A shared
-        // layer is copied only if it is no larger than the changes, which otherwise form a new
-        // layer. As in size-tiered compaction, this keeps layers few and copies rare, however many
-        // readers there are.
-        while self.layers.len() > self.frozen_layers
-            && let Some(below) = self.layers.pop()
+        let mut top = Run::new(changes.iter().map(|(key, value)| ChangedRow {
+            key,
+            value: value.as_deref(),
+            version: at.index,
+        }));
+        // Each run stays more than twice as large as the next, so both the number of runs and the
+        // number of times that a row is copied are logarithmic.
+        let runs = Arc::make_mut(&mut self.runs);
+        while let Some(below) = runs[self.frozen_runs..].last()
+            && below.bytes() <= 2 * top.bytes()
+            && below.bytes() + top.bytes() <= RUN_BYTES_MAX
         {
-            let below = match Arc::try_unwrap(below) {
-                Ok(below) => below,
-                Err(shared) if shared.len() <= changes.len() => RowChanges::clone(&shared),
-                Err(shared) => {
-                    self.layers.push(shared);
-                    break;
-                }
-            };
-            changes = merge(below, changes);
+            top = Run::merge(below, &top);
+            runs.pop();
         }
-        self.layers.push(Arc::new(changes));
+        runs.push(Arc::new(top));
         self.at = Some(at);
         if let Some(membership) = new_membership {
             self.membership = Some(membership.into());
         }
     }
 
-    /// Returns an upper bound on the memory in use, which includes shadowed rows.
+    /// Returns the memory that the rows take, including shadowed ones.
     pub(super) fn bytes(&self) -> usize {
-        self.bytes
+        self.runs.iter().map(|run| run.bytes()).sum()
     }
 
     #[cfg(test)]
-    pub(super) fn layers(&self) -> usize {
-        self.layers.len()
+    pub(super) fn runs(&self) -> usize {
+        self.runs.len()
     }
 
-    /// Freezes the current layers and returns them for flushing. They stay readable until
+    /// Freezes the current runs and returns them for flushing. They stay readable until
     /// `drop_flushed`.
     pub(super) fn freeze(&mut self) -> Self {
-        self.frozen_layers = self.layers.len();
+        self.frozen_runs = self.runs.len();
         self.clone()
     }
 
-    /// Drops the layers that `freeze` returned, once redb has them.
+    /// Drops the runs that `freeze` returned, once redb has them.
     pub(super) fn drop_flushed(&mut self, flushed: &Self) {
-        self.layers.drain(..flushed.layers.len());
-        self.frozen_layers = 0;
-        self.bytes -= flushed.bytes;
+        self.runs = Arc::new(self.runs[flushed.runs.len()..].to_vec());
+        self.frozen_runs = 0;
         if self.at == flushed.at {
             (self.at, self.membership) = (None, None);
         }
     }
 
     /// Returns the latest change of a row, or `None` if redb is up to date for it.
-    pub(super) fn get(&self, key: &[u8]) -> Option<&ChangedRow> {
-        self.layers.iter().rev().find_map(|layer| layer.get(key))
-    }
-
-    /// Returns the latest change of each row, sorted by key.
-    pub(super) fn rows(&self) -> Vec<(&Vec<u8>, &ChangedRow)> {
-        let layers = self.layers.iter().rev();
-        let mut rows: Vec<_> = layers.flat_map(|layer| layer.iter()).collect();
-        // The sort is stable, so the latest change of a key comes first and survives the dedup.
-        rows.sort_by_key(|(key, _)| *key);
-        rows.dedup_by_key(|(key, _)| *key);
-        rows
+    pub(super) fn get(&self, key: &[u8]) -> Option<ChangedRow<'_>> {
+        let hash = run::hash(key);
+        self.runs.iter().rev().find_map(|run| run.get(key, hash))
     }
 
     /// Visits the rows in `range` in key order, overlaying the memtable on those that `stored`
@@ -128,47 +100,49 @@ impl Memtable {
     pub(super) fn scan(
         &self,
         range: &KeyRange,
-        stored: &RowScan<'_>,
+        stored: impl FnOnce(&mut RowVisitor<'_>) -> Result<(), StorageError>,
         visit: &mut RowVisitor<'_>,
     ) -> Result<(), StorageError> {
-        scan_layers(&self.layers, range, stored, visit)
+        let changes = self.rows_from(&range.start);
+        let changes = changes.map(|row| (row.key, row.value));
+        scan_over(changes, range, stored, visit)
+    }
+
+    /// Returns the latest change of each row from `start` on, in key order.
+    pub(super) fn rows_from(&self, start: &[u8]) -> impl Iterator<Item = ChangedRow<'_>> + use<'_> {
+        let mut cursors: Vec<_> = self.runs.iter().map(|run| run.rows_from(start)).collect();
+        // A k-way merge. Of equal keys, that of the latest run comes first.
+        let mut advance = move |heads: &mut BinaryHeap<_>, run: usize| {
+            let row = cursors[run].next();
+            heads.extend(row.map(|row| (Reverse(row.key), run, row.value, row.version)));
+        };
+        let mut heads = BinaryHeap::with_capacity(self.runs.len());
+        (0..self.runs.len()).for_each(|run| advance(&mut heads, run));
+        std::iter::from_fn(move || {
+            let (Reverse(key), run, value, version) = heads.pop()?;
+            advance(&mut heads, run);
+            while let Some(&(Reverse(next), shadowed, ..)) = heads.peek()
+                && next == key
+            {
+                heads.pop();
+                advance(&mut heads, shadowed);
+            }
+            Some(ChangedRow {
+                key,
+                value,
+                version,
+            })
+        })
     }
 }
 
 /// Receives a row and returns whether to continue the scan.
 pub(super) type RowVisitor<'a> = dyn FnMut(&[u8], &[u8]) -> bool + 'a;
-/// Feeds the rows of a range to a visitor, in key order.
-type RowScan<'a> = dyn Fn(&mut RowVisitor<'_>) -> Result<(), StorageError> + 'a;
-
-/// Merges two layers, of which `above` wins. Moves the rows of the smaller one.
-fn merge(mut below: RowChanges, mut above: RowChanges) -> RowChanges {
-    if below.len() >= above.len() {
-        below.extend(above);
-        return below;
-    }
-    for (key, row) in below {
-        above.entry(key).or_insert(row);
-    }
-    above
-}
-
-fn scan_layers(
-    layers: &[Arc<RowChanges>],
-    range: &KeyRange,
-    stored: &RowScan<'_>,
-    visit: &mut RowVisitor<'_>,
-) -> Result<(), StorageError> {
-    let Some((last, older)) = layers.split_last() else {
-        return stored(visit);
-    };
-    let below = |visitor: &mut RowVisitor<'_>| scan_layers(older, range, stored, visitor);
-    scan_over(last, range, below, visit)
-}
 
 /// Visits the rows in `range` in key order, as a merge of `changes` over the rows that `below`
-/// visits.
-pub(super) fn scan_over(
-    changes: &RowChanges,
+/// visits. `changes` must be sorted and begin at the start of the range.
+pub(super) fn scan_over<'a>(
+    changes: impl Iterator<Item = (&'a [u8], Option<&'a [u8]>)>,
     range: &KeyRange,
     below: impl FnOnce(&mut RowVisitor<'_>) -> Result<(), StorageError>,
     visit: &mut RowVisitor<'_>,
@@ -176,17 +150,13 @@ pub(super) fn scan_over(
     if range.is_empty() {
         return Ok(());
     }
-    let mut changes = changes.range(range.clone()).peekable();
+    let in_range = changes.take_while(|(key, _)| *key < range.end.as_slice());
+    let mut changes = in_range.fuse().peekable();
     let mut should_continue = true;
     below(&mut |key, value| {
         // Emit the changes up to this key first. A change of the key itself replaces the row.
-        while let Some((changed_key, row)) =
-            changes.next_if(|(changed_key, _)| changed_key.as_slice() <= key)
-        {
-            should_continue = row
-                .value
-                .as_ref()
-                .is_none_or(|new_value| visit(changed_key, new_value));
+        while let Some((changed_key, changed)) = changes.next_if(|change| change.0 <= key) {
+            should_continue = changed.is_none_or(|new_value| visit(changed_key, new_value));
             if !should_continue || changed_key == key {
                 return should_continue;
             }
@@ -194,9 +164,8 @@ pub(super) fn scan_over(
         should_continue = visit(key, value);
         should_continue
     })?;
-    let mut changes = changes.filter_map(|(key, row)| Some((key, row.value.as_ref()?)));
     if should_continue {
-        changes.all(|(key, new_value)| visit(key, new_value));
+        changes.all(|(key, changed)| changed.is_none_or(|new_value| visit(key, new_value)));
     }
     Ok(())
 }

@@ -24,10 +24,12 @@ mod page_file;
 mod pages;
 mod reader;
 mod retention;
+mod run;
 mod stored;
 mod tables;
 #[cfg(test)]
 mod tests;
+mod writeback;
 mod writer;
 
 use std::sync::Arc;
@@ -52,8 +54,8 @@ pub(crate) use writer::StateWriter;
 /// file. A follower that lags further receives a full snapshot.
 pub(crate) const RETAINED_VERSIONS_MAX: u64 = 1_000_000;
 
-/// The size limit of the memtable. A Raft snapshot usually flushes it earlier. If the disk is slow,
-/// the apply loop must wait: see [`VoterState::is_full`].
+/// The size limit of the memtable. A Raft snapshot flushes it in the background before it is
+/// full. If the disk is too slow for that, the apply loop must wait: see [`VoterState::is_full`].
 const MEMTABLE_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 #[derive(Debug, Clone, Copy)]
@@ -163,7 +165,13 @@ impl VoterState {
 
     /// Returns whether [`flush`](Self::flush) must be called before the next commit.
     pub(crate) fn is_full(&self) -> bool {
-        self.shared.is_full()
+        self.shared.memtable_bytes() > self.shared.config.memtable_bytes_max
+    }
+
+    /// Returns how much of its limit the memtable takes, in percent.
+    pub(crate) fn memtable_percent(&self) -> u64 {
+        let bytes_max = self.shared.config.memtable_bytes_max.max(1);
+        self.shared.memtable_bytes() as u64 * 100 / bytes_max as u64
     }
 
     /// Flushes the memtable to redb to free memory, without making it durable.

@@ -20,6 +20,7 @@ use std::sync::{Arc, Mutex, MutexGuard, RwLock};
 
 use redb::{BackendError, StorageBackend};
 
+use super::writeback::Writeback;
 use crate::engine::storage::atomic_file::AtomicFile;
 use crate::engine::storage::disk::{Disk, DiskFile};
 use crate::engine::storage::error::OpenError;
@@ -43,6 +44,7 @@ pub(super) struct PageFile {
     /// Whether redb has finished creating the database. Until then `state.head` is not written, so
     /// a crash starts over.
     is_initialized: AtomicBool,
+    writeback: Mutex<Writeback>,
 }
 
 #[derive(Clone)]
@@ -87,6 +89,7 @@ impl PageFile {
             head,
             metadata: Mutex::new(metadata),
             is_initialized: AtomicBool::new(!is_new),
+            writeback: Mutex::default(),
         };
         Ok((Arc::new(file), is_new))
     }
@@ -228,6 +231,7 @@ impl StorageBackend for Backend {
             return Ok(());
         }
         pages.write_at(offset, data)?;
+        lock(&self.0.writeback).on_write(data.len(), || pages.sync())?;
         let first = page_at(offset);
         let mut metadata = self.0.metadata();
         for (page, checksum) in (first..).zip(page_checksums(data)) {

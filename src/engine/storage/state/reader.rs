@@ -117,7 +117,7 @@ impl Rows for RowsInMemory<'_> {
 
     fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, NotInMemory> {
         match self.0.memtable.get(key) {
-            Some(row) => Ok(row.value.clone()),
+            Some(row) => Ok(row.value.map(<[u8]>::to_vec)),
             None if self.0.stored.is_absent(key) => Ok(None),
             None => Err(NotInMemory::NeedsDisk),
         }
@@ -138,7 +138,7 @@ impl Rows for StateReader {
     fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, StorageError> {
         self.shared.guarded(|| {
             if let Some(row) = self.memtable.get(key) {
-                return Ok(row.value.clone());
+                return Ok(row.value.map(<[u8]>::to_vec));
             }
             if self.stored.is_absent(key) {
                 return Ok(None);
@@ -158,6 +158,6 @@ impl Rows for StateReader {
                 self.stored.scan(&range.start, Some(&range.end), visit_row)
             })
         };
-        self.memtable.scan(range, &scan_stored, visit)
+        self.memtable.scan(range, scan_stored, visit)
     }
 }

@@ -1,6 +1,6 @@
 //! A write buffer for one batch of log entries, with read-your-writes semantics.
 
-use super::memtable::{ChangedRow, RowChanges, RowVisitor, scan_over};
+use super::memtable::{RowChanges, RowVisitor, scan_over};
 use super::reader::StateReader;
 use crate::engine::state_machine::{KeyRange, Rows, RowsMut};
 use crate::engine::storage::LogPosition;
@@ -29,10 +29,9 @@ impl StateWriter {
         new_membership: Option<&[u8]>,
     ) -> Result<(), StorageError> {
         let shared = self.base.shared().clone();
-        // Release the snapshot first, so that the memtable can merge into its top layer without
-        // copying.
+        // Release the snapshot first, so that the memtable need not copy its list of runs.
         drop(self.base);
-        shared.commit(self.changes, at, new_membership)
+        shared.commit(&self.changes, at, new_membership)
     }
 }
 
@@ -41,7 +40,7 @@ impl Rows for StateWriter {
 
     fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, StorageError> {
         match self.changes.get(key) {
-            Some(row) => Ok(row.value.clone()),
+            Some(value) => Ok(value.clone()),
             None => self.base.get(key),
         }
     }
@@ -52,18 +51,18 @@ impl Rows for StateWriter {
         visit: &mut dyn FnMut(&[u8], &[u8]) -> bool,
     ) -> Result<(), StorageError> {
         let below = |visitor: &mut RowVisitor<'_>| self.base.scan(range, visitor);
-        scan_over(&self.changes, range, below, visit)
+        let changes = self.changes.range::<Vec<u8>, _>(&range.start..);
+        let changes = changes.map(|(key, value)| (key.as_slice(), value.as_deref()));
+        scan_over(changes, range, below, visit)
     }
 }
 
 impl RowsMut for StateWriter {
-    fn put(&mut self, key: Vec<u8>, mut value: Vec<u8>) {
-        // An encoder's spare capacity would stay in the memtable, which counts only the length.
-        value.shrink_to_fit();
-        self.changes.insert(key, ChangedRow::new(Some(value)));
+    fn put(&mut self, key: Vec<u8>, value: Vec<u8>) {
+        self.changes.insert(key, Some(value));
     }
 
     fn delete(&mut self, key: Vec<u8>) {
-        self.changes.insert(key, ChangedRow::new(None));
+        self.changes.insert(key, None);
     }
 }

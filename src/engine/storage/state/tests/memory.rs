@@ -3,7 +3,7 @@
 use super::*;
 
 fn changes(keys: impl IntoIterator<Item = u8>) -> RowChanges {
-    let row = |key| (vec![key], ChangedRow::new(Some(vec![key])));
+    let row = |key| (vec![key], Some(vec![key]));
     keys.into_iter().map(row).collect()
 }
 
@@ -39,40 +39,51 @@ fn flush_clears_full_memtable_at_any_limit() {
 #[test]
 fn key_and_value_bytes_count_once() {
     let bytes = |key_bytes, value_bytes| {
-        let row = ChangedRow::new(Some(vec![7; value_bytes]));
+        let row = Some(vec![7; value_bytes]);
         let mut memtable = Memtable::default();
-        memtable.add([(vec![7; key_bytes], row)].into(), at(1), None);
+        memtable.add(&[(vec![7; key_bytes], row)].into(), at(1), None);
         memtable.bytes()
     };
     assert_eq!(bytes(21, 300), bytes(1, 0) + 320);
 }
 
 #[test]
-fn layers_grow_logarithmically_with_readers() {
-    let (mut memtable, mut readers) = (Memtable::default(), Vec::new());
-    for n in 1..=64 {
-        readers.push(memtable.clone());
-        memtable.add(changes([n]), at(n.into()), None);
-        assert!(memtable.layers() <= 6, "{}", memtable.layers());
+fn runs_grow_logarithmically() {
+    let mut memtable = Memtable::default();
+    for n in 1..=255 {
+        memtable.add(&changes([n]), at(n.into()), None);
+        assert!(memtable.runs() <= 8, "{}", memtable.runs());
     }
 }
 
 #[test]
-fn small_commit_does_not_copy_large_shared_layer() {
+fn commit_copies_neither_a_much_larger_run_nor_a_full_one() {
+    let large = |key| [(vec![key], Some(vec![0; 3 << 20]))].into();
+    for (first, second) in [(changes(0..100), changes([100])), (large(0), large(1))] {
+        let mut memtable = Memtable::default();
+        memtable.add(&first, at(1), None);
+        let reader = memtable.clone();
+        memtable.add(&second, at(2), None);
+        let address = |memtable: &Memtable| memtable.get(&[0]).unwrap().key.as_ptr();
+        assert_eq!(address(&memtable), address(&reader));
+    }
+}
+
+#[test]
+fn rewriting_a_row_does_not_fill_the_memtable() {
     let mut memtable = Memtable::default();
-    memtable.add(changes(0..100), at(1), None);
-    let reader = memtable.clone();
-    memtable.add(changes([100]), at(2), None);
-    let row = |memtable: &Memtable| std::ptr::from_ref(memtable.get(&[0]).unwrap());
-    assert_eq!(row(&memtable), row(&reader));
+    memtable.add(&changes([1]), at(1), None);
+    let one_row = memtable.bytes();
+    (2..1_000).for_each(|index| memtable.add(&changes([1]), at(index), None));
+    assert_eq!(memtable.bytes(), one_row);
 }
 
 #[test]
 fn commit_during_flush_is_retained() {
     let mut memtable = Memtable::default();
-    memtable.add(changes([1]), at(1), None);
+    memtable.add(&changes([1]), at(1), None);
     let frozen = memtable.freeze();
-    memtable.add(changes([2]), at(2), None);
+    memtable.add(&changes([2]), at(2), None);
     memtable.drop_flushed(&frozen);
     assert!(memtable.get(&[1]).is_none() && memtable.get(&[2]).is_some());
 }

@@ -18,7 +18,7 @@ use rand::{RngExt, SeedableRng};
 
 use redb::{ReadableDatabase, ReadableTable};
 
-use super::memtable::{ChangedRow, Memtable, RowChanges, RowVisitor};
+use super::memtable::{Memtable, RowChanges, RowVisitor};
 use super::*;
 use crate::engine::state_machine::level::{LEVEL, Raise};
 use crate::engine::state_machine::{self, Command, Op, Rows, RowsMut};
@@ -168,7 +168,7 @@ fn commits_stay_in_memtable_until_flush() {
 
 /// Readers come and go while slow flushes are in progress.
 #[test]
-fn memtable_matches_model_with_few_layers() {
+fn memtable_matches_model_with_few_runs() {
     let range = vec![]..vec![255];
     let rows = |memtable: &Memtable, stored: &Model| {
         let mut rows = Model::new();
@@ -180,7 +180,7 @@ fn memtable_matches_model_with_few_layers() {
             rows.insert(key.to_vec(), value.to_vec());
             true
         };
-        memtable.scan(&range, &visit_stored, visit).unwrap();
+        memtable.scan(&range, visit_stored, visit).unwrap();
         rows
     };
     for seed in 0..20 {
@@ -197,15 +197,15 @@ fn memtable_matches_model_with_few_layers() {
                     Some(value) => expected.insert(key.clone(), value.clone()),
                     None => expected.remove(&key),
                 };
-                changes.insert(key, ChangedRow::new(value));
+                changes.insert(key, value);
             }
-            memtable.add(changes, at(index), None);
+            memtable.add(&changes, at(index), None);
             readers.push((memtable.clone(), stored.clone(), expected.clone()));
             if readers.len() > 3 {
                 let reader = readers.swap_remove(rng.random_range(0..4));
                 assert!(rows(&reader.0, &reader.1) == reader.2);
             }
-            assert!(memtable.layers() <= 24, "{}", memtable.layers());
+            assert!(memtable.runs() <= 24, "{}", memtable.runs());
             match &flushing {
                 None if rng.random_bool(0.02) => {
                     flushing = Some((memtable.freeze(), expected.clone()));
@@ -218,6 +218,11 @@ fn memtable_matches_model_with_few_layers() {
                 _ => {}
             }
             assert!(rows(&memtable, &stored) == expected, "seed {seed}");
+            for key in changes.keys().chain(expected.keys().step_by(20)) {
+                let below = stored.get(key).map(Vec::as_slice);
+                let found = memtable.get(key).map_or(below, |row| row.value);
+                assert_eq!(found, expected.get(key).map(Vec::as_slice));
+            }
         }
     }
 }
