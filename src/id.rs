@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::str::FromStr;
+use std::sync::LazyLock;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
@@ -147,11 +148,8 @@ impl GroupId {
     /// Returns the ID of the cell `store_id` with the value type `type_name`.
     #[doc(hidden)]
     pub fn of_once(store_id: impl AsRef<[u8]>, type_name: &str) -> Self {
-        Self(
-            UniqueId::from("mosaik_collections_once")
-                .derive(store_id)
-                .derive(type_name),
-        )
+        static ROOT: LazyLock<UniqueId> = LazyLock::new(|| "mosaik_collections_once".into());
+        Self(ROOT.derive(store_id).derive(type_name))
     }
 
     /// Returns the ID of the map `store_id` with slots of the type `type_name`.

@@ -181,7 +181,10 @@ impl Client {
         let response = in_runtime(pin!(async { timeout_at(deadline, fast_path).await })).await;
         let response = match response {
             Ok(Some(response)) => Ok(response),
-            Ok(None) => self.request(RequestBody::Commit(bytes), deadline).await,
+            Ok(None) => {
+                let body = RequestBody::Commit(bytes);
+                self.send(&body, Some(&command), deadline).await
+            }
             Err(_) => Err(RequestError::Offline),
         };
         match &response {
@@ -226,13 +229,24 @@ impl Client {
         body: RequestBody,
         deadline: Instant,
     ) -> Result<Response, RequestError> {
+        // The command is decoded only to authorize it. The voters report validation errors.
+        let scope = self.links.access().scope();
+        let command = scope.and_then(|_| body.validate().ok()?);
+        self.send(&body, command.as_ref(), deadline).await
+    }
+
+    /// Like `request`, given the decoded command of a commit.
+    async fn send(
+        &self,
+        body: &RequestBody,
+        command: Option<&Command>,
+        deadline: Instant,
+    ) -> Result<Response, RequestError> {
         if let Some(scope) = self.links.access().scope() {
-            // Only authorize here. The voters report validation errors.
-            let command = body.validate().unwrap_or(None);
-            authorize_request(&body, command.as_ref(), scope).map_err(RequestError::Denied)?;
+            authorize_request(body, command, scope).map_err(RequestError::Denied)?;
         }
         let response =
-            async { timeout_at(deadline, self.request_with_retry(&body, deadline)).await };
+            async { timeout_at(deadline, self.request_with_retry(body, deadline)).await };
         boxed_in_runtime(response)
             .await
             .unwrap_or(Err(RequestError::Offline))
@@ -393,7 +407,7 @@ impl Client {
     async fn wait_for_hedge(&self, voter: NodeId, body: &RequestBody) {
         if voter != self.links.local_id() {
             sleep(PING_DELAY + body.transfer_time()).await;
-            let ping = timeout(PING_TIMEOUT, is_responsive(&self.links, voter)).await;
+            let ping = timeout(PING_TIMEOUT, Box::pin(is_responsive(&self.links, voter))).await;
             if !matches!(ping, Ok(true)) {
                 return;
             }
@@ -412,7 +426,7 @@ impl Client {
             .as_ref()
             .filter(|_| voter == self.links.local_id())
         {
-            return server.handle(body.clone(), deadline).await;
+            return Box::pin(server.handle(body.clone(), deadline)).await;
         }
         let request = Request::new(body.clone(), HOPS_MAX, deadline);
         let response = timeout_at(deadline, self.requests.send(voter, &request)).await;

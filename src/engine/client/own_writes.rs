@@ -3,8 +3,8 @@
 //! A view ends with its last handle. A new one would start from nothing on an observer, and from a
 //! state that may lack the write on a follower, so it starts from this cache instead.
 
-use std::collections::btree_map::Entry;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::hash_map::Entry;
+use std::collections::{HashMap, VecDeque};
 
 use crate::engine::protocol::KeyState;
 use crate::engine::state_machine::WatchKey;
@@ -14,7 +14,7 @@ const VALUE_BYTES_MAX: usize = 16 * 1024 * 1024;
 
 #[derive(Default)]
 pub(super) struct OwnWrites {
-    states: BTreeMap<WatchKey, KeyState>,
+    states: HashMap<WatchKey, KeyState>,
     /// The keys of `states`, oldest first.
     order: VecDeque<WatchKey>,
     value_bytes: usize,

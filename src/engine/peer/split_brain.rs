@@ -106,7 +106,10 @@ pub(crate) fn knows_members(links: &Links) -> bool {
 /// Cancel safe. The timeout keeps running if a caller gives up.
 pub(crate) async fn wait_until_network_confirmed(links: &Links) {
     let confirmed = &links.split_brain.network_confirmed;
-    confirmed.get_or_init(|| confirm_network(links)).await;
+    // Boxed, because this is part of every request's future.
+    confirmed
+        .get_or_init(|| Box::pin(confirm_network(links)))
+        .await;
 }
 
 async fn confirm_network(links: &Links) {

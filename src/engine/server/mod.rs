@@ -63,8 +63,8 @@ use crate::engine::peer::{Links, Member, Peer};
 use crate::engine::protocol::{
     AsOf, HOPS_MAX, KeyState, Request, RequestBody, Response, StateQuery,
 };
-use crate::engine::raft::{AppliedChange, ApplyListener, BlockingPool, Payload, Raft};
-use crate::engine::state_machine::{Command, Op, WatchKey, level};
+use crate::engine::raft::{AppliedChange, ApplyListener, BlockingPool, Raft};
+use crate::engine::state_machine::{Command, WatchKey, level};
 use crate::engine::storage::{NotInMemory, RowsInMemory, StorageError, VoterState};
 use crate::id::{GroupId, NodeId};
 use crate::limits::{JobRules, Limits};
@@ -258,14 +258,7 @@ impl Server {
         if !is_leader || backpressure::is_overloaded(&voter.raft, &self.limits) {
             return None;
         }
-        let payload = match &command.op {
-            Op::Expiring(claim) => {
-                expiry::stamp(&voter.leader, command.group, claim.step.clone()).ok()?
-            }
-            _ => Payload(bytes.clone()),
-        };
-        let reply = voter.raft.write(payload).await.ok()?;
-        Some(voter.leader.committed(reply))
+        route::write(&voter.leader, command, bytes).await.ok()
     }
 
     /// The fast path for a slot write on a follower that can reach the leader. Returns `None`
@@ -322,7 +315,7 @@ impl Server {
             return Response::Redirect { leader: None };
         };
         if let RequestBody::Read { as_of, query } = validated.body {
-            return self.read(voter, as_of, query, validated.deadline).await;
+            return Box::pin(self.read(voter, as_of, query, validated.deadline)).await;
         }
         if validated.command.is_some() && backpressure::is_overloaded(&voter.raft, &self.limits) {
             self.metrics.refused_disk_queue.increment();

@@ -63,7 +63,8 @@ impl RequestQueue {
             self.enqueue(to, frame, tx);
             rx.await.ok()
         } else {
-            self.links.call_for_client(to, frame).await.ok()
+            // Boxed, like every rare and large branch of a write: see `route.rs`.
+            Box::pin(self.links.call_for_client(to, frame)).await.ok()
         };
         // The voter may have executed the request even though no response arrived.
         let response = response.and_then(|bytes| Response::decode(&bytes).ok());

@@ -2,6 +2,11 @@
 //! message to the leader, or to other voters if this one cannot reach it.
 //!
 //! No voter is tried twice. Retries are the client's job.
+//!
+//! A future is as large as its largest branch, and each request allocates and moves its own. Every
+//! branch but the leader's slot write is therefore boxed.
+
+use std::sync::Arc;
 
 use tokio::time::{Instant, sleep_until, timeout_at};
 
@@ -12,7 +17,7 @@ use super::leader::{Leader, LeaderError, expiry, members};
 use super::{ATTEMPT_TIMEOUT, RunningVoter, Server, tickets};
 use crate::engine::protocol::{Request, RequestBody, Response};
 use crate::engine::raft::Payload;
-use crate::engine::state_machine::{Command, Op};
+use crate::engine::state_machine::{Command, Op, expiring};
 use crate::id::NodeId;
 
 /// A request that has passed validation.
@@ -59,7 +64,7 @@ pub(super) async fn to_leader(
         };
         let mut last_response = redirect;
         for next in leader.map_or_else(others, |id| vec![id]) {
-            last_response = forward(server, next, &validated).await;
+            last_response = Box::pin(forward(server, next, &validated)).await;
             if !matches!(last_response, Response::Redirect { .. }) {
                 return last_response;
             }
@@ -94,8 +99,16 @@ async fn handle_as_leader(leader: &Leader, validated: ValidatedRequest) -> Respo
         return Response::refused("the ticket was revoked");
     }
     let deadline = validated.deadline;
+    let handling = async {
+        match (&validated.body, &validated.command) {
+            (RequestBody::Commit(bytes), Some(command)) if is_ready_slot_write(leader, command) => {
+                write(leader, command, bytes).await
+            }
+            _ => Box::pin(dispatch(leader, validated)).await,
+        }
+    };
     // Without a quorum, the handler would wait indefinitely.
-    match timeout_at(deadline, dispatch(leader, validated)).await {
+    match timeout_at(deadline, handling).await {
         Ok(Ok(response)) => response,
         Ok(Err(LeaderError::Indeterminate)) | Err(_) => Response::Indeterminate,
         // A voter whose storage failed is about to stop, and another one can serve the request.
@@ -109,7 +122,7 @@ async fn dispatch(leader: &Leader, validated: ValidatedRequest) -> Result<Respon
     Ok(match validated.body {
         RequestBody::Commit(bytes) => {
             let command = validated.command.ok_or(LeaderError::NotLeader)?;
-            return commit(leader, Payload(bytes), command).await;
+            return commit(leader, bytes, command).await;
         }
         RequestBody::ReadIndex => Response::ReadIndex(leader.confirm_leadership().await?),
         RequestBody::Tasks { group, query } => {
@@ -133,7 +146,7 @@ async fn dispatch(leader: &Leader, validated: ValidatedRequest) -> Result<Respon
 
 async fn commit(
     leader: &Leader,
-    bytes: Payload,
+    bytes: Arc<[u8]>,
     command: Command,
 ) -> Result<Response, LeaderError> {
     let group = command.group;
@@ -151,13 +164,30 @@ async fn commit(
         Op::Task(step) => TaskLeader(leader).commit(group, step).await,
         Op::JobStep(step) => JobLeader(leader).commit(group, step).await,
         Op::Lease(step) => LeaseLeader(leader).commit(group, step).await,
-        Op::Expiring(expiring) => {
-            let stamped = expiry::stamp(leader, group, expiring.step)?;
-            Ok(leader.committed(leader.raft.write(stamped).await?))
-        }
-        Op::Set { .. } | Op::Touch { .. } | Op::Level(_) => {
-            Ok(leader.committed(leader.raft.write(bytes).await?))
+        Op::Set { .. } | Op::Touch { .. } | Op::Expiring(_) | Op::Level(_) => {
+            write(leader, &command, &bytes).await
         }
         Op::Unused3(never) | Op::Unused4(never) => match never {},
     }
+}
+
+/// Returns whether this is a slot write that the feature level is already known to permit.
+fn is_ready_slot_write(leader: &Leader, command: &Command) -> bool {
+    match command.op {
+        Op::Expiring(_) => leader.links.required_level() >= expiring::LEVEL,
+        _ => command.op.is_slot_write(),
+    }
+}
+
+/// Commits a command that needs nothing from the leader's state. `bytes` is its encoding.
+pub(super) async fn write(
+    leader: &Leader,
+    command: &Command,
+    bytes: &Arc<[u8]>,
+) -> Result<Response, LeaderError> {
+    let payload = match &command.op {
+        Op::Expiring(claim) => expiry::stamp(leader, command.group, claim.step.clone())?,
+        _ => Payload(bytes.clone()),
+    };
+    Ok(leader.committed(leader.raft.write(payload).await?))
 }

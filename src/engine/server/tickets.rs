@@ -1,7 +1,7 @@
 //! The ticket registry: records which tickets have been used and which are revoked. Both facts are
 //! write-once slots of an internal map.
 
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
@@ -32,7 +32,10 @@ const REVOKED: u8 = b'r';
 
 /// Returns the group ID of the ticket map.
 pub(crate) fn group() -> GroupId {
-    GroupId::of_map("raft-once/tickets", "ticket")
+    // Every applied command and every request of a ticket holder is compared with it.
+    static GROUP: LazyLock<GroupId> =
+        LazyLock::new(|| GroupId::of_map("raft-once/tickets", "ticket"));
+    *GROUP
 }
 
 /// Returns the slot that records a ticket's first use. Its value is the ticket's scope.

@@ -3,7 +3,7 @@
 
 use super::rows::{self, NAME, Rows, RowsMut};
 use crate::codec::{Decode, Encode, MalformedError};
-use crate::id::{GroupId, StoreId};
+use crate::id::{GroupId, StoreId, UniqueId};
 
 /// The longest store ID and type name that are recorded, in bytes.
 const STORE_BYTES_MAX: usize = 256;
@@ -46,7 +46,7 @@ impl CellName {
     }
 
     pub(crate) fn group(&self) -> GroupId {
-        GroupId::of_once(StoreId::from(&self.store), &self.type_name)
+        GroupId::of_once(UniqueId::from(self.store.as_str()), &self.type_name)
     }
 
     /// Returns whether this is a recordable name of `group`.

@@ -20,7 +20,7 @@ pub(crate) const SLOT_BYTES_MAX: usize = 1024;
 
 /// The target of a watch: a cell, a map slot, a lease, or a whole map or namespace. For a lease,
 /// `slot` is its name. For a cell, a whole map or a namespace, it is empty.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
 pub struct WatchKey {
     pub group: GroupId,
     pub slot: SlotKey,
