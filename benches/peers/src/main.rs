@@ -202,6 +202,7 @@ async fn perform(workload: &str, run: &mut Run) -> Result<Vec<Section>> {
         "http" => workloads::http::measure(run).await,
         "footprint" => workloads::footprint::measure(run).await,
         "expiring" => workloads::expiring::measure(run).await,
+        "burst" => workloads::burst::measure(run).await,
         "steady" => workloads::steady::measure(run).await,
         "claims" => workloads::claims::measure(run).await,
         "idle" => workloads::idle::measure(run).await,

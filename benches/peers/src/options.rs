@@ -15,7 +15,8 @@ Measures raft-once beside etcd, hiqlite, mosaik and Redis on this machine.
   cargo run --release --manifest-path benches/peers/Cargo.toml [-- OPTIONS]
 
   --only NAME,...  Run only these workloads: loopback, zone, http, footprint, failover, expiring,
-                   steady, claims, idle, opening, many, slots, reads [default: all but steady]
+                   steady, burst, claims, idle, opening, many, slots, reads
+                   [default: all but steady]
   --update         With --only, rewrite those workloads' sections of docs/benchmarks.md
   --out DIR        Where benchmarks.md and its charts go [default: docs/; with --quick, or --only
                    without --update, peers-report/ in the target directory]
@@ -26,7 +27,7 @@ Measures raft-once beside etcd, hiqlite, mosaik and Redis on this machine.
   --kills N        Raft leaders killed in failover [default: 5]
   --sizes N,...    Cell counts in footprint, ascending [default: 20000,100000]
   --cells N        Cells in many [default: 100000]
-  --slots N        Map entries in slots [default: 100000]
+  --slots N        Map entries in slots and burst [default: 100000]
   --minutes N      Duration of steady [default: 20]
   --help           Print this help
 
@@ -47,7 +48,7 @@ const SIZES: [(&str, &[&str]); 8] = [
     ("--kills", &["failover"]),
     ("--sizes", &["footprint"]),
     ("--cells", &["many"]),
-    ("--slots", &["slots"]),
+    ("--slots", &["slots", "burst"]),
     ("--minutes", &["steady"]),
 ];
 

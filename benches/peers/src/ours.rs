@@ -35,6 +35,10 @@ pub fn map(network: &Network) -> OnceMap<u64, String> {
     OnceMap::writer(network, "slots")
 }
 
+pub fn expiring_map(network: &Network, ttl: Duration) -> OnceMap<String, String> {
+    OnceMap::expiring(network, "expiring", ttl)
+}
+
 /// Decides a fresh slot.
 pub async fn claim_slot(map: &OnceMap<u64, String>, number: u64, value: String) -> Result<()> {
     let claim = map.claim(number, value).await?;
@@ -64,10 +68,7 @@ impl Store {
             Self::IntegerMap => Writer::Integers(map(network)),
             Self::StringMap => Writer::Strings(OnceMap::writer(network, "keys"), numbered_key),
             Self::RandomMap => Writer::Strings(OnceMap::writer(network, "keys"), random_key),
-            Self::ExpiringMap(ttl) => {
-                let map = OnceMap::<String, String>::expiring(network, "expiring", ttl);
-                Writer::Strings(map, random_key)
-            }
+            Self::ExpiringMap(ttl) => Writer::Strings(expiring_map(network, ttl), random_key),
         }
     }
 }

@@ -75,14 +75,14 @@ pub struct Plan {
     /// mosaik takes seconds to open, and more than a MiB for each: fewer of both.
     pub mosaik_rounds: usize,
     pub mosaik_cells: u64,
-    /// Decided cells, and keys of etcd and Redis, while memory and processor are looked at.
+    /// Decided cells, and keys of etcd and Redis, while memory and CPU are looked at.
     pub stored: u64,
     /// The same where it is about great numbers.
     pub many_cells: u64,
     pub many_slots: u64,
     /// Before the look: voters take a snapshot when nothing was written for 10 s.
     pub settle: Duration,
-    /// How long the processor is watched.
+    /// How long the CPU is watched.
     pub watch: Duration,
     /// Leaders killed.
     pub kills: usize,

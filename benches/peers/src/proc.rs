@@ -15,8 +15,8 @@ pub fn resident(id: u32) -> Result<u64> {
     Ok(kib.parse::<u64>()? * 1024)
 }
 
-/// Processor time that a process has used, all threads together, to a hundredth of a second.
-pub fn processor(id: u32) -> Result<Duration> {
+/// CPU time that a process has used, all threads together, to a hundredth of a second.
+pub fn cpu_time(id: u32) -> Result<Duration> {
     let stat = std::fs::read_to_string(format!("/proc/{id}/stat"))?;
     // The command, in parentheses, may have spaces in it.
     let rest = stat.rsplit_once(") ").context("an odd stat")?.1;
@@ -32,8 +32,8 @@ pub fn processor(id: u32) -> Result<Duration> {
 }
 
 /// The same for all of these processes.
-pub fn processor_of_all(ids: &[u32]) -> Result<Duration> {
-    ids.iter().map(|id| processor(*id)).sum()
+pub fn total_cpu_time(ids: &[u32]) -> Result<Duration> {
+    ids.iter().map(|id| cpu_time(*id)).sum()
 }
 
 /// Runs a measurement, and attaches the CPU time that these processes used meanwhile.
@@ -41,9 +41,9 @@ pub async fn metered(
     ids: &[u32],
     measurement: impl Future<Output = Result<Samples>>,
 ) -> Result<Samples> {
-    let before = processor_of_all(ids)?;
+    let before = total_cpu_time(ids)?;
     let samples = measurement.await?;
-    Ok(samples.with_processor(processor_of_all(ids)?.saturating_sub(before)))
+    Ok(samples.with_cpu_time(total_cpu_time(ids)?.saturating_sub(before)))
 }
 
 /// Packets that loopback has carried, as this process can see it.
@@ -62,10 +62,10 @@ mod tests {
     fn this_process_is_there() {
         let me = std::process::id();
         assert!(resident(me).expect("its memory") > 100_000);
-        let before = processor(me).expect("its time");
+        let before = cpu_time(me).expect("its time");
         let start = std::time::Instant::now();
         while start.elapsed() < Duration::from_millis(100) {}
-        assert!(processor(me).expect("its time") > before);
+        assert!(cpu_time(me).expect("its time") > before);
         assert!(resident(u32::MAX).is_err());
     }
 }

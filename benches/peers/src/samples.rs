@@ -13,7 +13,7 @@ pub struct Samples {
     /// From the first start to the last end, summed over measurements.
     elapsed: Duration,
     /// That the servers took for them. `None`: nobody has looked.
-    processor: Option<Duration>,
+    cpu: Option<Duration>,
 }
 
 impl Samples {
@@ -21,20 +21,20 @@ impl Samples {
         Self {
             nanos,
             elapsed,
-            processor: None,
+            cpu: None,
         }
     }
 
-    pub fn with_processor(self, processor: Duration) -> Self {
-        let processor = Some(processor);
-        Self { processor, ..self }
+    pub fn with_cpu_time(self, cpu: Duration) -> Self {
+        let cpu = Some(cpu);
+        Self { cpu, ..self }
     }
 
-    /// Processor time of all servers for one operation.
-    pub fn processor_of_one(&self) -> Option<Duration> {
+    /// CPU time of all servers for one operation.
+    pub fn cpu_per_operation(&self) -> Option<Duration> {
         let count = u32::try_from(self.count()).ok()?;
         // The disk alone has no server.
-        let used = self.processor.filter(|used| !used.is_zero())?;
+        let used = self.cpu.filter(|used| !used.is_zero())?;
         used.checked_div(count)
     }
 
@@ -45,8 +45,8 @@ impl Samples {
     pub fn add(&mut self, other: Self) {
         self.nanos.extend(other.nanos);
         self.elapsed += other.elapsed;
-        if let Some(processor) = other.processor {
-            *self.processor.get_or_insert_default() += processor;
+        if let Some(cpu) = other.cpu {
+            *self.cpu.get_or_insert_default() += cpu;
         }
     }
 

@@ -19,7 +19,7 @@ pub fn describe(data: &Path, available: &Available) -> Vec<(String, String)> {
     let mut lines: Vec<(String, String)> = Vec::new();
     let mut line = |name: &str, value: String| lines.push((name.into(), value));
     line("Date", said("date", &["-u", "+%Y-%m-%d"]));
-    line("CPU", processor());
+    line("CPU", cpu_model());
     line("Memory", memory());
     line(
         "Kernel",
@@ -116,7 +116,7 @@ fn fsync(data: &Path) -> std::io::Result<String> {
     Ok(format::duration(times[times.len() / 2]))
 }
 
-fn processor() -> String {
+fn cpu_model() -> String {
     let info = read("/proc/cpuinfo");
     let names = info.lines().filter_map(|line| {
         let (key, value) = line.split_once(':')?;

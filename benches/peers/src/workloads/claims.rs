@@ -222,7 +222,7 @@ fn latency(found: &Found) -> Section {
             figure.shown.clone(),
             shown(samples.p99()),
             ratio_to(ETCD, &figures, figure.value, Better::Lower),
-            shown(samples.processor_of_one()),
+            shown(samples.cpu_per_operation()),
             format::count(samples.count()),
         ]);
         bars.push(bar(figure, samples.p99()));
@@ -310,7 +310,7 @@ fn rates_table(what: &str, found: &Found, figures: &[Figure]) -> Table {
             ratio_to(ETCD, figures, figure.value, Better::Higher),
             shown(samples.median()),
             shown(samples.p99()),
-            shown(samples.processor_of_one()),
+            shown(samples.cpu_per_operation()),
         ]);
     }
     table

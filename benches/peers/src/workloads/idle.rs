@@ -1,4 +1,4 @@
-//! What a network takes that nobody uses: memory and processor, empty and with decided cells.
+//! What a network takes that nobody uses: memory and CPU, empty and with decided cells.
 
 use std::time::Duration;
 
@@ -37,7 +37,7 @@ struct Rest {
     /// Of one process, on average.
     memory: f64,
     /// Of all processes together, in cores.
-    processor: f64,
+    cpu: f64,
 }
 
 impl Systems {
@@ -85,18 +85,18 @@ impl Systems {
         all
     }
 
-    /// All of them at the same time: each is idle, and is charged for its own processor only.
+    /// All of them at the same time: each is idle, and is charged for its own CPU only.
     async fn at_rest(&self, run: &Run, full: bool) -> Result<Vec<Rest>> {
         tokio::time::sleep(run.plan.settle).await;
         let processes = self.processes();
         let before: Vec<Duration> = processes
             .iter()
-            .map(|(_, _, ids)| proc::processor_of_all(ids))
+            .map(|(_, _, ids)| proc::total_cpu_time(ids))
             .collect::<Result<_>>()?;
         tokio::time::sleep(run.plan.watch).await;
         let mut all = Vec::new();
         for ((system, kind, ids), before) in processes.into_iter().zip(before) {
-            let processor = proc::processor_of_all(&ids)?.saturating_sub(before);
+            let cpu = proc::total_cpu_time(&ids)?.saturating_sub(before);
             let memory: u64 = ids
                 .iter()
                 .map(|id| proc::resident(*id))
@@ -107,7 +107,7 @@ impl Systems {
                 kind,
                 held: if full { held(run, system) } else { 0 },
                 memory: memory as f64 / ids.len() as f64,
-                processor: processor.as_secs_f64() / run.plan.watch.as_secs_f64(),
+                cpu: cpu.as_secs_f64() / run.plan.watch.as_secs_f64(),
             });
         }
         Ok(all)
@@ -184,8 +184,8 @@ fn section(run: &Run, empty: &[Rest], full: &[Rest], gaps: Vec<String>) -> Secti
             format!("{} {}", full.held, full.kind),
             format::bytes(full.memory),
             format::bytes((full.memory - empty.memory).max(0.0) / full.held as f64),
-            format::percent(empty.processor),
-            format::percent(full.processor),
+            format::percent(empty.cpu),
+            format::percent(full.cpu),
         ]);
     }
     let memory = |rest: &Rest, case: &str| Figure {
@@ -208,18 +208,18 @@ fn section(run: &Run, empty: &[Rest], full: &[Rest], gaps: Vec<String>) -> Secti
             }
         })
         .collect();
-    let processor: Vec<Figure> = full
+    let cpu: Vec<Figure> = full
         .iter()
         .map(|rest| Figure {
             system: rest.system,
             case: format!("{} {}", rest.held, rest.kind),
-            value: rest.processor,
-            shown: format::percent(rest.processor),
+            value: rest.cpu,
+            shown: format::percent(rest.cpu),
         })
         .collect();
     let mut losses_of_all = losses("Memory of a node", &nodes, Better::Lower);
     losses_of_all.extend(losses("Memory of something decided", &each, Better::Lower));
-    losses_of_all.extend(losses("CPU at rest", &processor, Better::Lower));
+    losses_of_all.extend(losses("CPU at rest", &cpu, Better::Lower));
     let with = full
         .iter()
         .map(|rest| memory(rest, &format!("{} {}", rest.held, rest.kind)));

@@ -19,7 +19,7 @@ struct Seen {
     /// Of a voter, on average, in bytes.
     memory: f64,
     /// Of a voter, on average, in cores.
-    processor: f64,
+    cpu: f64,
     /// Packets of all nodes together, in a second.
     packets: f64,
     /// Claims in the leader, by one client and by many.
@@ -38,14 +38,14 @@ async fn look(run: &mut Run, ours: &mut RaftOnce) -> Result<Seen> {
     }
     tokio::time::sleep(run.plan.settle).await;
     let ids = ours.ids();
-    let used = || proc::processor_of_all(&ids);
+    let used = || proc::total_cpu_time(&ids);
     let (before, packets) = (used()?, proc::packets()?);
     tokio::time::sleep(run.plan.watch).await;
     let (seconds, nodes) = (run.plan.watch.as_secs_f64(), ids.len() as f64);
     let memory = ids.iter().map(|id| proc::resident(*id));
     Ok(Seen {
         memory: memory.sum::<Result<u64>>()? as f64 / nodes,
-        processor: (used()? - before).as_secs_f64() / nodes / seconds,
+        cpu: (used()? - before).as_secs_f64() / nodes / seconds,
         packets: (proc::packets()? - packets) as f64 / seconds,
         singly,
         together,
@@ -102,8 +102,8 @@ pub async fn measure(run: &mut Run) -> Result<Vec<Section>> {
     );
     row(
         "CPU of a voter at rest",
-        format::percent(few.processor),
-        format::percent(many.processor),
+        format::percent(few.cpu),
+        format::percent(many.cpu),
         none(),
     );
     row(

@@ -1,6 +1,7 @@
 //! What the systems are asked. Each workload starts systems of its own, on empty disks, and may
 //! fail without the others.
 
+pub mod burst;
 pub mod claims;
 pub mod expiring;
 pub mod failover;
@@ -23,7 +24,7 @@ use crate::report::section::{ETCD, Figure, HIQLITE, MOSAIK, ONCE, OURS, REDIS};
 use crate::samples::Samples;
 
 /// The names that `--only` takes, in the order in which they run, each with the systems it uses.
-pub const ALL: [(&str, &[&str]); 13] = [
+pub const ALL: [(&str, &[&str]); 14] = [
     ("loopback", &[OURS, ETCD]),
     ("zone", &[OURS, ETCD]),
     ("http", &[ONCE, ETCD]),
@@ -31,6 +32,7 @@ pub const ALL: [(&str, &[&str]); 13] = [
     ("failover", &[OURS, ETCD]),
     ("expiring", &[OURS, ETCD, REDIS]),
     ("steady", &[OURS]),
+    ("burst", &[OURS]),
     ("claims", &[OURS, ETCD, HIQLITE, REDIS]),
     ("idle", &[OURS, ETCD, REDIS, MOSAIK]),
     ("opening", &[OURS, MOSAIK]),

@@ -78,7 +78,7 @@ async fn of_ours(
     Ok(())
 }
 
-/// Nodes of its own in each round: its cells, once open, take memory and processor all the time.
+/// Nodes of its own in each round: its cells, once open, take memory and CPU all the time.
 #[cfg(feature = "mosaik")]
 async fn of_mosaik(run: &mut Run, leader: &mut Found, other: &mut Found) -> Result<()> {
     let mut mosaik = Mosaik::start(&run.folder("mosaik")).await?;

@@ -90,11 +90,11 @@ impl Schedule {
         // A thread, because tokio's timer would add up to 1 ms to each latency.
         std::thread::spawn(move || self.issue(&writer, &runtime, &sender));
         let ids = cluster.ids();
-        let mut used = proc::processor_of_all(&ids)?;
+        let mut used = proc::total_cpu_time(&ids)?;
         let mut intervals = Vec::new();
         for number in 1..=self.plan.intervals {
             tokio::time::sleep_until((self.start + self.plan.interval * number).into()).await;
-            let before = std::mem::replace(&mut used, proc::processor_of_all(&ids)?);
+            let before = std::mem::replace(&mut used, proc::total_cpu_time(&ids)?);
             let voters = cluster.footprints().context("a voter has stopped")?;
             let sizes = FIGURES.map(|(name, figure)| format!("{name} {}", each(&voters, figure)));
             eprintln!("{number}, {store}, in MiB: {}", sizes.join("; "));

@@ -90,7 +90,7 @@ impl<T: Target> Results<T> {
             Metric::Median => Quantity::duration(series.samples.median()),
             Metric::P99 => Quantity::duration(series.samples.p99()),
             Metric::Rate => Quantity::rate(series.samples.rate()),
-            Metric::Cpu => Quantity::duration(series.samples.processor_of_one()),
+            Metric::Cpu => Quantity::duration(series.samples.cpu_per_operation()),
         }
     }
 
