@@ -3,8 +3,8 @@
 //!
 //! A round of replication costs every voter an fsync, two packets and several thread wake-ups,
 //! which is as much CPU as twenty small commands take. openraft starts a round for whatever has
-//! arrived, so concurrent writers would otherwise split into ever smaller groups. A lone write never
-//! waits.
+//! arrived, so concurrent writers would otherwise split into ever smaller groups. A lone write
+//! never waits.
 
 use std::sync::Weak;
 

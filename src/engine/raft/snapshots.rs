@@ -91,9 +91,10 @@ pub(super) async fn run_snapshot_policy(raft: Weak<Raft>, gate: ReplicationGate)
 
 /// Returns whether the entries since the last snapshot, or their rows, are enough for the next one.
 ///
-/// All voters apply the same entries, so with equal thresholds they would all flush at once and no
+/// All voters apply the same entries, so with equal thresholds they would all flush together and no
 /// quorum would be fast. Each therefore draws its own for each snapshot, as in ZooKeeper: 75 to
-/// 100% of the entries, and 50 to 75% of the memtable, whose rest takes the writes during the flush.
+/// 100% of the entries, and 50 to 75% of the memtable, whose rest takes the writes during the
+/// flush.
 fn has_many_changes(voter: NodeId, unsaved: Range<u64>, memtable_percent: u64) -> bool {
     // Fibonacci hashing, which needs no state and is the same in every run of a simulation.
     let hash = (voter.as_u64() ^ unsaved.start).wrapping_mul(0x9e37_79b9_7f4a_7c15);

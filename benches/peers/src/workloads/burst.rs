@@ -1,4 +1,4 @@
-//! The latency of other writes while all entries of a large expiring map expire at once.
+//! The latency of other writes while all entries of a large expiring map expire together.
 
 use std::time::{Duration, Instant};
 
@@ -56,7 +56,7 @@ pub async fn measure(run: &mut Run) -> Result<Vec<Section>> {
         table.rows.push(row.chain(latencies).collect());
     }
     Ok(vec![Section {
-        title: "Many entries expire at once".into(),
+        title: "Many entries expire together".into(),
         text: format!(
             "An observer claims {} random keys, with TTLs that all end at the same moment. One \
              client then claims new cells, one at a time, until the last entry is removed, which \

@@ -41,12 +41,13 @@ async fn single_voter(config: StateConfig) -> (Arc<Raft>, SimDisk, SimCluster) {
 
 #[tokio::test(start_paused = true)]
 async fn sequential_writes_are_not_delayed() {
-    let (raft, _, _machines) = single_voter(StateConfig::default()).await;
+    let (raft, disk, _machines) = single_voter(StateConfig::default()).await;
+    disk.set_sync_ms(1, 1);
     let started_at = Instant::now();
     for _ in 0..10 {
         raft.write(set(0, vec![7])).await.unwrap();
     }
-    assert_eq!(started_at.elapsed(), Duration::ZERO);
+    assert_eq!(started_at.elapsed(), Duration::from_millis(10));
 }
 
 #[tokio::test(start_paused = true)]

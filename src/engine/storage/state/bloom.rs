@@ -7,8 +7,8 @@ use std::hash::{DefaultHasher, Hasher};
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
-/// Gives each stage a false-positive rate of about 0.15%. The rates of all stages add up, and a false
-/// positive costs a read from redb.
+/// Gives each stage a false-positive rate of about 0.15%. The rates of all stages add up, and a
+/// false positive costs a read from redb.
 const BITS_PER_KEY: usize = 16;
 const PROBES: usize = 6;
 

@@ -1,6 +1,6 @@
 //! Spreads the writeback of a large flush over its duration, like RocksDB's `bytes_per_sync`.
 //!
-//! Otherwise the final fsync queues tens of megabytes on the disk at once, and the log's fsyncs wait
+//! Otherwise the final fsync queues tens of megabytes on the disk, and the log's fsyncs wait
 //! behind them. Durability does not depend on these early fsyncs.
 
 use std::io;
