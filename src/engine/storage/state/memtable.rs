@@ -150,8 +150,8 @@ pub(super) fn scan_over<'a>(
     if range.is_empty() {
         return Ok(());
     }
-    let in_range = changes.take_while(|(key, _)| *key < range.end.as_slice());
-    let mut changes = in_range.fuse().peekable();
+    let is_in_range = |change: &(&[u8], _)| change.0 < range.end.as_slice();
+    let mut changes = changes.take_while(is_in_range).fuse().peekable();
     let mut should_continue = true;
     below(&mut |key, value| {
         // Emit the changes up to this key first. A change of the key itself replaces the row.
