@@ -1,4 +1,4 @@
-//! The HTTP/1.1 client for both systems, with one persistent connection per client.
+//! The HTTP/1.1 client for both systems, which reuses a connection until the server closes it.
 
 use std::sync::Arc;
 
@@ -6,7 +6,7 @@ use anyhow::{Result, ensure};
 use http_body_util::BodyExt;
 use hyper::Request;
 use hyper::client::conn::http1::{self, SendRequest};
-use hyper::header::{HOST, HeaderValue};
+use hyper::header::{CONNECTION, HOST, HeaderValue};
 use hyper_util::rt::TokioIo;
 use tokio::net::TcpStream;
 use tokio::sync::Mutex;
@@ -20,6 +20,8 @@ pub type Response = hyper::Response<String>;
 pub struct Connection {
     sender: SendRequest<String>,
     host: HeaderValue,
+    /// The last response had `Connection: close`.
+    is_closed: bool,
 }
 
 impl Connection {
@@ -30,13 +32,22 @@ impl Connection {
         // The task ends when the sender is dropped.
         tokio::spawn(driver);
         let host = address.parse()?;
-        Ok(Self { sender, host })
+        Ok(Self {
+            sender,
+            host,
+            is_closed: false,
+        })
     }
 
+    /// Reconnects first if necessary, so that the handshake counts as part of the request.
     pub async fn send(&mut self, mut request: Request<String>) -> Result<Response> {
+        if self.is_closed {
+            *self = Self::open(self.host.to_str()?).await?;
+        }
         request.headers_mut().insert(HOST, self.host.clone());
         self.sender.ready().await?;
         let (head, body) = self.sender.send_request(request).await?.into_parts();
+        self.is_closed = head.headers.get(CONNECTION).is_some_and(|v| v == "close");
         let body = String::from_utf8(body.collect().await?.to_bytes().into())?;
         Ok(Response::from_parts(head, body))
     }

@@ -45,9 +45,11 @@ pub async fn measure(run: &mut Run) -> Result<Vec<Section>> {
     Ok(vec![Section {
         title: "Claims over HTTP".into(),
         text: format!(
-            "Each client keeps one HTTP/1.1 connection to the Raft leader, on loopback and without \
-             TLS. `once serve` gets `PUT /api/cells/KEY` and checks a ticket; etcd gets the \
-             `loopback` workload's transaction as `POST /v3/kv/txn`, without authentication. {}",
+            "Clients send HTTP/1.1 requests to the Raft leader, on loopback and without TLS. \
+             `once serve` gets `PUT /api/cells/KEY`, checks a ticket and closes the connection \
+             after each response, so every claim includes a TCP handshake. etcd gets the \
+             `loopback` workload's transaction as `POST /v3/kv/txn`, without authentication and \
+             on one persistent connection per client. {}",
             turns::method(run)
         ),
         tables: CLIENTS
