@@ -185,8 +185,17 @@ impl DiskFile for OpenFile {
     }
 
     #[cfg(unix)]
-    fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
-        std::os::unix::fs::FileExt::write_all_at(&self.0, bytes, offset)
+    fn write_at(&self, mut offset: u64, bytes: &[u8]) -> io::Result<()> {
+        use std::os::unix::fs::FileExt;
+        // Linux caches a large write in equally large folios, and each later write or fsync that
+        // touches one visits all of its blocks. That would slow every append to the log's
+        // preallocated zeros.
+        const CHUNK_BYTES: usize = 64 * 1024;
+        for chunk in bytes.chunks(CHUNK_BYTES) {
+            self.0.write_all_at(chunk, offset)?;
+            offset += chunk.len() as u64;
+        }
+        Ok(())
     }
 
     #[cfg(windows)]
@@ -255,6 +264,15 @@ mod tests {
         assert!(disk.rename("state", "other").is_err());
         assert!(disk.remove("state").is_err());
         assert!(next.list().unwrap().contains(&"state".into()));
+    }
+
+    #[test]
+    fn large_write_arrives_whole_at_its_offset() {
+        let dir = tempfile::tempdir().unwrap();
+        let disk = DataDir::open(dir.path()).unwrap();
+        let bytes: Vec<u8> = (0..50_001_u32).flat_map(u32::to_le_bytes).collect();
+        disk.open("state").unwrap().write_at(3, &bytes).unwrap();
+        assert!(fs::read(dir.path().join("state")).unwrap()[3..] == bytes);
     }
 
     #[test]
