@@ -45,8 +45,9 @@ pub(crate) const SMALL_VALUE_BYTES_MAX: usize = 512 * 1024;
 /// bytes in a cell cannot force a large allocation on all of its readers.
 pub(crate) const SMALL_VALUE_DECODE_BYTES_MAX: usize = 16 * 1024 * 1024;
 
-/// Fits most encodings. Growing the buffer incrementally would cost more than the encoding itself.
-const INITIAL_CAPACITY: usize = 256;
+/// Fits most encodings, including a request to write a small value with its 160 bytes of IDs and
+/// names. Growing the buffer incrementally would cost more than the encoding itself.
+const INITIAL_CAPACITY: usize = 384;
 
 const VALUE_CONFIG: Configuration<LittleEndian, Varint, Limit<VALUE_DECODE_BYTES_MAX>> =
     bincode::config::standard().with_limit::<VALUE_DECODE_BYTES_MAX>();

@@ -5,6 +5,7 @@ mod stream;
 mod watcher;
 
 use std::future::Future;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 
 use tokio::time::Instant;
@@ -89,7 +90,7 @@ impl Subscription {
         deadline: Instant,
     ) -> Result<R, RequestError> {
         let proposal = self.network.client().propose(self.group(), op, deadline);
-        self.run_request(proposal).await
+        self.run_request(pin!(proposal)).await
     }
 
     /// Sends a request within the write timeout.
@@ -98,7 +99,7 @@ impl Subscription {
         request: RequestBody,
     ) -> Result<R, RequestError> {
         let response = self.network.client().request(request, self.deadline());
-        self.run_request(response).await
+        self.run_request(pin!(response)).await
     }
 
     /// Reads the state with the consistency that `as_of` requires.
@@ -124,9 +125,11 @@ impl Subscription {
         Instant::now() + self.network.write_timeout()
     }
 
+    /// Runs `request` unless the node shuts down. It is borrowed because an `async fn` stores a
+    /// future that it takes by value twice, and every caller up the stack copies all of that.
     async fn run_request<R: FromResponse>(
         &self,
-        request: impl Future<Output = Result<Response, RequestError>>,
+        request: Pin<&mut impl Future<Output = Result<Response, RequestError>>>,
     ) -> Result<R, RequestError> {
         if self.is_down() {
             return Err(RequestError::NetworkDown);

@@ -115,7 +115,7 @@ pub(super) fn apply(
     let mut batch = batch.into_iter();
     let mut membership = None;
     let mut rows = state.write().map_err(io::Error::other)?;
-    let mut changes = Vec::new();
+    let mut changes = Vec::with_capacity(batch.len());
     let mut replies = Vec::new();
     // Interns records by the version at which they were decided.
     let mut records: BTreeMap<Version, Arc<Record>> = BTreeMap::new();

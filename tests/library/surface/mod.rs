@@ -7,6 +7,7 @@ mod encoding;
 mod endings;
 mod error_causes;
 mod executors;
+mod future_sizes;
 mod interop;
 mod many_waits;
 mod operations;

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use super::entries::RecordLocation;
 use super::hard_state::HardState;
-use super::record::LogRecord;
+use super::record::{HEADER_BYTES, LogRecord};
 use super::segment::{HEAD_BYTES, Segment, segment_name};
 use crate::engine::storage::LogPosition;
 use crate::engine::storage::disk::{Disk, DiskFile};
@@ -53,8 +53,9 @@ impl Writer {
         records: &[LogRecord],
     ) -> io::Result<Vec<(LogPosition, RecordLocation)>> {
         let segment = &self.current.segment;
-        let mut locations = Vec::new();
-        let mut bytes = Vec::new();
+        let mut locations = Vec::with_capacity(records.len());
+        let bytes_max = |record: &LogRecord| record.queued_bytes().max(HEADER_BYTES);
+        let mut bytes = Vec::with_capacity(records.iter().map(bytes_max).sum());
         for (batch_offset, record) in records.iter().enumerate() {
             if let LogRecord::Entry(entry) = record {
                 // Segments are far smaller than 4 GiB.
