@@ -150,6 +150,15 @@ fn slow_cluster_is_repaired_in_seed_465() {
     assert!(report.violations.is_empty(), "{}", describe(&report));
 }
 
+/// An overdue entry is removed while the leader confirms its leadership for a read of that entry.
+#[test]
+fn lagging_voter_serves_no_expired_entry_in_seeds_5917_8417_and_9985() {
+    for seed in [5_917, 8_417, 9_985] {
+        let report = run(&Plan::from_seed(seed).with_expiry());
+        assert!(report.violations.is_empty(), "{}", describe(&report));
+    }
+}
+
 #[test]
 fn no_mix_of_faults_breaks_a_guarantee() {
     run_seeds(plan, 1, &MIN_COVERAGE);

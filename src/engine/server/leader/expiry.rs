@@ -20,7 +20,7 @@ use crate::engine::server::{QUORUM_TIMEOUT, Server};
 use crate::engine::state_machine::expiring::{
     self, EXPIRE_SLOTS_MAX, ExpiringCommand, ExpiringStep, Rest, TimeBounds,
 };
-use crate::engine::state_machine::{Command, Op, Reply, SlotKey, WatchKey};
+use crate::engine::state_machine::{Command, Op, Reply, SlotKey, WatchKey, slots};
 use crate::id::{GroupId, Version};
 
 /// How often the leader looks for due entries while any entry exists.
@@ -75,13 +75,15 @@ pub(crate) fn stamp(
 /// Removes an entry if it is due, ahead of the sweep. Returns the version from which reads
 /// reflect the result.
 pub(crate) async fn expire_if_due(leader: &Leader, key: WatchKey) -> Result<Version, LeaderError> {
-    let version = leader.confirm_leadership().await?;
+    let read_index = leader.confirm_leadership().await?;
     let now = time_bounds(leader)?;
     let lifetime = expiring::lifetime(&leader.rows()?, key.group, &key.slot)?;
     if lifetime.is_some_and(|lifetime| lifetime.is_due(now)) {
         Ok(expire(leader, key.group, vec![key.slot]).await?.version)
     } else {
-        Ok(version)
+        // The entry may have been removed or replaced after the read index, in which case a voter
+        // that has applied only that far would still serve it.
+        Ok(read_index.max(slots::version(&leader.rows()?, key.group)?))
     }
 }
 
