@@ -10,9 +10,6 @@
 
 use redb::Error;
 
-/// The most bytes that the five lengths of a row take in a block that fits a page.
-const HEADER_BYTES_MAX: usize = 10;
-
 #[derive(Default)]
 pub(super) struct BlockWriter {
     bytes: Vec<u8>,
@@ -23,6 +20,13 @@ pub(super) struct BlockWriter {
 
 impl BlockWriter {
     pub(super) fn push(&mut self, key: &[u8], value: &[u8]) {
+        self.try_push(key, value, usize::MAX);
+    }
+
+    /// Appends a row and returns `true`, unless the block would then exceed `bytes_max`. The first
+    /// row is always appended.
+    pub(super) fn try_push(&mut self, key: &[u8], value: &[u8], bytes_max: usize) -> bool {
+        let start = self.bytes.len();
         let prefix = shared_prefix(&self.last_key, key);
         let suffix = shared_suffix(&self.last_key[prefix..], &key[prefix..]);
         let middle = &key[prefix..key.len() - suffix];
@@ -31,11 +35,16 @@ impl BlockWriter {
         for length in [prefix, suffix, middle.len(), value_prefix, rest.len()] {
             write_length(&mut self.bytes, length);
         }
+        if self.rows > 0 && self.bytes.len() + middle.len() + rest.len() > bytes_max {
+            self.bytes.truncate(start);
+            return false;
+        }
         self.bytes.extend_from_slice(middle);
         self.bytes.extend_from_slice(rest);
         key.clone_into(&mut self.last_key);
         value.clone_into(&mut self.last_value);
         self.rows += 1;
+        true
     }
 
     pub(super) fn bytes(&self) -> &[u8] {
@@ -44,11 +53,6 @@ impl BlockWriter {
 
     pub(super) fn rows(&self) -> usize {
         self.rows
-    }
-
-    /// Returns an upper bound on the block's size with one more row.
-    pub(super) fn bytes_with(&self, key: &[u8], value: &[u8]) -> usize {
-        self.bytes.len() + HEADER_BYTES_MAX + key.len() + value.len()
     }
 }
 
@@ -178,6 +182,17 @@ mod tests {
                 value
             );
         }
+    }
+
+    #[test]
+    fn row_is_rejected_only_if_its_encoding_does_not_fit() {
+        let [first @ .., (key, value)] = ROWS;
+        let mut writer = BlockWriter::default();
+        first.iter().for_each(|row| writer.push(row.0, row.1));
+        assert!(!writer.try_push(key, value, block().len() - 1));
+        assert!(writer.try_push(key, value, block().len()));
+        assert_eq!((writer.rows, writer.bytes), (ROWS.len(), block()));
+        assert!(BlockWriter::default().try_push(key, value, 0));
     }
 
     #[test]

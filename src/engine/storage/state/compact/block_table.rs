@@ -162,14 +162,14 @@ impl Packer {
         key: &[u8],
         value: &[u8],
     ) -> Result<(), Error> {
-        let FencedBlock { fence, block } = &self.open;
-        let fits = block.rows() < self.rows_max
-            && fence.len() + block.bytes_with(key, value) <= BLOCK_BYTES_MAX;
-        if !fits && block.rows() > 0 {
-            let full = std::mem::replace(&mut self.open, FencedBlock::new(key.to_vec()));
-            if let Some(earlier) = self.full.replace(full) {
-                earlier.store(table)?;
-            }
+        let FencedBlock { fence, block } = &mut self.open;
+        let bytes_max = BLOCK_BYTES_MAX.saturating_sub(fence.len());
+        if block.rows() < self.rows_max && block.try_push(key, value, bytes_max) {
+            return Ok(());
+        }
+        let full = std::mem::replace(&mut self.open, FencedBlock::new(key.to_vec()));
+        if let Some(earlier) = self.full.replace(full) {
+            earlier.store(table)?;
         }
         self.open.block.push(key, value);
         Ok(())
