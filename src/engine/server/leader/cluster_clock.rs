@@ -237,14 +237,21 @@ async fn measure_offset(server: &Server, voter: NodeId) -> Option<(i64, ClockRea
     let sent_ms = server.clock.now_ms();
     let sent_at = Instant::now();
     let response = timeout(ATTEMPT_TIMEOUT, requests.send(voter, &request)).await;
-    let one_way_ms = sent_at.elapsed().as_millis() as u64 / 2;
+    let received_at = Instant::now();
+    let round_trip = received_at - sent_at;
+    // `timeout` still returns a response that arrived while this process was stopped. The whole
+    // pause would count as latency, and prolong every TTL until the next comparison.
+    if round_trip > ATTEMPT_TIMEOUT {
+        return None;
+    }
+    let one_way_ms = round_trip.as_millis() as u64 / 2;
     let Ok(Response::Clock(time_ms)) = response else {
         return None;
     };
     let reading = ClockReading {
         time_ms,
         sent_at,
-        received_at: Instant::now(),
+        received_at,
     };
     Some((offset(time_ms, sent_ms + one_way_ms), reading))
 }
@@ -252,6 +259,7 @@ async fn measure_offset(server: &Server, voter: NodeId) -> Option<(i64, ClockRea
 #[cfg(test)]
 mod tests {
     use std::sync::atomic::{AtomicU64, Ordering};
+    use std::task::Poll;
 
     use super::*;
     use crate::node::tests::tuned::{START_MS, TunedCluster, clock_from};
@@ -356,6 +364,22 @@ mod tests {
         lock(&cluster_clock.last_readings).as_mut().unwrap().1 = vec![server.local_id];
         assert_eq!(sync_clock(server).await, None);
         assert_eq!(cluster_clock.bounds(), None);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn response_that_waited_through_a_pause_is_discarded() {
+        let voters = TunedCluster::voters("abc").await;
+        voters.set_delay(Duration::from_millis(20));
+        let other = voters.server('b').local_id;
+        for (pause, is_used) in [(ATTEMPT_TIMEOUT / 2, true), (30 * ATTEMPT_TIMEOUT, false)] {
+            let mut measuring = Box::pin(measure_offset(voters.server('a'), other));
+            assert!(futures::poll!(&mut measuring).is_pending());
+            sleep(pause).await;
+            let Poll::Ready(measured) = futures::poll!(measuring) else {
+                panic!("the response has not arrived");
+            };
+            assert_eq!(measured.is_some(), is_used, "after {pause:?}");
+        }
     }
 
     #[tokio::test(start_paused = true)]
