@@ -9,8 +9,10 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use super::tuned::{START_MS, TunedCluster, clock_from};
 use crate::clock::Clock;
-use crate::engine::protocol::Response;
+use crate::engine::protocol::{RequestBody, Response};
+use crate::engine::state_machine::WatchKey;
 use crate::engine::state_machine::tests::expiring::{claim, command, expire};
+use crate::id::Version;
 use crate::map::OnceMap;
 use crate::once::{ClaimError, ExclusiveError};
 
@@ -154,4 +156,20 @@ async fn sweep_keeps_up_with_many_claims_on_a_slow_link() {
     }
     let len = map.len().await.unwrap();
     assert!(len <= 8 * u64::from(ROUND_CLAIMS), "{len} entries remain");
+}
+
+/// A voter that read at an earlier version would still serve the entry.
+#[tokio::test(start_paused = true)]
+async fn read_of_an_overdue_entry_covers_a_removal_after_its_read_index() {
+    let cluster = TunedCluster::voters("a").await;
+    let write = command(0, claim(1, 10, 1_000, u64::MAX));
+    let request = RequestBody::ExpireIfDue(WatchKey::new(write.group, vec![1]));
+    cluster.commit('a', write).await;
+    let claimed_at = cluster.committed('a').await;
+    let mut response = Box::pin(cluster.request('a', request));
+    // The leader fixes its read index now, but reads the entry only after the sweep.
+    assert!(futures::poll!(&mut response).is_pending());
+    sleep(Duration::from_secs(3)).await;
+    let removed_at = Version::new(claimed_at + 1);
+    assert_eq!(response.await, Response::ReadIndex(removed_at));
 }
