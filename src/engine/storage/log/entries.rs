@@ -8,6 +8,10 @@ use super::record::HEADER_BYTES;
 use super::segment::Segment;
 use crate::engine::storage::{LogEntry, LogPosition};
 
+/// The most fsynced entries that stay cached: two full AppendEntries requests. A follower that lags
+/// further is served from the operating system's cache.
+const CACHED_ENTRIES_MAX: usize = 8_192;
+
 /// The segment and offset of an entry's record.
 #[derive(Clone, Debug)]
 pub(super) struct RecordLocation {
@@ -149,10 +153,10 @@ impl LogEntries {
         }
     }
 
-    /// Evicts the oldest payloads until the cache fits `bytes_max`. Stops at the first one that is
-    /// not yet on disk.
+    /// Evicts the oldest payloads until the cache fits `bytes_max` and [`CACHED_ENTRIES_MAX`].
+    /// Stops at the first one that is not yet on disk.
     pub(super) fn evict_to(&mut self, bytes_max: u64) {
-        while self.cache_bytes > bytes_max {
+        while self.cache_bytes > bytes_max || self.cache.len() > CACHED_ENTRIES_MAX {
             let oldest = self.slots.len() - self.cache.len();
             let Some(slot) = self
                 .slots
@@ -289,6 +293,17 @@ mod tests {
         assert_eq!(in_memory(&entries), [9]);
         entries.purge(9);
         assert_eq!(entries.cache_bytes, 0);
+    }
+
+    #[test]
+    fn small_payloads_are_evicted_by_count() {
+        let (mut entries, location) = (LogEntries::new(0), location());
+        for index in 0..CACHED_ENTRIES_MAX as u64 + 98 {
+            entries.push(&entry(1, index));
+            entries.set_location(entry(1, index).at, location.clone());
+        }
+        entries.evict_to(u64::MAX);
+        assert_eq!(in_memory(&entries), [98, 99]);
     }
 
     #[test]
