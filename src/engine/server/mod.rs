@@ -26,6 +26,7 @@ mod peer_streams;
 mod permissions;
 mod read_index;
 mod reads;
+mod request_batch;
 mod request_queue;
 mod request_stream;
 mod route;
@@ -426,24 +427,32 @@ impl Server {
         frame: &[u8],
         is_allowed: fn(&RequestBody) -> bool,
     ) -> Response {
+        match self.validate_frame(from, frame, is_allowed) {
+            Ok(validated) => self.dispatch(validated).await,
+            Err(reason) => Response::Refused { reason },
+        }
+    }
+
+    /// Decodes, validates and authorizes another node's request, or returns why it is refused.
+    fn validate_frame(
+        &self,
+        from: &Peer,
+        frame: &[u8],
+        is_allowed: fn(&RequestBody) -> bool,
+    ) -> Result<ValidatedRequest, String> {
         let reason = match Request::decode(frame) {
-            Ok(request) if is_allowed(&request.body) => {
-                return self.handle_peer_request(from, request).await;
-            }
+            Ok(request) if is_allowed(&request.body) => return self.validate(from, request),
             Ok(_) => "this kind of request is not allowed on this channel".into(),
             Err(error) => error.to_string(),
         };
         self.metrics.refused_malformed.increment();
-        Response::Refused { reason }
+        Err(reason)
     }
 
-    async fn handle_peer_request(&self, from: &Peer, request: Request) -> Response {
+    fn validate(&self, from: &Peer, request: Request) -> Result<ValidatedRequest, String> {
         let request_timeout = Duration::from_millis(request.timeout_ms).min(REQUEST_TIMEOUT_MAX);
         let mut validated = ValidatedRequest {
-            command: match request.body.validate() {
-                Ok(command) => command,
-                Err(reason) => return Response::refused(reason),
-            },
+            command: request.body.validate()?,
             body: request.body,
             hops_left: request.hops_left.min(HOPS_MAX),
             deadline: Instant::now() + request_timeout,
@@ -456,7 +465,7 @@ impl Server {
             validated.ticket = Some(scope.ticket_name().to_owned());
             if let Err(reason) = permissions::enforce_scope(&mut validated, scope, from.id) {
                 self.metrics.refused_incompatible.increment();
-                return Response::Refused { reason };
+                return Err(reason);
             }
         }
         if let Some(command) = &validated.command {
@@ -465,7 +474,7 @@ impl Server {
             let hops_left = validated.hops_left;
             tracing::debug!(group = ?command.group, %command, %peer, hops_left, "asked to commit");
         }
-        self.dispatch(validated).await
+        Ok(validated)
     }
 }
 

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 
 use tokio::sync::{Notify, oneshot};
 
-use super::request_stream::{IN_FLIGHT_MAX, ITEMS_MAX, NumberedFrames};
+use super::request_batch::{IN_FLIGHT_MAX, ITEMS_MAX, NumberedFrames};
 use crate::codec::AtMost;
 use crate::engine::peer::{FrameReceiver, FrameSender, Links, Peer};
 use crate::engine::protocol::{Request, RequestBody, Response};

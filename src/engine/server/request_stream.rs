@@ -9,20 +9,15 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use futures::stream::{FuturesUnordered, StreamExt};
-use tokio::time::timeout;
+use tokio::task::coop::unconstrained;
+use tokio::time::{sleep_until, timeout};
 
-use super::{REQUEST_TIMEOUT_MAX, Server};
-use crate::codec::{AtMost, Decode, Encode, FRAME_BYTES_MAX, versioned};
+use super::request_batch::{IN_FLIGHT_MAX, ITEMS_MAX, NumberedFrames};
+use super::route::ValidatedRequest;
+use super::{Server, tickets};
+use crate::codec::{AtMost, FRAME_BYTES_MAX};
 use crate::engine::peer::{FrameStream, Peer};
-use crate::engine::protocol::{Request, RequestBody, Response};
-
-const VERSION: u8 = 1;
-
-/// The maximum number of requests or responses in one frame.
-pub(super) const ITEMS_MAX: usize = 1_024;
-
-/// The maximum number of concurrent requests per node. Further ones are held back by flow control.
-pub(super) const IN_FLIGHT_MAX: usize = 1_024;
+use crate::engine::protocol::{RequestBody, Response};
 
 /// The target size of a response frame. Only a single response may exceed it.
 const RESPONSE_FRAME_BYTES: usize = 1024 * 1024;
@@ -32,12 +27,6 @@ const RESPONSE_BYTES_MAX: usize = FRAME_BYTES_MAX - 64;
 
 /// How long a node may take to read one response frame, which this voter buffers meanwhile.
 const SEND_TIMEOUT: Duration = Duration::from_secs(60);
-
-/// A batch of requests or responses, each with the request ID that the sender chose.
-#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-pub(super) struct NumberedFrames(pub(super) AtMost<(u64, Vec<u8>), ITEMS_MAX>);
-
-versioned!(VERSION: NumberedFrames);
 
 /// Serves requests until the stream ends. The node retries any that have no response by then.
 pub(super) async fn serve(server: &Server, from: &Peer, stream: FrameStream) {
@@ -68,7 +57,8 @@ pub(super) async fn serve(server: &Server, from: &Peer, stream: FrameStream) {
             }
         }
         // Collect all finished responses, so that commands that committed together share a frame.
-        while let Some(Some(response)) = in_flight.next().now_or_never() {
+        // tokio's cooperative budget would split the batch. This loop admits no new request.
+        while let Some(Some(response)) = unconstrained(in_flight.next()).now_or_never() {
             ready.push_back(response);
         }
         while !ready.is_empty() {
@@ -89,40 +79,38 @@ pub(super) async fn serve(server: &Server, from: &Peer, stream: FrameStream) {
 }
 
 async fn handle_request(server: &Server, from: &Peer, request: &[u8]) -> Response {
-    if from.scope.is_none()
-        && let Some(response) = try_fast_write(server, from, request).await
-    {
+    let is_allowed = |body: &RequestBody| matches!(body, RequestBody::Commit(_));
+    let validated = match server.validate_frame(from, request, is_allowed) {
+        Ok(validated) => validated,
+        Err(reason) => return Response::Refused { reason },
+    };
+    if let Some(response) = try_fast_write(server, &validated).await {
         return response;
     }
-    let is_allowed = |body: &RequestBody| matches!(body, RequestBody::Commit(_));
     // Box the general path: a thousand of these futures may exist, and most never reach it.
-    Box::pin(server.handle_frame(from, request, is_allowed)).await
+    Box::pin(server.dispatch(validated)).await
 }
 
 /// The fast path for slot writes on the leader. Returns `None` if the general path must handle the
 /// same proposal, which also reports any error.
-async fn try_fast_write(server: &Server, from: &Peer, request: &[u8]) -> Option<Response> {
-    let request = Request::decode(request).ok()?;
-    let command = request.body.validate().ok()??;
-    let is_eligible = command.op.is_slot_write() && request.ticket.is_none();
-    let RequestBody::Commit(bytes) = request.body else {
+async fn try_fast_write(server: &Server, request: &ValidatedRequest) -> Option<Response> {
+    let (RequestBody::Commit(bytes), Some(command)) = (&request.body, &request.command) else {
         return None;
     };
-    if !is_eligible || !server.raft()?.is_leader() {
+    let is_revoked = |ticket: &String| tickets::is_revoked(&server.state, ticket);
+    let is_eligible = command.op.is_slot_write() && server.raft()?.is_leader();
+    if !is_eligible || request.ticket.as_ref().is_some_and(is_revoked) {
         return None;
     }
-    let group = command.group;
-    let peer = from.id;
-    let hops_left = request.hops_left;
-    tracing::debug!(?group, %command, %peer, hops_left, "asked to commit");
-    let request_timeout = Duration::from_millis(request.timeout_ms).min(REQUEST_TIMEOUT_MAX);
-    match timeout(request_timeout, server.try_write_locally(&command, &bytes)).await {
-        Ok(response) => {
-            let response = response?;
-            server.metrics.proposals_of_others.increment();
-            Some(response)
+    let mut contact = server.leader_contact();
+    tokio::select! {
+        biased;
+        response = server.try_write_locally(command, bytes) => response,
+        () = sleep_until(request.deadline) => Some(Response::Indeterminate),
+        // Let the sender try another voter as soon as this one is deposed.
+        _ = contact.wait_for(|current| current.leader != Some(server.local_id)) => {
+            Some(Response::Indeterminate)
         }
-        Err(_) => Some(Response::Indeterminate),
     }
 }
 

@@ -2,7 +2,7 @@
 
 use super::super::backup::{BackupHead, BackupPiece};
 use super::super::health::{HealthReport, HealthRequest};
-use super::super::request_stream::NumberedFrames;
+use super::super::request_batch::NumberedFrames;
 use super::super::{HEARTBEAT_INTERVAL_MS, LIVENESS_TIMEOUT_MS, legacy_batch, tickets};
 use crate::codec::released::{Line, check, hex, line};
 use crate::codec::{self, AtMost};

@@ -296,7 +296,8 @@ impl Voter {
             scope: None,
         };
         let request = Request::new(body, hops_left, Instant::now() + TEST_TIMEOUT);
-        self.server.handle_peer_request(&from, request).await
+        let frame = request.encode();
+        self.server.handle_frame(&from, &frame, |_| true).await
     }
 }
 

@@ -6,7 +6,8 @@ use super::*;
 use crate::codec::AtMost;
 use crate::engine::peer::transfer_time;
 use crate::engine::protocol::{AsOf, HOPS_MAX, StateQuery};
-use crate::engine::server::request_stream::{IN_FLIGHT_MAX, NumberedFrames};
+use crate::engine::server::request_batch::{IN_FLIGHT_MAX, NumberedFrames};
+use crate::engine::server::{RequestQueue, tickets};
 use crate::engine::state_machine::Reply;
 
 fn committed() -> Response {
@@ -152,4 +153,62 @@ async fn each_response_releases_one_queued_request() {
     assert_eq!(ids.len(), IN_FLIGHT_MAX);
     respond(&mut stream, ids[0]).await;
     assert_eq!(receive_ids(&mut stream).await.len(), 1);
+}
+
+/// Sends a slot write to voter `a` on a request stream, without the client's permission check.
+fn write_from(links: Arc<Links>, key: WatchKey) -> JoinHandle<Response> {
+    let body = RequestBody::Commit(set(key, 1).encode());
+    let request = Request::new(body, HOPS_MAX, Instant::now() + TEST_TIMEOUT);
+    tokio::spawn(async move { RequestQueue::new(links).send(id_of('a'), &request).await })
+}
+
+#[tokio::test(start_paused = true)]
+async fn batched_write_needs_the_permission_of_its_ticket() {
+    let revocation = WatchKey::new(tickets::group(), tickets::revoked_slot("other"));
+    for (scope, key, is_allowed) in [
+        (TicketScope::run(), slot_key(1), true),
+        (TicketScope::read(), slot_key(1), false),
+        (TicketScope::run().namespace("shop"), slot_key(1), false),
+        (TicketScope::run(), revocation.clone(), false),
+        (TicketScope::admin(), revocation, true),
+    ] {
+        let net = new_net();
+        let [leader] = Voter::network(&net).await;
+        let links = observer(&net, scope.clone(), LEVEL).await;
+        let response = wait_for_response(write_from(links, key.clone())).await;
+        let is_refused = matches!(response, Response::Refused { .. });
+        assert_eq!(is_refused, !is_allowed, "{scope}: {response:?}");
+        let record = leader.server.key_state_blocking(&key).unwrap().record;
+        assert_eq!(record.is_some(), is_allowed, "{scope}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn batched_write_of_a_revoked_ticket_is_refused_before_it_is_disconnected() {
+    let net = new_net();
+    let [leader] = Voter::network(&net).await;
+    let links = observer(&net, TicketScope::run().name("web"), LEVEL).await;
+    // Recording the first use would make the voter look for revoked tickets.
+    let used = WatchKey::new(tickets::group(), tickets::used_slot("web"));
+    let record = || leader.server.key_state_blocking(&used).unwrap().record;
+    wait_until("the ticket is recorded", || record().is_some()).await;
+    let revocation = WatchKey::new(tickets::group(), tickets::revoked_slot("web"));
+    leader.store(&set(revocation, 1));
+    let response = wait_for_response(write_from(links, slot_key(1))).await;
+    assert_eq!(response, Response::refused("the ticket was revoked"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn batched_write_ends_when_the_leader_is_deposed() {
+    let net = new_net();
+    let [leader] = Voter::network(&net).await;
+    let links = observer(&net, TicketScope::run(), LEVEL).await;
+    leader.disk.hold_syncs();
+    let write = write_from(links, slot_key(1));
+    sleep(ATTEMPT_TIMEOUT).await;
+    assert!(!write.is_finished());
+    let contact = &leader.server.leader_contact;
+    contact.send_replace(LeaderContact::default());
+    let response = timeout(ATTEMPT_TIMEOUT, write).await;
+    assert_eq!(response.unwrap().unwrap(), Response::Indeterminate);
 }
