@@ -11,6 +11,7 @@
 //! Start reading at `Client::request`.
 
 mod cluster_level;
+mod first_attempt;
 mod own_writes;
 mod pending_loads;
 mod probe;
@@ -28,7 +29,7 @@ use std::time::Duration;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use tokio::sync::{Notify, watch};
-use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
 pub(crate) use cluster_level::{has_level, known_level};
 #[cfg(feature = "jobs")]
@@ -42,6 +43,7 @@ pub(crate) use view::View;
 pub(crate) use views::{LEASE_UNWATCHABLE, ViewGuard};
 
 use cluster_level::ClusterLevel;
+use first_attempt::FirstAttempt;
 use pending_loads::PendingLoads;
 use subscriber::Subscriber;
 use view::ViewContext;
@@ -167,26 +169,7 @@ impl Client {
             command = level::downgrade(command, self.min_voter_level());
         }
         tracing::debug!(?group, %command, "proposed");
-        let bytes = command.encode();
-        // The fast path for slot writes, which need nothing from the leader's state. It applies if
-        // this voter is the leader or can reach it.
-        let is_slot_write = command.op.is_slot_write();
-        let fast_path = async {
-            let server = self.server.as_ref().filter(|_| is_slot_write)?;
-            match server.try_write_locally(&command, &bytes).await {
-                Some(response) => Some(response),
-                None => Box::pin(server.try_forward_write(&bytes, deadline)).await,
-            }
-        };
-        let response = in_runtime(pin!(async { timeout_at(deadline, fast_path).await })).await;
-        let response = match response {
-            Ok(Some(response)) => Ok(response),
-            Ok(None) => {
-                let body = RequestBody::Commit(bytes);
-                self.send(&body, Some(&command), deadline).await
-            }
-            Err(_) => Err(RequestError::Offline),
-        };
+        let response = in_runtime(pin!(self.commit(&command, deadline))).await;
         match &response {
             Ok(response) => {
                 self.metrics.proposals_committed.increment();
@@ -198,6 +181,32 @@ impl Client {
             Err(_) => self.metrics.proposals_unconfirmed.increment(),
         }
         response
+    }
+
+    /// Commits a command. Slot writes need nothing from the leader's state and have fast paths.
+    async fn commit(&self, command: &Command, deadline: Instant) -> Result<Response, RequestError> {
+        let bytes = command.encode();
+        let is_slot_write = command.op.is_slot_write();
+        if is_slot_write && let Some(server) = &self.server {
+            // This succeeds if this voter is the leader or can reach it.
+            let fast_path = async {
+                match server.try_write_locally(command, &bytes).await {
+                    Some(response) => Some(response),
+                    None => Box::pin(server.try_forward_write(&bytes, deadline)).await,
+                }
+            };
+            let response = timeout_at(deadline, fast_path).await;
+            if let Some(response) = response.map_err(|_| RequestError::Offline)? {
+                return Ok(response);
+            }
+        }
+        let body = RequestBody::Commit(bytes);
+        self.authorize(&body, Some(command))?;
+        if is_slot_write && self.server.is_none() {
+            first_attempt::write(self, &body, deadline).await
+        } else {
+            self.send(&body, None, deadline).await
+        }
     }
 
     /// Returns the lowest feature level among the connected voters.
@@ -232,21 +241,27 @@ impl Client {
         // The command is decoded only to authorize it. The voters report validation errors.
         let scope = self.links.access().scope();
         let command = scope.and_then(|_| body.validate().ok()?);
-        self.send(&body, command.as_ref(), deadline).await
+        self.authorize(&body, command.as_ref())?;
+        self.send(&body, None, deadline).await
     }
 
-    /// Like `request`, given the decoded command of a commit.
+    /// Checks a request against this node's ticket. `command` is the decoded command of a commit.
+    fn authorize(&self, body: &RequestBody, command: Option<&Command>) -> Result<(), RequestError> {
+        match self.links.access().scope() {
+            Some(scope) => authorize_request(body, command, scope).map_err(RequestError::Denied),
+            None => Ok(()),
+        }
+    }
+
+    /// Like `request`, for an authorized request whose `first` attempt may have begun.
     async fn send(
         &self,
         body: &RequestBody,
-        command: Option<&Command>,
+        first: Option<FirstAttempt<'_>>,
         deadline: Instant,
     ) -> Result<Response, RequestError> {
-        if let Some(scope) = self.links.access().scope() {
-            authorize_request(body, command, scope).map_err(RequestError::Denied)?;
-        }
         let response =
-            async { timeout_at(deadline, self.request_with_retry(body, deadline)).await };
+            async { timeout_at(deadline, self.request_with_retry(body, first, deadline)).await };
         boxed_in_runtime(response)
             .await
             .unwrap_or(Err(RequestError::Offline))
@@ -269,28 +284,35 @@ impl Client {
     async fn request_with_retry(
         &self,
         body: &RequestBody,
+        first: Option<FirstAttempt<'_>>,
         deadline: Instant,
     ) -> Result<Response, RequestError> {
         let mut in_flight = FuturesUnordered::new();
         let mut pending_voters = BTreeSet::new();
         let mut backoff = RETRY_BACKOFF;
-        // A large command is transferred once per hop and again for replication. One more transfer
-        // is allowed as a margin.
-        let mut attempt_timeout =
-            FIRST_ATTEMPT_TIMEOUT + (u32::from(HOPS_MAX) + 2) * body.transfer_time();
-        let mut round = self.candidate_voters(body).await?.into_iter();
+        let mut attempt_timeout = first_attempt_timeout(body);
+        let (round, mut begun) = match first {
+            Some(attempt) => (attempt.round, Some((attempt.sent_at, attempt.response))),
+            None => (self.candidate_voters(body).await?, None),
+        };
+        let mut round = round.into_iter();
         loop {
             // Skip voters that still have an attempt in flight. `None` ends the round.
             let next = round.find(|voter| pending_voters.insert(*voter));
+            let (sent_at, pending) = begun.take().unzip();
+            let sent_at = sent_at.unwrap_or_else(Instant::now);
             in_flight.extend(next.map(|voter| async move {
-                let deadline = deadline.min(Instant::now() + attempt_timeout);
-                let response = self.send_to_voter(voter, body, deadline).await;
+                let deadline = deadline.min(sent_at + attempt_timeout);
+                let response = match pending {
+                    Some(pending) => response_by(deadline, pending).await,
+                    None => self.send_to_voter(voter, body, deadline).await,
+                };
                 let exceeded_timeout = (Instant::now() >= deadline).then_some(attempt_timeout);
                 (voter, response, exceeded_timeout)
             }));
             let next_attempt_due = async {
                 match next {
-                    Some(voter) => self.wait_for_hedge(voter, body).await,
+                    Some(voter) => self.wait_for_hedge(voter, body, sent_at).await,
                     None => self.wait_for_next_round(body, backoff).await,
                 }
             };
@@ -404,9 +426,9 @@ impl Client {
     /// Waits until the request should be hedged to another voter. A failed ping hedges early,
     /// because QUIC is slow to detect a killed voter. A voter that is merely busy gets longer,
     /// because hedging would only add load on the same leader.
-    async fn wait_for_hedge(&self, voter: NodeId, body: &RequestBody) {
+    async fn wait_for_hedge(&self, voter: NodeId, body: &RequestBody, sent_at: Instant) {
         if voter != self.links.local_id() {
-            sleep(PING_DELAY + body.transfer_time()).await;
+            sleep_until(sent_at + PING_DELAY + body.transfer_time()).await;
             let ping = timeout(PING_TIMEOUT, Box::pin(is_responsive(&self.links, voter))).await;
             if !matches!(ping, Ok(true)) {
                 return;
@@ -429,8 +451,7 @@ impl Client {
             return Box::pin(server.handle(body.clone(), deadline)).await;
         }
         let request = Request::new(body.clone(), HOPS_MAX, deadline);
-        let response = timeout_at(deadline, self.requests.send(voter, &request)).await;
-        response.unwrap_or(Response::Indeterminate)
+        response_by(deadline, self.requests.send(voter, &request)).await
     }
 
     /// Returns whether this node is a voter that keeps up with the log.
@@ -490,6 +511,17 @@ impl Client {
     pub(crate) fn last_known_leader(&self) -> Option<NodeId> {
         lock(&self.leader).filter(|_| self.server.is_none())
     }
+}
+
+fn first_attempt_timeout(body: &RequestBody) -> Duration {
+    // A large command is transferred once per hop and again for replication. One more transfer is
+    // allowed as a margin.
+    FIRST_ATTEMPT_TIMEOUT + (u32::from(HOPS_MAX) + 2) * body.transfer_time()
+}
+
+async fn response_by(deadline: Instant, response: impl Future<Output = Response>) -> Response {
+    let response = timeout_at(deadline, response).await;
+    response.unwrap_or(Response::Indeterminate)
 }
 
 /// The reason why a request got no response.

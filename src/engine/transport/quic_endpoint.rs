@@ -183,7 +183,7 @@ pub(super) fn quic_config(config: &LinkConfig, idle_timeout_ms_min: u64) -> Quic
     let idle = u32::try_from(idle_timeout_ms).unwrap_or(u32::MAX);
     let window = VarInt::from_u32(config.allowance.receive_window_bytes);
     // `ack_frequency_config` stays unset, because noq-proto 1.4 panics when its frame does not fit
-    // into a packet.
+    // into a packet, and 1.6 still does not check for room.
     QuicTransportConfig::builder()
         .keep_alive_interval(keep_alive)
         .max_idle_timeout(Some(IdleTimeout::from(VarInt::from_u32(idle))))

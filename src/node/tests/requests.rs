@@ -109,3 +109,58 @@ async fn timed_out_requests_are_not_sent() {
     tokio::time::sleep(Duration::from_secs(10)).await;
     assert_eq!(received(), before);
 }
+
+/// Starts three voters, and an observer that has written and so knows the leader.
+async fn voters_and_observer(net: &SimNet) -> (Vec<Network>, Network) {
+    let nodes = start_voters(net).await;
+    let observer = Network::join_simulated(nodes[0].ticket(), net);
+    let observer = observer.await.unwrap();
+    tokio::time::sleep(Duration::from_secs(10)).await;
+    assert!(
+        Once::<u64>::writer(&observer, "first")
+            .write(1)
+            .await
+            .is_ok()
+    );
+    (nodes, observer)
+}
+
+#[tokio::test(start_paused = true)]
+async fn slow_write_of_an_observer_is_sent_once() {
+    const DELAY: Duration = Duration::from_millis(60);
+    let net = SimNet::new(1);
+    let (nodes, observer) = voters_and_observer(&net).await;
+    net.set_delay(DELAY, DELAY);
+    let count = |node: &Network| node.client().metrics.snapshot().proposals_of_others;
+    let received = || nodes.iter().map(count).sum::<u64>();
+    let (before, started_at) = (received(), Instant::now());
+    assert!(
+        Once::<u64>::writer(&observer, "slow")
+            .write(1)
+            .await
+            .is_ok()
+    );
+    let elapsed = started_at.elapsed();
+    assert!((4 * DELAY..5 * DELAY).contains(&elapsed), "{elapsed:?}");
+    tokio::time::sleep(Duration::from_secs(5)).await;
+    assert_eq!(received(), before + 1);
+}
+
+/// The ping is sent 150 ms after the write and fails 250 ms later.
+#[tokio::test(start_paused = true)]
+async fn observer_hedges_a_write_to_a_silent_leader_after_one_ping() {
+    let net = SimNet::new(1);
+    let (nodes, observer) = voters_and_observer(&net).await;
+    let is_leader = |node: &&Network| node.status().leader == Some(node.node_id());
+    let leader = nodes.iter().find(is_leader).unwrap();
+    net.cut(observer.local_addr(), leader.local_addr());
+    let started_at = Instant::now();
+    assert!(
+        Once::<u64>::writer(&observer, "hedged")
+            .write(1)
+            .await
+            .is_ok()
+    );
+    let elapsed_ms = started_at.elapsed().as_millis();
+    assert!((400..500).contains(&elapsed_ms), "{elapsed_ms} ms");
+}

@@ -1,0 +1,57 @@
+//! An observer's fast path for slot writes: one attempt, with one timer and no retry state.
+//!
+//! Nearly every write commits at the first voter before a hedge is due. Any other is handed to the
+//! retry loop with its attempt still in flight, so a slow cluster receives no duplicate, and a dead
+//! voter is detected no later.
+
+use std::future::ready;
+use std::pin::pin;
+
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use tokio::time::{Instant, timeout_at};
+
+use super::{Client, PING_DELAY, RequestError, first_attempt_timeout};
+use crate::engine::protocol::{HOPS_MAX, Request, RequestBody, Response};
+use crate::id::NodeId;
+use crate::sync::lock;
+
+/// An attempt that the retry loop continues.
+pub(super) struct FirstAttempt<'a> {
+    /// The voters of the first round. The request went to the first of them.
+    pub(super) round: Vec<NodeId>,
+    pub(super) sent_at: Instant,
+    pub(super) response: BoxFuture<'a, Response>,
+}
+
+/// Commits an observer's authorized slot write. It must be polled in a runtime context.
+pub(super) async fn write(
+    client: &Client,
+    body: &RequestBody,
+    deadline: Instant,
+) -> Result<Response, RequestError> {
+    // This is pending until a voter is linked and the split-brain guard has passed.
+    let round = client.candidate_voters(body).now_or_never();
+    let round = round.and_then(Result::ok).unwrap_or_default();
+    let Some(&voter) = round.first() else {
+        return client.send(body, None, deadline).await;
+    };
+    let sent_at = Instant::now();
+    let attempt_deadline = deadline.min(sent_at + first_attempt_timeout(body));
+    let request = Request::new(body.clone(), HOPS_MAX, attempt_deadline);
+    let mut in_flight = pin!(client.requests.send(voter, &request));
+    let response = match timeout_at(deadline.min(sent_at + PING_DELAY), &mut in_flight).await {
+        Ok(committed @ Response::Committed { leader, .. }) => {
+            *lock(&client.leader) = Some(leader);
+            return Ok(committed);
+        }
+        Ok(other) => ready(other).boxed(),
+        Err(_) => in_flight.boxed(),
+    };
+    let attempt = FirstAttempt {
+        round,
+        sent_at,
+        response,
+    };
+    client.send(body, Some(attempt), deadline).await
+}
