@@ -13,7 +13,7 @@ use crate::support::webhook::{RATE_LIMITED, Webhook};
 use raft_once::{Network, Once, Ticket};
 use serde_json::{Map, Value, json};
 use store::lab::{Lab, NAMES, until};
-use store::{level_2, look, values};
+use store::{conversion, level_2, level_3, look, values};
 use tempfile::TempDir;
 
 const ONCE: &str = env!("CARGO_BIN_EXE_once");
@@ -90,18 +90,37 @@ impl Stored {
             let then = serde_json::from_str(&then).expect("JSON");
             assert_eq!(difference("", &then, &now), None);
         }
+        if let Some(then) = self.then.get(level_3::KEY) {
+            let now = level_3::read(&self.lab, Path::new(ONCE));
+            assert_eq!(difference("", then, &now), None);
+        }
+    }
+
+    async fn join(&self) -> Network {
+        let ticket = self.lab.lines("ticket")[0].parse::<Ticket>();
+        let network = Network::join(ticket.expect("a ticket")).await;
+        network.expect("a node")
+    }
+
+    #[tokio::main]
+    async fn converted_entries_are_there(&self) {
+        let network = self.join().await;
+        assert_eq!(conversion::read(&network).await, self.then[conversion::KEY]);
+        network.shutdown().await;
     }
 
     /// What programs of today read and write.
     #[tokio::main]
     async fn values_are_there(&self, new: &str) {
-        let ticket = self.lab.lines("ticket")[0].parse::<Ticket>();
-        let network = Network::join(ticket.expect("a ticket")).await;
-        let network = network.expect("a node");
+        let network = self.join().await;
         let now = values::read(&network).await;
         assert_eq!(difference("", &self.then["values"], &now), None);
         if let Some(then) = self.then.get(level_2::MAPS_KEY) {
             assert_eq!(*then, level_2::read_maps(&network).await);
+        }
+        if let Some(then) = self.then.get(level_3::VALUES_KEY) {
+            assert_eq!(*then, level_3::read_values(&network).await);
+            assert!(level_3::has_overdue_entry_expired(&network).await);
         }
         let count = self.then["acknowledged"].as_u64().expect("a number");
         let numbers = values::read_numbered(&network, count).await;
@@ -254,6 +273,25 @@ fn backup_of_a_release_is_restored() {
             }
         }
         stored.is_shown();
+    }
+}
+
+#[apply(test_case!)]
+fn state_whose_conversion_was_interrupted_is_whole() {
+    let mut releases = releases();
+    releases.retain(|release| release.join("conversion.json").exists());
+    assert!(!releases.is_empty());
+    for release in releases {
+        let mut stored = Stored::unpack(&release, "conversion");
+        stored.lab.voters = vec![format!("a={}", free_addr())];
+        stored
+            .lab
+            .make_ticket(ONCE, "ticket", "--may admin --name operator");
+        for _restart in 0..2 {
+            stored.serve();
+            stored.converted_entries_are_there();
+            stored.lab.kill(0);
+        }
     }
 }
 

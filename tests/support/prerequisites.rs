@@ -80,9 +80,12 @@ prerequisites! {
     COMPOSE: "Docker Compose", "docker compose version || command -v docker-compose";
     SYSTEMD: "systemd and Docker's client in /usr, to build an image that boots",
         "[ -e /usr/lib/systemd/systemd ] && [ -e /usr/bin/docker ]";
-    RELEASES: "the programs of earlier releases: run .ci/old-once",
-        "cmp tests/released/commits.txt \"$TARGET/released/commits.txt\"";
+    LATEST_RELEASE: "the programs of the latest release: run `.ci/old-once --latest`",
+        "set -- $(tail -n 1 tests/released/commits.txt); [ -x \"$TARGET/released/$1/client\" ]";
+    // The script builds this program last.
+    RELEASES: "the programs of all releases: run .ci/old-once",
+        "set -- $(tail -n 1 tests/released/commits.txt); [ -x \"$TARGET/released/$1/system\" ]";
     RELAY_SERVER: "the relay server: run .ci/relay-server", "\"$TARGET/relay/iroh-relay\" --version";
-    RUSTDOC_JSON: "current rustdoc JSON: run `.ci/run compat`",
+    RUSTDOC_JSON: "current rustdoc JSON: run `.ci/run api`",
         "newer=$(find src -newer \"$TARGET/doc/raft_once.json\") && [ -z \"$newer\" ]";
 }

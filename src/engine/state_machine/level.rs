@@ -12,7 +12,7 @@ use crate::codec::{Decode, Encode, MalformedError};
 use crate::id::GroupId;
 
 /// The highest feature level that this build supports. Increment it in a release that logs, stores
-/// or sends anything that older builds cannot read.
+/// or sends anything that older builds cannot read. Level 3 is released and frozen.
 pub(crate) const LEVEL: u32 = 3;
 
 /// The level of release 0.1.0, and of every cluster without a level row.

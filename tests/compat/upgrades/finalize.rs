@@ -35,8 +35,10 @@ fn state(cluster: &Cluster, task: &str) -> Option<String> {
 
 #[apply(test_case!)]
 #[requires(RELEASES)]
-fn upgrade_is_ended_when_all_voters_have_the_new_release_and_then_an_old_one_is_out() {
-    Build::releases().for_each(finalize_upgrade_from);
+fn finalizing_needs_all_voters_and_then_refuses_older_releases() {
+    // A release of the current level has nothing to finalize.
+    let lower = Build::releases().filter(|old| old.level() < Current.level());
+    lower.for_each(finalize_upgrade_from);
 }
 
 fn finalize_upgrade_from(old: Build) {
@@ -49,7 +51,7 @@ fn finalize_upgrade_from(old: Build) {
     }
     // All could still go back, so the voters log what the old release knows.
     let status = upgrade(&cluster);
-    assert_eq!(status["level"], if old == FIRST { 1 } else { 2 });
+    assert_eq!(status["level"], old.level());
     assert_eq!(status["canFinalize"], true);
     let not_started = run_busy_program(&cluster, "early");
     assert_eq!(not_started.code, Some(126), "{not_started:?}");

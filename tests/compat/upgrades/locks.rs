@@ -7,9 +7,15 @@ use crate::support::once::{Cluster, ended};
 use crate::support::wait::until;
 
 #[apply(test_case!)]
-#[requires(RELEASES)]
+#[requires(LATEST_RELEASE)]
 fn lock_is_given_in_the_order_of_asking_by_old_voters() {
-    Build::releases().for_each(waiters_run_in_order);
+    waiters_run_in_order(Build::latest_release());
+}
+
+#[apply(test_case!)]
+#[requires(RELEASES)]
+fn lock_is_fifo_with_voters_of_older_releases() {
+    Build::older_releases().for_each(waiters_run_in_order);
 }
 
 fn waiters_run_in_order(old: Build) {

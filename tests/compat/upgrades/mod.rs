@@ -1,4 +1,7 @@
 //! Processes of an earlier release and of the current build in one cluster.
+//!
+//! The gate builds only the latest release, and leaves the tests whose names contain
+//! `older_releases` to the long tier.
 
 mod client;
 mod finalize;

@@ -28,9 +28,15 @@ fn roll(cluster: &mut Cluster, load: &Load, from: Build, to: Build) {
 }
 
 #[apply(test_case!)]
-#[requires(RELEASES)]
+#[requires(LATEST_RELEASE)]
 fn voters_go_to_the_next_release_and_back_while_programs_use_them() {
-    Build::releases().for_each(upgrade_and_roll_back);
+    upgrade_and_roll_back(Build::latest_release());
+}
+
+#[apply(test_case!)]
+#[requires(RELEASES)]
+fn upgrade_and_rollback_under_load_work_with_older_releases() {
+    Build::older_releases().for_each(upgrade_and_roll_back);
 }
 
 fn upgrade_and_roll_back(old: Build) {

@@ -22,7 +22,7 @@ pub const MAPS_KEY: &str = "maps with own types";
 const HOLD_LEASE: &str = "PUT /api/leases/by-http?namespace=web&id=7&ttl=1h";
 
 /// Sends a request to voter `a` with the operator's ticket, and returns the body of the response.
-fn http(lab: &Lab, request: &str, body: &[u8]) -> Vec<u8> {
+pub fn http(lab: &Lab, request: &str, body: &[u8]) -> Vec<u8> {
     until(request, || {
         let log = lab.log(0);
         let (addr, _) = log.rsplit_once("at http://")?.1.split_once('/')?;

@@ -3,8 +3,10 @@
 //! `.ci/release` builds this program with the library of a release, and runs it with the `once` of
 //! that release. So it uses only what is public. Add new types here before their release.
 
+pub(crate) mod conversion;
 pub(crate) mod lab;
 pub(crate) mod level_2;
+pub(crate) mod level_3;
 pub(crate) mod values;
 
 use std::fs;
@@ -52,6 +54,7 @@ fn main() {
         ("machine", &[][..]),
         ("one", &ADDRS_OF_ONE),
         ("three", &ADDRS_OF_THREE),
+        ("conversion", &ADDRS_OF_ONE),
     ];
     for (name, addrs) in labs {
         let folder = out.join(name);
@@ -59,8 +62,9 @@ fn main() {
         let addrs: Vec<String> = addrs.iter().map(|addr| addr.to_string()).collect();
         let lab = Lab::new(&folder, &addrs);
         let archive = out.join(format!("{name}.tar.gz"));
-        let expected = match addrs.len() {
-            0 => store_on_machine(&lab, &once, &archive),
+        let expected = match name {
+            "machine" => store_on_machine(&lab, &once, &archive),
+            "conversion" => conversion::store(lab, &once, &archive),
             _ => store_in_cluster(lab, &once, &archive),
         };
         // One line for each question.
@@ -88,9 +92,11 @@ fn store_on_machine(lab: &Lab, once: &Path, archive: &Path) -> Map<String, Value
     store_tasks(lab, once);
     lab.once(once, "lock deploy -- true").expect(0);
     level_2::write(lab, once);
+    level_3::write(lab, once);
     lab.pack(archive, &["state", "claim"]);
     let mut expected = look(lab, once);
     expected.insert(level_2::KEY.into(), level_2::read(lab, once));
+    expected.insert(level_3::KEY.into(), level_3::read(lab, once));
     expected
 }
 
@@ -228,11 +234,15 @@ fn store_in_cluster(mut lab: Lab, once: &Path, archive: &Path) -> Map<String, Va
 
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
     let ticket = lab.lines("ticket")[0].parse::<Ticket>().expect("a ticket");
-    let network = runtime.block_on(Network::join(ticket)).expect("a node");
+    let network = runtime.block_on(Network::join(ticket.clone()));
+    let network = network.expect("a node");
     runtime.block_on(values::write(&network));
     runtime.block_on(level_2::write_maps(&network));
     level_2::write(&lab, once);
     level_2::write_in_cluster(&lab, once);
+    runtime.block_on(level_3::write_values(&network, ticket));
+    level_3::write(&lab, once);
+    level_3::write_in_cluster(&lab, once);
     let executions = if count == 1 { EXECUTIONS } else { 1 };
     store_jobs(&lab, once, executions);
     let lock = |name: &str, ttl: &str| {
@@ -257,6 +267,9 @@ fn store_in_cluster(mut lab: Lab, once: &Path, archive: &Path) -> Map<String, Va
     expected.insert(level_2::KEY.into(), level_2::read(&lab, once));
     let maps = runtime.block_on(level_2::read_maps(&network));
     expected.insert(level_2::MAPS_KEY.into(), maps);
+    expected.insert(level_3::KEY.into(), level_3::read(&lab, once));
+    let values = runtime.block_on(level_3::read_values(&network));
+    expected.insert(level_3::VALUES_KEY.into(), values);
     // This lease is free soon after its holder has died.
     let free = lock("free", "1s");
 

@@ -19,6 +19,21 @@ impl Build {
         Self::releases().last().expect("a release")
     }
 
+    /// Returns every release but the latest, oldest first.
+    pub fn older_releases() -> impl Iterator<Item = Self> {
+        Self::releases().filter(|release| *release != Self::latest_release())
+    }
+
+    /// Returns the highest feature level that this build supports.
+    pub fn level(self) -> u64 {
+        match self {
+            Self::Release("0.1.0") => 1,
+            Self::Release("0.1.1") => 2,
+            Self::Release("0.1.2") | Self::Current => 3,
+            Self::Release(version) => panic!("add the feature level of {version}"),
+        }
+    }
+
     pub fn once(self) -> PathBuf {
         match self {
             Self::Current => env!("CARGO_BIN_EXE_once").into(),

@@ -101,7 +101,7 @@ fn promises_hold_while_processes_die_pause_move_and_lose_links_and_space() {
 #[apply(test_case!)]
 #[requires(NETWORK_NAMESPACES, TMPFS, RELEASES)]
 fn promises_hold_while_each_restart_changes_the_release() {
-    let old = Build::latest_release().program("faults");
+    let old = Build::latest_release().program("system");
     run(variable(ROUNDS, ROUNDS_A_LIFE), &DECK, true, Some(old));
 }
 

@@ -7,6 +7,9 @@ mod footprint;
 mod layout;
 mod lifecycle;
 mod memory;
+// It needs `tar`.
+#[cfg(all(unix, feature = "own-tests"))]
+mod released;
 mod space;
 mod transfer;
 
