@@ -15,18 +15,22 @@ concurrency:
   cancel-in-progress: true
 
 env:
-  # The compat stage reads rustdoc JSON, whose format changes with the compiler.
+  # The api stage reads rustdoc JSON, whose format changes with the compiler.
   RUSTUP_TOOLCHAIN: "1.95"
 
 jobs:
-  gate:
+  linux:
     name: ${{ matrix.stage }}
     runs-on: ubuntu-24.04
     timeout-minutes: 90
     strategy:
       fail-fast: false
       matrix:
-        stage: [lint, test, system, compat, package]
+        # The scheduled run adds the stages of `.ci/run long`.
+        stage: >-
+          ${{ fromJSON(github.event_name == 'schedule'
+          && '["gate", "seeds", "features", "platforms", "releases", "programs", "system", "package", "benches"]'
+          || '["gate"]') }}
     steps:
       - uses: actions/checkout@v4
         with:
