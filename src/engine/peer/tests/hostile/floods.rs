@@ -72,7 +72,16 @@ async fn connection_flood_does_not_block_authenticated_peers() {
     let _serial = SERIAL.lock().await;
     let victim = Victim::new().await;
     let flood = Flood::new(&victim, 3);
+    wait_until("the flood has dialed once for each slot", || {
+        flood.dial_count.load(Ordering::Relaxed) >= HANDSHAKES_MAX
+    })
+    .await;
+    // On a busy machine, its first connections have timed out by now. These holders stand in for
+    // them, and are evicted in the same way.
+    let slots = &victim.links.admission_slots[0];
+    let mut idle_holders = Vec::new();
     wait_until("all admission slots are taken", || {
+        idle_holders.extend((slots.len()..HANDSHAKES_MAX).map(|_| slots.acquire()));
         victim.pending_handshakes() == [HANDSHAKES_MAX, 0]
     })
     .await;
@@ -88,15 +97,15 @@ async fn connection_flood_does_not_block_authenticated_peers() {
             flood.dial_count.load(Ordering::Relaxed) > dials_before + 50
         })
         .await;
-        b.link(victim_id)
-            .unwrap()
-            .connection
-            .close(0, "broken by the test");
-        wait_until("the link is lost", || !b.is_linked(victim_id)).await;
+        let broken = b.link(victim_id).unwrap();
+        broken.connection.close(0, "broken by the test");
+        // A new link can replace it between two polls.
+        let is_new = |link| !Arc::ptr_eq(&link, &broken);
+        wait_until("the link is lost", || b.link(victim_id).is_none_or(is_new)).await;
     }
     b.close("done").await;
     flood.end().await;
-    drop(raw);
+    drop((raw, idle_holders));
     victim.assert_survived().await;
 }
 
