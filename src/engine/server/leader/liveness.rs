@@ -34,18 +34,18 @@ const WORKER_DISCOVERY_TIMEOUT: Duration = Duration::from_millis(HEARTBEAT_INTER
 /// retry their heartbeats every few seconds.
 const OUTAGE_MIN: Duration = Duration::from_secs(5);
 
-/// The maximum number of tracked executors. At the limit, entries older than `EXECUTOR_TTL` are
-/// evicted. An executor that still does not fit is always considered alive, so a dead one may be
-/// detected late but a live one never expires early.
-const EXECUTORS_MAX: usize = 65_536;
+/// Every running attempt is tracked, so the stored tasks and jobs bound their number. From this
+/// many executors on, those older than `EXECUTOR_TTL` are evicted whenever the table has doubled.
+const EXECUTORS_BEFORE_EVICTION: usize = 65_536;
 
 const EXECUTOR_TTL: Duration = Duration::from_secs(60);
 
 /// The maximum number of tracked workers. Further workers are not counted.
 const WORKERS_MAX: usize = 4_096;
 
-/// The maximum number of tracked sessions. Further sessions are always considered alive.
-const SESSIONS_MAX: usize = 65_536;
+/// The maximum number of tracked sessions that are not stored, because they are about to acquire
+/// their first lease or have ended. Every stored session is tracked besides.
+const UNSTORED_SESSIONS_MAX: usize = 65_536;
 
 /// Identifies the attempt that an executor runs, of either a task or a job execution.
 pub(crate) struct AttemptRef {
@@ -69,8 +69,12 @@ struct TermLiveness {
     /// The latest period with a quorum. It carries over between terms.
     quorum_period: Option<QuorumPeriod>,
     executors: BTreeMap<(GroupId, String), ExecutorLiveness>,
+    executors_after_eviction: usize,
     workers: BTreeMap<(GroupId, String), WorkerLiveness>,
+    has_warned_of_workers: bool,
     sessions: BTreeMap<(GroupId, SessionId), SessionLiveness>,
+    /// The number of stored sessions at the last check.
+    stored_sessions: usize,
 }
 
 /// A period in which a quorum acknowledged this leader without an outage.
@@ -209,6 +213,11 @@ impl LivenessTracker {
                     programs,
                 },
             );
+        } else if !std::mem::replace(&mut state.has_warned_of_workers, true) {
+            tracing::warn!(
+                "more than {WORKERS_MAX} job workers are running; the others run jobs, but the \
+                 status of a job does not count them"
+            );
         }
     }
 
@@ -246,7 +255,8 @@ impl LivenessTracker {
             // A later term has begun, which grants the session a full TTL.
             return true;
         };
-        let has_capacity = state.sessions.len() < SESSIONS_MAX;
+        // A session that does not fit gets a full TTL from the first check that finds it stored.
+        let has_capacity = state.sessions.len() < state.stored_sessions + UNSTORED_SESSIONS_MAX;
         let alive = SessionLiveness::Alive(Instant::now());
         match state.sessions.get_mut(&(group, session)) {
             Some(SessionLiveness::Expired(_)) => return false,
@@ -282,10 +292,9 @@ impl LivenessTracker {
             if matches!(liveness, SessionLiveness::Expired(_)) {
                 expired.push(key);
             }
-            if state.sessions.len() < SESSIONS_MAX {
-                state.sessions.insert(key, liveness);
-            }
+            state.sessions.insert(key, liveness);
         }
+        state.stored_sessions = state.sessions.len();
         // Remember expired sessions after their rows are gone, for the longest possible TTL: their
         // owners may not have noticed yet and must not be able to renew.
         let needs_tombstone = |liveness: &SessionLiveness| match liveness {
@@ -295,8 +304,9 @@ impl LivenessTracker {
         let tombstones = previous
             .into_iter()
             .filter(|(_, liveness)| needs_tombstone(liveness));
-        let capacity = SESSIONS_MAX - state.sessions.len();
-        state.sessions.extend(tombstones.take(capacity));
+        state
+            .sessions
+            .extend(tombstones.take(UNSTORED_SESSIONS_MAX));
         expired
     }
 }
@@ -332,7 +342,7 @@ impl TermLiveness {
 
     /// Returns the entry for an attempt's executor, creating it if necessary. A new entry's timeout
     /// starts at the election, or now if the attempt has changed since. Returns `None` if the
-    /// attempt has ended or the table is full.
+    /// attempt has ended.
     fn executor(&mut self, attempt: AttemptRef, now: Instant) -> Option<&mut ExecutorLiveness> {
         let AttemptRef { group, changed, .. } = attempt;
         let key = (group, attempt.name);
@@ -340,13 +350,12 @@ impl TermLiveness {
             self.executors.remove(&key);
             return None;
         }
-        if self.executors.len() >= EXECUTORS_MAX && !self.executors.contains_key(&key) {
+        let eviction_len = EXECUTORS_BEFORE_EVICTION.max(2 * self.executors_after_eviction);
+        if self.executors.len() >= eviction_len && !self.executors.contains_key(&key) {
             let is_fresh = |last: Instant| now.saturating_duration_since(last) < EXECUTOR_TTL;
             self.executors
                 .retain(|_, executor| is_fresh(executor.last_heartbeat));
-            if self.executors.len() >= EXECUTORS_MAX {
-                return None;
-            }
+            self.executors_after_eviction = self.executors.len();
         }
         let new_entry = |last_heartbeat| ExecutorLiveness {
             changed,

@@ -75,21 +75,27 @@ async fn new_leader_counts_from_its_election() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn dead_executor_is_noticed_beside_any_number_of_live_ones() {
+    let tracker = LivenessTracker::default();
+    let last = EXECUTORS_BEFORE_EVICTION;
+    (0..=last).for_each(|n| tracker.record_heartbeat(1, attempt(&n.to_string(), 1), None));
+    advance(5_000).await;
+    assert_eq!(age_ms(&tracker, 1, attempt(&last.to_string(), 1)), 5_000);
+}
+
+#[tokio::test(start_paused = true)]
 async fn stale_executors_are_evicted_and_live_ones_stay() {
     let tracker = LivenessTracker::default();
     let renew = |n: usize| tracker.record_heartbeat(1, attempt(&n.to_string(), 1), None);
     let age_ms = |n: usize| age_ms(&tracker, 1, attempt(&n.to_string(), 1));
     let count = || lock(&tracker.0).executors.len();
-    (0..EXECUTORS_MAX).for_each(renew);
-    advance(5_000).await;
-    renew(EXECUTORS_MAX);
-    assert_eq!(count(), EXECUTORS_MAX, "the table is full");
+    (0..EXECUTORS_BEFORE_EVICTION).for_each(renew);
     advance(EXECUTOR_TTL.as_millis() as u64 - 1_000).await;
     renew(7);
     advance(1_000).await;
-    assert_eq!(age_ms(EXECUTORS_MAX), 0);
+    assert_eq!(age_ms(EXECUTORS_BEFORE_EVICTION), 0);
     advance(100).await;
-    assert_eq!(age_ms(EXECUTORS_MAX), 100, "it is tracked now");
+    assert_eq!(age_ms(EXECUTORS_BEFORE_EVICTION), 100, "it is tracked");
     assert_eq!(age_ms(7), 1_100, "a live executor stays");
     assert_eq!(count(), 2);
 }
@@ -192,12 +198,12 @@ async fn expired_session_stays_expired_until_next_term() {
 #[tokio::test(start_paused = true)]
 async fn untracked_session_never_expires_early() {
     let tracker = LivenessTracker::default();
-    for n in 0..SESSIONS_MAX as u64 {
+    for n in 0..UNSTORED_SESSIONS_MAX as u64 {
         tracker.renew_session(1, GROUP, session(n + 10));
     }
     assert!(tracker.renew_session(1, GROUP, session(1)));
     let count = || lock(&tracker.0).sessions.len();
-    assert_eq!(count(), SESSIONS_MAX);
+    assert_eq!(count(), UNSTORED_SESSIONS_MAX);
     advance(2 * TTL_MS).await;
     assert_eq!(expired(&tracker, 1), NONE);
     assert_eq!(count(), 2, "ended sessions are evicted");
@@ -226,12 +232,14 @@ async fn ended_session_is_forgotten_after_maximum_ttl() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn session_limit_includes_ended_sessions() {
+async fn any_number_of_stored_sessions_expires_and_stays_expired() {
     let tracker = LivenessTracker::default();
-    expired(&tracker, 1);
+    let count = UNSTORED_SESSIONS_MAX as u64 + 10;
+    let stored = || (0..count).map(|n| (GROUP, session(n), TTL_MS)).collect();
+    assert!(tracker.expired_sessions(1, stored()).is_empty());
     advance(TTL_MS).await;
-    assert_eq!(expired(&tracker, 1), [1, 2]);
-    let others = (0..=SESSIONS_MAX as u64).map(|n| (GROUP, session(n + 10), TTL_MS));
-    tracker.expired_sessions(1, others.collect());
-    assert_eq!(lock(&tracker.0).sessions.len(), SESSIONS_MAX);
+    assert_eq!(tracker.expired_sessions(1, stored()).len() as u64, count);
+    assert!((0..count).all(|n| !tracker.renew_session(1, GROUP, session(n))));
+    tracker.expired_sessions(1, Vec::new());
+    assert_eq!(lock(&tracker.0).sessions.len(), UNSTORED_SESSIONS_MAX);
 }
