@@ -66,6 +66,14 @@ impl JobsError {
         })
     }
 
+    pub(super) fn unreadable_schedule() -> Self {
+        Self::Refused(JobError {
+            field: "schedule".into(),
+            message: "this build cannot read the job's schedule or time zone: use a later release"
+                .into(),
+        })
+    }
+
     /// Converts the refusal of an operator's command. `programs` lists the job's programs for the
     /// message.
     pub(super) fn from_refusal(refusal: JobRefusal, programs: &str) -> Self {

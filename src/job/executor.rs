@@ -138,7 +138,8 @@ impl Executor {
                 {
                     self.time
                 } else {
-                    LeaderTime::fetch(&self.client).await
+                    // This cannot be denied, because the claim needed the same permission.
+                    LeaderTime::fetch(&self.client).await.unwrap_or(self.time)
                 };
                 let late_ms = time.now_ms().saturating_sub(claim.start_by_ms);
                 if late_ms > CLAIM_GRACE_MS {

@@ -338,8 +338,8 @@ impl Jobs {
         let claim_id = self.client().new_claim_id();
         self.client()
             .update(claim_id, id, |job, _| {
-                let after = job.and_then(Status::resumes_after);
-                let after = after.ok_or(JobsError::Missing)?;
+                let after = job.ok_or(JobsError::Missing)?.resumes_after();
+                let after = after.ok_or_else(JobsError::unreadable_schedule)?;
                 Ok(JobStep::ResumeFrom { after })
             })
             .await
@@ -396,7 +396,8 @@ impl Jobs {
     ///
     /// # Errors
     ///
-    /// Returns [`JobsError::NetworkDown`] when the network is shut down.
+    /// Returns [`JobsError::NetworkDown`] when the network is shut down, and [`JobsError::Denied`]
+    /// if this node's ticket is not an admin ticket for the namespace.
     ///
     /// # Cancel safety
     ///
@@ -412,7 +413,8 @@ impl Jobs {
     ///
     /// # Errors
     ///
-    /// Returns [`JobsError::NetworkDown`] if the network is shut down first.
+    /// Returns [`JobsError::NetworkDown`] if the network is shut down first, and
+    /// [`JobsError::Denied`] as `work` does.
     pub async fn work_until(&self, stop: impl Future<Output = ()>) -> Result<(), JobsError> {
         // Read the start time first: building an `ActionRunner` is slow on a busy machine, and
         // ticks that come due meanwhile must not count as missed.

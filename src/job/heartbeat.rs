@@ -8,6 +8,8 @@ use tokio::time::{Instant, sleep};
 use super::client::JobsClient;
 use super::plan::DEFAULT_START_WITHIN_MS;
 use crate::clock::Clock;
+use crate::engine::client::RequestError;
+use crate::engine::peer::Denied;
 use crate::engine::protocol::{JobWorkers, JobsQuery, JobsResponse};
 use crate::engine::server::HEARTBEAT_INTERVAL_MS;
 
@@ -41,8 +43,9 @@ impl LeaderTime {
         clock.now_ms().abs_diff(self.local_ms + since_ms) <= DEFAULT_START_WITHIN_MS
     }
 
-    /// Sends a heartbeat, retrying until the leader responds with its time.
-    pub(super) async fn fetch(client: &JobsClient) -> Self {
+    /// Sends a heartbeat, retrying until the leader responds with its time. Fails if this node's
+    /// ticket may not run jobs.
+    pub(super) async fn fetch(client: &JobsClient) -> Result<Self, Denied> {
         let rules = client.subscription.network().job_rules();
         let programs = JobWorkers::advertised_programs(rules.programs_allowed());
         loop {
@@ -54,19 +57,20 @@ impl LeaderTime {
                 Ok(JobsResponse::Time(leader_ms)) => {
                     let received_at = Instant::now();
                     let local_ms = client.subscription.network().clock().now_ms();
-                    return Self {
+                    return Ok(Self {
                         received_at,
                         leader_ms,
                         local_ms,
-                    };
+                    });
                 }
+                Err(RequestError::Denied(denied)) => return Err(denied),
                 _ => sleep(RETRY_INTERVAL).await,
             }
         }
     }
 
     /// Waits for one heartbeat interval, then sends a heartbeat and returns the leader's time.
-    pub(super) async fn next_heartbeat(client: &JobsClient) -> Self {
+    pub(super) async fn next_heartbeat(client: &JobsClient) -> Result<Self, Denied> {
         sleep(Duration::from_millis(HEARTBEAT_INTERVAL_MS)).await;
         Self::fetch(client).await
     }

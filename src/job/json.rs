@@ -1,9 +1,9 @@
-//! A JSON deserializer that rejects duplicate keys, where `serde_json` would silently drop one
-//! value.
+//! Reads JSON without the losses of `serde_json::Value`, which drops one of two values with the
+//! same key, sorts keys and rounds long numbers.
 
 use std::fmt;
 
-use serde::de::{Deserialize, Deserializer, Error, MapAccess, SeqAccess, Visitor};
+use serde::de::{Deserialize, Deserializer, Error, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde_json::{Map, Number, Value};
 
 pub(super) struct UniqueKeys(pub(super) Value);
@@ -77,6 +77,39 @@ impl<'de> Visitor<'de> for ValueVisitor {
         }
         Ok(object.into())
     }
+}
+
+/// Returns a field of a valid JSON object as it is written, but without white space between tokens.
+pub(super) fn field_text(object: &str, name: &str) -> Option<String> {
+    let object = minify(object);
+    let mut rest = object.as_str();
+    loop {
+        // Each `get` skips one delimiter: `{` or `,` before a key, and `:` before a value.
+        let (key, _, after_key) = split_value::<String>(rest.get(1..)?)?;
+        let (_, text, after_value) = split_value::<IgnoredAny>(after_key.get(1..)?)?;
+        if key == name {
+            return Some(text.into());
+        }
+        rest = after_value;
+    }
+}
+
+/// Parses the value at the start of `text`. Also returns its text and what follows it.
+fn split_value<'a, T: Deserialize<'a>>(text: &'a str) -> Option<(T, &'a str, &'a str)> {
+    let mut values = serde_json::Deserializer::from_str(text).into_iter();
+    let value = values.next()?.ok()?;
+    let (own, rest) = text.split_at(values.byte_offset());
+    Some((value, own, rest))
+}
+
+fn minify(json: &str) -> String {
+    let (mut is_in_string, mut is_escaped) = (false, false);
+    let is_kept = |c: &char| {
+        is_in_string ^= *c == '"' && !is_escaped;
+        is_escaped = *c == '\\' && !is_escaped;
+        is_in_string || !c.is_ascii_whitespace()
+    };
+    json.chars().filter(is_kept).collect()
 }
 
 /// Rewords the end of a deserializer's message, which names the Rust type that it expected.

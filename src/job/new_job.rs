@@ -9,7 +9,7 @@ use serde_json::Value;
 use serde_path_to_error::Segment;
 use utoipa::ToSchema;
 
-use super::json::{UniqueKeys, without_rust_types};
+use super::json::{UniqueKeys, field_text, without_rust_types};
 
 /// A validation error in a job document.
 #[derive(Clone, PartialEq, Eq)]
@@ -178,9 +178,13 @@ fn deserialize_present<'de, D: Deserializer<'de>>(
 }
 
 impl NewJob {
-    /// Deserializes a job without validating its values.
+    /// Deserializes a job without validating its values. A body becomes the string that is sent.
     pub(super) fn parse(text: &str) -> Result<Self> {
-        parse(text)
+        let mut job: Self = parse(text)?;
+        if job.body.as_ref().is_some_and(|body| !body.is_string()) {
+            job.body = field_text(text, "body").map(Value::String).or(job.body);
+        }
+        Ok(job)
     }
 }
 

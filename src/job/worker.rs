@@ -114,7 +114,7 @@ pub(super) async fn run_worker(
     let Some(time) = client.subscription.unless_down(first_heartbeat).await? else {
         return Ok(());
     };
-    let mut worker = Worker::new(client.clone(), runner, time, started_at);
+    let mut worker = Worker::new(client.clone(), runner, time?, started_at);
     let stopped = CancellationToken::new();
     let dispatching = run_dispatcher(worker.notifier.clone(), stopped.clone());
     let running = worker.run(stop).inspect(|_| stopped.cancel());
@@ -164,7 +164,7 @@ impl Worker {
             tokio::select! {
                 () = &mut stop, if !self.is_stopping => self.is_stopping = true,
                 time = &mut heartbeat => {
-                    self.time = time;
+                    self.time = time.map_err(RequestError::Denied)?;
                     heartbeat = Box::pin(LeaderTime::next_heartbeat(&client));
                 }
                 changed = &mut changes => {

@@ -240,3 +240,20 @@ fn only_a_task_that_has_succeeded_is_complete() {
         assert_eq!(holds, true_ones, "{command}");
     }
 }
+
+#[apply(test_case!)]
+fn null_or_empty_mapping_counts_as_absent() {
+    let lab = Lab::new();
+    for (number, nothing) in ["", "null", "~", "{}", "# none"].iter().enumerate() {
+        let manifest = format!(
+            "apiVersion: konductor.io/v1\nkind: Once\nmetadata:\n  name: t{number}\n  \
+             labels: {nothing}\n  annotations: {nothing}\nspec: {nothing}\nstatus: {nothing}\n"
+        );
+        let created = apply(&lab, &manifest).expect(0);
+        assert_eq!(created, format!("once t{number} created\n"));
+        let item = manifest.replace('\n', "\n  ");
+        let list = format!("apiVersion: v1\nkind: List\nmetadata: {nothing}\nitems:\n- {item}");
+        let unchanged = apply(&lab, &list).expect(0);
+        assert_eq!(unchanged, format!("once t{number} unchanged\n"));
+    }
+}

@@ -264,3 +264,30 @@ fn document_name_overrides_file_name() {
     assert_eq!(parsed_name(other.to_string()), "report");
     assert_eq!(parse(&job.to_string(), now(), None).unwrap().name(), None);
 }
+
+#[test]
+fn body_is_sent_as_written_without_the_white_space_between_tokens() {
+    for (written, sent) in [
+        (
+            r#"{ "wei": 1000000000000000000001, "a": [0.10000000000000000001, 1E2, -0] }"#,
+            r#"{"wei":1000000000000000000001,"a":[0.10000000000000000001,1E2,-0]}"#,
+        ),
+        (
+            r#"[" a \" b\\", "\u00e9 }"]"#,
+            r#"[" a \" b\\","\u00e9 }"]"#,
+        ),
+        ("18446744073709551616", "18446744073709551616"),
+        ("null", "null"),
+        (r#""{ \"text\": 1 }""#, r#"{ "text": 1 }"#),
+    ] {
+        let text = format!(
+            r#" {{ "description": "\"body\": 1", "timeout": 5, "headers": {{"body": "x"}},
+                "b\u006fdy" : {written}, "schedule": "@daily", "type": "AT_MOST_ONCE",
+                "api": "https://example.com" }}"#
+        );
+        let Action::Call(call) = &parse(&text, now(), None).unwrap().action else {
+            panic!("{text}")
+        };
+        assert_eq!(call.body, sent);
+    }
+}

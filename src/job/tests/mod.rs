@@ -380,3 +380,15 @@ async fn one_of_three_workers_calls_each_tick() {
         assert!(result.unwrap().is_err(), "a worker runs until shutdown");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn worker_fails_if_its_ticket_may_not_run_jobs() {
+    let cluster = super::cluster::JobCluster::start(1).await;
+    let node = Network::join_simulated(cluster.node(0).ticket(), &cluster.net).await;
+    let jobs = Jobs::new(&node.unwrap(), "default");
+    let result = tokio::time::timeout(Duration::from_secs(10), jobs.work()).await;
+    assert!(
+        matches!(result, Ok(Err(crate::job::JobsError::Denied(_)))),
+        "{result:?}"
+    );
+}

@@ -18,7 +18,7 @@ const ONCE: &str = r#"{"schedule": "0 0 0 1 1 *", "api": "http://x/", "type": "A
 /// Returns a worker that tracks the jobs of a namespace but has started nothing.
 async fn worker(jobs: &Jobs) -> Worker {
     let runner = ActionRunner::new(&JobRules::new().local_calls());
-    let time = LeaderTime::fetch(jobs.client()).await;
+    let time = LeaderTime::fetch(jobs.client()).await.unwrap();
     let mut worker = Worker::new(jobs.client().clone(), runner, time, Instant::now());
     let changes = wait_for_changes(jobs.client().clone(), Version::ZERO).await;
     let (_, changed) = changes.unwrap();
@@ -77,7 +77,7 @@ async fn clock_jump_blocks_jobs_until_next_heartbeat() {
     offset.store(3_600_000, Ordering::Relaxed);
     worker.start_due();
     assert!(worker.steps.is_empty());
-    worker.time = LeaderTime::fetch(jobs.client()).await;
+    worker.time = LeaderTime::fetch(jobs.client()).await.unwrap();
     worker.start_due();
     assert_eq!(worker.steps.len(), 1);
     network.shutdown().await;

@@ -9,7 +9,7 @@ use raft_once::internal::state_machine::task::TASKS_MAX;
 use serde::Deserialize;
 use serde_json::Value;
 
-use super::{KIND, Resource};
+use super::{KIND, Resource, null_as_default};
 use crate::error::{CliError, USAGE};
 use crate::files::text::{expand_paths, read_input};
 
@@ -40,7 +40,7 @@ impl fmt::Display for ForeignResource {
 struct ManifestHead {
     api_version: String,
     kind: String,
-    #[serde(default)]
+    #[serde(default, deserialize_with = "null_as_default")]
     metadata: HeadMetadata,
     /// The items of a `List`, as `kubectl get -o yaml` prints it.
     items: Option<Vec<Value>>,

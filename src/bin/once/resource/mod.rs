@@ -47,9 +47,11 @@ pub(super) struct Metadata {
     pub(super) name: String,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) namespace: Option<String>,
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    #[serde(default, deserialize_with = "null_as_default")]
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub(super) labels: BTreeMap<String, String>,
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    #[serde(default, deserialize_with = "null_as_default")]
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub(super) annotations: BTreeMap<String, String>,
     /// The server sets the following fields, so they are accepted and ignored in a manifest.
     #[serde(default, skip_serializing)]
@@ -160,8 +162,16 @@ fn task_name<'de, D: Deserializer<'de>>(deserializer: D) -> Result<String, D::Er
     Ok(name)
 }
 
+/// Treats null as an absent field, as Kubernetes does. A YAML key without a value is null, which
+/// templates often leave behind.
+fn null_as_default<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default>(
+    deserializer: D,
+) -> Result<T, D::Error> {
+    Option::deserialize(deserializer).map(Option::unwrap_or_default)
+}
+
 fn checked<'de, D: Deserializer<'de>>(deserializer: D) -> Result<ResourceSpec, D::Error> {
-    let spec = ResourceSpec::deserialize(deserializer)?;
+    let spec: ResourceSpec = null_as_default(deserializer)?;
     spec.resolve().map_err(D::Error::custom)?;
     Ok(spec)
 }
