@@ -146,3 +146,21 @@ fn lock_is_kept_when_all_voters_are_killed_and_start_again() {
     cluster.lab.write_private("go", "");
     ended(holder).expect(0);
 }
+
+#[apply(test_case!)]
+fn wait_that_ends_during_an_outage_does_not_blame_the_holder() {
+    let mut cluster = Cluster::start();
+    let holder = cluster
+        .lab
+        .start_line("lock a --ttl 1h -- touch held; until_go");
+    until("the lock is held", || cluster.lab.path("held").exists());
+    let waiter = cluster.lab.start_line("lock a --wait 15s -- true");
+    until("it waits", || {
+        cluster.lab.json("locks --json")[1].is_object()
+    });
+    cluster.kill(0);
+    cluster.kill(1);
+    ended(waiter).expect(69);
+    std::fs::write(cluster.lab.path("go"), "").unwrap();
+    ended(holder).expect(0);
+}

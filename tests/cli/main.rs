@@ -15,6 +15,8 @@ mod backup;
 mod cells;
 mod cluster;
 mod crowds;
+#[cfg(target_os = "linux")]
+mod descendants;
 mod dial_turns;
 mod examples;
 mod exit_codes;

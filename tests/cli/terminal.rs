@@ -178,3 +178,17 @@ fn first_process_waits_for_orphans() {
         .args(["run", "a", "--", "sh", "-c", LEAVE_ORPHAN]);
     ended(unshare.spawn().unwrap()).expect(0);
 }
+
+/// The shell's background job ignores SIGINT, and the shell itself exits by its trap.
+#[cfg(target_os = "linux")]
+#[apply(test_case!)]
+fn interrupt_stops_the_background_jobs_of_the_command() {
+    let lab = Lab::new();
+    let script = "trap 'exit 130' INT; nohup sleep 100 > /dev/null 2>&1 & echo $! > out; wait";
+    std::fs::write(lab.path("work.sh"), script).unwrap();
+    let mut terminal = running_on_terminal(&lab, "exec once lock a -- sh work.sh");
+    press(&mut terminal, "\x03");
+    ended(terminal).expect(130);
+    let job = format!("/proc/{}", lab.lines("out")[0]);
+    assert!(!std::path::Path::new(&job).exists());
+}

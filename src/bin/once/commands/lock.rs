@@ -1,14 +1,13 @@
 //! `once lock` and `once locks`. A lock is a file lock locally, and a lease with a fencing token in
 //! a cluster.
 //!
-//! If the lease is lost, the command is killed before another process can acquire it.
+//! If the lease is lost, the command and its descendants are killed before another process can
+//! acquire it.
 
 use std::convert::Infallible;
-use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
 
-use nix::sys::signal::{Signal, kill};
-use nix::unistd::Pid;
+use nix::sys::signal::Signal;
 use raft_once::Version;
 use raft_once::internal::lease::LeaseQueue;
 use raft_once::internal::state_machine::lease::{check_holder, check_lease_name};
@@ -16,7 +15,7 @@ use raft_once::lease::{Lease, LeaseError, Leases, Queue};
 use raft_once::task::{Failure, Outcome};
 use serde_json::json;
 use tokio::sync::oneshot;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::args::CommonArgs;
 use crate::args::lock::LockArgs;
@@ -33,6 +32,9 @@ use crate::process::program::Program;
 use crate::process::startup::open_store;
 use crate::store::cluster::{Cluster, retry_while_offline};
 use crate::store::{TaskStore, identity};
+
+/// How long a wait that has timed out checks whether an outage was the cause.
+const QUORUM_CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The lock that is held while the command runs.
 enum HeldLock {
@@ -144,7 +146,7 @@ async fn run_command(
         let message = format!("{} could not be started: {error}", program.command_line());
         CliError::new(NOT_EXECUTABLE, message)
     })?;
-    let pid = Pid::from_raw(child.pid() as i32);
+    let stop = child.stopper();
     let lost = async {
         match held {
             HeldLock::Local(_) => std::future::pending().await,
@@ -152,7 +154,7 @@ async fn run_command(
         }
         // Another process may acquire the lock after a fifth of the TTL, so the grace period is a
         // tenth.
-        let _kill_guard = terminate(pid, args.ttl / 10);
+        stop(args.ttl / 10);
         let name = &args.name;
         let text = format!(
             "{name}: the lock is lost, because no majority of the voters answers; stopping the \
@@ -165,7 +167,7 @@ async fn run_command(
         std::future::pending::<Infallible>().await
     };
     let (outcome, _) = tokio::select! {
-        exit = child.wait(signals) => exit,
+        exit = child.wait(signals, common.json) => exit,
         never = lost => match never {},
     };
     let code = outcome_exit_code(&outcome);
@@ -174,23 +176,6 @@ async fn run_command(
         code,
         signal: signal_from_exit_code(code).filter(|_| is_signaled),
     })
-}
-
-/// Sends SIGTERM to a process, and SIGKILL after `grace` unless the returned guard is dropped
-/// first.
-fn terminate(pid: Pid, grace: Duration) -> mpsc::Sender<Infallible> {
-    let (guard, canceled_rx) = mpsc::channel();
-    // The process may have just exited.
-    let _ = kill(pid, Signal::SIGTERM);
-    let killer = std::thread::Builder::new().spawn(move || {
-        if canceled_rx.recv_timeout(grace) == Err(RecvTimeoutError::Timeout) {
-            let _ = kill(pid, Signal::SIGKILL);
-        }
-    });
-    if killer.is_err() {
-        let _ = kill(pid, Signal::SIGKILL);
-    }
-    guard
 }
 
 /// A wait for a contended lock: its current holder and the deadline.
@@ -297,7 +282,14 @@ async fn acquire(
         wait.announce();
         queue.acquire_queued(entry, holder_name).await
     };
-    Ok(wait.until_deadline(locked).await??)
+    match wait.until_deadline(locked).await {
+        Ok(lease) => Ok(lease?),
+        // Without a quorum, the holder that this wait began with may have finished long ago.
+        Err(contended) => match timeout(QUORUM_CHECK_TIMEOUT, cluster.network.ready()).await {
+            Ok(true) => Err(contended),
+            _ => Err(LeaseError::Offline.into()),
+        },
+    }
 }
 
 async fn acquire_local(args: &LockArgs, common: &CommonArgs) -> Result<NameLock, CliError> {

@@ -366,7 +366,7 @@ impl Runner<'_> {
             std::future::pending::<Infallible>().await
         };
         tokio::select! {
-            exit = child.wait(&mut self.signals) => Ok(exit),
+            exit = child.wait(&mut self.signals, json) => Ok(exit),
             never = superseded => match never {},
         }
     }

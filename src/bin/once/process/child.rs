@@ -2,30 +2,38 @@
 //!
 //! The command stays in the process group of `once`, so the terminal and the shell's job control
 //! treat both as one job, as with `env` or `flock`.
+//!
+//! Invariant: unless the command exits by itself and undisturbed, its descendants have ended before
+//! its outcome is returned, because the lock or the task guards their work too.
 
 use std::collections::VecDeque;
 use std::fs::File;
 use std::io;
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::process::{Command, ExitStatus};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
 
 use nix::fcntl::{FcntlArg, FdFlag, fcntl};
 use nix::libc;
 use nix::sys::resource::{Resource, setrlimit};
 use nix::sys::signal::{SigHandler, SigSet, Signal, kill, raise, signal as set_handler};
-use nix::unistd::{Pid, getpgid, getpgrp, getpid};
+use nix::unistd::{Pid, getpgid, getpgrp};
 use raft_once::internal::job::OUTER_CLUSTER;
 use raft_once::task::{Failure, Outcome};
 use rustix::io::Errno;
-use rustix::process::{WaitOptions, wait, waitpid};
+use rustix::process::{WaitOptions, wait};
 use signal_hook::iterator::SignalsInfo;
 use signal_hook::iterator::exfiltrator::origin::WithOrigin;
 use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
 
+use super::descendants::Descendants;
 use super::program::Program;
 use super::signal_origin::is_from_terminal;
 use crate::args::CommonArgs;
+use crate::output::console;
 use crate::store::TaskStore;
 
 /// Environment variables that hold credentials. They are removed by default, because a command acts
@@ -71,6 +79,13 @@ const TERMINATION_SIGNALS: [Signal; 4] = [
     Signal::SIGQUIT,
 ];
 
+/// How long the descendants of an interrupted command get between SIGTERM and SIGKILL. It leaves
+/// time to record the outcome within the 10 s that `docker stop` allows.
+const DESCENDANTS_GRACE_TIMEOUT: Duration = Duration::from_secs(8);
+
+/// How long killed processes may take to exit before the wait for them is reported.
+const KILL_NOTICE_DELAY: Duration = Duration::from_secs(2);
+
 /// The capacity of the signal queue. Further signals are dropped as redundant.
 const SIGNALS_MAX: usize = 64;
 
@@ -86,6 +101,9 @@ pub(crate) struct Signals {
     rx: mpsc::Receiver<ReceivedSignal>,
     /// Signals that arrived before there was a command to forward them to.
     deferred: VecDeque<ReceivedSignal>,
+    /// Set by the handler of a termination signal itself. Ctrl-C reaches the command too, which may
+    /// exit before the signal is in the queue.
+    is_terminating: Arc<AtomicBool>,
 }
 
 impl Signals {
@@ -95,8 +113,13 @@ impl Signals {
         let caught = FORWARDED_SIGNALS
             .iter()
             .filter(|signal| !is_ignored(**signal));
-        let caught = caught.map(|signal| *signal as i32);
-        let mut signals = SignalsInfo::<WithOrigin>::new(caught.collect::<Vec<_>>())?;
+        let caught: Vec<Signal> = caught.copied().collect();
+        let numbers = caught.iter().map(|signal| *signal as i32);
+        let mut signals = SignalsInfo::<WithOrigin>::new(numbers)?;
+        let is_terminating = Arc::<AtomicBool>::default();
+        for signal in caught.into_iter().filter(|signal| is_termination(*signal)) {
+            signal_hook::flag::register(signal as i32, is_terminating.clone())?;
+        }
         let (tx, rx) = mpsc::channel(SIGNALS_MAX);
         // The thread is detached and exits with the process.
         std::thread::Builder::new().spawn(move || {
@@ -116,6 +139,7 @@ impl Signals {
         Ok(Self {
             rx,
             deferred: VecDeque::new(),
+            is_terminating,
         })
     }
 
@@ -262,22 +286,32 @@ pub(crate) fn spawn(
     // Spawn the reaper thread first. If that failed afterwards, the command would already have run.
     let (pid_tx, pid_rx) = std::sync::mpsc::sync_channel(1);
     let (exit_tx, exit_rx) = oneshot::channel();
+    let descendants = Arc::new(Descendants::track());
+    let tracked = descendants.clone();
     std::thread::Builder::new().spawn(move || {
         if let Ok(pid) = pid_rx.recv() {
+            let exit_status = wait_for_exit_blocking(pid);
+            tracked.set_command(None);
             // The receiver is gone if this process is exiting.
-            let _ = exit_tx.send(wait_for_exit_blocking(pid));
+            let _ = exit_tx.send(exit_status);
         }
     })?;
     let child = command.spawn()?;
+    let pid = Pid::from_raw(child.id() as i32);
+    descendants.set_command(Some(pid));
     // This cannot fail, because the reaper thread is waiting for it.
     let _ = pid_tx.send(rustix::process::Pid::from_child(&child));
-    let pid = Pid::from_raw(child.id() as i32);
-    Ok(Child { pid, exit_rx })
+    Ok(Child {
+        pid,
+        exit_rx,
+        descendants,
+    })
 }
 
 pub(crate) struct Child {
     pid: Pid,
     exit_rx: oneshot::Receiver<io::Result<ExitStatus>>,
+    descendants: Arc<Descendants>,
 }
 
 impl Child {
@@ -285,9 +319,33 @@ impl Child {
         self.pid.as_raw() as u32
     }
 
+    /// Returns a function that sends SIGTERM to the command and its descendants, and SIGKILL after
+    /// a grace period. [`wait`](Self::wait) then returns only when all of them have ended.
+    pub(crate) fn stopper(&self) -> impl FnOnce(Duration) + use<> {
+        let descendants = self.descendants.clone();
+        move |grace| {
+            let deadline = Instant::now() + grace;
+            descendants.terminate();
+            // On a thread, because the deadline must hold even if this task is delayed.
+            let doomed = descendants.clone();
+            let killer =
+                std::thread::Builder::new().spawn(move || doomed.kill_at_blocking(deadline));
+            if killer.is_err() {
+                descendants.signal(Signal::SIGKILL);
+            }
+        }
+    }
+
     /// Forwards signals until the command exits. Returns its outcome, and the termination signal
     /// that it received, if any.
-    pub(crate) async fn wait(mut self, signals: &mut Signals) -> (Outcome, Option<Signal>) {
+    ///
+    /// A signal goes to the command alone, which may want to stop its children in order. Those that
+    /// outlive an interrupted command are stopped here.
+    pub(crate) async fn wait(
+        mut self,
+        signals: &mut Signals,
+        json: bool,
+    ) -> (Outcome, Option<Signal>) {
         let mut termination = None;
         let exit_status = loop {
             tokio::select! {
@@ -311,6 +369,11 @@ impl Child {
             ))
         };
         let command_outcome = to_outcome(exit_status.unwrap_or_else(|_| reaper_gone()));
+        let is_killed = matches!(command_outcome, Outcome::Failed(Failure::Signal(_)));
+        let is_signaled = termination.is_some() || signals.is_terminating.load(Ordering::SeqCst);
+        if is_killed || is_signaled || self.descendants.is_stopping() {
+            stop_descendants(self.descendants, json).await;
+        }
         let fatal_signal = match command_outcome {
             Outcome::Failed(Failure::Signal(number)) => Signal::try_from(number).ok(),
             _ => None,
@@ -322,17 +385,29 @@ impl Child {
     }
 }
 
-/// Blocks until the command exits. As PID 1 of a container, this process also inherits all orphans
-/// and must reap them, or they remain zombies.
+/// Stops what the reaped command has left running, and waits for it. The wait has no bound, because
+/// passing the lock on beside a process that cannot be killed would break the guarantee.
+async fn stop_descendants(descendants: Arc<Descendants>, json: bool) {
+    let deadline = Instant::now() + DESCENDANTS_GRACE_TIMEOUT;
+    descendants.terminate();
+    let mut reaping = tokio::task::spawn_blocking(move || descendants.reap_blocking(deadline));
+    let notice_delay = DESCENDANTS_GRACE_TIMEOUT + KILL_NOTICE_DELAY;
+    if tokio::time::timeout(notice_delay, &mut reaping)
+        .await
+        .is_err()
+    {
+        let text = "waiting for processes of the command that cannot be killed: they run as \
+                    another user, or hang in the kernel";
+        console::note(json, text);
+        let _ = reaping.await;
+    }
+}
+
+/// Blocks until the command exits. As a subreaper or as PID 1 of a container, this process also
+/// inherits orphans and must reap them, or they remain zombies.
 fn wait_for_exit_blocking(command: rustix::process::Pid) -> io::Result<ExitStatus> {
-    let is_init = getpid().as_raw() == 1;
     loop {
-        let reaped = if is_init {
-            wait(WaitOptions::empty())
-        } else {
-            waitpid(Some(command), WaitOptions::empty())
-        };
-        match reaped {
+        match wait(WaitOptions::empty()) {
             Ok(Some((pid, status))) if pid == command => {
                 return Ok(ExitStatus::from_raw(status.as_raw()));
             }
