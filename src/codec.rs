@@ -11,6 +11,7 @@ mod round_trip;
 pub(crate) mod self_describing;
 mod wire;
 
+use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 pub use at_most::AtMost;
@@ -78,10 +79,7 @@ pub enum Encoding {
 #[non_exhaustive]
 pub enum EncodeError {
     /// The encoded value is larger than the cell allows.
-    #[error(
-        "the encoded value is larger than {bytes_max} bytes; \
-         raise OnceConfig::value_bytes_max (1 MiB at most), or store a reference to the data"
-    )]
+    #[error("the encoded value is larger than {bytes_max} bytes; {}", size_advice(*bytes_max))]
     TooLarge {
         /// The applicable limit, in bytes.
         bytes_max: usize,
@@ -113,13 +111,17 @@ pub enum EncodeError {
 
 debug_is_display!(EncodeError);
 
+fn size_advice(bytes_max: usize) -> &'static str {
+    if bytes_max < VALUE_BYTES_CAP {
+        "raise OnceConfig::value_bytes_max (1 MiB at most), or store a reference to the data"
+    } else {
+        "that is the highest OnceConfig::value_bytes_max, so store a reference to the data. In a \
+         self-describing value, a Vec<u8> takes up to twice its size unless it uses serde_bytes"
+    }
+}
+
 /// Why a committed value could not be decoded as the reader's type.
-#[derive(Clone, PartialEq, Eq, thiserror::Error)]
-#[error(
-    "the committed value ({bytes} bytes) is not a {type_name}: {reason}; \
-     open the cell with the type that wrote it. A type can change only if it was stored with \
-     Encoding::SelfDescribing, and a new field needs #[serde(default)]"
-)]
+#[derive(Clone, PartialEq, Eq)]
 pub struct DecodeError {
     /// The name of the requested type.
     pub type_name: &'static str,
@@ -130,6 +132,42 @@ pub struct DecodeError {
 }
 
 debug_is_display!(DecodeError);
+
+impl DecodeError {
+    /// The `type_name` of an error that is about a key.
+    const KEY: &str = "map key";
+
+    /// Reports an invalid key for a call whose exhaustive error type has no other variant that is
+    /// permanent and needs no value.
+    pub(crate) fn of_key(error: &EncodeError) -> Self {
+        Self {
+            type_name: Self::KEY,
+            bytes: 0,
+            reason: error.to_string(),
+        }
+    }
+}
+
+impl fmt::Display for DecodeError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self {
+            type_name,
+            bytes,
+            reason,
+        } = self;
+        if *type_name == Self::KEY {
+            return write!(f, "the initializer did not run, because {reason}");
+        }
+        write!(
+            f,
+            "the committed value ({bytes} bytes) is not a {type_name}: {reason}; open the cell \
+             with the type that wrote it. A type can change only if it was stored with \
+             Encoding::SelfDescribing, and a new field needs #[serde(default)]"
+        )
+    }
+}
+
+impl std::error::Error for DecodeError {}
 
 /// A writer with a size limit, so that an unbounded value cannot exhaust memory.
 struct BoundedWriter {
@@ -221,6 +259,10 @@ fn encode_positional<T: Serialize + DeserializeOwned>(
     bytes_max: usize,
 ) -> Result<(Vec<u8>, T), EncodeError> {
     let bytes = encode_value(value, bytes_max)?;
+    if self_describing::body(&bytes).is_some() {
+        let reason = "its bytes begin like those of a self-describing value";
+        return Err(EncodeError::Unreadable(reason.into()));
+    }
     let decoded = read_back(&bytes)?;
     run_check(|| round_trip::verify(value, &decoded))?;
     Ok((bytes, decoded))

@@ -2,6 +2,30 @@
 groups:
 - name: raft-once
   rules:
+  - alert: OnceAllVotersDown
+    # A dead voter has no series. The first part is for a cluster that had a voter within a day; its
+    # fsyncs show a voter before 0.1.3. The second is for a Prometheus that knows no node at all.
+    expr: >-
+      (count by (network) (max_over_time(raft_once_is_voter[1d]) == 1)
+      unless count by (network) (raft_once_is_voter == 1 or raft_once_store_syncs_total > 0))
+      or (absent(raft_once_links) unless on () count(max_over_time(raft_once_is_voter[1d]) == 1))
+    for: 2m
+    annotations:
+      summary: "No voter responds to scrapes ({{ or $labels.network \"in any cluster\" }}). Start them."
+  - alert: OnceNoLeader
+    expr: max by (network) (raft_once_has_leader and raft_once_is_voter == 1) == 0
+    for: 1m
+    annotations:
+      summary: "{{ $labels.network }} has no Raft leader and accepts no writes. Run `once status`."
+  - alert: OnceStateCorrupt
+    expr: raft_once_state_corrupt > 0
+    annotations:
+      summary: "The state of {{ $labels.node }} of {{ $labels.network }} is corrupt. Replace that voter."
+  - alert: OnceClockSkew
+    expr: raft_once_clock_skew_seconds > 1
+    for: 5m
+    annotations:
+      summary: "The clock of {{ $labels.node }} of {{ $labels.network }} is {{ $value }} s off. Check NTP."
   - alert: OnceVoterNotLinked
     # The number of other voters: 2 of three, 4 of five.
     expr: raft_once_links{kind="voter"} < 2

@@ -52,6 +52,14 @@ fn corrupt(reason: &dyn std::fmt::Display) -> BackupError {
     BackupError::Damaged(reason.to_string())
 }
 
+/// Only a file that ends early is corrupt. After any other error, the backup may be intact.
+fn read_error(error: io::Error) -> BackupError {
+    match error.kind() {
+        io::ErrorKind::UnexpectedEof => corrupt(&error),
+        _ => BackupError::File(error),
+    }
+}
+
 /// Reads and verifies a whole backup, passing each frame to `visit`.
 pub(super) fn read(
     file: &File,
@@ -60,20 +68,21 @@ pub(super) fn read(
     let mut file = BufReader::new(file);
     file.rewind().map_err(BackupError::File)?;
     let mut magic = [0; MAGIC.len()];
-    if file.read_exact(&mut magic).is_err() || magic != *MAGIC {
-        return Err(corrupt(&"the magic number is missing"));
+    match file.read_exact(&mut magic).map_err(read_error) {
+        Ok(()) if magic == *MAGIC => {}
+        Err(error @ BackupError::File(_)) => return Err(error),
+        _ => return Err(corrupt(&"the magic number is missing")),
     }
     let mut read_frame = || -> Result<BackupPiece, BackupError> {
         let mut header = [0; 8];
-        let truncated = |error: io::Error| corrupt(&error);
-        file.read_exact(&mut header).map_err(truncated)?;
+        file.read_exact(&mut header).map_err(read_error)?;
         let [l0, l1, l2, l3, c0, c1, c2, c3] = header;
         let length = u32::from_le_bytes([l0, l1, l2, l3]) as usize;
         if length > FRAME_BYTES_MAX {
             return Err(corrupt(&"a frame is too long"));
         }
         let mut piece = vec![0; length];
-        file.read_exact(&mut piece).map_err(truncated)?;
+        file.read_exact(&mut piece).map_err(read_error)?;
         if crc32fast::hash(&piece) != u32::from_le_bytes([c0, c1, c2, c3]) {
             return Err(corrupt(&"a checksum does not match"));
         }

@@ -42,7 +42,7 @@ use crate::engine::peer::voter_list::check_voter_name;
 use crate::engine::server::{BackupPages, BackupPiece};
 use crate::engine::storage::StorageError;
 use crate::executor::boxed_in_runtime;
-use crate::id::Version;
+use crate::id::{NodeId, Version};
 use crate::node::restore::RestoringVoter;
 use crate::node::stopped::StoppedVoter;
 use crate::node::{Network, NetworkError};
@@ -71,6 +71,9 @@ pub struct Backup {
     pub jobs: u64,
     /// The number of jobs that fire on their schedule. A restore pauses them.
     pub active_jobs: u64,
+    /// The damage that saving it has met: a voter that could not send its data before another one
+    /// did, or a dropped write at the end of a stopped voter's log. The file does not record this.
+    pub warnings: Vec<String>,
 }
 
 impl From<BackupContents> for Backup {
@@ -84,6 +87,7 @@ impl From<BackupContents> for Backup {
             tasks: contents.tasks,
             jobs: contents.jobs,
             active_jobs: contents.active_jobs.len() as u64,
+            warnings: Vec::new(),
         }
     }
 }
@@ -128,29 +132,60 @@ debug_is_display!(BackupError);
 /// Dropping the future leaves a partial backup in the file.
 pub async fn save(network: &Network, file: &File) -> Result<Backup, BackupError> {
     let mut last_error = BackupError::Offline;
+    let mut tried = Vec::new();
+    let mut warnings = Vec::new();
     for _ in 0..TRIES_MAX {
+        let tried_before = tried.len();
         // An interrupted transfer cannot be resumed, so each try starts over.
-        match boxed_in_runtime(receive(network, file)).await {
-            Ok(true) => return check(file).await,
+        let result = boxed_in_runtime(receive(network, file, &mut tried)).await;
+        let voter = tried.get(tried_before);
+        let name = voter.and_then(|voter| network.name_of(*voter));
+        let with_name = |reason| {
+            name.iter()
+                .fold(reason, |reason, name| format!("{name}: {reason}"))
+        };
+        match result {
+            Ok(true) => {
+                let backup = check(file).await?;
+                return Ok(Backup { warnings, ..backup });
+            }
+            // A voter before 0.1.3 stops without a reason when it reads a corrupt page.
+            Ok(false) if voter.is_some() => {
+                let reason = "a voter stopped sending its data; check it with `once status`";
+                warnings.push(with_name(reason.into()));
+            }
             Ok(false) => {}
-            Err(error @ BackupError::Voter(_)) => last_error = error,
+            Err(BackupError::Voter(reason)) => {
+                last_error = BackupError::Voter(with_name(reason));
+                warnings.push(last_error.to_string());
+            }
             Err(error) => return Err(error),
         }
     }
     Err(last_error)
 }
 
-/// Writes one voter's backup to `file`, and returns whether it arrived completely.
-async fn receive(network: &Network, file: &File) -> Result<bool, BackupError> {
+/// Writes one voter's backup to `file`, and returns whether it arrived completely. It prefers a
+/// voter that is not in `tried`, and adds its choice there.
+async fn receive(
+    network: &Network,
+    file: &File,
+    tried: &mut Vec<NodeId>,
+) -> Result<bool, BackupError> {
     let output = file.try_clone().map_err(BackupError::File)?;
-    if let Some(pages) = network.client().local_backup().await {
+    let client = network.client();
+    let has_alternative = tried.contains(&network.node_id()) && network.status().voters.len() > 1;
+    if !has_alternative && let Some(pages) = client.local_backup().await {
+        tried.push(network.node_id());
         let to_error = |error: StorageError| BackupError::Voter(error.to_string());
+        let pages = pages.map_err(to_error)?;
         run_blocking(move || write_all(pages, output, to_error)).await?;
         return Ok(true);
     }
-    let Some(mut stream) = network.client().open_backup().await? else {
+    let Some((voter, mut stream)) = client.open_backup(tried).await? else {
         return Ok(false);
     };
+    tried.push(voter);
     let mut writer = run_blocking(move || BackupWriter::new(output)).await?;
     while let Ok(Some(piece)) = stream.recv().await {
         let is_last = match BackupPiece::decode(&piece) {
@@ -178,8 +213,9 @@ async fn receive(network: &Network, file: &File) -> Result<bool, BackupError> {
 pub async fn save_stopped(data_dir: impl AsRef<Path>, file: &File) -> Result<Backup, BackupError> {
     let dir = data_dir.as_ref().to_owned();
     let output = file.try_clone().map_err(BackupError::File)?;
-    run_blocking(move || {
+    let has_torn_log = run_blocking(move || {
         let voter = StoppedVoter::open(&dir)?;
+        let has_torn_log = voter.has_torn_log();
         let to_error = |error: &dyn std::fmt::Display| NetworkError::invalid_data(&dir, error);
         let pages = voter.backup().map_err(BackupError::from).and_then(|pages| {
             let never_joined = || to_error(&"it has never joined a network");
@@ -188,10 +224,17 @@ pub async fn save_stopped(data_dir: impl AsRef<Path>, file: &File) -> Result<Bac
         let result =
             pages.and_then(|pages| write_all(pages, output, |error| to_error(&error).into()));
         block_on(voter.close());
-        result
+        result.map(|()| has_torn_log)
     })
     .await?;
-    check(file).await
+    let mut backup = check(file).await?;
+    if has_torn_log {
+        let warning = "the last write of the voter's log is incomplete, and is not in the backup. \
+                       Unless the voter crashed during that write, it may have been acknowledged: \
+                       prefer the directory of another voter";
+        backup.warnings.push(warning.into());
+    }
+    Ok(backup)
 }
 
 fn write_all(

@@ -174,6 +174,7 @@ struct LeaseOptions {
     identity: String,
     ttl: Duration,
     is_fifo: bool,
+    outlasts_drain: bool,
 }
 
 impl Leases {
@@ -189,6 +190,7 @@ impl Leases {
             identity,
             ttl: DEFAULT_TTL,
             is_fifo: false,
+            outlasts_drain: false,
         };
         Self::with_options(subscription, options)
     }
@@ -227,6 +229,12 @@ impl Leases {
     #[must_use]
     pub fn in_order(&self) -> Self {
         self.derive(|options| options.is_fifo = true)
+    }
+
+    /// Returns a handle whose leases a graceful shutdown does not free. Each stays valid until it
+    /// is dropped or the node has stopped, and in the latter case expires after its TTL.
+    pub(crate) fn outlasting_drain(&self) -> Self {
+        self.derive(|options| options.outlasts_drain = true)
     }
 
     /// Returns a handle with modified options and its own session.
@@ -483,7 +491,7 @@ impl Leases {
         {
             return session;
         }
-        let session = Session::new(self.subscription().clone(), self.shared.options.ttl);
+        let session = Session::new(self.subscription().clone(), &self.shared.options);
         *current = Arc::downgrade(&session);
         session
     }

@@ -19,6 +19,7 @@ use futures::stream::FuturesUnordered;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+use super::LeaseOptions;
 use crate::engine::client::{RenewResponse, RequestError};
 use crate::engine::protocol::{LeasesQuery, RequestBody};
 use crate::engine::state_machine::Op;
@@ -46,13 +47,14 @@ pub(super) struct SessionState {
     pub(super) id: SessionId,
     pub(super) subscription: Arc<Subscription>,
     pub(super) ttl: Duration,
+    outlasts_drain: bool,
     /// When the session's leases stop being valid. `None` until it has acquired one.
     deadline: Mutex<Option<Instant>>,
     ended: CancellationToken,
 }
 
 impl Session {
-    pub(super) fn new(subscription: Arc<Subscription>, ttl: Duration) -> Arc<Self> {
+    pub(super) fn new(subscription: Arc<Subscription>, options: &LeaseOptions) -> Arc<Self> {
         let network = subscription.network();
         let id = SessionId {
             node: network.node_id(),
@@ -63,7 +65,8 @@ impl Session {
             state: Arc::new(SessionState {
                 id,
                 subscription,
-                ttl,
+                ttl: options.ttl,
+                outlasts_drain: options.outlasts_drain,
                 deadline: Mutex::default(),
                 ended: CancellationToken::new(),
             }),
@@ -230,7 +233,12 @@ async fn run_keepalive(state: Arc<SessionState>, unused: CancellationToken, sent
     // End the session even if this task is dropped at shutdown.
     let _ended = state.ended.clone().drop_guard();
     let network = state.subscription.network().clone();
-    let shutting_down = network.draining();
+    let never = CancellationToken::new();
+    let shutting_down = if state.outlasts_drain {
+        &never
+    } else {
+        network.draining()
+    };
     tokio::select! {
         biased;
         () = unused.cancelled() => return,

@@ -362,16 +362,24 @@ where
 
     async fn read_record(&self, key: &K, as_of: AsOf) -> Result<Option<Arc<Record>>, ReadError> {
         let slot = encode_key(key).map_err(ReadError::Key)?;
-        if let Some(expiring) = &self.shared.expiring {
-            return Ok(expiring.read(slot, as_of).await?);
+        let record = match &self.shared.expiring {
+            Some(expiring) => expiring.read(slot, as_of).await?,
+            None => {
+                let query = StateQuery::Key(WatchKey::new(self.group_id(), slot));
+                let state: KeyState = self.subscription().read(as_of, query).await?;
+                self.subscription().observe_version(state.version, None);
+                state.record
+            }
+        };
+        self.check_kind_if_unused();
+        Ok(record)
+    }
+
+    /// Warns if this map has never been written because its ID belongs to the other kind of map.
+    fn check_kind_if_unused(&self) {
+        if self.version() == Version::ZERO {
+            self.subscription().check_map_kind(&self.shared.store_id);
         }
-        let watch_key = WatchKey::new(self.group_id(), slot);
-        let state: KeyState = self
-            .subscription()
-            .read(as_of, StateQuery::Key(watch_key))
-            .await?;
-        self.subscription().observe_version(state.version, None);
-        Ok(state.record)
     }
 
     /// Returns the number of decided slots, which may be stale.
@@ -382,6 +390,7 @@ where
     pub async fn len(&self) -> Result<u64, ReadError> {
         let query = StateQuery::Count(self.group_id());
         let CountResponse(count) = self.subscription().read_monotonic(query).await?;
+        self.check_kind_if_unused();
         Ok(count)
     }
 
@@ -519,6 +528,9 @@ where
 
     /// Returns the value of a slot, running `init` and proposing the result if the slot is empty:
     /// see [`Once::get_or_init`](crate::Once::get_or_init).
+    ///
+    /// If the key is empty or too long, `init` does not run and the error is
+    /// [`ClaimError::Decode`], because [`ClaimError::Encoding`] needs a value.
     pub async fn get_or_init<F, Fut>(&self, key: K, init: F) -> Result<V, ClaimError<V>>
     where
         F: FnOnce() -> Fut,
@@ -540,15 +552,8 @@ where
         F: FnOnce() -> Fut,
         Fut: Future<Output = Result<V, E>>,
     {
-        let slot = match encode_key(&key) {
-            Ok(slot) => slot,
-            // `ClaimError::Encoding` carries the value, so `init` has to run even though the key is
-            // invalid.
-            Err(error) => {
-                let value = init().await.map_err(InitError::Init)?;
-                return Err(InitError::Claim(ClaimError::Encoding(value, error)));
-            }
-        };
+        let invalid_key = |error| InitError::Claim(ClaimError::Decode(DecodeError::of_key(&error)));
+        let slot = encode_key(&key).map_err(invalid_key)?;
         // A decided slot needs neither the lock nor a quorum.
         if let Some(value) = self.get(&key).await.map_err(InitError::from_read_error)? {
             return Ok(value);

@@ -184,6 +184,18 @@ define_metrics! {
     store_syncs: Counter, "raft_once_store_syncs_total";
     /// Seconds during which an fsync of this voter's log was overdue.
     store_stalled_seconds: Counter, "raft_once_store_stalled_seconds_total";
+    /// Verifications of this voter's state that have ended, whatever their result.
+    state_verifications: Counter, "raft_once_state_verifications_total";
+    /// 1 if the last verification found this voter's state corrupt, otherwise 0.
+    state_corrupt: Gauge, "raft_once_state_corrupt";
+    /// 1 on a voter, 0 on an observer.
+    is_voter: Gauge, "raft_once_is_voter";
+    /// 1 if this voter is connected to a quorum and to the Raft leader, otherwise 0.
+    has_leader: Gauge, "raft_once_has_leader";
+    /// Committed log entries that this voter has not applied, sampled every five seconds.
+    lag_entries: Gauge, "raft_once_lag_entries";
+    /// Whole seconds by which this voter's clock differs from the median of a quorum.
+    clock_skew_seconds: Gauge, "raft_once_clock_skew_seconds";
     /// Cells, maps and map keys watched at this voter, counted once per watching node, including
     /// itself.
     subscriptions: Gauge, "raft_once_subscriptions";

@@ -54,7 +54,7 @@ impl Counter {
     }
 }
 
-/// A count of live items. It is updated under the same lock as the items, so it never drifts.
+/// A current value. One that counts live items is updated under their lock, so it never drifts.
 pub(crate) struct Gauge {
     value: AtomicU64,
     exported: ::metrics::Gauge,
@@ -86,6 +86,11 @@ impl Gauge {
     pub(crate) fn sub(&self, amount: usize) {
         self.value.fetch_sub(amount as u64, Ordering::Relaxed);
         self.exported.decrement(amount as f64);
+    }
+
+    pub(crate) fn set(&self, value: u64) {
+        let previous = self.value.swap(value, Ordering::Relaxed);
+        self.exported.increment(value as f64 - previous as f64);
     }
 
     pub(crate) fn get(&self) -> u64 {

@@ -64,13 +64,10 @@ pub enum NetworkError {
         "this node joined with a ticket, so it cannot make tickets: use a node that has the secret"
     )]
     NoSecret,
-    /// The node has no secret, but other machines could connect to it.
-    #[error(
-        "other machines can reach {addr}, so this node needs a secret: give all nodes the same \
-         secret (Secret::generate() makes one), or bind a loopback address"
-    )]
+    /// The node has no secret, but other machines could connect to it or it should create a ticket.
+    #[error("{}", secret_missing(addr))]
     SecretMissing {
-        /// The address to be bound.
+        /// The address to be bound, or `127.0.0.1:0` for a ticket.
         addr: SocketAddr,
     },
     /// A limit is out of its range.
@@ -198,6 +195,19 @@ impl From<LimitError> for NetworkError {
             min,
             max,
         }
+    }
+}
+
+fn secret_missing(addr: &SocketAddr) -> String {
+    let advice = "give all nodes the same secret (Secret::generate() makes one)";
+    // A node that binds loopback needs no secret, so that address stands for a ticket.
+    if addr.ip().is_loopback() {
+        format!("tickets are derived from the cluster's secret, and none is set: {advice}")
+    } else {
+        format!(
+            "other machines can reach {addr}, so this node needs a secret: {advice}, or bind a \
+             loopback address"
+        )
     }
 }
 

@@ -1,4 +1,4 @@
-//! Collects each voter's lag, round-trip time and fsync time.
+//! Collects each voter's lag, latencies, clock skew and the result of verifying its state.
 //!
 //! A voter polls the others in the background, which also measures its round trips. An observer
 //! sends nothing unless its program calls `NetworkStatus::probe`.
@@ -11,7 +11,11 @@ use futures::future::join_all;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::engine::peer::Links;
-use crate::engine::server::{HealthReport, HealthRequest, PROBE_TIMEOUT, Server, health_report};
+use crate::engine::server::leader::cluster_clock::SKEW_TOLERANCE_MS;
+use crate::engine::server::{
+    FullHealthReport, FullHealthRequest, HealthReport, HealthRequest, PROBE_TIMEOUT, Server,
+    full_health_report,
+};
 use crate::engine::storage::SLOW_FSYNC_THRESHOLD;
 use crate::id::NodeId;
 use crate::metrics::NodeMetrics;
@@ -47,18 +51,39 @@ pub struct VoterHealth {
     /// The bytes of log entries and state that it has stored since it started. This shows progress
     /// while it catches up, whereas `lag` may drop only at the end.
     pub received_bytes: u64,
+    /// The time since it last verified its state on disk. `None` before the first verification, or
+    /// if it runs a release before 0.1.3.
+    pub state_verified_ago: Option<Duration>,
+    /// That verification found corruption. The voter stops when it needs the corrupt part, so
+    /// replace it.
+    pub is_state_corrupt: bool,
+    /// How many milliseconds its clock is ahead of the median of a quorum, or behind if negative.
+    /// `None` before the clocks are compared, or if it runs a release before 0.1.3.
+    pub clock_skew_ms: Option<i64>,
 }
 
 impl VoterHealth {
     /// Returns why the cluster cannot rely on this voter, if it cannot.
     #[doc(hidden)]
     pub fn fault(&self) -> Option<String> {
-        if self.is_disk_stalled {
+        if self.is_state_corrupt {
+            Some("its state is corrupt: replace this voter".into())
+        } else if self.is_disk_stalled {
             Some("its disk does not complete an fsync in time".into())
         } else {
             let lag = || format!("catching up: {} log entries behind", self.lag);
             self.is_behind.then(lag)
         }
+    }
+
+    /// Describes its clock skew if the voters ignore its clock because of it.
+    #[doc(hidden)]
+    pub fn clock_warning(&self) -> Option<String> {
+        let skew_ms = self.clock_skew_ms?;
+        let direction = if skew_ms > 0 { "ahead of" } else { "behind" };
+        let seconds = skew_ms.unsigned_abs() as f64 / 1e3;
+        (skew_ms.unsigned_abs() > SKEW_TOLERANCE_MS)
+            .then(|| format!("its clock is {seconds:.1} s {direction} the other voters; check NTP"))
     }
 
     /// Describes each cause for which this voter may delay writes.
@@ -114,6 +139,8 @@ impl HealthMonitor {
             // being replicated do not make one count as behind.
             let round = self.collect(committed, false).await;
             committed = round.committed;
+            let local = self.latest().remove(&self.links.local_id());
+            metrics.lag_entries.set(local.map_or(0, |local| local.lag));
             for time in &round.response_times {
                 metrics.round_trip_us.record(*time);
             }
@@ -137,7 +164,7 @@ impl HealthMonitor {
         let peers = self.voter_names().into_iter();
         let peers = peers.filter_map(|name| self.links.peer_named(&name));
         let responses = join_all(peers.map(|peer| self.request(peer.id, request)));
-        let local_report = async { Some(health_report(self.server.as_ref()?, request).await) };
+        let local_report = async { Some(full_health_report(self.server.as_ref()?, request).await) };
         let (responses, local_report) = tokio::join!(responses, local_report);
 
         let mut reports =
@@ -148,9 +175,10 @@ impl HealthMonitor {
             reports.extend(report.map(|report| (voter, report)));
         }
         response_times.sort();
-        let applied = reports.values().map(|report| report.applied);
+        let applied = reports.values().map(|report| report.base.applied);
         let committed = applied.fold(committed, u64::max);
-        let health = reports.into_iter().map(|(voter, report)| {
+        let health = reports.into_iter().map(|(voter, full)| {
+            let report = full.base;
             let health = VoterHealth {
                 lag: committed - report.applied,
                 is_behind: report.is_behind,
@@ -158,6 +186,9 @@ impl HealthMonitor {
                 fsync: report.fsync_us.map(Duration::from_micros),
                 is_disk_stalled: report.is_disk_stalled,
                 received_bytes: report.received_bytes,
+                state_verified_ago: full.verified_ms_ago.map(Duration::from_millis),
+                is_state_corrupt: full.is_state_corrupt,
+                clock_skew_ms: full.clock_skew_ms,
             };
             (voter, health)
         });
@@ -168,16 +199,31 @@ impl HealthMonitor {
         }
     }
 
-    /// Returns `None` if the voter does not respond. An older release responds without a report.
+    /// Returns `None` if the voter does not respond. Release 0.1.2 has only the short report, and
+    /// earlier ones respond without any.
     async fn request(
         &self,
         voter: NodeId,
         request: HealthRequest,
-    ) -> Option<(NodeId, Duration, Option<HealthReport>)> {
+    ) -> Option<(NodeId, Duration, Option<FullHealthReport>)> {
         let request_timeout = TRANSIT_TIMEOUT + PROBE_TIMEOUT * u32::from(request.probe);
+        let call = async |frame| {
+            let response = timeout(request_timeout, self.links.call(voter, frame)).await;
+            response.ok()?.ok()
+        };
         let sent_at = Instant::now();
-        let response = timeout(request_timeout, self.links.call(voter, request.encode())).await;
-        let report = HealthReport::decode(&response.ok()?.ok()?).ok();
-        Some((voter, sent_at.elapsed(), report))
+        let response = call(FullHealthRequest(request).encode()).await?;
+        let elapsed = sent_at.elapsed();
+        let report = match FullHealthReport::decode(&response) {
+            Ok(report) => Some(report),
+            Err(_) => {
+                let short = HealthReport::decode(&call(request.encode()).await?).ok();
+                short.map(|base| FullHealthReport {
+                    base,
+                    ..FullHealthReport::default()
+                })
+            }
+        };
+        Some((voter, elapsed, report))
     }
 }

@@ -85,6 +85,7 @@ async fn request_with_retry(
     request: MembersRequest,
 ) -> Result<Vec<MemberStatus>, MembersError> {
     let mut last_progress_at = Instant::now();
+    let mut has_begun = false;
     loop {
         let result = self::send_request(network, request.clone()).await;
         let Err(MembersError::Refused(refusal)) = &result else {
@@ -93,7 +94,12 @@ async fn request_with_retry(
         let is_transient = match refusal {
             MembersRefused::NotCaughtUp => {
                 last_progress_at = Instant::now();
+                has_begun = true;
                 true
+            }
+            // The change in progress may be this one, so it is not known to be refused.
+            MembersRefused::Busy if has_begun && last_progress_at.elapsed() >= STARTUP_TIMEOUT => {
+                return Err(MembersError::Offline);
             }
             MembersRefused::Busy
             | MembersRefused::NoAnswer { .. }

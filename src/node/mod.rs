@@ -411,8 +411,8 @@ impl Network {
     /// Shuts this node down gracefully: transfers leadership, then closes its connections and
     /// files. When this returns, none of the node's tasks, sockets or files remain. Handles can
     /// still read the values they have, and all their other operations fail with `NetworkDown`. A
-    /// running task gets one second to record its outcome: see [Cancellation and
-    /// shutdown](crate::task#cancellation-and-shutdown).
+    /// running initializer gets one second to finish, and a running task to record its outcome: see
+    /// [Cancellation and shutdown](crate::task#cancellation-and-shutdown).
     ///
     /// # Cancel safety
     ///
@@ -471,6 +471,17 @@ impl Network {
         // Take the token before the check: a shutdown cancels first, then counts the tokens.
         let token = self.node.cleanup_tasks.token();
         (!self.draining().is_cancelled()).then_some(token)
+    }
+
+    /// Returns a guard for which a graceful shutdown waits once more, after
+    /// [`drain_timed_out`](Self::drain_timed_out).
+    pub(crate) fn delay_stop(&self) -> TaskTrackerToken {
+        self.node.handovers.token()
+    }
+
+    /// Returns the token that is canceled when a graceful shutdown stops waiting for running work.
+    pub(crate) fn drain_timed_out(&self) -> &CancellationToken {
+        &self.node.drain_timed_out
     }
 
     /// Returns the token that is canceled when a graceful shutdown begins, while the node is still

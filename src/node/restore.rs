@@ -56,7 +56,7 @@ impl RestoringVoter {
         if names.iter().any(|name| is_data(name)) {
             return Err(NetworkError::invalid_data(dir, &UNFINISHED));
         }
-        let state = VoterState::open(&disk, StateConfig::default(), None).map_err(open_error)?;
+        let state = VoterState::open(&disk, StateConfig::default()).map_err(open_error)?;
         let dir = dir.into();
         Ok(Self { dir, disk, state })
     }

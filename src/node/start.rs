@@ -81,6 +81,10 @@ pub(crate) struct Node {
     pub(super) draining: CancellationToken,
     /// The cleanup that a graceful shutdown waits for.
     pub(super) cleanup_tasks: TaskTracker,
+    /// Canceled when that wait has timed out.
+    pub(super) drain_timed_out: CancellationToken,
+    /// The exclusive initializers, which then get more time to pass on their value or their lease.
+    pub(super) handovers: TaskTracker,
     ticket: Ticket,
     store: Option<Arc<Store>>,
     transport: Arc<dyn Transport>,
@@ -95,6 +99,7 @@ impl Node {
         let metrics = config.metrics.clone();
         config.log_config.metrics = metrics.clone();
         let (store, voter) = open_store(&config)?;
+        metrics.is_voter.set(store.is_some().into());
         let data_dir = match &config.voter {
             Some((_, DataLocation::Dir(dir))) => Some(dir.clone()),
             _ => None,
@@ -146,6 +151,8 @@ impl Node {
             wait_tx: watch::Sender::new(WaitReason::Nothing),
             draining: CancellationToken::new(),
             cleanup_tasks: TaskTracker::new(),
+            drain_timed_out: CancellationToken::new(),
+            handovers: TaskTracker::new(),
             ticket: config.ticket,
             store,
             transport: config.transport,
@@ -267,6 +274,9 @@ impl Node {
         if !self.cleanup_tasks.is_empty() && !self.links.shutdown_token().is_cancelled() {
             // Bounded, because the cleanup cannot commit without a quorum.
             let _ = timeout(DRAIN_TIMEOUT, self.cleanup_tasks.wait()).await;
+            self.drain_timed_out.cancel();
+            self.handovers.close();
+            let _ = timeout(DRAIN_TIMEOUT, self.handovers.wait()).await;
         }
         if let Some(raft) = self.server.as_ref().and_then(|server| server.raft()) {
             let _ = timeout(DISK_TIMEOUT, raft.stop()).await;

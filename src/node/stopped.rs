@@ -1,4 +1,5 @@
-//! Reads the data directory of a stopped voter for a backup, by replaying its log offline.
+//! Reads the data directory of a stopped voter for a backup, by replaying its log in memory.
+//! The directory is not changed.
 
 use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -22,7 +23,6 @@ impl StoppedVoter {
     /// Opens the directory and applies the whole log, including entries that may never have been
     /// committed.
     pub(crate) fn open(dir: &Path) -> Result<Self, NetworkError> {
-        // Read the time first, because opening the log may write to it.
         let written_at = last_modified(dir).unwrap_or_else(|_| SystemTime::now());
         let (store, identity) = Store::open_stopped(dir)?;
         let result = replay_entire_log(&store.log, &store.state);
@@ -33,6 +33,10 @@ impl StoppedVoter {
             dir: dir.into(),
             written_at,
         })
+    }
+
+    pub(crate) fn has_torn_log(&self) -> bool {
+        self.store.log.had_torn_tail()
     }
 
     /// Returns the pages of a backup, dated by the voter's last write because it may have been down
@@ -48,22 +52,12 @@ impl StoppedVoter {
 
     pub(crate) async fn close(self) {
         self.store.close().await;
-        // Restore the modification times, or the next backup would be dated by this one. This is
-        // best effort, because only the date depends on it.
-        for file in log_files(&self.dir).into_iter().flatten().flatten() {
-            let file = fs::File::options().write(true).open(file.path());
-            let _ = file.and_then(|file| file.set_modified(self.written_at));
-        }
     }
-}
-
-fn log_files(dir: &Path) -> io::Result<fs::ReadDir> {
-    fs::read_dir(dir.join("log"))
 }
 
 fn last_modified(dir: &Path) -> io::Result<SystemTime> {
     let mut latest = UNIX_EPOCH;
-    for file in log_files(dir)? {
+    for file in fs::read_dir(dir.join("log"))? {
         latest = latest.max(file?.metadata()?.modified()?);
     }
     Ok(latest)

@@ -3,6 +3,7 @@
 mod clock_skew;
 mod disks;
 mod expiry;
+mod false_refusals;
 mod health;
 mod hostile;
 pub(crate) mod machines;

@@ -70,7 +70,7 @@ pub enum TicketRefused {
     /// An operator has revoked the tickets with this name.
     #[error("the ticket {0} was revoked; make one with another name")]
     Revoked(String),
-    /// This node is an observer, or a voter that has not started yet.
+    /// This node is an observer, or a voter that is starting or stopping. The ticket may be valid.
     #[error("this node cannot verify tickets; use a running voter")]
     NotAVoter,
 }

@@ -2,6 +2,9 @@
 //!
 //! Invariant: a new voter writes its identity first and a restore writes it last, so data without
 //! an identity is incomplete and is rejected.
+//!
+//! Invariant: a refused directory is unchanged, because it may be the last copy of the data. The
+//! identity, the log and the state are all checked before the first write.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -13,8 +16,8 @@ use tokio::time::sleep;
 use super::NetworkError;
 use crate::engine::peer::{Identity, VoterStore};
 use crate::engine::storage::{
-    AtomicFile, DataDir, Disk, Log, LogConfig, LogWriterMode, MemoryDisk, OpenError, StateConfig,
-    VoterState,
+    AtomicFile, DataDir, Disk, Log, LogConfig, LogWriterMode, MemoryDisk, OpenError, Overlay,
+    StateConfig, VoterState,
 };
 use crate::id::NodeId;
 
@@ -125,53 +128,43 @@ impl Store {
         if identity.is_removed {
             return Err(NetworkError::Removed { dir });
         }
-        let store = Self::open_on_disk(&dir, disk, log_writer, file, config)?;
-        Ok((store, identity))
+        let log = open_log(&disk, &identity, config, log_writer).map_err(open_error)?;
+        let state = VoterState::open(&disk, StateConfig::default()).map_err(open_error)?;
+        Ok((Self::new(log, state, disk), identity))
     }
 
-    /// Opens the storage of a stopped voter.
+    /// Opens the storage of a stopped voter. All changes stay in memory.
     pub(super) fn open_stopped(dir: &Path) -> Result<(Self, Identity), NetworkError> {
         let open_error = |error: OpenError| NetworkError::from_open_error(dir, error);
         let no_data =
             || NetworkError::invalid_data(dir, &"there is no voter's data in it; check the path");
         // Check first, because opening a missing directory would create it.
-        if !dir.join(IDENTITY).exists() {
+        let has_identity = dir.join(IDENTITY).try_exists();
+        if !has_identity.map_err(|error| NetworkError::invalid_data(dir, &error))? {
             return Err(no_data());
         }
-        let (disk, log_writer) = DataLocation::Dir(dir.into())
-            .open_disk()
-            .map_err(open_error)?;
+        let disk = Overlay::over(Arc::new(DataDir::open(dir).map_err(open_error)?));
         let file = AtomicFile::new(disk.clone(), IDENTITY);
         let identity =
             decode_identity(dir, &file.read().map_err(open_error)?.ok_or_else(no_data)?)?;
-        let store = Self::open_on_disk(dir, disk, log_writer, file, LogConfig::default())?;
-        Ok((store, identity))
+        let log = open_log(
+            &disk,
+            &identity,
+            LogConfig::default(),
+            LogWriterMode::Thread,
+        );
+        let log = log.map_err(open_error)?;
+        let state = VoterState::open_in_overlay(&disk).map_err(open_error)?;
+        Ok((Self::new(log, state, disk), identity))
     }
 
-    fn open_on_disk(
-        dir: &Path,
-        disk: Arc<dyn Disk>,
-        log_writer: LogWriterMode,
-        identity: AtomicFile,
-        config: LogConfig,
-    ) -> Result<Self, NetworkError> {
-        let open_error = |error: OpenError| NetworkError::from_open_error(dir, error);
-        let log = Log::open(disk.clone(), config, log_writer).map_err(open_error)?;
-        let state =
-            VoterState::open(&disk, StateConfig::default(), log.purged()).map_err(open_error)?;
-        let applied = state.applied();
-        let applied = applied.map_err(|error| NetworkError::invalid_data(dir, &error))?;
-        if applied.at.is_some() && log.synced_sequence() == 0 {
-            let reason = "there is a state and no log: files are missing; restore the whole \
-                          directory, or empty it and start as a new voter";
-            return Err(NetworkError::invalid_data(dir, &reason));
-        }
-        Ok(Self {
+    fn new(log: Log, state: VoterState, disk: Arc<dyn Disk>) -> Self {
+        Self {
             log,
             state,
-            identity,
+            identity: AtomicFile::new(disk.clone(), IDENTITY),
             disk,
-        })
+        }
     }
 
     /// Closes all files, even if this store is still referenced, so that another node can open the
@@ -181,6 +174,17 @@ impl Store {
         self.state.close();
         self.disk.close();
     }
+}
+
+/// Opens the log, unless it or the state beside it must be refused.
+fn open_log(
+    disk: &Arc<dyn Disk>,
+    identity: &Identity,
+    config: LogConfig,
+    mode: LogWriterMode,
+) -> Result<Log, OpenError> {
+    let check_state = |log| VoterState::check(disk, log, identity.network.is_some());
+    Log::open_if(disk.clone(), config, mode, &check_state)
 }
 
 fn decode_identity(dir: &Path, identity: &[u8]) -> Result<Identity, NetworkError> {

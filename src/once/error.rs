@@ -63,7 +63,9 @@ pub enum ClaimError<T> {
     /// `None` if the initializer did not run.
     #[error("{1}")]
     Denied(Option<T>, Denied),
-    /// The cell is decided, but its value cannot be decoded as a `T`.
+    /// The cell is decided, but its value cannot be decoded as a `T`. From
+    /// [`OnceMap::get_or_init`](crate::OnceMap::get_or_init) also: the key is invalid, and the
+    /// initializer did not run.
     #[error("{0}")]
     Decode(DecodeError),
     /// The node was shut down. A claim that was in flight may still win.
@@ -95,14 +97,17 @@ pub enum InitError<T, E> {
 #[non_exhaustive]
 pub enum ExclusiveError<T> {
     /// This caller's initializer failed, and the next caller runs its own. Use `downcast` to
-    /// recover the original error.
-    #[error("the initializer failed: {0}")]
+    /// recover the original error. It is the [`source`](std::error::Error::source), so `Debug`
+    /// prints it and `Display` does not.
+    #[error("the initializer failed")]
     Init(#[source] BoxError),
-    /// The initializer was dropped unfinished, because this node was paused or without a quorum for
-    /// 12 seconds. It may have had effects, and another caller may be running its own.
+    /// The initializer was dropped unfinished, because its lease could not be renewed in time. That
+    /// takes a pause or an outage of 7 to 12 seconds, depending on when the last renewal was. It
+    /// may have had effects, and another caller may be running its own.
     #[error(
-        "the initializer was stopped because this node could not reach a quorum for 12 seconds; \
-         check what it has done, then call again"
+        "the initializer was stopped because its lease could not be renewed: this node was paused, \
+         overloaded or without a quorum for at least 7 seconds; check what it has done, then call \
+         again"
     )]
     Interrupted,
     /// The initializer succeeded, but its value, which is returned, cannot be stored.
@@ -124,7 +129,8 @@ pub enum ExclusiveError<T> {
     /// The cluster is running 20,000 exclusive initializers. This one did not run.
     #[error("20,000 exclusive initializers are running in the cluster; try again later")]
     Full,
-    /// The node was shut down. If the initializer had succeeded, its value may still win.
+    /// The node was shut down. An initializer that had not finished a second later was dropped; if
+    /// it had succeeded, its value may still win.
     #[error("{}", NETWORK_DOWN)]
     NetworkDown,
 }
@@ -147,6 +153,7 @@ impl<T> fmt::Debug for ExclusiveError<T> {
         let Self::Init(error) = self else {
             return Ok(());
         };
+        write!(f, ": {error}")?;
         let mut causes = std::iter::successors(error.source(), |cause| cause.source());
         causes.try_for_each(|cause| write!(f, ": {cause}"))
     }

@@ -5,6 +5,10 @@
 //! a quorum that the slot is empty, and runs its initializer. The lease is released only after the
 //! value is committed, so the next holder finds it. The slot's guarantees do not depend on the
 //! lease: if it expires early, a second initializer runs, but still only one value wins.
+//!
+//! A graceful shutdown does not end this lease, because the end could overtake the value. The
+//! initializer gets the same second as a task's action; one more is left to commit its value, or to
+//! drop it and release the lease. If even that fails, the lease expires.
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -70,17 +74,30 @@ where
             return Err(ExclusiveError::Refused(reason));
         }
     };
-    let value = tokio::select! {
+    let network = subscription.network();
+    // Taken before the check: a shutdown cancels first, then counts the tokens.
+    let handover = network.delay_stop();
+    if network.draining().is_cancelled() {
+        return decision_or(ExclusiveError::NetworkDown);
+    }
+    let result = tokio::select! {
         biased;
         () = lease.lost() => return decision_or(if subscription.is_down() {
             ExclusiveError::NetworkDown
         } else {
             ExclusiveError::Interrupted
         }),
-        result = async { init().await } => match result {
-            Ok(value) => value,
-            Err(error) => return decision_or(ExclusiveError::Init(error.into())),
-        },
+        result = async { init().await } => Some(result),
+        () = network.drain_timed_out().cancelled() => None,
+    };
+    let value = match result {
+        Some(Ok(value)) => value,
+        Some(Err(error)) => return decision_or(ExclusiveError::Init(error.into())),
+        None => {
+            // The initializer has been dropped, so a waiter need not wait for the TTL.
+            let _ = lease.release().await;
+            return decision_or(ExclusiveError::NetworkDown);
+        }
     };
     let op = match writer.new_proposal(&value) {
         Ok(proposal) => Op::Set {
@@ -94,9 +111,9 @@ where
     let (tx, rx) = oneshot::channel();
     let owned_subscription = subscription.clone();
     let expiring = writer.expiring().cloned();
-    subscription.network().spawn_graceful(async move {
+    network.spawn_graceful(async move {
         let _ = tx.send(commit(&owned_subscription, expiring.as_ref(), op).await);
-        drop(lease);
+        drop((lease, handover));
     });
     match rx.await {
         Ok(Ok(record)) => {
@@ -124,7 +141,7 @@ async fn acquire_exclusive<'a, T>(
     let contending = subscription
         .unless_down(subscription.view().contending.lock())
         .await?;
-    let leases = Leases::new(network, NAMESPACE);
+    let leases = Leases::new(network, NAMESPACE).outlasting_drain();
     let name = lease_name(&subscription.view().key);
     loop {
         // `ready` logs what the node is waiting for.

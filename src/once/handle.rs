@@ -463,13 +463,14 @@ where
     ///
     /// # Paused and partitioned nodes
     ///
-    /// The initializer runs under a [lease](crate::lease). If its node cannot reach a quorum for 12
-    /// seconds, its future is dropped, three seconds before another may start. An initializer can
-    /// therefore still run twice, and should be idempotent or tolerate what an earlier one has
-    /// left:
+    /// The initializer runs under a [lease](crate::lease). If its node cannot reach a quorum for 7
+    /// to 12 seconds, depending on when it last renewed the lease, its future is dropped, three
+    /// seconds before another may start. An initializer can therefore still run twice, and should
+    /// be idempotent or tolerate what an earlier one has left:
     ///
-    /// * A node can die, or stay partitioned for 15 seconds, after its initializer has had effects
-    ///   and before the value is committed.
+    /// * A node can die, or stay partitioned until its lease expires, after its initializer has had
+    ///   effects and before the value is committed.
+    /// * [`Network::shutdown`] drops an initializer that has not finished within a second.
     /// * A process that is paused for longer, or an initializer that blocks its thread, continues
     ///   up to its next `.await` while another one runs. If it finishes there, it proposes its
     ///   value.

@@ -8,7 +8,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::claim::Pending;
-use super::error::InitError;
+use super::error::{ClaimError, InitError};
 use super::slot::SlotWriter;
 use crate::engine::client::RequestError;
 use crate::engine::state_machine::Record;
@@ -54,6 +54,11 @@ where
             guard
         }
     };
+    let network = subscription.network();
+    let is_allowed = network.client().authorize_write(subscription.group());
+    is_allowed.map_err(|denied| InitError::Claim(ClaimError::Denied(None, denied)))?;
+    // A graceful shutdown waits briefly for the value, so that no other node has to compute it.
+    let _shutdown_delay = network.delay_shutdown();
     // `init` may fail because another node was faster, for example with "already exists". Subscribe
     // now, so that the view receives that decision. Querying after the failure would hold `E`
     // across an await, which would require `E: Send`.

@@ -9,7 +9,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::codec::{DecodeError, EncodeError};
-use crate::engine::client::{RequestError, TypeCheck, TypeChecks};
+use crate::engine::client::{RequestError, TypeCheck};
 use crate::engine::protocol::{AsOf, KeyState, StateQuery};
 use crate::engine::state_machine::{CellName, Op, Proposal, Record, Reply, SlotKey, WatchKey};
 use crate::id::{StoreId, Version};
@@ -184,22 +184,17 @@ impl SlotWriter<'_> {
                     ..
                 },
                 _,
-            ) => self.check_type(|| {
-                TypeCheck::Map(
-                    store_id.clone(),
-                    self.subscription.group().kind(),
-                    self.subscription.proposal(type_name.into()),
-                )
-            }),
+            ) => {
+                let kind = self.subscription.group().kind();
+                let proposal = || self.subscription.proposal(type_name.into());
+                self.check_type(|| TypeCheck::Map(store_id.clone(), kind, proposal()));
+                self.subscription.check_map_kind(store_id);
+            }
         }
     }
 
     fn check_type(&self, check: impl FnOnce() -> TypeCheck) {
-        let network = self.subscription.network();
-        let group = self.subscription.group();
-        if let Some(worker) = TypeChecks::push(network.client(), group, network.draining(), check) {
-            network.spawn_graceful(worker);
-        }
+        self.subscription.push_type_check(true, check);
     }
 
     pub(super) fn cell_name(&self) -> Option<Box<CellName>> {

@@ -80,7 +80,7 @@ async fn wait_until_empty(voters: &[Network], map: GroupId) -> Result<(), String
 /// Counts the rows of a map in all tables of a voter's state.
 async fn count_rows(voter: &Network, map: GroupId) -> Option<usize> {
     let id: &[u8] = map.as_bytes();
-    let mut backup = voter.client().local_backup().await?;
+    let mut backup = voter.client().local_backup().await?.ok()?;
     let mut rows = 0;
     while let Some(piece) = backup.next().ok()? {
         if let BackupPiece::Page(page) = piece {

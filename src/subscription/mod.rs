@@ -10,10 +10,12 @@ use std::sync::Arc;
 
 use tokio::time::Instant;
 
-use crate::engine::client::{CommitResponse, FromResponse, RequestError, View, ViewGuard};
+use crate::engine::client::{
+    CommitResponse, FromResponse, RequestError, TypeCheck, TypeChecks, View, ViewGuard,
+};
 use crate::engine::protocol::{AsOf, KeyState, RequestBody, Response, StateQuery};
 use crate::engine::state_machine::{CellName, Op, Proposal, Record, Reply, WatchKey};
-use crate::id::{GroupId, Version};
+use crate::id::{GroupId, StoreId, Version};
 use crate::node::Network;
 
 pub(crate) use stream::impl_stream;
@@ -60,6 +62,20 @@ impl Subscription {
     /// Returns whether the node has been shut down or is stopping.
     pub(crate) fn is_down(&self) -> bool {
         self.network.stop_token().is_cancelled()
+    }
+
+    /// Queues a background check for a second type name, unless this map has had that check.
+    pub(crate) fn push_type_check(&self, is_write: bool, check: impl FnOnce() -> TypeCheck) {
+        let (client, draining) = (self.network.client(), self.network.draining());
+        if let Some(worker) = TypeChecks::push(client, self.group(), is_write, draining, check) {
+            self.network.spawn_graceful(worker);
+        }
+    }
+
+    /// Checks in the background that `store_id` does not belong to the other kind of map.
+    pub(crate) fn check_map_kind(&self, store_id: &StoreId) {
+        let check = || TypeCheck::MapKind(store_id.clone(), self.group().kind());
+        self.push_type_check(false, check);
     }
 
     /// Creates a proposal of `value` with a fresh ID.

@@ -48,10 +48,14 @@ impl Voter {
         self.lab.write_private("ticket", &ticket);
     }
 
-    /// Kills the voter and starts it again.
-    pub(super) fn restart(&mut self) {
+    pub(super) fn kill(&mut self) {
         self.process.kill().unwrap();
         self.process.wait().unwrap();
+    }
+
+    /// Kills the voter and starts it again.
+    pub(super) fn restart(&mut self) {
+        self.kill();
         self.process = spawn(&self.lab, &self.script);
         self.answers();
     }

@@ -14,6 +14,7 @@ const ACCEPTED_IN_CI: &[(&str, &str)] = &[
     ("macos", "KUBECTL"),
     ("macos", "PYTHON_REQUESTS"),
     ("macos", "OPENAPI_TOOLS"),
+    ("macos", "PROMTOOL"),
 ];
 
 pub struct Prerequisite {
@@ -69,6 +70,7 @@ prerequisites! {
     PYTHON_REQUESTS: "python3 with `requests`", "python3 -c 'import requests'";
     OPENAPI_TOOLS: "openapi-python-client and schemathesis: run .ci/openapi-tools",
         "[ -x \"$TARGET/openapi-tools/bin/schemathesis\" ]";
+    PROMTOOL: "Prometheus's promtool: run .ci/promtool", "\"$TARGET/promtool\" --version";
     PYTHON_YAML: "python3 with `pyyaml`", "python3 -c 'import yaml'";
     KUBERNETES_VALIDATE: "python3 with `kubernetes-validate`",
         "python3 -c 'import kubernetes_validate'";

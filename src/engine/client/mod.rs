@@ -61,6 +61,7 @@ use crate::engine::server::{
     ATTEMPT_TIMEOUT, BackupPages, RequestQueue, Server, authorize_key, authorize_request,
 };
 use crate::engine::state_machine::{CellName, Command, Op, WatchKey, level};
+use crate::engine::storage::StorageError;
 use crate::executor::{boxed_in_runtime, in_runtime};
 use crate::id::{GroupId, NodeId};
 use crate::metrics::NodeMetrics;
@@ -243,6 +244,12 @@ impl Client {
         let command = scope.and_then(|_| body.validate().ok()?);
         self.authorize(&body, command.as_ref())?;
         self.send(&body, None, deadline).await
+    }
+
+    /// Checks that this node's ticket, if it has one, permits writing to a cell or map.
+    pub(crate) fn authorize_write(&self, group: GroupId) -> Result<(), Denied> {
+        let scope = self.links.access().scope();
+        scope.map_or(Ok(()), |scope| scope.allows(Permission::Run, group))
     }
 
     /// Checks a request against this node's ticket. `command` is the decoded command of a commit.
@@ -470,13 +477,16 @@ impl Client {
     }
 
     /// Starts a backup of the local state, if this node is a voter.
-    pub(crate) async fn local_backup(&self) -> Option<BackupPages> {
+    pub(crate) async fn local_backup(&self) -> Option<Result<BackupPages, StorageError>> {
         self.server.as_ref()?.backup().await
     }
 
     /// Opens a backup stream to a random voter. Returns `None` if no voter accepts one now. A voter
     /// may accept the stream and still have no backup to send.
-    pub(crate) async fn open_backup(&self) -> Result<Option<FrameStream>, Denied> {
+    pub(crate) async fn open_backup(
+        &self,
+        tried: &[NodeId],
+    ) -> Result<Option<(NodeId, FrameStream)>, Denied> {
         if let Some(scope) = self.links.access().scope() {
             scope.allows_everywhere(Permission::Admin)?;
         }
@@ -486,8 +496,16 @@ impl Client {
         {
             return Ok(None);
         }
+        // An observer dials its voters one after another, so the next may not be connected yet.
+        let mut changes = self.links.changes();
+        let has_untried = || {
+            let mut linked = self.links.linked_voters().into_iter();
+            linked.any(|voter| !tried.contains(&voter))
+        };
+        let connecting = async { while !has_untried() && changes.changed().await.is_ok() {} };
+        let _ = timeout(FIRST_ATTEMPT_TIMEOUT, connecting).await;
         let mut voters = self.links.linked_voters();
-        voters.sort_by_cached_key(|_| self.links.random());
+        voters.sort_by_cached_key(|voter| (tried.contains(voter), self.links.random()));
         for voter in voters {
             let open = async {
                 let mut stream = self.links.open(voter).await.ok()?;
@@ -495,7 +513,7 @@ impl Client {
                 sent.ok().map(|()| stream)
             };
             if let Ok(Some(stream)) = timeout(ATTEMPT_TIMEOUT, open).await {
-                return Ok(Some(stream));
+                return Ok(Some((voter, stream)));
             }
         }
         Ok(None)

@@ -3,7 +3,8 @@
 //!
 //! A cell is checked when it stays empty and when this node decides it, against the names that
 //! voters record for cells. Voters record none for maps, so a map's first writer stores its type
-//! name in a slot of an internal map, and later writers compare theirs.
+//! name in a slot of an internal map, and later writers compare theirs. The same slots show whether
+//! an ID that is opened as a permanent map belongs to an expiring one, or the reverse.
 //!
 //! All of this runs in the background at a bounded rate, so that it never slows a write.
 
@@ -16,10 +17,10 @@ use futures::future::{BoxFuture, join_all};
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
-use super::{Client, View};
-use crate::engine::protocol::{AsOf, RequestBody, Response, StateQuery};
+use super::{Client, FromResponse, View};
+use crate::engine::protocol::{AsOf, KeyState, RequestBody, Response, StateQuery};
 use crate::engine::server::QUORUM_TIMEOUT;
-use crate::engine::state_machine::{CellName, Command, Op, Proposal, WatchKey};
+use crate::engine::state_machine::{CellName, Command, Op, Proposal, SlotKey, WatchKey};
 use crate::id::{GroupId, GroupKind, StoreId, Version};
 use crate::sync::lock;
 
@@ -86,12 +87,14 @@ fn warn_about_cell(name: &CellName, types: &[String]) {
     }
 }
 
-/// A check that follows a write of this node.
+/// A check that follows a read or a write of this node.
 pub(crate) enum TypeCheck {
     /// This node has decided the cell at this version.
     Cell(CellName, Version),
     /// This node has written to a map. The proposal's value is the map's type name.
     Map(StoreId, GroupKind, Proposal),
+    /// This node has opened a map, and has read from it or written to it.
+    MapKind(StoreId, GroupKind),
 }
 
 #[derive(Default)]
@@ -101,7 +104,8 @@ pub(crate) struct TypeChecks(Mutex<TypeCheckQueue>);
 struct TypeCheckQueue {
     checks: VecDeque<TypeCheck>,
     has_worker: bool,
-    checked_maps: BTreeSet<GroupId>,
+    /// Each map with whether the check was for a write.
+    checked_maps: BTreeSet<(GroupId, bool)>,
 }
 
 impl TypeChecks {
@@ -110,6 +114,7 @@ impl TypeChecks {
     pub(crate) fn push<F: FnOnce() -> TypeCheck>(
         client: &Arc<Client>,
         group: GroupId,
+        is_write: bool,
         shutdown: &CancellationToken,
         make_check: F,
     ) -> Option<BoxFuture<'static, ()>> {
@@ -117,7 +122,8 @@ impl TypeChecks {
         if queue.checked_maps.len() == MAPS_MAX {
             queue.checked_maps.clear();
         }
-        if queue.checks.len() == QUEUED_MAX || !group.is_cell() && !queue.checked_maps.insert(group)
+        if queue.checks.len() == QUEUED_MAX
+            || !group.is_cell() && !queue.checked_maps.insert((group, is_write))
         {
             return None;
         }
@@ -164,15 +170,11 @@ async fn run_check(client: &Client, check: TypeCheck) {
             }
             view.inspect(|view| _ = view.other_types.set(types));
         }
+        TypeCheck::MapKind(store_id, kind) => check_map_kind(client, &store_id, kind).await,
         TypeCheck::Map(store_id, kind, proposal) => {
             let type_name = proposal.value.clone();
-            let mut slot = store_id.as_ref().to_vec();
-            // A permanent and an expiring map with one store ID are unrelated.
-            if kind == GroupKind::ExpiringMap {
-                slot.extend(b"/expiring");
-            }
             let op = Op::Set {
-                slot,
+                slot: type_slot(&store_id, kind == GroupKind::ExpiringMap),
                 proposal,
                 name: None,
             };
@@ -198,5 +200,45 @@ async fn run_check(client: &Client, check: TypeCheck) {
                 );
             }
         }
+    }
+}
+
+/// Returns the slot with the first type name of a permanent or an expiring map. The two are
+/// unrelated even if they have one store ID.
+fn type_slot(store_id: &StoreId, is_expiring: bool) -> SlotKey {
+    let suffix: &[u8] = if is_expiring { b"/expiring" } else { b"" };
+    [store_id.as_ref(), suffix].concat()
+}
+
+/// Warns if the store ID was first written as the other kind of map.
+async fn check_map_kind(client: &Client, store_id: &StoreId, kind: GroupKind) {
+    let first_written_at = async |is_expiring| {
+        let key = WatchKey::new(GroupId::map_types(), type_slot(store_id, is_expiring));
+        let (as_of, deadline) = (
+            AsOf::AtLeast(Version::ZERO),
+            Instant::now() + QUORUM_TIMEOUT,
+        );
+        let response = client.read(as_of, StateQuery::Key(key), deadline).await;
+        let state = KeyState::from_response(response.ok()?).ok()?;
+        Some(state.record?.version)
+    };
+    let is_expiring = kind == GroupKind::ExpiringMap;
+    let Some(other) = first_written_at(!is_expiring).await else {
+        return;
+    };
+    if first_written_at(is_expiring)
+        .await
+        .is_none_or(|own| other < own)
+    {
+        let (other_kind, constructors) = if is_expiring {
+            ("a permanent", "writer or reader")
+        } else {
+            ("an expiring", "expiring or expiring_reader")
+        };
+        tracing::warn!(
+            store_id = store_id.to_string(),
+            "this store ID was first written as {other_kind} map, which makes this a separate \
+             map; to use the existing one, open it with OnceMap::{constructors}"
+        );
     }
 }

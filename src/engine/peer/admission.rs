@@ -146,7 +146,7 @@ fn check_ticket(links: &Links, scope: &TicketScope) -> Result<(), Refusal> {
     }
     let handler = links.handler().ok_or(Refusal::NotReady)?;
     let name = scope.ticket_name();
-    if handler.is_revoked(name) {
+    if handler.is_revoked(name).ok_or(Refusal::NotReady)? {
         Err(Refusal::Revoked { name: name.into() })
     } else {
         Ok(())
@@ -368,7 +368,7 @@ fn establish_link(
         if let Some(handler) = links.handler() {
             // Check again: a revocation between the first check and the registration would have
             // missed this link.
-            if handler.is_revoked(scope.ticket_name()) {
+            if handler.is_revoked(scope.ticket_name()) == Some(true) {
                 link.connection
                     .close(code::REFUSED, "the ticket was revoked");
             }

@@ -111,11 +111,12 @@ pub(crate) trait Handler: Send + Sync + 'static {
 
     /// Returns whether this voter is still a member although a peer announces its removal by the
     /// membership entry at `at`. That is so if its own membership is newer, its log has diverged
-    /// from the peer's, or it is still starting and cannot tell.
+    /// from the peer's, or it is starting or stopping and cannot tell.
     fn is_member_since(&self, at: MembershipPosition) -> bool;
 
-    /// Returns whether the named ticket has been revoked.
-    fn is_revoked(&self, ticket: &str) -> bool;
+    /// Returns whether the named ticket has been revoked, or `None` if this voter is stopping and
+    /// cannot tell.
+    fn is_revoked(&self, ticket: &str) -> Option<bool>;
 
     /// Called when a ticket with this scope has been accepted.
     fn on_ticket_used(self: Arc<Self>, scope: &TicketScope);

@@ -33,13 +33,19 @@ pub(crate) fn set_closed_to_observers(links: &Links, is_closed: bool) {
     closed.store(is_closed, Ordering::SeqCst);
 }
 
-/// Waits until a voter is linked, returning `None`, or until a quorum of the configured voters
-/// permanently refuses this node, returning the reason.
+/// Waits until a voter is linked, returning `None`, or until the configured voters permanently
+/// refuse this node, returning the reason.
 pub(crate) async fn wait_for_link_or_refusal(links: &Links) -> Option<String> {
-    let quorum = links.configured_names().len() / 2 + 1;
+    let mut others = links.configured_names();
+    let quorum = others.len() / 2 + 1;
+    others.retain(|name| !links.is_voter() || *name != links.identity().borrow().name);
+    let was_admitted = knows_members(links);
+    let refused = links
+        .outages
+        .wait_for_refusals(quorum, &others, was_admitted);
     let refusal = tokio::select! {
         () = wait_for_voter_link(links) => None,
-        refusal = links.outages.wait_for_refusals(quorum) => refusal,
+        refusal = refused => refusal,
     }?;
     let split_brain = || split_brain_message(links.outages.foreign_voters());
     Some(match refusal {
@@ -47,7 +53,8 @@ pub(crate) async fn wait_for_link_or_refusal(links: &Links) -> Option<String> {
             network_mismatch(links).unwrap_or_else(split_brain)
         }
         LinkError::KeyMismatch { addr } => format!(
-            "the voter at {addr} belongs to another cluster, or has a new secret: get a new ticket"
+            "the voter at {addr} belongs to another cluster, or has a new secret: get a new \
+             ticket, unless that address is out of date"
         ),
         LinkError::Refused(refusal) => refusal.to_string(),
         error => error.to_string(),

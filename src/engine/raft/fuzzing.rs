@@ -36,7 +36,7 @@ fn state_page(bytes: &[u8]) {
     };
     assert_eq!(StatePage::decode(&page.encode()).as_ref(), Ok(&page));
     let disk: Arc<dyn Disk> = Arc::new(MemoryDisk::default());
-    let open = || VoterState::open(&disk, StateConfig::default(), None);
+    let open = || VoterState::open(&disk, StateConfig::default());
     let state = open().expect("the disk is empty");
     let page_request = state.stage_page(&page).expect("any page can be staged");
     let next = state
@@ -128,7 +128,7 @@ pub(crate) mod samples {
     fn pages(at: LogPosition) -> Vec<Vec<u8>> {
         let open = || {
             let disk: Arc<dyn Disk> = Arc::new(MemoryDisk::default());
-            VoterState::open(&disk, StateConfig::default(), None).unwrap()
+            VoterState::open(&disk, StateConfig::default()).unwrap()
         };
         let leader = open();
         let follower = open();

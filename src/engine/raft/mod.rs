@@ -31,6 +31,7 @@ mod peers;
 mod proposals;
 mod replication_gate;
 mod runtime;
+mod scrubber;
 mod serve;
 mod snapshots;
 mod spooled;
@@ -41,7 +42,7 @@ pub(crate) mod tests;
 mod types;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use openraft::ReadPolicy;
@@ -56,8 +57,9 @@ use tokio_util::sync::CancellationToken;
 
 use crate::engine::peer::{FrameStream, Links, Member};
 use crate::engine::state_machine::Reply;
-use crate::engine::storage::{Log, SpoolError, StateReader, VoterState};
+use crate::engine::storage::{Log, SpoolError, StateReader, StorageError, VoterState};
 use crate::id::NodeId;
+use crate::sync::lock;
 
 pub(crate) use blocking::BlockingPool;
 pub(crate) use config::Timing;
@@ -104,6 +106,7 @@ pub(crate) struct Raft {
     /// Serializes this leader's membership changes.
     membership_lock: tokio::sync::Mutex<()>,
     incoming_pages: Arc<catch_up::IncomingPages>,
+    last_verification: Mutex<Option<scrubber::Verification>>,
     /// Canceled when the core has stopped.
     core_stopped: CancellationToken,
     /// Wraps every call into openraft.
@@ -205,6 +208,7 @@ impl Raft {
             runtime: Handle::current(),
             membership_lock: tokio::sync::Mutex::default(),
             incoming_pages: Arc::default(),
+            last_verification: Mutex::default(),
             core_stopped: CancellationToken::new(),
             log_filter,
         });
@@ -225,6 +229,7 @@ impl Raft {
         tokio::spawn(self.log_filter.run(status::run_core_monitor(weak())));
         tokio::spawn(proposals::run_proposer(weak(), queued_proposals));
         tokio::spawn(snapshots::run_snapshot_policy(weak(), gate.clone()));
+        tokio::spawn(scrubber::run_scrubber(weak()));
         tokio::spawn(membership_reconciler::run_membership_reconciler(weak()));
         tokio::spawn(election::run_election_timer(weak(), election));
         tokio::spawn(check_quorum::run_check_quorum(weak(), gate, timing));
@@ -350,6 +355,16 @@ impl Raft {
             .run_on_writer(move || state.read_stored())
             .await;
         reader.ok()?.ok()
+    }
+
+    pub(crate) fn last_verification(&self) -> Option<scrubber::Verification> {
+        *lock(&self.last_verification)
+    }
+
+    /// Fails if reading all rows would stop this voter. Other corruption is no reason to refuse a
+    /// backup: the running voter may have the last readable copy.
+    pub(crate) async fn verify_rows(&self) -> Result<(), StorageError> {
+        scrubber::verify_rows(self).await
     }
 
     /// Spools the frames that `next` produces to this voter's disk, for a slow receiver.

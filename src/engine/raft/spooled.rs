@@ -63,7 +63,7 @@ mod tests {
         let runtime = runtime.unwrap();
         let blocking = BlockingPool::new(Handle::current(), runtime.handle().clone());
         let disk: Arc<dyn Disk> = Arc::new(MemoryDisk::default());
-        let state = VoterState::open(&disk, StateConfig::default(), None).unwrap();
+        let state = VoterState::open(&disk, StateConfig::default()).unwrap();
 
         // A write arrives while the first frame is being produced.
         let (tx, rx) = mpsc::channel();

@@ -131,33 +131,41 @@ pub(super) async fn serve(server: &Server, to: &Peer, stream: FrameStream) {
 
 /// Starts a backup that includes everything committed before the call. Returns `None` if this voter
 /// has no state or no quorum responds.
-pub(super) async fn start_backup(server: &Server) -> Option<BackupPages> {
+pub(super) async fn start_backup(server: &Server) -> Option<Result<BackupPages, StorageError>> {
     timeout(PIECE_TIMEOUT, server.read_barrier()).await.ok()??;
+    // Reading a corrupt page would stop this voter before it could tell the receiver why.
+    if let Err(corruption) = server.raft()?.verify_rows().await {
+        return Some(Err(corruption));
+    }
     let reader = server.raft()?.read_stored().await?;
     let identity = server.links.identity().borrow().clone();
-    BackupPages::new(reader, &identity, server.clock.now_ms()).ok()?
+    BackupPages::new(reader, &identity, server.clock.now_ms()).transpose()
 }
 
 async fn send(server: &Server, to: &Peer, mut stream: FrameStream) -> Option<()> {
     let _permit = server.backups.0.clone().try_acquire_owned().ok()?;
-    let mut backup = start_backup(server).await?;
-    // Spool to disk: a slow receiver would hold the read transaction open, and redb could not reuse
-    // the space of changed rows.
-    let next = move || Ok::<_, StorageError>(backup.next()?.map(|piece| piece.encode()));
-    let mut spooled = server.raft()?.spool(next);
+    let mut spooled = match start_backup(server).await? {
+        Ok(mut backup) => {
+            // Spool to disk: a slow receiver would hold the read transaction open, and redb could
+            // not reuse the space of changed rows.
+            let next = move || Ok::<_, StorageError>(backup.next()?.map(|piece| piece.encode()));
+            let spooled = server.raft()?.spool(next);
+            spooled.map_err(|error| error.to_string())
+        }
+        Err(error) => Err(error.to_string()),
+    };
     for n in 0.. {
         let frame = match &mut spooled {
-            Ok(frames) => frames.frame(n).await,
+            Ok(frames) => frames.frame(n).await.map_err(|error| error.to_string()),
             Err(error) => Err(error.clone()),
         };
         let (piece, is_refused) = match frame {
             Ok(None) => break,
             Ok(Some(piece)) => (piece, false),
-            Err(error) => {
-                tracing::error!(%error, "cannot send a backup");
+            Err(reason) => {
+                tracing::error!(error = %reason, "cannot send a backup");
                 // Nodes at feature level 1 cannot decode `Refused`.
                 (to.level > level::INITIAL).then_some(())?;
-                let reason = error.to_string();
                 (BackupPiece::Refused { reason }.encode(), true)
             }
         };

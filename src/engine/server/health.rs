@@ -1,8 +1,8 @@
 //! A voter's report on its own lag, disk and connections.
 //!
 //! It involves neither the Raft core nor a leader, because it is needed most when those fail. It
-//! needs no feature level either: releases 0.1.0 and 0.1.1 respond to a frame with an unknown first
-//! byte with an empty frame, and do nothing else.
+//! needs no feature level either: every release responds to a frame with an unknown first byte
+//! with an empty frame, and does nothing else. A longer report therefore gets a new first byte.
 
 use std::time::Duration;
 
@@ -15,6 +15,9 @@ use crate::sync::lock;
 
 /// The first byte of the request and the report.
 pub(super) const FRAME: u8 = 4;
+
+/// The first byte of a [`FullHealthRequest`] and its report, since release 0.1.3.
+pub(super) const FULL_FRAME: u8 = 5;
 
 /// How long a probe waits for the voter to catch up, and for its disk. Lag is judged by time,
 /// because a healthy follower of a busy cluster always lacks some entries.
@@ -46,7 +49,37 @@ pub(crate) struct HealthReport {
 
 versioned!(FRAME: HealthRequest, HealthReport);
 
-pub(crate) async fn health_report(server: &Server, request: HealthRequest) -> HealthReport {
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
+pub(crate) struct FullHealthRequest(pub(crate) HealthRequest);
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Encode, Decode)]
+pub(crate) struct FullHealthReport {
+    pub(crate) base: HealthReport,
+    /// The time since the last verification of the state ended.
+    pub(crate) verified_ms_ago: Option<u64>,
+    pub(crate) is_state_corrupt: bool,
+    /// How far the voter's clock is ahead of the median of a quorum.
+    pub(crate) clock_skew_ms: Option<i64>,
+}
+
+versioned!(FULL_FRAME: FullHealthRequest, FullHealthReport);
+
+pub(crate) async fn full_health_report(
+    server: &Server,
+    request: HealthRequest,
+) -> FullHealthReport {
+    let base = health_report(server, request).await;
+    let voter = server.voter.get();
+    let verification = voter.and_then(|voter| voter.raft.last_verification());
+    FullHealthReport {
+        base,
+        verified_ms_ago: verification.map(|last| last.at.elapsed().as_millis() as u64),
+        is_state_corrupt: verification.is_some_and(|last| last.is_corrupt),
+        clock_skew_ms: voter.and_then(|voter| voter.leader.clock.skew_ms()),
+    }
+}
+
+async fn health_report(server: &Server, request: HealthRequest) -> HealthReport {
     let applied = applied_index(server);
     let Some(raft) = server.raft() else {
         // The voter is still starting, for example replaying its log.
@@ -82,6 +115,9 @@ fn applied_index(server: &Server) -> u64 {
 }
 
 pub(super) async fn handle_request(server: &Server, frame: &[u8]) -> Vec<u8> {
+    if let Ok(FullHealthRequest(request)) = FullHealthRequest::decode(frame) {
+        return full_health_report(server, request).await.encode();
+    }
     let Ok(request) = HealthRequest::decode(frame) else {
         server.metrics.refused_malformed.increment();
         return Vec::new();

@@ -37,7 +37,9 @@ impl Handler for Server {
                 (Some(&legacy_batch::FRAME), _) => {
                     legacy_batch::handle_batch(&self, &from, &frame).await
                 }
-                (Some(&health::FRAME), _) => health::handle_request(&self, &frame).await,
+                (Some(&(health::FRAME | health::FULL_FRAME)), _) => {
+                    health::handle_request(&self, &frame).await
+                }
                 // The sender cannot decode an empty frame and retries.
                 _ => Vec::new(),
             }
@@ -83,7 +85,10 @@ impl Handler for Server {
         // A starting voter does not know its membership yet.
         let Some(raft) = self.raft() else { return true };
         let members = raft.status().borrow().members.clone();
-        let applied = self.state.applied().ok().and_then(|applied| applied.at);
+        // Nor can a stopping one tell, and a removal is permanent.
+        let Ok(applied) = self.state.applied().map(|applied| applied.at) else {
+            return true;
+        };
         let Some(members_at) = members.at else {
             return applied.is_some();
         };
@@ -94,8 +99,8 @@ impl Handler for Server {
         (is_newer || has_diverged) && members.nodes.contains_key(&self.local_id)
     }
 
-    fn is_revoked(&self, ticket: &str) -> bool {
-        tickets::is_revoked(&self.state, ticket)
+    fn is_revoked(&self, ticket: &str) -> Option<bool> {
+        tickets::is_revoked(&self.state, ticket).ok()
     }
 
     fn on_ticket_used(self: Arc<Self>, scope: &TicketScope) {

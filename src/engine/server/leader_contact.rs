@@ -61,6 +61,8 @@ pub(super) async fn run_contact_monitor(
             last_leader = current.leader;
         }
         let contact = LeaderContact::new(&current, local_id, &links);
+        let has_leader = contact.is_connected && contact.leader.is_some();
+        metrics.has_leader.set(has_leader.into());
         contact_tx.send_if_modified(|published| std::mem::replace(published, contact) != contact);
         tokio::select! {
             changed = status.changed() => if changed.is_err() { return },

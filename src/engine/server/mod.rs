@@ -42,7 +42,10 @@ use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 pub(crate) use backup::{BackupHead, BackupPages, BackupPiece};
-pub(crate) use health::{HealthReport, HealthRequest, PROBE_TIMEOUT, health_report};
+pub(crate) use health::{
+    FullHealthReport, FullHealthRequest, HealthReport, HealthRequest, PROBE_TIMEOUT,
+    full_health_report,
+};
 pub use leader::liveness::{HEARTBEAT_INTERVAL_MS, LIVENESS_TIMEOUT_MS};
 pub(crate) use leader_contact::LeaderContact;
 pub(crate) use permissions::{authorize_key, authorize_request};
@@ -350,7 +353,7 @@ impl Server {
 
     /// Starts a backup of this voter's state. Returns `None` if it has no state or no quorum
     /// responds.
-    pub(crate) async fn backup(&self) -> Option<BackupPages> {
+    pub(crate) async fn backup(&self) -> Option<Result<BackupPages, StorageError>> {
         backup::start_backup(self).await
     }
 

@@ -97,9 +97,9 @@ async fn try_fast_write(server: &Server, request: &ValidatedRequest) -> Option<R
     let (RequestBody::Commit(bytes), Some(command)) = (&request.body, &request.command) else {
         return None;
     };
-    let is_revoked = |ticket: &String| tickets::is_revoked(&server.state, ticket);
+    let may_be_revoked = |ticket: &String| tickets::is_revoked(&server.state, ticket) != Ok(false);
     let is_eligible = command.op.is_slot_write() && server.raft()?.is_leader();
-    if !is_eligible || request.ticket.as_ref().is_some_and(is_revoked) {
+    if !is_eligible || request.ticket.as_ref().is_some_and(may_be_revoked) {
         return None;
     }
     let mut contact = server.leader_contact();

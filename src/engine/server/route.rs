@@ -94,9 +94,12 @@ async fn forward(server: &Server, voter: NodeId, validated: &ValidatedRequest) -
 
 async fn handle_as_leader(leader: &Leader, validated: ValidatedRequest) -> Response {
     // Check revocation again, because the forwarding voter may not have applied it yet.
-    let is_revoked = |ticket: &String| tickets::is_revoked(&leader.state, ticket);
-    if validated.ticket.as_ref().is_some_and(is_revoked) {
-        return Response::refused("the ticket was revoked");
+    if let Some(ticket) = &validated.ticket {
+        match tickets::is_revoked(&leader.state, ticket) {
+            Ok(false) => {}
+            Ok(true) => return Response::refused("the ticket was revoked"),
+            Err(_) => return Response::Redirect { leader: None },
+        }
     }
     let deadline = validated.deadline;
     let handling = async {

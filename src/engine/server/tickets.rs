@@ -59,10 +59,10 @@ fn has_slot(state: &VoterState, slot: &SlotKey) -> Result<bool, StorageError> {
     Ok(slots::record(&state.read()?, group(), slot)?.is_some())
 }
 
-/// Returns whether a ticket is revoked. Fails closed if the state is unreadable, in which case the
-/// voter is about to stop.
-pub(super) fn is_revoked(state: &VoterState, ticket: &str) -> bool {
-    has_slot(state, &revoked_slot(ticket)).unwrap_or(true)
+/// Returns whether a ticket is revoked. An error means that this voter is stopping and cannot tell,
+/// so it must neither accept the ticket nor refuse it permanently.
+pub(super) fn is_revoked(state: &VoterState, ticket: &str) -> Result<bool, StorageError> {
+    has_slot(state, &revoked_slot(ticket))
 }
 
 /// Records the first use of a ticket, so that operators find it.

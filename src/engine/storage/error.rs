@@ -14,6 +14,13 @@ pub enum StorageError {
     /// them at the next start, so this process performs no further I/O and retries nothing.
     #[error("the storage has stopped: {0}; check the disk and its free space, then restart")]
     Poisoned(Arc<str>),
+    /// A page of the state does not match its checksum, or the disk cannot read it. A restart does
+    /// not help.
+    #[error(
+        "the stored data is corrupt: {0}; replace this voter: stop it, empty its data directory, \
+         start it and run `once members replace NAME`. If it is the only voter, restore a backup"
+    )]
+    Corrupt(Arc<str>),
     /// The data is intact, but this build cannot decode it.
     #[error("the data could not be read: {0}")]
     Read(Arc<str>),
@@ -66,11 +73,12 @@ fn remedy(error: &io::Error) -> &'static str {
 
 impl OpenError {
     /// Reports corruption of fsynced data, which means that acknowledged writes may be lost.
-    pub(super) fn corrupt(context: impl Into<String>) -> Self {
+    pub(crate) fn corrupt(context: impl Into<String>) -> Self {
         Self::Corrupt {
             context: context.into(),
-            remedy: "this voter has lost data that it had acknowledged: do not use its data \
-                 directory again, and let the other voters continue without it"
+            remedy: "this voter has lost data that it had acknowledged. If a file is missing, put \
+                 it back. Otherwise do not use its data directory again, and replace the voter \
+                 (`once members replace`) or restore a backup"
                 .into(),
         }
     }

@@ -3,6 +3,7 @@
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::sync::{Mutex, MutexGuard};
 
 use super::disk::{Disk, DiskFile};
@@ -29,6 +30,8 @@ const LEGACY_STATE_FILE: &str = "checkpoint.redb";
 pub(crate) struct DataDir {
     dir: PathBuf,
     lock: Mutex<Option<File>>,
+    /// A missing `log` is created with the first segment, so that a refused start creates nothing.
+    has_log_dir: AtomicBool,
 }
 
 impl DataDir {
@@ -48,7 +51,10 @@ impl DataDir {
         if !dir.is_dir() || has_only_own_files(dir).map_err(unwritable)? {
             create_dir(dir).map_err(unwritable)?;
         }
-        create_dir(&dir.join(LOG_DIR)).map_err(unwritable)?;
+        let has_log_dir = dir.join(LOG_DIR).try_exists().map_err(unwritable)?;
+        if has_log_dir {
+            create_dir(&dir.join(LOG_DIR)).map_err(unwritable)?;
+        }
         let lock = open_file(&dir.join(LOCK)).map_err(unwritable)?;
         match lock.try_lock() {
             Ok(()) => {}
@@ -62,6 +68,7 @@ impl DataDir {
         Ok(Self {
             dir: dir.to_owned(),
             lock: Mutex::new(Some(lock)),
+            has_log_dir: has_log_dir.into(),
         })
     }
 
@@ -85,6 +92,9 @@ impl Disk for DataDir {
     fn list(&self) -> io::Result<Vec<String>> {
         let mut names = Vec::new();
         for (dir, prefix) in [(self.dir.clone(), ""), (self.dir.join(LOG_DIR), "log/")] {
+            if !prefix.is_empty() && !self.has_log_dir.load(SeqCst) {
+                continue;
+            }
             for entry in fs::read_dir(dir)? {
                 let entry = entry?;
                 // All of our file names are UTF-8.
@@ -99,7 +109,12 @@ impl Disk for DataDir {
     }
 
     fn open(&self, name: &str) -> io::Result<Box<dyn DiskFile>> {
-        Ok(Box::new(OpenFile(open_file(&self.path(name)?)?)))
+        let path = self.path(name)?;
+        if name.starts_with("log/") && !self.has_log_dir.load(SeqCst) {
+            create_dir(&self.dir.join(LOG_DIR))?;
+            self.has_log_dir.store(true, SeqCst);
+        }
+        Ok(Box::new(OpenFile(open_file(&path)?)))
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
@@ -111,7 +126,9 @@ impl Disk for DataDir {
     }
 
     fn sync_dir(&self) -> io::Result<()> {
-        sync_dir(&self.dir.join(LOG_DIR))?;
+        if self.has_log_dir.load(SeqCst) {
+            sync_dir(&self.dir.join(LOG_DIR))?;
+        }
         sync_dir(&self.dir)
     }
 
@@ -358,7 +375,8 @@ mod tests {
     fn sync_names_fails_if_dir_was_removed() {
         let dir = tempfile::tempdir().unwrap();
         let disk = DataDir::open(dir.path()).unwrap();
-        fs::remove_dir(dir.path().join(LOG_DIR)).unwrap();
+        disk.open("log/1").unwrap();
+        fs::remove_dir_all(dir.path().join(LOG_DIR)).unwrap();
         assert!(disk.sync_dir().is_err());
     }
 

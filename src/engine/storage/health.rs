@@ -22,9 +22,14 @@ impl Health {
 
     /// Records a failure and returns the first one that was recorded.
     pub(super) fn poison(&self, reason: &str) -> StorageError {
+        self.fail(StorageError::Poisoned(reason.into()))
+    }
+
+    /// Works like [`poison`](Self::poison) for any kind of failure.
+    pub(super) fn fail(&self, error: StorageError) -> StorageError {
         let failure = self.failure.get_or_init(|| {
-            tracing::error!(reason, "the storage has failed permanently");
-            StorageError::Poisoned(reason.into())
+            tracing::error!(reason = %error, "the storage has failed permanently");
+            error
         });
         self.changed.send_replace(true);
         failure.clone()

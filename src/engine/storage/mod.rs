@@ -10,6 +10,7 @@ mod files;
 mod health;
 mod log;
 mod memory;
+mod overlay;
 pub(crate) mod permissions;
 #[cfg(any(test, feature = "testing"))]
 #[cfg_attr(
@@ -32,15 +33,16 @@ pub(crate) use files::DataDir;
 #[cfg(any(test, all(fuzzing, feature = "testing")))]
 pub(crate) use log::fuzzing;
 pub(crate) use log::{
-    ENTRY_BYTES_MAX, Log, LogConfig, LogWriterMode, SLOW_FSYNC_THRESHOLD, STALL_TIMEOUT,
+    ENTRY_BYTES_MAX, Log, LogConfig, LogSummary, LogWriterMode, SLOW_FSYNC_THRESHOLD, STALL_TIMEOUT,
 };
 pub(crate) use memory::MemoryDisk;
+pub(crate) use overlay::Overlay;
 #[cfg(any(test, feature = "testing"))]
 pub(crate) use sim::SimDisk;
 pub(crate) use spool::{SpoolError, SpoolReader};
 pub(crate) use state::{
-    AppliedTo, NotInMemory, PageRequest, RowsInMemory, StateConfig, StatePage, StateReader,
-    VoterState,
+    AppliedTo, NotInMemory, PageRequest, RowsInMemory, ScrubCursor, StateConfig, StatePage,
+    StateReader, VoterState,
 };
 
 use crate::codec::{Decode, Encode};

@@ -325,7 +325,7 @@ impl NetworkBuilder {
         }
         let voters = VoterList::new(self.voters.clone())?;
         let secret = self.secret.clone().transpose()?;
-        let addr = SocketAddr::from(([0, 0, 0, 0], 0));
+        let addr = SocketAddr::from(([127, 0, 0, 1], 0));
         let secret = secret.ok_or(NetworkError::SecretMissing { addr })?;
         let other_secret = self.other_secret.clone().transpose()?;
         Ok(build_ticket(

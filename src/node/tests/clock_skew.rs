@@ -2,12 +2,13 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use tokio::time::{Instant, sleep};
 
 use super::super::Network;
 use super::machines::{addr_of, raft};
+use super::tuned::TunedCluster;
 use crate::clock::Clock;
 use crate::engine::raft::Raft;
 use crate::engine::transport::sim::SimNet;
@@ -112,4 +113,38 @@ async fn leader_retries_failed_clock_comparison_promptly() {
     net.set_delay(Duration::ZERO, Duration::ZERO);
     let tasks = Tasks::new(&nodes[0], "shop");
     assert_eq!(tasks.list().await, Ok(Vec::new()));
+}
+
+/// The leader's time decides when a job's tick is due.
+#[tokio::test(start_paused = true)]
+async fn clock_of_the_leader_does_not_move_the_cluster_time_and_its_skew_is_reported() {
+    let started_at = Instant::now();
+    let true_ms = move || NOW_MS + started_at.elapsed().as_millis() as u64;
+    let skewed = Arc::new(AtomicU64::new(0));
+    let voters = TunedCluster::with("abc", |name, node| {
+        let skewed = skewed.clone();
+        let is_skewed = move || skewed.load(Ordering::Relaxed) == u64::from(name);
+        node.clock(Clock::new(move || {
+            true_ms() + 45_000 * u64::from(is_skewed())
+        }))
+    });
+    let voters = voters.await;
+    let (leader, others) = voters.roles().await;
+    skewed.store(leader.into(), Ordering::Relaxed);
+    // Before and after the next comparison of the clocks.
+    for step in 0..2 {
+        let task = Tasks::new(voters.node(others[0]), "shop").task(format!("t{step}"));
+        let created_at = task.create().await.unwrap().created_at;
+        let created_ms = created_at.duration_since(UNIX_EPOCH).unwrap().as_millis() as u64;
+        assert!(created_ms.abs_diff(true_ms()) < 100, "{step}");
+        sleep(Duration::from_secs(15)).await;
+    }
+    for voter in voters.node(others[0]).status().voters {
+        let warning = voter.health.unwrap().clock_warning();
+        let expected = "its clock is 45.0 s ahead of the other voters; check NTP";
+        let is_leader = voter.name == leader.to_string();
+        assert_eq!(warning.as_deref(), is_leader.then_some(expected));
+    }
+    let skew = |name| voters.node(name).status().metrics.clock_skew_seconds;
+    assert!(skew(leader) >= 44 && skew(others[0]) == 0);
 }

@@ -18,7 +18,7 @@ use crate::once::Once;
 
 fn applied(disk: &SimDisk) -> Option<LogPosition> {
     let disk: Arc<dyn Disk> = Arc::new(disk.clone());
-    let state = VoterState::open(&disk, StateConfig::default(), None).unwrap();
+    let state = VoterState::open(&disk, StateConfig::default()).unwrap();
     state.applied().unwrap().at
 }
 

@@ -219,3 +219,16 @@ async fn slow_and_stalled_fsyncs_are_logged_twice_a_minute() {
     let _ = tokio::join!(cell.write(1), sleep(Duration::from_secs(50)));
     assert_eq!(count("the disk is stalled"), 2);
 }
+
+#[tokio::test(start_paused = true)]
+async fn leader_gauge_is_zero_without_a_quorum() {
+    let mut cluster = SimCluster::voters(1, "abc").await;
+    let leader = cluster.leader().await;
+    let node = cluster.nodes[&leader].clone();
+    assert_eq!(node.status().metrics.has_leader, 1);
+    for name in "abc".chars().filter(|name| *name != leader) {
+        cluster.kill(name);
+    }
+    sleep(Duration::from_secs(5)).await;
+    assert_eq!(node.status().metrics.has_leader, 0);
+}

@@ -319,8 +319,10 @@ async fn bad_keys_and_values_are_handed_back_and_other_types_are_errors() {
         other => panic!("{other:?}"),
     }
     assert!(matches!(map.get(&long).await, Err(ReadError::Key(_))));
-    let init = map.get_or_init(long, async || "made".to_string()).await;
-    assert!(matches!(init, Err(ClaimError::Encoding(..))));
+    let init = map.get_or_init(long, async || panic!("it ran")).await;
+    let message = init.unwrap_err().to_string();
+    let expected = "the initializer did not run, because the encoded key has 2002 bytes";
+    assert!(message.starts_with(expected), "{message}");
     let large = map.write("k".into(), "v".repeat(2 << 20)).await;
     assert!(matches!(
         large,

@@ -11,6 +11,7 @@ mod failover;
 mod gateways;
 mod growth;
 mod init;
+mod initializer_shutdown;
 mod lease_lists;
 mod leases;
 mod lock_order;

@@ -1,5 +1,7 @@
 //! A second type name on one store ID is reported.
 
+use std::time::Duration;
+
 use raft_once::testing::Cluster;
 use raft_once::{Once, OnceMap};
 
@@ -34,4 +36,30 @@ async fn node_that_decides_an_id_with_a_second_type_warns_even_if_it_exits_immed
         "{cell}"
     );
     assert!(map.contains("owners") && map.contains("(u8, u32)"), "{map}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn permanent_map_with_the_id_of_an_expiring_one_warns() {
+    let logs = CapturedLogs::start("raft_once=warn");
+    let cluster = Cluster::start(3).await.unwrap();
+    let ttl = Duration::from_secs(3_600);
+    let expiring = |node| OnceMap::<u8, u8>::expiring(node, "seen", ttl);
+    let warnings = async || {
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        logs.lines_with("first written as").len()
+    };
+    expiring(cluster.voter(0)).write(1, 1).await.unwrap();
+    assert_eq!(warnings().await, 0);
+
+    let reader = OnceMap::<u8, u8>::reader(cluster.voter(1), "seen");
+    for _ in 0..2 {
+        assert_eq!(reader.get(&1).await, Ok(None));
+        assert_eq!(warnings().await, 1);
+    }
+    let writer = OnceMap::<u8, u8>::writer(cluster.voter(2), "seen");
+    writer.write(1, 2).await.unwrap();
+    assert_eq!(warnings().await, 2);
+    expiring(cluster.voter(1)).write(2, 1).await.unwrap();
+    assert_eq!(warnings().await, 2, "the first kind is the intended one");
+    assert!(logs.lines_with("first written as")[0].contains("expiring_reader"));
 }

@@ -219,3 +219,39 @@ async fn value_that_bincode_carries_keeps_its_bytes() {
     assert_eq!(bytes, [251, 44, 1, 1, 0, 2, 0xC3, 0xA9]);
     network.shutdown().await;
 }
+
+#[tokio::test]
+async fn value_whose_bytes_imitate_a_self_describing_one_is_stored_as_proposed() {
+    type Signed = ([u8; 32], [u8; 32], Vec<u8>);
+    // The header, then the MessagePack of two arrays of sevens and an empty one.
+    let mut bytes = [&[0xff; 41][..], b"MSGPACK1", &[0x93]].concat();
+    for _ in 0..2 {
+        bytes.extend([0xdc, 0, 32]);
+        bytes.extend([7; 32]);
+    }
+    bytes.push(0x90);
+    // In bincode, this byte is the length of the `Vec`.
+    bytes[64] = (bytes.len() - 65) as u8;
+    let value: Signed = (
+        bytes[..32].try_into().unwrap(),
+        bytes[32..64].try_into().unwrap(),
+        bytes[65..].into(),
+    );
+    let network = network().await;
+    assert_stored(&network, value).await;
+    network.shutdown().await;
+}
+
+#[tokio::test]
+async fn value_beyond_the_highest_limit_gets_advice_that_helps() {
+    let network = network().await;
+    let config = self_describing().value_bytes_max(1 << 20);
+    let cell = Once::<Vec<u8>>::writer_with_config(&network, "bytes", config);
+    let error = cell.write(vec![200; 720_000]).await.unwrap_err();
+    let message = error.to_string();
+    assert!(
+        message.contains("serde_bytes") && !message.contains("raise"),
+        "{message}"
+    );
+    network.shutdown().await;
+}

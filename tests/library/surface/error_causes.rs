@@ -4,7 +4,7 @@ use std::io;
 
 use anyhow::Context;
 use raft_once::task::{EnsureError, Tasks};
-use raft_once::{InitError, Once};
+use raft_once::{InitError, Network, Once};
 
 use super::network;
 
@@ -62,4 +62,25 @@ async fn action_errors_keep_their_chain_also_for_other_replicas() {
             .unwrap_err(),
     );
     network.shutdown().await;
+}
+
+#[tokio::test]
+async fn chain_of_an_exclusive_initializer_names_each_cause_once() {
+    let network = network().await;
+    let cell = Once::<u32>::writer(&network, "key");
+    let error = cell.get_or_try_init_exclusive(load_key).await.unwrap_err();
+    let expected = "the initializer failed: loading key: the disk is gone";
+    assert_eq!(format!("{error:?}"), expected);
+    assert_eq!(format!("{:#}", anyhow::Error::from(error)), expected);
+    network.shutdown().await;
+}
+
+#[test]
+fn ticket_without_a_secret_says_that_tickets_need_one() {
+    let builder = Network::builder("shop").voters([("a", "127.0.0.1:7400")]);
+    let message = builder.ticket().unwrap_err().to_string();
+    assert!(
+        message.starts_with("tickets ") && !message.contains("0.0.0.0"),
+        "{message}"
+    );
 }

@@ -50,6 +50,14 @@ pub(crate) struct ApiPort {
 }
 
 impl ApiPort {
+    /// Returns whether [`open`](Self::open) would add files to a data directory that is in use. It
+    /// must then wait until the voter has accepted that directory.
+    pub(crate) fn would_change(data_dir: &Path, token_file: Option<&Path>) -> bool {
+        let lacks = |name| !data_dir.join(name).exists();
+        let is_in_use = fs::read_dir(data_dir).is_ok_and(|mut entries| entries.next().is_some());
+        is_in_use && (lacks(CERTIFICATE_FILE) || token_file.is_none() && lacks(TOKEN_FILE))
+    }
+
     /// Loads the API token and enables TLS on `port`. Without `token_file`, the token is kept in
     /// the data directory.
     pub(crate) fn open(
@@ -58,7 +66,7 @@ impl ApiPort {
         token_file: Option<&Path>,
         aggregation: Option<(Aggregator, Authority)>,
     ) -> Result<Self, CliError> {
-        // The voter has not created the directory yet, so create it here with the same permissions.
+        // The voter may not have created the directory yet, so create it here with the same permissions.
         trusted_dir::create_dir_all(data_dir)
             .map_err(|error| CliError::io("cannot create the directory", data_dir, &error))?;
         let (token, token_file) = match token_file {

@@ -35,6 +35,9 @@ pub(crate) async fn backup(args: &BackupArgs, common: &CommonArgs) -> ExitResult
         None => save_running(&file, common).await,
     }?;
     file.persist(&args.file)?;
+    for warning in &saved.warnings {
+        console::note(common.json, &format!("the backup is saved, but {warning}"));
+    }
     print_summary(common, &saved, "saved")
 }
 

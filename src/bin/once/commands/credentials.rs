@@ -14,7 +14,7 @@ use super::api_port::wait_for_file_blocking;
 use crate::args::cluster::{ClusterArgs, SecretArgs};
 use crate::error::{CliError, ExitResult};
 use crate::files::secret_file;
-use crate::local::{create_state_dir, state_dir};
+use crate::local::{create_state_dir, own_voter, state_dir};
 use crate::output::console;
 
 /// Holds the cluster secret, as an alternative to a file.
@@ -22,9 +22,6 @@ const SECRET_ENV: &str = "ONCE_SECRET";
 
 /// The secret that a single voter generated, in the state directory.
 const GENERATED_SECRET_FILE: &str = "serve.secret";
-
-/// The ticket with which `once jobs` reaches this user's local voter, in the state directory.
-const LOCAL_TICKET_FILE: &str = "serve.ticket";
 
 const TICKET_BYTES_MAX: u64 = 64 * 1024;
 
@@ -87,8 +84,9 @@ pub(super) fn ensure_generated_secret(cluster: &ClusterArgs) -> Result<bool, Cli
 
 /// Reads the ticket for this user's voter on this machine, if there is one.
 pub(super) fn read_local_ticket() -> Result<Option<Ticket>, CliError> {
-    let path = state_dir()?.join(LOCAL_TICKET_FILE);
-    if !path.exists() {
+    let path = own_voter::ticket_path()?;
+    let exists = path.try_exists();
+    if !exists.map_err(|error| CliError::io("cannot access", &path, &error))? {
         return Ok(None);
     }
     let text = secret_file::read_generated(&path, TICKET_BYTES_MAX)?;
@@ -101,7 +99,7 @@ pub(super) fn wait_for_local_ticket_blocking(
 ) -> Result<Option<Ticket>, CliError> {
     let state = state_dir()?;
     wait_for_file_blocking(
-        &state.join(LOCAL_TICKET_FILE),
+        &own_voter::ticket_path()?,
         &state.join(GENERATED_SECRET_FILE),
         startup_window,
     );
@@ -111,7 +109,7 @@ pub(super) fn wait_for_local_ticket_blocking(
 pub(super) fn write_local_ticket(network: &Network) -> Result<(), CliError> {
     let scope = TicketScope::new(Permission::Admin).name("once-jobs");
     let ticket = network.ticket_for(scope)?;
-    secret_file::replace(&state_dir()?.join(LOCAL_TICKET_FILE), &ticket.to_string())
+    secret_file::replace(&own_voter::ticket_path()?, &ticket.to_string())
 }
 
 /// Returns a builder with the cluster's name, voters and secrets.

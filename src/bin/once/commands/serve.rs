@@ -27,8 +27,8 @@ use crate::args::CommonArgs;
 use crate::args::cluster::ServeArgs;
 use crate::error::{CliError, ExitResult, UNAVAILABLE};
 use crate::files::trusted_dir;
-use crate::http::{self, Aggregator, Api, Port};
-use crate::local::{create_state_dir, state_dir};
+use crate::http::{self, Aggregator, Api, Authority, Port};
+use crate::local::{create_state_dir, own_voter, state_dir};
 use crate::output::console;
 use crate::process::child::{is_ignored, proc_status_mask, reset_signal_handler};
 
@@ -68,7 +68,10 @@ pub(crate) async fn serve(args: &ServeArgs, common: &CommonArgs) -> ExitResult {
     }
     let has_generated_secret = ensure_generated_secret(&args.cluster)?;
     let builder = voter_builder(args, common)?.name(name).data_dir(&data_dir);
-    let ports = Ports::open(args, &data_dir).await?;
+    let mut ports = Ports::bind(args).await?;
+    if !ApiPort::would_change(&data_dir, args.http_token_file.as_deref()) {
+        ports.open_api(args, &data_dir)?;
+    }
     let started = tokio::select! {
         started = builder.start() => started,
         () = signals.next() => return Ok(0),
@@ -83,13 +86,16 @@ pub(crate) async fn serve(args: &ServeArgs, common: &CommonArgs) -> ExitResult {
         }
         started => started?,
     };
+    ports.open_api(args, &data_dir)?;
     // Refresh the local ticket, because the voter's address may have changed.
     let saved_ticket = read_local_ticket().ok().flatten();
-    if has_generated_secret
-        || saved_ticket.is_some_and(|saved_ticket| saved_ticket.cluster == network.ticket().cluster)
-    {
+    let is_own_voter = has_generated_secret
+        || saved_ticket
+            .is_some_and(|saved_ticket| saved_ticket.cluster == network.ticket().cluster);
+    if is_own_voter {
         write_local_ticket(&network)?;
     }
+    let _running = is_own_voter.then(own_voter::mark_running);
     let cluster = &args.cluster.cluster;
     let addr = network.local_addr();
     let port_summary = ports.announce()?;
@@ -232,29 +238,41 @@ struct Ports {
     health: Option<Port>,
     /// Set only with a health port, because samples that are never scraped would accumulate.
     metrics: Option<PrometheusHandle>,
+    /// The API's listener, until `open_api` has given it a token and a certificate.
+    bound_api: Option<Port>,
+    aggregation: Option<(Aggregator, Authority)>,
     api: Option<ApiPort>,
 }
 
 impl Ports {
     /// Binds the ports. Must be called before the voter starts.
-    async fn open(args: &ServeArgs, data_dir: &Path) -> Result<Self, CliError> {
+    async fn bind(args: &ServeArgs) -> Result<Self, CliError> {
         let health = bind("health checks", args.health).await?;
         let metrics = health
             .as_ref()
             .and_then(|_| http::install_metrics_recorder());
-        let api = bind("the API", args.http).await?;
-        let token_file = args.http_token_file.as_deref();
+        let bound_api = bind("the API", args.http).await?;
         let aggregation = args.service_account.as_deref().map(|dir| {
             let aggregator = Aggregator::new(dir, &args.front_proxy_names)?;
             Ok::<_, CliError>((aggregator, authority(&args.cluster)?))
         });
-        let aggregation = aggregation.transpose()?;
-        let api = api.map(|port| ApiPort::open(port, data_dir, token_file, aggregation));
         Ok(Self {
             health,
             metrics,
-            api: api.transpose()?,
+            bound_api,
+            aggregation: aggregation.transpose()?,
+            api: None,
         })
+    }
+
+    /// Loads or generates the API's token and certificate, unless an earlier call has.
+    fn open_api(&mut self, args: &ServeArgs, data_dir: &Path) -> Result<(), CliError> {
+        if let Some(port) = self.bound_api.take() {
+            let (token_file, aggregation) =
+                (args.http_token_file.as_deref(), self.aggregation.take());
+            self.api = Some(ApiPort::open(port, data_dir, token_file, aggregation)?);
+        }
+        Ok(())
     }
 
     /// Saves the dashboard URL, and returns the ports' part of the startup message.

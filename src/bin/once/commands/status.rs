@@ -73,7 +73,12 @@ pub(crate) async fn status(store: &TaskStore, common: &CommonArgs) -> ExitResult
         console::escape(&text) + "\n"
     });
     let broken: String = broken.collect();
-    console::print(&format!("{table}{broken}{summary}\n"))?;
+    let skewed = status.voters.iter().filter_map(|voter| {
+        let text = format!("{}: {}", voter.name, voter.health?.clock_warning()?);
+        Some(console::escape(&text) + "\n")
+    });
+    let skewed: String = skewed.collect();
+    console::print(&format!("{table}{broken}{skewed}{summary}\n"))?;
     Ok(code)
 }
 
@@ -149,11 +154,16 @@ fn summarize_health(
     let total = voters.clone().count();
     let mut up = Vec::new();
     let mut down = 0;
+    let mut corrupt = 0;
     let mut faults = Vec::new();
     for voter in voters {
         let name = voter.name.as_str();
         match health_of(voter, status) {
             _ if voter.error.is_none() => up.push(name),
+            Some(health) if health.is_state_corrupt => {
+                corrupt += 1;
+                faults.push(format!("{name} has a corrupt state"));
+            }
             Some(health) if health.is_disk_stalled => faults.push(format!("{name} cannot fsync")),
             Some(health) if health.is_behind => faults.push(format!("{name} is behind")),
             _ => down += 1,
@@ -171,8 +181,11 @@ fn summarize_health(
             (text.into(), 0)
         }
         _ if fault_list.is_empty() => ("all voters are up".into(), 0),
-        _ if up.len() <= total / 2 => (format!("{fault_list}: writes are stalled"), FAILED),
-        _ if tolerates_another_failure(total, &up, broken) => {
+        // A corrupt voter still votes, but may stop at any time.
+        _ if up.len() + corrupt <= total / 2 => {
+            (format!("{fault_list}: writes are stalled"), FAILED)
+        }
+        _ if up.len() > total / 2 && tolerates_another_failure(total, &up, broken) => {
             (format!("{fault_list}: writes go on"), 0)
         }
         _ => (

@@ -64,6 +64,10 @@ pub(super) async fn authenticate(
             ([(WWW_AUTHENTICATE, INSUFFICIENT_SCOPE)], response).into_response()
         }
         Ok(response) => response,
+        Err(TicketRefused::NotAVoter) => {
+            let message = "this voter is stopping and cannot verify tickets; use another one";
+            ApiError::offline(message).into_response()
+        }
         Err(reason) => {
             let message = format!("the voter refuses this ticket: {reason}");
             let error = ApiError::new(StatusCode::UNAUTHORIZED, message);

@@ -131,7 +131,8 @@ impl ApiServer {
         let body: Value = serde_json::from_slice(&body).unwrap_or_default();
         let message = body["message"].as_str().unwrap_or_default().to_owned();
         match response.status() {
-            status if status.is_success() => Ok(body),
+            // Anything but an object would be read as an empty list.
+            status if status.is_success() && body.is_object() => Ok(body),
             StatusCode::FORBIDDEN => Err(ApiServerError::Forbidden(message)),
             status => Err(ApiServerError::Status(status, message)),
         }

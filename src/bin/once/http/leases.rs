@@ -218,7 +218,7 @@ pub(super) async fn hold(
     let lease = NamedLease::new(&api, &permissions, Permission::Run, path, params)?;
     let id = lease.id()?;
     let is_strict = lease.params.flag("strict")?;
-    let body = body::read(body, BODY_BYTES_MAX).await.unwrap_or_default();
+    let body = body::read(body, BODY_BYTES_MAX).await?;
     let holder = body.and_then(|body| String::from_utf8(body).ok());
     let holder = holder.filter(|holder| !holder.is_empty() && check_holder(holder).is_ok());
     let holder = holder.ok_or_else(|| {

@@ -84,10 +84,12 @@ pub(super) fn has_died(dir: &StateDir, claim: ClaimId) -> bool {
     }
 }
 
-/// Returns whether a process holds the claim's lock.
+/// Returns whether a process holds the claim's lock, or may hold it because it cannot be checked.
 pub(super) fn is_held(dir: &StateDir, claim: ClaimId) -> bool {
-    let file = File::open(claim_path(dir, claim));
-    file.is_ok_and(|file| !is_unlocked(&file))
+    match File::open(claim_path(dir, claim)) {
+        Ok(file) => !is_unlocked(&file),
+        Err(error) => error.kind() != ErrorKind::NotFound,
+    }
 }
 
 fn is_unlocked(file: &File) -> bool {

@@ -16,6 +16,7 @@ mod database;
 mod error;
 mod file_system;
 pub(super) mod name_lock;
+pub(super) mod own_voter;
 mod state_dir;
 mod tasks;
 

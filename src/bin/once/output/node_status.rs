@@ -52,6 +52,12 @@ struct VoterView {
     fsync_ms: Option<f64>,
     /// Whether the voter's disk has failed to complete a write within three seconds.
     disk_stalled: Option<bool>,
+    /// The time since the voter last verified its state on disk.
+    state_verified_seconds_ago: Option<u64>,
+    /// Whether that verification found corruption.
+    state_corrupt: Option<bool>,
+    /// How far the voter's clock is ahead of the median of a quorum; negative if it is behind.
+    clock_skew_ms: Option<i64>,
 }
 
 impl StatusView {
@@ -70,6 +76,13 @@ impl StatusView {
                 .map(millis),
             fsync_ms: voter.health.and_then(|health| health.fsync).map(millis),
             disk_stalled: voter.health.map(|health| health.is_disk_stalled),
+            state_verified_seconds_ago: voter
+                .health
+                .and_then(|health| Some(health.state_verified_ago?.as_secs())),
+            state_corrupt: voter
+                .health
+                .and_then(|health| health.state_verified_ago.map(|_| health.is_state_corrupt)),
+            clock_skew_ms: voter.health.and_then(|health| health.clock_skew_ms),
         });
         Self {
             cluster: status.network.clone(),

@@ -13,7 +13,7 @@ use raft_once::internal::state_machine::task::{AttemptRow, TaskCommand, TaskSpec
 use raft_once::internal::task::client::{TaskClaim, TaskClient};
 use raft_once::internal::task::{TaskService, history, page_at};
 use raft_once::job::{Jobs, JobsError};
-use raft_once::task::{ClaimId, HistoryEntry, Outcome, State, Status, Tasks};
+use raft_once::task::{ClaimId, HistoryEntry, Outcome, State, Status, TaskError, Tasks};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
@@ -21,7 +21,7 @@ use tokio_util::sync::CancellationToken;
 use crate::args::CommonArgs;
 use crate::error::{CliError, FAILED, IN_DOUBT, NO_TASK, UNAVAILABLE};
 use crate::files::secret_file;
-use crate::local::{ClaimHolder, LocalTasks, TaskStoreError, state_dir};
+use crate::local::{ClaimHolder, LocalTasks, TaskStoreError, own_voter, state_dir};
 use crate::nesting;
 use crate::output::console;
 use crate::resource::desired::{AppliedTask, DesiredTask};
@@ -112,8 +112,34 @@ pub(super) fn load_ticket(common: &CommonArgs) -> Result<Option<Ticket>, CliErro
     };
     if text.is_none() {
         nesting::warn_if_outer_uses_cluster(common.json);
+        warn_if_ticket_is_empty(common);
     }
     Ok(text.map(|text| text.parse()).transpose()?)
+}
+
+/// Warns of a ticket setting that is present but empty, which is how a missing CI secret arrives.
+fn warn_if_ticket_is_empty(common: &CommonArgs) {
+    let flag = common.ticket_file.as_ref().map(|_| "--ticket-file");
+    let mut variables = ["ONCE_TICKET_FILE", TICKET_ENV].into_iter();
+    if let Some(setting) = flag.or(variables.find(|name| std::env::var_os(name).is_some())) {
+        let text = format!(
+            "{setting} is empty, so `once` uses only this machine and not a cluster: give it a \
+             ticket or, if this is intended, remove it"
+        );
+        console::note(common.json, &text);
+    }
+}
+
+/// Warns if the user's own voter is running, whose tasks and cells are not those of local state.
+fn warn_if_own_voter_is_running(json: bool) {
+    if let Some(path) = own_voter::running_ticket_path() {
+        let text = format!(
+            "there is no ticket, so `once` uses local state and not your running voter: add \
+             --ticket-file {} or, if this is intended, use another ONCE_STATE_DIR",
+            path.display()
+        );
+        console::note(json, &text);
+    }
 }
 
 impl TaskStore {
@@ -137,6 +163,7 @@ impl TaskStore {
                      `once`), or unset --relay and ONCE_RELAY to use local state",
                 ));
             }
+            warn_if_own_voter_is_running(common.json);
             let tasks = LocalTasks::open(&state_dir()?, common.namespace(), &executor)?;
             return Ok(Self::Local(tasks));
         };
@@ -206,7 +233,16 @@ impl TaskStore {
         if self.is_cluster() {
             self.status(name).await?;
         }
-        Ok(change.await?)
+        change.await.map_err(|error| match error {
+            TaskStoreError::Task(TaskError::Offline) => {
+                let message = format!(
+                    "no majority of the voters confirmed the change in time, but it may still \
+                     commit: check with `once get {name}` before you repeat it"
+                );
+                CliError::new(UNAVAILABLE, message)
+            }
+            error => error.into(),
+        })
     }
 
     /// Claims a task. `id` must not have been used to start a command. Stops retrying when `stop`

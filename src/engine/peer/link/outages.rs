@@ -2,6 +2,7 @@
 //! that clear within a few seconds produce no warning.
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use tokio::sync::watch;
@@ -12,6 +13,10 @@ use crate::engine::peer::refusal::Refusal;
 
 /// How long an outage must last before it is logged as a warning.
 const WARN_DELAY: Duration = Duration::from_secs(5);
+
+/// How long a host name may lead to the wrong node after voters have moved. DNS caches in
+/// Kubernetes keep a record for 30 s.
+const STALE_DNS_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The most distinct errors logged per outage. A voter with two addresses alternates between two.
 const REASONS_MAX: usize = 8;
@@ -25,6 +30,8 @@ pub(crate) struct Outages {
 pub(crate) struct Outage {
     since: Instant,
     last_error: LinkError,
+    /// When an address of the voter first presented the wrong key.
+    key_mismatch_since: Option<Instant>,
     /// Set if the voter belonged to another cluster when it last responded.
     network_mismatch: Option<Refusal>,
     logged: Vec<LinkError>,
@@ -48,10 +55,14 @@ impl Outages {
             let outage = outages.entry(name.into()).or_insert_with(|| Outage {
                 since: Instant::now(),
                 last_error: error.clone(),
+                key_mismatch_since: None,
                 network_mismatch: None,
                 logged: Vec::new(),
             });
             outage.last_error = error.clone();
+            if matches!(error, LinkError::KeyMismatch { .. }) {
+                outage.key_mismatch_since.get_or_insert_with(Instant::now);
+            }
             if let LinkError::Refused(mismatch @ Refusal::NetworkMismatch { .. }) = error {
                 outage.network_mismatch = Some(mismatch.clone());
             }
@@ -107,20 +118,49 @@ impl Outages {
         mismatches.find_map(Clone::clone)
     }
 
-    /// Waits until `count` voters permanently refuse this node or present the wrong key. Returns
-    /// one of their errors.
-    pub(crate) async fn wait_for_refusals(&self, count: usize) -> Option<LinkError> {
-        fn refusals(outages: &BTreeMap<String, Outage>) -> impl Iterator<Item = &LinkError> {
-            let errors = outages.values().map(|outage| &outage.last_error);
-            errors.filter(|error| {
-                error.permanent_refusal().is_some()
-                    || matches!(error, LinkError::KeyMismatch { .. })
-            })
-        }
+    /// Waits until it is certain that the voters do not admit this node, and returns one of their
+    /// errors. That takes permanent refusals by `quorum` voters, or a refusal or the wrong key from
+    /// all of `voters`.
+    ///
+    /// A wrong key proves less than a refusal, because it is also what a stale address presents.
+    /// A node that `was_admitted` before therefore gives DNS time to catch up.
+    pub(crate) async fn wait_for_refusals(
+        &self,
+        quorum: usize,
+        voters: &[String],
+        was_admitted: bool,
+    ) -> Option<LinkError> {
+        let has_wrong_key = |outage: &Outage| {
+            let LinkError::KeyMismatch { addr } = &outage.last_error else {
+                return false;
+            };
+            let is_recent = |since: Instant| since.elapsed() < STALE_DNS_TIMEOUT;
+            let is_host_name = addr.parse::<SocketAddr>().is_err();
+            !(was_admitted && is_host_name && outage.key_mismatch_since.is_some_and(is_recent))
+        };
+        let is_refusal = |outage: &&Outage| outage.last_error.permanent_refusal().is_some();
         let mut changes = self.by_voter.subscribe();
-        let is_refused = |outages: &_| refusals(outages).count() >= count;
-        let outages = changes.wait_for(is_refused).await.ok()?;
-        refusals(&outages).next().cloned()
+        loop {
+            {
+                let outages = changes.borrow_and_update();
+                let refusals = || outages.values().filter(is_refusal);
+                let rejecting = |name| {
+                    let outage = outages.get(name);
+                    outage.filter(|outage| is_refusal(outage) || has_wrong_key(outage))
+                };
+                let all: Option<Vec<&Outage>> = voters.iter().map(rejecting).collect();
+                let proof = if refusals().count() >= quorum {
+                    refusals().next()
+                } else {
+                    all.and_then(|all| all.first().copied())
+                };
+                if let Some(outage) = proof {
+                    return Some(outage.last_error.clone());
+                }
+            }
+            // Each redial records its error, so this also sees `STALE_DNS_TIMEOUT` pass.
+            changes.changed().await.ok()?;
+        }
     }
 }
 
@@ -131,6 +171,32 @@ mod tests {
 
     fn unresponsive(addr: &str) -> LinkError {
         LinkError::Unresponsive { addr: addr.into() }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn wrong_keys_are_final_only_if_no_stale_address_explains_them() {
+        let voters = ["a", "b", "c"].map(String::from);
+        let is_final = |outages: &Outages, was_admitted| {
+            let refused = outages.wait_for_refusals(2, &voters, was_admitted);
+            futures::FutureExt::now_or_never(refused).is_some()
+        };
+        for (addr, is_host_name) in [("127.0.0.1:1", false), ("once-0:1", true)] {
+            let outages = Outages::default();
+            for name in &voters {
+                assert!(!is_final(&outages, false), "{name} may still be right");
+                outages.record(name, LinkError::KeyMismatch { addr: addr.into() });
+            }
+            assert!(is_final(&outages, false));
+            assert_eq!(is_final(&outages, true), !is_host_name);
+            tokio::time::advance(STALE_DNS_TIMEOUT).await;
+            assert!(is_final(&outages, true));
+        }
+        let outages = Outages::default();
+        for name in &voters[..2] {
+            assert!(!is_final(&outages, true));
+            outages.record(name, Refusal::Expired.into());
+        }
+        assert!(is_final(&outages, true));
     }
 
     #[tokio::test(start_paused = true)]

@@ -208,7 +208,7 @@ impl Links {
         self.close_where(code::REFUSED, |peer| {
             let ticket = peer.scope.as_ref()?.ticket_name();
             handler
-                .is_revoked(ticket)
+                .is_revoked(ticket)?
                 .then(|| "the ticket was revoked".into())
         });
     }

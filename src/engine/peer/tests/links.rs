@@ -94,8 +94,8 @@ impl Handler for LeaderlessHandler {
         false
     }
 
-    fn is_revoked(&self, _: &str) -> bool {
-        false
+    fn is_revoked(&self, _: &str) -> Option<bool> {
+        Some(false)
     }
 
     fn on_ticket_used(self: Arc<Self>, _: &TicketScope) {}

@@ -117,8 +117,8 @@ impl Handler for Echo {
         false
     }
 
-    fn is_revoked(&self, ticket: &str) -> bool {
-        ticket == REVOKED
+    fn is_revoked(&self, ticket: &str) -> Option<bool> {
+        Some(ticket == REVOKED)
     }
 
     fn on_ticket_used(self: Arc<Self>, _: &TicketScope) {}

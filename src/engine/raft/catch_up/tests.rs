@@ -166,7 +166,7 @@ async fn transfer_to_old_follower(count: u8, latency: fn(usize) -> Duration) -> 
     let rows = Arc::new(leader.read_stored().await.unwrap());
     let at = rows.applied().at.unwrap();
     let disk: Arc<dyn Disk> = Arc::new(MemoryDisk::default());
-    let follower = VoterState::open(&disk, StateConfig::default(), None).unwrap();
+    let follower = VoterState::open(&disk, StateConfig::default()).unwrap();
     let received = Arc::new(std::sync::Mutex::new(Received::default()));
     let request = |request| {
         let RaftRequest::Page(page) = request else {

@@ -17,8 +17,8 @@ use super::state_store::StateStore;
 use super::types::{LogId, RaftEntry, Types, log_id};
 use super::{AppliedChange, ApplyListener, BlockingPool, Payload};
 use crate::engine::storage::{
-    Log, LogConfig, LogPosition, LogWriterMode, OpenError, SimDisk, StateConfig, StateReader,
-    StorageError, VoterState,
+    Log, LogConfig, LogPosition, LogSummary, LogWriterMode, OpenError, SimDisk, StateConfig,
+    StateReader, StorageError, VoterState,
 };
 
 struct NoopListener;
@@ -42,9 +42,17 @@ impl Disk {
             cache_bytes_max: 300,
             ..LogConfig::default()
         };
-        let log = Log::open(Arc::new(disk.clone()), config, LogWriterMode::Task)?;
         let disk: Arc<dyn crate::engine::storage::Disk> = Arc::new(disk.clone());
-        let state = VoterState::open(&disk, StateConfig::default(), log.purged())?;
+        // These tests also install snapshots beside a log without records.
+        let check_state = |log| {
+            let log = LogSummary {
+                has_records: true,
+                ..log
+            };
+            VoterState::check(&disk, log, false)
+        };
+        let log = Log::open_if(disk.clone(), config, LogWriterMode::Task, &check_state)?;
+        let state = VoterState::open(&disk, StateConfig::default())?;
         Ok(Self { log, state })
     }
 

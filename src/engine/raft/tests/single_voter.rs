@@ -27,7 +27,7 @@ async fn single_voter(config: StateConfig) -> (Arc<Raft>, SimDisk, SimCluster) {
         local_id: links.local_id(),
         timing: Timing::default(),
         log: Log::open(disk.clone(), LogConfig::default(), LogWriterMode::Task).unwrap(),
-        state: VoterState::open(&disk, config, None).unwrap(),
+        state: VoterState::open(&disk, config).unwrap(),
         links: links.clone(),
         listener: Weak::<NoopListener>::new(),
         blocking: BlockingPool::inline(),

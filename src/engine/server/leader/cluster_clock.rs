@@ -1,8 +1,8 @@
 //! The cluster clock: the wall time that the leader uses for TTLs and schedules.
 //!
 //! Voters periodically measure their offsets from each other and take the median over a quorum. A
-//! voter uses its own clock unless that is far from the median, so a single wrong clock decides
-//! nothing.
+//! voter uses its own clock only while that is within a second of the median, so a single wrong
+//! clock shifts the cluster time by no more than that.
 
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
@@ -27,10 +27,12 @@ const SYNC_INTERVAL: Duration = Duration::from_secs(10);
 /// cannot serve tasks and jobs.
 const SYNC_BACKOFF: Duration = Duration::from_millis(200);
 
-/// The clock skew above which a warning is logged, in milliseconds.
-const SKEW_WARNING_MS: i64 = 1_000;
+/// The clock skew above which the local clock is ignored and a warning is logged, in milliseconds.
+/// It exceeds the error of a comparison, which is at most half of `ATTEMPT_TIMEOUT`.
+pub(crate) const SKEW_TOLERANCE_MS: u64 = 1_000;
 
-/// The clock skew above which the local clock is not trusted, in milliseconds.
+/// The jump of the local clock above which the time is unknown, in milliseconds. A leader of an
+/// earlier release trusts its own clock up to this skew.
 pub(crate) const SKEW_MS_MAX: u64 = 60_000;
 
 pub(crate) struct ClusterClock {
@@ -71,22 +73,24 @@ impl ClusterClock {
 
     /// Returns the cluster time in milliseconds since the Unix epoch.
     ///
-    /// Returns `None` before the first comparison, and after a jump of the local clock until the
-    /// next one. A jump means that the clock was set or the machine was suspended; `Instant`
+    /// Returns `None` before the first comparison, and after a large jump of the local clock until
+    /// the next one. A jump means that the clock was set or the machine was suspended; `Instant`
     /// reflects neither.
     pub(crate) fn now_ms(&self) -> Option<u64> {
         let local = self.clock.now_ms();
         let sample = self.sample()?;
-        if local.abs_diff(sample.local_ms + sample.elapsed_ms()) > SKEW_MS_MAX {
+        let jump_ms = local.abs_diff(sample.local_ms + sample.elapsed_ms());
+        if jump_ms > SKEW_TOLERANCE_MS {
             self.jumped.notify_one();
-            return None;
         }
         let expected = sample.now_ms();
-        Some(if local.abs_diff(expected) > SKEW_MS_MAX {
-            expected
-        } else {
-            local
-        })
+        let is_local_right = local.abs_diff(expected) <= SKEW_TOLERANCE_MS;
+        (jump_ms <= SKEW_MS_MAX).then_some(if is_local_right { local } else { expected })
+    }
+
+    /// Returns how far the local clock is ahead of the quorum's, once they have been compared.
+    pub(crate) fn skew_ms(&self) -> Option<i64> {
+        Some(offset(self.clock.now_ms(), self.sample()?.now_ms()))
     }
 
     /// Returns the upper bound of the cluster time. TTLs start from this time, because rerunning an
@@ -155,7 +159,7 @@ fn median_offset(mut offsets_ms: Vec<i64>, previous_ms: Option<i64>) -> (i64, u6
     };
     match previous_ms {
         Some(previous) if previous.abs_diff(late) < previous.abs_diff(early) => (late, 0),
-        None if early.abs_diff(late) > SKEW_MS_MAX => (early, early.abs_diff(late)),
+        None if early.abs_diff(late) > SKEW_TOLERANCE_MS => (early, early.abs_diff(late)),
         _ => (early, 0),
     }
 }
@@ -172,9 +176,13 @@ pub(crate) async fn run_clock_sync(server: Weak<Server>) {
         let cluster_clock = this.voter.get().map(|voter| &voter.leader.clock);
         let jumped =
             cluster_clock.map_or_else(Arc::default, |cluster_clock| cluster_clock.jumped.clone());
+        if let Some(ahead_ms) = measured_ms {
+            let seconds = ahead_ms.unsigned_abs() / 1_000;
+            this.metrics.clock_skew_seconds.set(seconds);
+        }
         drop(this);
         if let Some(ahead_ms) = measured_ms
-            && ahead_ms.abs_diff(reported_ms) > SKEW_WARNING_MS.unsigned_abs()
+            && ahead_ms.abs_diff(reported_ms) > SKEW_TOLERANCE_MS
         {
             reported_ms = ahead_ms;
             log_skew(ahead_ms);
@@ -190,7 +198,7 @@ pub(crate) async fn run_clock_sync(server: Weak<Server>) {
 
 fn log_skew(ahead_ms: i64) {
     let seconds = ahead_ms.unsigned_abs() / 1_000;
-    if ahead_ms.abs() <= SKEW_WARNING_MS {
+    if ahead_ms.unsigned_abs() <= SKEW_TOLERANCE_MS {
         tracing::warn!("the clock of this voter agrees with the others again");
     } else if ahead_ms > 0 {
         tracing::warn!(
@@ -342,14 +350,17 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn local_clock_is_used_at_exactly_maximum_skew() {
+    async fn local_clock_is_used_only_within_the_tolerance() {
         let local = Arc::new(AtomicU64::new(START_MS));
         let clock = local.clone();
         let cluster_clock = ClusterClock::new(Clock::new(move || clock.load(Ordering::Relaxed)));
-        cluster_clock.record_offsets(vec![0, SKEW_MS_MAX as i64]);
-        local.store(START_MS + SKEW_MS_MAX, Ordering::Relaxed);
-        assert_eq!(cluster_clock.now_ms(), Some(START_MS + SKEW_MS_MAX));
-        assert_eq!(cluster_clock.latest_ms(), cluster_clock.now_ms());
+        cluster_clock.record_offsets(vec![0, SKEW_TOLERANCE_MS as i64]);
+        for (skew_ms, used_ms) in [(1_000, 1_000), (1_001, 0), (SKEW_MS_MAX, 0)] {
+            local.store(START_MS + skew_ms, Ordering::Relaxed);
+            assert_eq!(cluster_clock.now_ms(), Some(START_MS + used_ms));
+            assert_eq!(cluster_clock.latest_ms(), cluster_clock.now_ms());
+            assert_eq!(cluster_clock.skew_ms(), Some(skew_ms as i64));
+        }
     }
 
     #[tokio::test(start_paused = true)]

@@ -1,6 +1,6 @@
 //! Bounds on the time that hold even if one voter's clock is wrong, by any amount.
 //!
-//! The cluster clock trusts the leader's own clock within a minute of the others, which is too
+//! The cluster clock trusts the leader's own clock within a second of the others, which is too
 //! coarse for a TTL of seconds. These bounds come from the middle readings of a quorum instead, and
 //! advance with the monotonic clock. Of the two latest readings at least one is correct, so no
 //! reading up to the second latest is ahead of all correct clocks, and likewise for the earliest.

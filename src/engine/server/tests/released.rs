@@ -1,7 +1,7 @@
 //! Pins the released encoding of the client protocol. See `codec/released.rs`.
 
 use super::super::backup::{BackupHead, BackupPiece};
-use super::super::health::{HealthReport, HealthRequest};
+use super::super::health::{FullHealthReport, FullHealthRequest, HealthReport, HealthRequest};
 use super::super::request_batch::NumberedFrames;
 use super::super::{HEARTBEAT_INTERVAL_MS, LIVENESS_TIMEOUT_MS, legacy_batch, tickets};
 use crate::codec::released::{Line, check, hex, line};
@@ -607,6 +607,23 @@ fn health_lines() -> Vec<Line> {
             &report,
             HealthReport::encode,
             HealthReport::decode,
+        ),
+        line(
+            "full health request",
+            &FullHealthRequest(request),
+            FullHealthRequest::encode,
+            FullHealthRequest::decode,
+        ),
+        line(
+            "full health report",
+            &FullHealthReport {
+                base: report,
+                verified_ms_ago: Some(8),
+                is_state_corrupt: true,
+                clock_skew_ms: Some(-2),
+            },
+            FullHealthReport::encode,
+            FullHealthReport::decode,
         ),
     ]
 }

@@ -41,11 +41,13 @@ use tokio::time::Instant;
 pub(crate) use config::{LogConfig, LogWriterMode};
 pub(crate) use fsync_latency::{SLOW_FSYNC_THRESHOLD, STALL_TIMEOUT};
 pub(crate) use record::ENTRY_BYTES_MAX;
+pub(crate) use recovery::LogSummary;
 
 use self::entries::EntrySource;
 use self::group_commit::GroupCommit;
 use self::queue::Completion;
 use self::record::LogRecord;
+use self::recovery::Recovered;
 use self::shared::SharedLog;
 use super::disk::Disk;
 use super::{LogEntry, LogPosition, OpenError, StorageError, Vote};
@@ -63,6 +65,7 @@ pub(crate) struct Log(Arc<Handle>);
 struct Handle {
     shared: Arc<SharedLog>,
     closed_rx: watch::Receiver<()>,
+    had_torn_tail: bool,
     /// When the last probe began, and whether it succeeded. Locked while a probe is queued, so that
     /// probes do not pile up behind a stalled disk.
     last_probe: Arc<tokio::sync::Mutex<Option<(Instant, bool)>>>,
@@ -86,7 +89,21 @@ impl Log {
         config: LogConfig,
         mode: LogWriterMode,
     ) -> Result<Self, OpenError> {
-        let (contents, writer) = recovery::recover(disk, &config)?;
+        Self::open_if(disk, config, mode, &|_| Ok(()))
+    }
+
+    /// Works like [`open`](Self::open), but fails without writing anything unless `accept` agrees.
+    pub(crate) fn open_if(
+        disk: Arc<dyn Disk>,
+        config: LogConfig,
+        mode: LogWriterMode,
+        accept: &dyn Fn(LogSummary) -> Result<(), OpenError>,
+    ) -> Result<Self, OpenError> {
+        let Recovered {
+            contents,
+            writer,
+            had_torn_tail,
+        } = recovery::recover(disk, &config, accept)?;
         let shared = Arc::new(SharedLog::new(contents, writer.sequence, &config));
         let (closed_tx, closed_rx) = watch::channel(());
         let group_commit = GroupCommit {
@@ -107,8 +124,14 @@ impl Log {
         Ok(Self(Arc::new(Handle {
             shared,
             closed_rx,
+            had_torn_tail,
             last_probe: Arc::default(),
         })))
+    }
+
+    /// Returns whether opening the log dropped an incomplete write at its end.
+    pub(crate) fn had_torn_tail(&self) -> bool {
+        self.0.had_torn_tail
     }
 
     /// Returns the position of the last entry, or of the last purged entry if the log is empty.

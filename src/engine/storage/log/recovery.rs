@@ -16,14 +16,30 @@ use super::hard_state::HardState;
 use super::replay::{Replay, is_unfinished};
 use super::segment::{SEGMENT_BYTES_MAX, Segment, segment_name, segment_numbers};
 use super::writer::Writer;
+use crate::engine::storage::LogPosition;
 use crate::engine::storage::disk::Disk;
 use crate::engine::storage::error::OpenError;
 
-/// Replays the log and returns its contents, with a writer positioned at its end.
+/// What a log expects of the state beside it.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct LogSummary {
+    pub(crate) has_records: bool,
+    pub(crate) purged: Option<LogPosition>,
+}
+
+pub(super) struct Recovered {
+    pub(super) contents: LogContents,
+    /// Positioned at the end of the log.
+    pub(super) writer: Writer,
+    pub(super) had_torn_tail: bool,
+}
+
+/// Replays the log. Nothing is written before it is validated and `accept` has agreed.
 pub(super) fn recover(
     disk: Arc<dyn Disk>,
     config: &LogConfig,
-) -> Result<(LogContents, Writer), OpenError> {
+    accept: &dyn Fn(LogSummary) -> Result<(), OpenError>,
+) -> Result<Recovered, OpenError> {
     let io_error = OpenError::io("the log cannot be recovered");
     // The previous process may have crashed before it fsynced the directory.
     disk.sync_dir().map_err(&io_error)?;
@@ -32,6 +48,7 @@ pub(super) fn recover(
         Some(&last) if is_unfinished(&*disk, last)? => numbers.pop(),
         _ => None,
     };
+    let is_new = numbers.is_empty();
     let last = match (numbers.pop(), unfinished) {
         (Some(last), _) => last,
         (None, Some(number @ 2..)) => {
@@ -40,6 +57,7 @@ pub(super) fn recover(
         }
         // A new log, or one whose creation was interrupted.
         (None, _) => {
+            accept(LogSummary::default())?;
             let first = Segment::create(&*disk, 1, 1, &HardState::default());
             first.map_err(&io_error)?.number
         }
@@ -62,6 +80,21 @@ pub(super) fn recover(
             actual_first - 1
         );
         return Err(OpenError::corrupt(message));
+    }
+    if !is_new {
+        accept(LogSummary {
+            has_records: sequence > 0,
+            purged: contents.state.purged,
+        })?;
+    }
+    if end.is_torn {
+        tracing::warn!(
+            segment = segment_name(last),
+            offset = end.used,
+            "dropping an incomplete write at the end of the log. That is expected after a crash \
+             during a write; otherwise the disk has corrupted an acknowledged record: check it, \
+             and bring the other voters up"
+        );
     }
 
     // Remove the unfinished segment only after validation, because until then it is the evidence
@@ -86,7 +119,11 @@ pub(super) fn recover(
         sequence,
         state: contents.state.clone(),
     };
-    Ok((contents, writer))
+    Ok(Recovered {
+        contents,
+        writer,
+        had_torn_tail: end.is_torn,
+    })
 }
 
 /// Returns the numbers of the stale segments and of the live ones. Segments before a gap are stale:

@@ -27,6 +27,8 @@ pub(super) struct SegmentEnd {
     /// The end offset of the last valid record.
     pub(super) used: u64,
     pub(super) file_bytes: u64,
+    /// Whether the remains of an invalid record follow.
+    pub(super) is_torn: bool,
 }
 
 impl Replay {
@@ -71,9 +73,11 @@ impl Replay {
         };
         let file_owner = tracked.segment.clone();
         let mut window = ReadWindow::new(&*file_owner.file).map_err(unreadable(number))?;
-        let end = self.replay_records(&mut window, &mut tracked)?;
+        let mut end = self.replay_records(&mut window, &mut tracked)?;
         let tail = classify_tail(&mut window, head.id, end.used, self.sequence + 1);
-        match tail.map_err(unreadable(number))? {
+        let tail = tail.map_err(unreadable(number))?;
+        end.is_torn = matches!(tail, Tail::Torn);
+        match tail {
             Tail::Clean => Ok((tracked, end)),
             Tail::Torn if is_last => Ok((tracked, end)),
             _ => {
@@ -97,6 +101,7 @@ impl Replay {
             last_write: 0,
             used: HEAD_BYTES as u64,
             file_bytes: window.file_bytes(),
+            is_torn: false,
         };
         loop {
             let bytes = window.read(end.used, RECORD_BYTES_MAX);

@@ -149,7 +149,9 @@ mod tests {
     #[test]
     fn segment_is_preallocated_in_steps() {
         let disk = SimDisk::new(1);
-        let (_, mut writer) = recover(Arc::new(disk), &LogConfig::default()).unwrap();
+        let mut writer = recover(Arc::new(disk), &LogConfig::default(), &|_| Ok(()))
+            .unwrap()
+            .writer;
         let mut length_after = |bytes: u64| {
             writer.append(&vec![7; bytes as usize]).unwrap();
             writer.current.segment.file.len().unwrap()
@@ -167,7 +169,9 @@ mod tests {
             segment_bytes_max: u64::MAX,
             ..LogConfig::default()
         };
-        let (_, writer) = recover(Arc::new(SimDisk::new(1)), &config).unwrap();
+        let writer = recover(Arc::new(SimDisk::new(1)), &config, &|_| Ok(()))
+            .unwrap()
+            .writer;
         assert!(writer.segment_bytes_max < SEGMENT_BYTES_MAX);
     }
 

@@ -1,6 +1,7 @@
 //! The redb database and the memtable in front of it.
 
 use std::collections::BTreeMap;
+use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex};
@@ -17,14 +18,14 @@ use super::flush::{WriterState, write_memtable};
 use super::key_filters::{KeyFilters, needs_new_filter};
 use super::layout;
 use super::memtable::{Memtable, RowChanges};
-use super::page_file::{Backend, PageFile};
+use super::page_file::{self, Backend, PageFile};
 use super::stored::StoredRows;
 use super::tables::{FORMAT, META, create_tables};
 use crate::engine::state_machine::level::LEVEL;
 use crate::engine::storage::disk::Disk;
 use crate::engine::storage::error::{OpenError, StorageError};
 use crate::engine::storage::health::Health;
-use crate::engine::storage::{LogPosition, spool};
+use crate::engine::storage::{LogPosition, Overlay, spool};
 use crate::sync::lock;
 
 /// The state behind every `VoterState` handle.
@@ -64,6 +65,25 @@ impl StateDatabase {
     pub(super) fn open(disk: &Arc<dyn Disk>, config: StateConfig) -> Result<Self, OpenError> {
         let io_error = OpenError::io("cannot remove orphaned spool files");
         spool::remove_orphans(disk.as_ref()).map_err(io_error)?;
+        Self::open_files(disk, config, true)
+    }
+
+    /// Opens the last durable commit without changing any file. Returns `None` if there is none.
+    pub(super) fn inspect(
+        disk: &Arc<dyn Disk>,
+        config: StateConfig,
+    ) -> Result<Option<Self>, OpenError> {
+        if !page_file::has_head(disk.as_ref())? {
+            return Ok(None);
+        }
+        Self::open_files(&Overlay::over(disk.clone()), config, false).map(Some)
+    }
+
+    fn open_files(
+        disk: &Arc<dyn Disk>,
+        config: StateConfig,
+        may_compact: bool,
+    ) -> Result<Self, OpenError> {
         let (file, is_new) = PageFile::open(disk)?;
         let backend = Backend(file.clone());
         let open = || {
@@ -73,7 +93,7 @@ impl StateDatabase {
             if is_new {
                 create_tables(&database)?;
                 file.mark_initialized()?;
-            } else {
+            } else if may_compact {
                 compact_if_mostly_free(&mut database, file.bytes())?;
             }
             let meta = database.begin_read()?.open_table(META)?;
@@ -259,18 +279,37 @@ impl StateDatabase {
         operation: impl FnOnce() -> Result<T, Error>,
     ) -> Result<T, StorageError> {
         self.health.check()?;
+        self.try_operation(operation).map_err(|error| match error {
+            StorageError::Closed => error,
+            failure => self.health.fail(failure),
+        })
+    }
+
+    /// Runs a redb operation, and tells corruption from other failures.
+    pub(super) fn try_operation<T>(
+        &self,
+        operation: impl FnOnce() -> Result<T, Error>,
+    ) -> Result<T, StorageError> {
         if self.file.is_closed() {
             return Err(StorageError::Closed);
         }
         let result = catch_unwind(AssertUnwindSafe(operation));
         let result = result.unwrap_or_else(|_| Err(Error::Corrupted("redb panicked".into())));
         result.map_err(|error| {
-            if self.file.is_closed() {
-                StorageError::Closed
-            } else {
-                self.health.poison(&format!("the state failed: {error}"))
+            let reason = format!("the state failed: {error}").into();
+            match &error {
+                _ if self.file.is_closed() => StorageError::Closed,
+                Error::Io(source) if is_corruption(source) => StorageError::Corrupt(reason),
+                Error::Corrupted(_) => StorageError::Corrupt(reason),
+                _ => StorageError::Poisoned(reason),
             }
         })
+    }
+
+    /// Runs `work` while no write transaction can begin.
+    pub(super) fn without_writes<T>(&self, work: impl FnOnce() -> T) -> T {
+        let _writer = lock(&self.writer);
+        work()
     }
 }
 
@@ -280,13 +319,16 @@ impl Drop for StateDatabase {
     }
 }
 
+/// Returns whether a page failed its checksum, or lies behind the end of a truncated file.
+fn is_corruption(error: &io::Error) -> bool {
+    use io::ErrorKind::{InvalidData, UnexpectedEof};
+    matches!(error.kind(), InvalidData | UnexpectedEof)
+}
+
 fn to_open_error(error: Error) -> OpenError {
-    use std::io::ErrorKind::{InvalidData, UnexpectedEof};
     let context = "the state cannot be opened";
     match error {
-        Error::Io(source) if !matches!(source.kind(), InvalidData | UnexpectedEof) => {
-            OpenError::io(context)(source)
-        }
+        Error::Io(source) if !is_corruption(&source) => OpenError::io(context)(source),
         error => OpenError::corrupt(format!("{context}: {error}")),
     }
 }

@@ -4,7 +4,7 @@
 //! read  -> StateReader   a consistent snapshot
 //! write -> StateWriter   the changes of a batch of entries -> commit -> Memtable
 //! persist                flushes the memtable and fsyncs, after which the log may be purged
-//! maintain               background work, in bounded steps
+//! maintain, scrub        background work, in bounded steps
 //! next_page_request, stage_page, install   snapshot transfer to a lagging follower
 //! ```
 //!
@@ -25,6 +25,7 @@ mod pages;
 mod reader;
 mod retention;
 mod run;
+mod scrub;
 mod stored;
 mod tables;
 #[cfg(test)]
@@ -37,16 +38,17 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use redb::Durability;
 
-use super::LogPosition;
 use super::disk::Disk;
 use super::error::{OpenError, StorageError};
 use super::spool::{self, SpoolError, SpoolReader, SpoolWriter};
+use super::{LogPosition, LogSummary, Overlay};
 use database::StateDatabase;
 use retention::IndexSize;
 use tables::{BATCHES, META, MOSTLY_FREE, read_applied};
 
 pub(crate) use pages::{PageRequest, StatePage};
 pub(crate) use reader::{NotInMemory, RowsInMemory, StateReader};
+pub(crate) use scrub::ScrubCursor;
 pub(crate) use tables::AppliedTo;
 pub(crate) use writer::StateWriter;
 
@@ -103,31 +105,60 @@ pub(crate) struct VoterState {
 }
 
 impl VoterState {
-    /// Opens the state, or creates an empty one. Fails if the state ends before `last_purged`,
-    /// because the log no longer has the entries in between.
-    pub(crate) fn open(
-        disk: &Arc<dyn Disk>,
-        config: StateConfig,
-        last_purged: Option<LogPosition>,
-    ) -> Result<Self, OpenError> {
-        let shared = Arc::new(StateDatabase::open(disk, config)?);
-        let disk = disk.clone();
-        let state = Self {
-            shared,
-            disk,
+    /// Opens the state, or creates an empty one. Call [`check`](Self::check) first, because this
+    /// writes, and discards pages that have no `state.head`.
+    pub(crate) fn open(disk: &Arc<dyn Disk>, config: StateConfig) -> Result<Self, OpenError> {
+        Ok(Self::new(StateDatabase::open(disk, config)?, disk))
+    }
+
+    /// Opens the state so that all changes stay in memory. Without a state, it starts empty.
+    pub(crate) fn open_in_overlay(disk: &Arc<dyn Disk>) -> Result<Self, OpenError> {
+        let config = StateConfig::default();
+        match StateDatabase::inspect(disk, config)? {
+            Some(database) => Ok(Self::new(database, disk)),
+            None => Self::open(&Overlay::over(disk.clone()), config),
+        }
+    }
+
+    fn new(database: StateDatabase, disk: &Arc<dyn Disk>) -> Self {
+        Self {
+            shared: Arc::new(database),
+            disk: disk.clone(),
             received_bytes: Arc::default(),
+        }
+    }
+
+    /// Checks, without changing any file, that the state opens and that it and `log` together hold
+    /// everything that the voter has stored. `has_joined` proves that a state was once created.
+    pub(crate) fn check(
+        disk: &Arc<dyn Disk>,
+        log: LogSummary,
+        has_joined: bool,
+    ) -> Result<(), OpenError> {
+        let Some(database) = StateDatabase::inspect(disk, StateConfig::default())? else {
+            // A log that begins with the first entry rebuilds the state. Pages beside an empty log
+            // are left by an interrupted creation, unless the voter has joined a cluster since.
+            let is_last_copy = !log.has_records && has_joined && page_file::has_pages(&**disk)?;
+            return if log.purged.is_some() || is_last_copy {
+                Err(OpenError::corrupt("state.head is missing"))
+            } else {
+                Ok(())
+            };
         };
-        let applied = state.applied();
-        let at = applied
-            .map_err(|error| OpenError::corrupt(error.to_string()))?
-            .at;
-        match last_purged {
+        let snapshot = database.snapshot();
+        let (_, stored) = snapshot.map_err(|error| OpenError::corrupt(error.to_string()))?;
+        let at = stored.applied.at;
+        match log.purged {
             Some(purged) if at < Some(purged) => Err(OpenError::corrupt(format!(
                 "the state ends at entry {}, but the log is purged up to entry {}",
                 at.map_or(0, |at| at.index),
                 purged.index
             ))),
-            _ => Ok(state),
+            _ if at.is_some() && !log.has_records => Err(OpenError::Corrupt {
+                context: "there is a state and no log: files are missing".into(),
+                remedy: "restore the whole directory, or empty it and start as a new voter".into(),
+            }),
+            _ => Ok(()),
         }
     }
 
@@ -215,6 +246,26 @@ impl VoterState {
     /// Call it again until it returns `false`, which means that there was nothing to do.
     pub(crate) fn maintain(&self) -> Result<bool, StorageError> {
         Ok(self.shared.build_key_filter()? || self.shared.migrate()?)
+    }
+
+    /// Verifies about `bytes_max` of the files from `cursor` on, and returns where to continue.
+    /// Finding corruption does not poison the state.
+    pub(crate) fn scrub(
+        &self,
+        cursor: &ScrubCursor,
+        bytes_max: usize,
+    ) -> Result<Option<ScrubCursor>, StorageError> {
+        let step = || scrub::step(&self.disk, self.shared.config, cursor, bytes_max);
+        let result = self.shared.without_writes(step);
+        // Once it is closed, the directory may belong to another process.
+        if self.shared.file.is_closed() {
+            return Err(StorageError::Closed);
+        }
+        result
+    }
+
+    pub(crate) fn file_bytes(&self) -> u64 {
+        self.shared.file.bytes()
     }
 
     /// Returns the request for the next snapshot page that this state needs. See

@@ -33,6 +33,9 @@ const HEAD: &str = "state.head";
 /// redb's smallest page. redb reads and writes whole pages, except for its header in the first.
 const PAGE_BYTES: usize = 4096;
 
+/// The error number of a failed read from a device, on every Unix.
+const EIO: i32 = 5;
+
 /// Checksums are written in blocks of this many.
 const CHECKSUMS_PER_BLOCK: usize = 1024;
 
@@ -163,6 +166,22 @@ impl PageMetadata {
     }
 }
 
+/// Returns whether a state has been created on this disk, and still has the file that commits it.
+pub(super) fn has_head(disk: &dyn Disk) -> Result<bool, OpenError> {
+    has_file(disk, HEAD)
+}
+
+pub(super) fn has_pages(disk: &dyn Disk) -> Result<bool, OpenError> {
+    has_file(disk, PAGES)
+}
+
+fn has_file(disk: &dyn Disk, name: &str) -> Result<bool, OpenError> {
+    let names = disk
+        .list()
+        .map_err(OpenError::io("the state cannot be opened"))?;
+    Ok(names.iter().any(|listed| listed == name))
+}
+
 fn read_checksums(pages: &dyn DiskFile, checksums: &dyn DiskFile) -> io::Result<Vec<u32>> {
     let bytes_max = pages.len()?.div_ceil(PAGE_BYTES as u64) * 4;
     let mut bytes = vec![0; checksums.len()?.min(bytes_max) as usize];
@@ -206,7 +225,15 @@ impl StorageBackend for Backend {
             out.copy_from_slice(head.ok_or(io::Error::from(ErrorKind::UnexpectedEof))?);
             return Ok(());
         }
-        self.0.files()?.pages.read_at(offset, out)?;
+        let read = self.0.files()?.pages.read_at(offset, out);
+        read.map_err(|error| match error.raw_os_error() {
+            // A bad sector loses the page, as a wrong checksum does.
+            Some(EIO) if cfg!(unix) => {
+                let message = format!("page {} of {PAGES} is unreadable: {error}", page_at(offset));
+                io::Error::new(ErrorKind::InvalidData, message)
+            }
+            _ => error,
+        })?;
         for (page, checksum) in (page_at(offset)..).zip(page_checksums(out)) {
             if self.0.metadata().checksums.get(page) != Some(&checksum) {
                 let message = format!("page {page} of {PAGES} is corrupt");

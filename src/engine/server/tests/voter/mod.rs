@@ -178,7 +178,7 @@ impl Voter {
         let disk = SimDisk::new(1);
         let files: Arc<dyn Disk> = Arc::new(disk.clone());
         let log = Log::open(files.clone(), LogConfig::default(), LogWriterMode::Task).unwrap();
-        let state = VoterState::open(&files, StateConfig::default(), None).unwrap();
+        let state = VoterState::open(&files, StateConfig::default()).unwrap();
         let started_at = Instant::now();
         let server = Server::new(
             links.clone(),
@@ -365,8 +365,8 @@ impl Handler for FakeVoter {
         true
     }
 
-    fn is_revoked(&self, _: &str) -> bool {
-        false
+    fn is_revoked(&self, _: &str) -> Option<bool> {
+        Some(false)
     }
 
     fn on_ticket_used(self: Arc<Self>, _: &TicketScope) {}

@@ -110,7 +110,7 @@ fn absent_key_is_not_read_from_disk() {
         cache_bytes_max: 0,
         ..StateConfig::default()
     };
-    let state = VoterState::open(&dyn_disk, config, None).unwrap();
+    let state = VoterState::open(&dyn_disk, config).unwrap();
     maintain(&state);
     write(&state, 2);
     let get = |key| state.read().unwrap().get(&[key]);
@@ -135,7 +135,7 @@ fn bit_rot_in_open_state_is_detected() {
             cache_bytes_max: 0,
             ..StateConfig::default()
         };
-        let state = VoterState::open(&dyn_disk, config, None).unwrap();
+        let state = VoterState::open(&dyn_disk, config).unwrap();
         let mut rng = StdRng::seed_from_u64(seed);
         for _ in 0..20 {
             let bits = disk.bytes("state.pages").len() * 8;

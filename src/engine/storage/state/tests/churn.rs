@@ -11,7 +11,7 @@ fn open_with(disk: &SimDisk, maintenance_step_rows: usize) -> VoterState {
         batch_rows: 100,
         ..StateConfig::default()
     };
-    VoterState::open(&disk, config, None).unwrap()
+    VoterState::open(&disk, config).unwrap()
 }
 
 fn key(n: u64) -> Vec<u8> {

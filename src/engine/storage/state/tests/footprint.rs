@@ -65,7 +65,7 @@ fn fill(
         retained_bytes_min: 0,
         ..StateConfig::default()
     };
-    let state = VoterState::open(disk, config, None).unwrap();
+    let state = VoterState::open(disk, config).unwrap();
     maintain(&state);
     let mut flush_time = Duration::ZERO;
     let rng = &mut StdRng::seed_from_u64(1);

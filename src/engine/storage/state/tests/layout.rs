@@ -14,7 +14,7 @@ fn start(disk: &SimDisk) -> Result<VoterState, OpenError> {
         batch_rows: 50,
         ..StateConfig::default()
     };
-    VoterState::open(&disk, config, None)
+    VoterState::open(&disk, config)
 }
 
 /// Returns a key of any length, on either side of the level row.

@@ -15,7 +15,7 @@ fn read_error_on_open_is_not_corruption() {
         let disk = intact.copy();
         disk.fail_reads(reads, 1);
         let disk: Arc<dyn Disk> = Arc::new(disk);
-        match VoterState::open(&disk, StateConfig::default(), None) {
+        match VoterState::open(&disk, StateConfig::default()) {
             Err(error) => assert!(matches!(error, OpenError::Io { .. }), "{reads}: {error}"),
             Ok(_) => return assert!(reads > 2, "redb has read nothing"),
         }

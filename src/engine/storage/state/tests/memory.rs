@@ -29,7 +29,7 @@ fn flush_clears_full_memtable_at_any_limit() {
         memtable_bytes_max: 0,
         ..StateConfig::default()
     };
-    let state = VoterState::open(&disk, config, None).unwrap();
+    let state = VoterState::open(&disk, config).unwrap();
     put(&state, 1, b"");
     assert!(state.is_full());
     state.flush().unwrap();

@@ -10,6 +10,7 @@ mod memory;
 // It needs `tar`.
 #[cfg(all(unix, feature = "own-tests"))]
 mod released;
+mod scrub;
 mod space;
 mod transfer;
 
@@ -38,7 +39,7 @@ fn open(disk: &SimDisk) -> Result<VoterState, OpenError> {
         batch_rows: [1, 10, 1_000][disk.random_id() as usize % 3],
         ..StateConfig::default()
     };
-    let state = VoterState::open(&disk, config, None)?;
+    let state = VoterState::open(&disk, config)?;
     maintain(&state);
     Ok(state)
 }
@@ -149,7 +150,7 @@ fn commits_stay_in_memtable_until_flush() {
         memtable_bytes_max: 1_000,
         ..StateConfig::default()
     };
-    let state = VoterState::open(&disk, config, None).unwrap();
+    let state = VoterState::open(&disk, config).unwrap();
     let stored = || StateReader::without_memtable(&state.shared).unwrap();
     for index in 1..=2 {
         assert!(!state.is_full());
@@ -276,13 +277,19 @@ fn state_behind_purged_log_is_rejected() {
     assert_eq!(state.persist().unwrap().at, Some(at(30)));
     drop(state);
     let disk: Arc<dyn Disk> = Arc::new(disk.kill());
-    let open = |last_purged| VoterState::open(&disk, StateConfig::default(), Some(at(last_purged)));
-    drop(open(30).unwrap());
-    let error = open(31).err().unwrap().to_string();
+    let check = |last_purged| {
+        let log = LogSummary {
+            has_records: true,
+            purged: Some(at(last_purged)),
+        };
+        VoterState::check(&disk, log, true)
+    };
+    check(30).unwrap();
+    let error = check(31).unwrap_err().to_string();
     assert!(error.contains("ends at entry 30"), "{error}");
     disk.remove("state.head").unwrap();
-    let error = open(1).err().unwrap().to_string();
-    assert!(error.contains("ends at entry 0"), "{error}");
+    let error = check(1).unwrap_err().to_string();
+    assert!(error.contains("state.head is missing"), "{error}");
 }
 
 /// Returns the format version that an older build would see.

@@ -16,7 +16,7 @@ fn open_recorded(archive: &str) -> (VoterState, tempfile::TempDir) {
     tar.args(["--no-same-owner", "-xzf", &archive, "-C"]);
     assert!(tar.arg(dir.path()).status().unwrap().success());
     let disk: Arc<dyn Disk> = Arc::new(DataDir::open(&dir.path().join("data-a")).unwrap());
-    let state = VoterState::open(&disk, StateConfig::default(), None);
+    let state = VoterState::open(&disk, StateConfig::default());
     (state.unwrap(), dir)
 }
 

@@ -10,7 +10,7 @@ fn open_small(disk: &SimDisk) -> Result<VoterState, OpenError> {
         compaction_bytes_min: MIB,
         ..StateConfig::default()
     };
-    VoterState::open(&disk, config, None)
+    VoterState::open(&disk, config)
 }
 
 /// Changes 1,000 rows of 1 KiB, and makes them durable.

@@ -9,13 +9,13 @@ fn start(disk: &SimDisk, retained_versions_max: u64) -> VoterState {
         batch_rows: 3,
         ..StateConfig::default()
     };
-    VoterState::open(&disk, config, None).unwrap()
+    VoterState::open(&disk, config).unwrap()
 }
 
 /// Opens a state with the default settings.
 fn start_with_memory(disk: &SimDisk) -> VoterState {
     let disk: Arc<dyn Disk> = Arc::new(disk.clone());
-    VoterState::open(&disk, StateConfig::default(), None).unwrap()
+    VoterState::open(&disk, StateConfig::default()).unwrap()
 }
 
 /// Returns a durable state that has applied the log up to `upto`.

@@ -1,0 +1,94 @@
+//! Verifies the state's files while the voter runs, in bounded steps.
+//!
+//! Each step opens the files again through an overlay, as a restart would, and reads the next rows,
+//! which checks their pages against their checksums. It cannot use the voter's own database,
+//! because redb fails permanently after one bad read. The voter would stop although it may never
+//! need that page, and two such voters would end the quorum that their replacement requires.
+//! Comparing the files with the checksums directly would not work either, because a crash leaves
+//! free pages that do not match.
+
+use std::sync::Arc;
+
+use redb::{Error, ReadableTable};
+
+use super::StateConfig;
+use super::database::StateDatabase;
+use super::stored::StoredRows;
+use super::tables::{BATCHES, META};
+use crate::engine::storage::disk::Disk;
+use crate::engine::storage::error::{OpenError, StorageError};
+
+/// What a row costs to read besides its bytes, so that a step of tiny rows is bounded too.
+const ROW_OVERHEAD_BYTES: usize = 64;
+
+/// Where the next step begins. A pass reads the change index, then the rows.
+#[derive(Debug, Clone)]
+pub(crate) enum ScrubCursor {
+    Batch(u64),
+    Row(Vec<u8>),
+}
+
+impl ScrubCursor {
+    pub(crate) const START: Self = Self::Batch(0);
+    pub(crate) const FIRST_ROW: Self = Self::Row(Vec::new());
+}
+
+/// Reads about `bytes_max` of the last durable commit, and returns where to continue. No write
+/// transaction may run meanwhile, because it could reuse that commit's pages.
+///
+/// Only [`StorageError::Corrupt`] is a finding. After any other error, nothing is known.
+pub(super) fn step(
+    disk: &Arc<dyn Disk>,
+    config: StateConfig,
+    cursor: &ScrubCursor,
+    bytes_max: usize,
+) -> Result<Option<ScrubCursor>, StorageError> {
+    let database = StateDatabase::inspect(disk, config)
+        .and_then(|found| found.ok_or_else(|| OpenError::corrupt("state.head is missing")));
+    let database = database.map_err(|error| match (error, cursor) {
+        // This says nothing about the rows, so only the start of a pass reports it.
+        (OpenError::Corrupt { context, .. }, ScrubCursor::Batch(_)) => {
+            StorageError::Corrupt(context.into())
+        }
+        (error, _) => StorageError::Read(error.to_string().into()),
+    })?;
+    let (_, stored) = database.snapshot()?;
+    database.try_operation(|| match cursor {
+        ScrubCursor::Batch(start) => read_batches(&stored, *start, bytes_max),
+        ScrubCursor::Row(start) => read_rows(&stored, start, bytes_max),
+    })
+}
+
+fn read_batches(
+    stored: &StoredRows,
+    start: u64,
+    bytes_max: usize,
+) -> Result<Option<ScrubCursor>, Error> {
+    let mut bytes = 0;
+    for batch in stored.transaction.open_table(BATCHES)?.range(start..)? {
+        let (version, keys) = batch?;
+        if bytes >= bytes_max {
+            return Ok(Some(ScrubCursor::Batch(version.value())));
+        }
+        bytes += ROW_OVERHEAD_BYTES + keys.value().len();
+    }
+    let meta = stored.transaction.open_table(META)?;
+    meta.iter()?.try_for_each(|entry| entry.map(drop))?;
+    read_rows(stored, &[], bytes_max.saturating_sub(bytes))
+}
+
+fn read_rows(
+    stored: &StoredRows,
+    start: &[u8],
+    bytes_max: usize,
+) -> Result<Option<ScrubCursor>, Error> {
+    let (mut bytes, mut next) = (0, None);
+    stored.scan(start, None, &mut |key, _, value| {
+        if bytes >= bytes_max {
+            next = Some(ScrubCursor::Row(key.to_vec()));
+        }
+        bytes += ROW_OVERHEAD_BYTES + key.len() + value.len();
+        next.is_none()
+    })?;
+    Ok(next)
+}

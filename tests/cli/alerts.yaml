@@ -1,0 +1,56 @@
+# Unit tests of examples/deploy/alerts.yaml, for `promtool test rules`.
+rule_files: [../../examples/deploy/alerts.yaml]
+evaluation_interval: 1m
+tests:
+- name: all voters of one cluster die, beside its observer and a healthy cluster
+  interval: 1m
+  input_series:
+  - {series: 'raft_once_is_voter{network="shop",node="a"}', values: 1x10 stale}
+  - {series: 'raft_once_is_voter{network="shop",node="b"}', values: 1x10 stale}
+  - {series: 'raft_once_is_voter{network="shop",node="observer"}', values: 0x60}
+  - {series: 'raft_once_has_leader{network="shop",node="observer"}', values: 0x60}
+  - {series: 'raft_once_store_syncs_total{network="shop",node="observer"}', values: 0x60}
+  - {series: 'raft_once_is_voter{network="bank",node="a"}', values: 1x60}
+  - {series: 'raft_once_links{network="bank",node="a",kind="voter"}', values: 2x60}
+  promql_expr_test:
+  - {expr: ALERTS, eval_time: 10m, exp_samples: []}
+  - expr: ALERTS
+    eval_time: 15m
+    exp_samples:
+    - {labels: 'ALERTS{alertname="OnceAllVotersDown",alertstate="firing",network="shop"}', value: 1}
+- name: no voter has been scraped at all
+  interval: 1m
+  input_series:
+  - {series: 'up{job="once"}', values: 0x10}
+  promql_expr_test:
+  - expr: ALERTS
+    eval_time: 5m
+    exp_samples:
+    - {labels: 'ALERTS{alertname="OnceAllVotersDown",alertstate="firing"}', value: 1}
+- name: one voter loses the leader, then all do
+  interval: 1m
+  input_series:
+  - {series: 'raft_once_links{network="shop",node="a",kind="voter"}', values: 2x20}
+  - {series: 'raft_once_is_voter{network="shop",node="a"}', values: 1x20}
+  - {series: 'raft_once_is_voter{network="shop",node="b"}', values: 1x20}
+  - {series: 'raft_once_has_leader{network="shop",node="a"}', values: 0x20}
+  - {series: 'raft_once_has_leader{network="shop",node="b"}', values: 1x10 0x10}
+  promql_expr_test:
+  - {expr: ALERTS, eval_time: 10m, exp_samples: []}
+  - expr: ALERTS
+    eval_time: 13m
+    exp_samples:
+    - {labels: 'ALERTS{alertname="OnceNoLeader",alertstate="firing",network="shop"}', value: 1}
+- name: a corrupt state and a wrong clock
+  interval: 1m
+  input_series:
+  - {series: 'raft_once_links{network="shop",node="a",kind="voter"}', values: 2x20}
+  - {series: 'raft_once_state_corrupt{network="shop",node="a"}', values: 0x5 1x15}
+  - {series: 'raft_once_clock_skew_seconds{network="shop",node="b"}', values: 0x5 45x15}
+  promql_expr_test:
+  - {expr: ALERTS, eval_time: 5m, exp_samples: []}
+  - expr: ALERTS
+    eval_time: 15m
+    exp_samples:
+    - {labels: 'ALERTS{alertname="OnceStateCorrupt",alertstate="firing",network="shop",node="a"}', value: 1}
+    - {labels: 'ALERTS{alertname="OnceClockSkew",alertstate="firing",network="shop",node="b"}', value: 1}
