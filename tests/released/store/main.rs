@@ -94,10 +94,23 @@ fn store_on_machine(lab: &Lab, once: &Path, archive: &Path) -> Map<String, Value
     level_2::write(lab, once);
     level_3::write(lab, once);
     lab.pack(archive, &["state", "claim"]);
+    read_with_command(lab, once)
+}
+
+fn read_with_command(lab: &Lab, once: &Path) -> Map<String, Value> {
     let mut expected = look(lab, once);
     expected.insert(level_2::KEY.into(), level_2::read(lab, once));
     expected.insert(level_3::KEY.into(), level_3::read(lab, once));
     expected
+}
+
+async fn read_with_library(network: &Network) -> [(String, Value); 3] {
+    [
+        ("values", values::read(network).await),
+        (level_2::MAPS_KEY, level_2::read_maps(network).await),
+        (level_3::VALUES_KEY, level_3::read_values(network).await),
+    ]
+    .map(|(key, value)| (key.into(), value))
 }
 
 /// Tasks in all states, in two namespaces, and changes by an operator.
@@ -262,14 +275,8 @@ fn store_in_cluster(mut lab: Lab, once: &Path, archive: &Path) -> Map<String, Va
         let backup = fs::read(lab.path("backup")).expect("a backup");
         fs::write(archive.with_file_name("backup"), backup).expect("a file");
     }
-    let mut expected = look(&lab, once);
-    let stored = runtime.block_on(values::read(&network));
-    expected.insert(level_2::KEY.into(), level_2::read(&lab, once));
-    let maps = runtime.block_on(level_2::read_maps(&network));
-    expected.insert(level_2::MAPS_KEY.into(), maps);
-    expected.insert(level_3::KEY.into(), level_3::read(&lab, once));
-    let values = runtime.block_on(level_3::read_values(&network));
-    expected.insert(level_3::VALUES_KEY.into(), values);
+    let mut expected = read_with_command(&lab, once);
+    expected.extend(runtime.block_on(read_with_library(&network)));
     // This lease is free soon after its holder has died.
     let free = lock("free", "1s");
 
@@ -298,7 +305,6 @@ fn store_in_cluster(mut lab: Lab, once: &Path, archive: &Path) -> Map<String, Va
     lab.pack(archive, &files);
     let token = lab.lines("free")[0].parse::<u64>().expect("a token");
     let acknowledged = acknowledged.load(Ordering::Relaxed);
-    expected.insert("values".into(), stored);
     expected.insert("acknowledged".into(), acknowledged.into());
     expected.insert("token".into(), token.into());
     expected.insert("voters".into(), json!(lab.voters));
