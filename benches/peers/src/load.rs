@@ -6,8 +6,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
+use futures::future::BoxFuture;
 
 use crate::samples::{Samples, nanos};
+
+/// Writes the key with this number.
+pub type Call = Arc<dyn Fn(u64) -> BoxFuture<'static, Result<()>> + Send + Sync>;
 
 /// How much to ask of a system, bounded in count and in time.
 #[derive(Debug, Clone, Copy)]

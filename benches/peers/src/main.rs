@@ -22,6 +22,7 @@
     )
 )]
 
+mod busy;
 mod child;
 mod driven;
 mod footprint;
@@ -38,6 +39,7 @@ mod proc;
 mod report;
 mod run;
 mod samples;
+mod surge;
 mod systems;
 mod workloads;
 
@@ -203,6 +205,8 @@ async fn perform(workload: &str, run: &mut Run) -> Result<Vec<Section>> {
         "footprint" => workloads::footprint::measure(run).await,
         "expiring" => workloads::expiring::measure(run).await,
         "burst" => workloads::burst::measure(run).await,
+        "overload" => workloads::overload::measure(run).await,
+        "concurrency" => workloads::concurrency::measure(run).await,
         "steady" => workloads::steady::measure(run).await,
         "claims" => workloads::claims::measure(run).await,
         "idle" => workloads::idle::measure(run).await,

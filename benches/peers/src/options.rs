@@ -15,7 +15,7 @@ Measures raft-once beside etcd, hiqlite, mosaik and Redis on this machine.
   cargo run --release --manifest-path benches/peers/Cargo.toml [-- OPTIONS]
 
   --only NAME,...  Run only these workloads: loopback, zone, http, footprint, failover, expiring,
-                   steady, burst, claims, idle, opening, many, slots, reads
+                   overload, concurrency, steady, burst, claims, idle, opening, many, slots, reads
                    [default: all but steady]
   --update         With --only, rewrite those workloads' sections of docs/benchmarks.md
   --out DIR        Where benchmarks.md and its charts go [default: docs/; with --quick, or --only

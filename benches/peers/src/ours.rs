@@ -51,6 +51,8 @@ pub async fn claim_slot(map: &OnceMap<u64, String>, number: u64, value: String) 
 pub enum Store {
     /// A cell of its own.
     Cells,
+    /// A cell of its own, through `get_or_init_exclusive`.
+    Exclusive,
     /// An entry of a map with ascending `u64` keys.
     IntegerMap,
     /// An entry of a map with the keys of [`numbered_key`].
@@ -65,6 +67,7 @@ impl Store {
     pub fn open(self, network: &Network) -> Writer {
         match self {
             Self::Cells => Writer::Cells(network.clone()),
+            Self::Exclusive => Writer::Exclusive(network.clone()),
             Self::IntegerMap => Writer::Integers(map(network)),
             Self::StringMap => Writer::Strings(OnceMap::writer(network, "keys"), numbered_key),
             Self::RandomMap => Writer::Strings(OnceMap::writer(network, "keys"), random_key),
@@ -78,6 +81,7 @@ impl fmt::Display for Store {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Cells => f.write_str("cells"),
+            Self::Exclusive => f.write_str("exclusive"),
             Self::IntegerMap => f.write_str("integers"),
             Self::StringMap => f.write_str("strings"),
             Self::RandomMap => f.write_str("random"),
@@ -92,6 +96,7 @@ impl FromStr for Store {
     fn from_str(word: &str) -> Result<Self> {
         Ok(match word {
             "cells" => Self::Cells,
+            "exclusive" => Self::Exclusive,
             "integers" => Self::IntegerMap,
             "strings" => Self::StringMap,
             "random" => Self::RandomMap,
@@ -107,6 +112,7 @@ impl FromStr for Store {
 #[derive(Clone)]
 pub enum Writer {
     Cells(Network),
+    Exclusive(Network),
     Integers(OnceMap<u64, String>),
     Strings(OnceMap<String, String>, fn(u64) -> String),
 }
@@ -116,6 +122,12 @@ impl Writer {
     pub async fn claim(&self, number: u64, value: String) -> Result<()> {
         match self {
             Self::Cells(network) => claim(network, number, value).await,
+            Self::Exclusive(network) => {
+                let (cell, init) = (cell(network, number), || async { value.clone() });
+                let stored = cell.get_or_init_exclusive(init).await?;
+                ensure!(*stored == value, "a new cell was already decided");
+                Ok(())
+            }
             Self::Integers(map) => claim_slot(map, number, value).await,
             Self::Strings(map, key) => {
                 let claim = map.claim(key(number), value).await?;

@@ -91,6 +91,10 @@ pub struct Plan {
     /// The cell counts at which `footprint` measures, ascending.
     pub sizes: Vec<u64>,
     pub steady: Steady,
+    /// How long each overload lasts.
+    pub overload: Duration,
+    /// The calls that one node starts together.
+    pub concurrent_calls: u64,
 }
 
 impl Plan {
@@ -119,6 +123,8 @@ impl Plan {
             kills: 5,
             reads: 20_000_000,
             sizes: vec![20_000, 100_000],
+            overload: Duration::from_secs(30),
+            concurrent_calls: 10_000,
             steady: Steady {
                 intervals: 20,
                 interval: Duration::from_secs(60),
@@ -148,6 +154,8 @@ impl Plan {
             kills: 1,
             reads: 1_000_000,
             sizes: vec![200, 500],
+            overload: Duration::from_millis(500),
+            concurrent_calls: 100,
             steady: Steady {
                 intervals: 7,
                 interval: Duration::from_secs(1),

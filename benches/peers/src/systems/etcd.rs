@@ -1,18 +1,20 @@
 //! etcd: three servers with their data on disk, each write synced, on its default settings.
 
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use etcd_client::{Client, Compare, CompareOp, ConnectOptions, KvClient, PutOptions, Txn, TxnOp};
+use futures::FutureExt;
 use hyper::Request;
 
 use crate::child::Child;
 use crate::footprint::Footprint;
 use crate::hosts::Host;
 use crate::http;
-use crate::load::{self, Load};
+use crate::load::{self, Call, Load};
 use crate::plan::{VALUE_BYTES, numbered_key, random_key, value};
 use crate::ports;
 use crate::prober::Prober;
@@ -202,6 +204,18 @@ impl Etcd {
             claim(client, numbered_key(slot), value(load.value_bytes), None)
         });
         proc::metered(&self.ids(), claims).await
+    }
+
+    /// Returns a function that claims a numbered key, over a fixed pool of connections to the
+    /// leader.
+    pub async fn claimer(&self) -> Result<Call> {
+        const CONNECTIONS: u64 = 64;
+        let leader = &self.members[self.leader().await?];
+        let clients = leader.clients(CONNECTIONS).await?;
+        Ok(Arc::new(move |slot| {
+            let client = clients[(slot % CONNECTIONS) as usize].kv_client();
+            claim(client, numbered_key(slot), value(VALUE_BYTES), None).boxed()
+        }))
     }
 
     /// Claims random keys with a TTL at the leader.

@@ -16,6 +16,7 @@ use crate::ours::{Store, VOTERS};
 use crate::ports;
 use crate::proc;
 use crate::samples::Samples;
+use crate::surge;
 
 /// No voter takes so long to decide its part of very many cells.
 const FILLED_WITHIN: Duration = Duration::from_secs(2 * 3_600);
@@ -124,6 +125,21 @@ impl RaftOnce {
             None => proc::metered(&ids, voter::claim(&self.observer, store, load)).await,
             Some(name) => proc::metered(&ids, self.samples(name, &request, load)).await,
         }
+    }
+
+    /// Runs [`surge::run`] on the node of `client`.
+    pub async fn surge(
+        &mut self,
+        client: Client,
+        kind: &str,
+        first: u64,
+        count: u64,
+    ) -> Result<String> {
+        let Some(name) = self.voter_of(client).await? else {
+            return surge::run(&self.observer, kind, first, count).await;
+        };
+        let (request, within) = (format!("surge {kind} {first} {count}"), surge::TIME_LIMIT);
+        self.voter(name)?.ask_within(&request, 2 * within).await
     }
 
     pub async fn open(&mut self, client: Client, load: Load) -> Result<Samples> {

@@ -12,6 +12,7 @@ use crate::ours::{self, Store, VOTERS};
 use crate::plan::{VALUE_BYTES, value};
 use crate::prober::Prober;
 use crate::samples::Samples;
+use crate::surge;
 
 /// The hidden word that makes this program a voter.
 pub const WORD: &str = "raft-once-voter";
@@ -67,6 +68,9 @@ impl Voter {
             ["claim", store, ref load @ ..] => {
                 let samples = claim(&self.network, store.parse()?, Load::from_words(load)?).await?;
                 Ok(samples.to_line())
+            }
+            ["surge", kind, first, count] => {
+                surge::run(&self.network, kind, first.parse()?, count.parse()?).await
             }
             ["open", ref load @ ..] => {
                 let samples = open(&self.network, Load::from_words(load)?).await?;

@@ -3,6 +3,7 @@
 
 pub mod burst;
 pub mod claims;
+pub mod concurrency;
 pub mod expiring;
 pub mod failover;
 pub mod footprint;
@@ -11,6 +12,7 @@ pub mod idle;
 pub mod many;
 pub mod native;
 pub mod opening;
+pub mod overload;
 pub mod reads;
 pub mod slots;
 pub mod steady;
@@ -24,12 +26,14 @@ use crate::report::section::{ETCD, Figure, HIQLITE, MOSAIK, ONCE, OURS, REDIS};
 use crate::samples::Samples;
 
 /// The names that `--only` takes, in the order in which they run, each with the systems it uses.
-pub const ALL: [(&str, &[&str]); 14] = [
+pub const ALL: [(&str, &[&str]); 16] = [
     ("loopback", &[OURS, ETCD]),
     ("zone", &[OURS, ETCD]),
     ("http", &[ONCE, ETCD]),
     ("footprint", &[OURS, ETCD]),
     ("failover", &[OURS, ETCD]),
+    ("overload", &[OURS, ETCD]),
+    ("concurrency", &[OURS]),
     ("expiring", &[OURS, ETCD, REDIS]),
     ("steady", &[OURS]),
     ("burst", &[OURS]),
