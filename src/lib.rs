@@ -89,6 +89,8 @@
 //! * **Membership changes** (P10): voters can be added, removed or replaced while writes continue.
 //! * **Expiry** (P11): an entry of an [expiring map](OnceMap::expiring) has the guarantees of a
 //!   cell until its TTL has passed.
+//! * **Overload** (P12): calls that the cluster cannot serve yet wait on their own node, in bounded
+//!   queues. Throughput holds, and leases and running actions are kept.
 //!
 //! These hold under any crash, restart, partition, loss, duplication, reordering, delay, pause and
 //! clock jump, and when unsynced disk writes vanish or tear.

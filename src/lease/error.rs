@@ -18,8 +18,12 @@ pub enum LeaseError {
          status` or Network::status, then try again"
     )]
     Offline,
-    /// The namespace has reached its limit of held leases.
-    #[error("the namespace is full: it has 20,000 held leases; use another namespace")]
+    /// The namespace has reached its limit of held leases, or 100,000 calls wait for admission on
+    /// this node: see [`NetworkStatus::overload`](crate::NetworkStatus::overload).
+    #[error(
+        "the namespace is full: it has 20,000 held leases; use another namespace (or this node is \
+         overloaded: see Network::status)"
+    )]
     Full,
     /// This node's ticket does not permit the operation. Nothing was changed.
     #[error(transparent)]
@@ -31,7 +35,7 @@ pub enum LeaseError {
 
 debug_is_display!(LeaseError);
 
-impl_from_request_error!(LeaseError);
+impl_from_request_error!(LeaseError, Full);
 
 /// Converts a validation failure into `LeaseError::Invalid`.
 pub(super) fn invalid(reason: &'static str) -> LeaseError {

@@ -1,19 +1,12 @@
-//! `Lease`, the RAII guard of a held lease, and a single attempt to acquire one.
+//! `Lease`, the RAII guard of a held lease.
 
 use std::fmt;
-use std::ops::ControlFlow;
 use std::sync::Arc;
 
-use tokio::time::Instant;
-
-use super::error::invalid;
+use super::LeaseError;
 use super::session::Session;
-use super::{LeaseError, LeaseOptions, Leases};
-use crate::engine::client::AcquireResponse;
 use crate::engine::state_machine::Op;
-use crate::engine::state_machine::lease::{
-    Acquire, LeaseCommand, LeaseState, LeaseStep, check_holder, check_ttl,
-};
+use crate::engine::state_machine::lease::{LeaseCommand, LeaseStep};
 use crate::engine::state_machine::task::ClaimId;
 use crate::id::Version;
 
@@ -28,81 +21,12 @@ pub struct Lease {
     pub(super) claim: ClaimId,
     /// The fencing token, or zero until the lease is acquired.
     pub(super) token: Version,
-    /// Whether the leader has confirmed that this claim does not hold the lease.
+    /// Whether dropping this needs no release: the leader has confirmed that this claim does not
+    /// hold the lease, or the end of its session will free it.
     pub(super) is_released: bool,
 }
 
 impl Lease {
-    /// Acquires the lease if it is free. Otherwise returns `Continue` with a namespace version at
-    /// which it was held.
-    pub(super) async fn try_acquire(
-        leases: &Leases,
-        name: &str,
-    ) -> Result<ControlFlow<Self, Version>, LeaseError> {
-        let LeaseOptions { identity, ttl, .. } = &leases.shared.options;
-        let ttl_ms = ttl.as_millis().try_into().unwrap_or(u64::MAX);
-        check_ttl(ttl_ms).map_err(invalid)?;
-        check_holder(identity).map_err(invalid)?;
-        let subscription = leases.subscription();
-        loop {
-            // A node that stopped before the response arrived could not release the lease.
-            let Some(_shutdown_delay) = subscription.network().delay_shutdown() else {
-                return Err(LeaseError::NetworkDown);
-            };
-            // Create the guard before sending, so that dropping this future releases a lease that
-            // the leader may still commit.
-            let mut lease = Self {
-                session: leases.session(),
-                name: name.into(),
-                claim: ClaimId(subscription.network().random_id()),
-                token: Version::ZERO,
-                is_released: false,
-            };
-            let request = Acquire {
-                name: name.into(),
-                claim: lease.claim,
-                holder: identity.clone(),
-                ttl_ms,
-                read_version: subscription.view().cached_version(),
-            };
-            let command = LeaseCommand {
-                session: lease.session.state.id,
-                step: LeaseStep::Acquire(request),
-            };
-            let sent_at = Instant::now();
-            let (version, outcome) = match subscription.commit(Op::Lease(command)).await? {
-                AcquireResponse::Processed(version, outcome) => (version, outcome),
-                // The leader has expired this session, so retry with a new one.
-                AcquireResponse::SessionExpired => {
-                    lease.session.state.end();
-                    continue;
-                }
-            };
-            subscription.observe_version(version, None);
-            if let LeaseState::Acquired(token) = outcome {
-                if lease.session.record_acquisition(sent_at) {
-                    lease.token = token;
-                    return Ok(ControlFlow::Break(lease));
-                }
-                // The session expired before the response arrived. Release the lease first, or the
-                // retry would find it held by this very process.
-                let _ = lease.release().await;
-                continue;
-            }
-            // The state machine leaves a lease free only if the namespace is full.
-            if outcome == LeaseState::Free {
-                return Err(LeaseError::Full);
-            }
-            // No release is needed, because a delayed copy of the command fails its version check.
-            lease.is_released = true;
-            if outcome == LeaseState::Held {
-                return Ok(ControlFlow::Continue(version));
-            }
-            // The lease changed after `read_version`. Retry with the version that was just
-            // observed.
-        }
-    }
-
     /// Returns the lease's name within its namespace.
     pub fn name(&self) -> &str {
         &self.name
@@ -168,7 +92,7 @@ impl Lease {
         Ok(())
     }
 
-    fn release_step(&self) -> LeaseStep {
+    pub(super) fn release_step(&self) -> LeaseStep {
         LeaseStep::Release {
             name: self.name.clone(),
             claim: self.claim,

@@ -102,29 +102,29 @@
 //! # }
 //! ```
 
+mod acquire;
 mod assignment;
 mod error;
 mod held;
+pub(crate) mod pool;
 #[cfg_attr(feature = "cli", allow(missing_docs))]
 pub(crate) mod queue;
 mod remote;
 mod session;
 mod share;
-mod subscription;
 #[cfg(test)]
 mod tests;
 mod watch;
 
 use std::fmt;
-use std::ops::{ControlFlow, Range};
+use std::ops::Range;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
-use crate::engine::client::{LeasePageResponse, RequestError};
+use crate::engine::client::{LeasePageResponse, Priority, RequestError};
 use crate::engine::protocol::{AsOf, StateQuery};
 use crate::engine::state_machine::WatchKey;
 use crate::engine::state_machine::lease::{self, check_lease_name};
-use crate::executor::sleep;
 use crate::id::{GroupId, Version};
 use crate::node::Network;
 use crate::subscription::Subscription;
@@ -140,7 +140,6 @@ pub use watch::{Holder, HolderWatch, Watch};
 
 use error::invalid;
 use session::Session;
-use subscription::LeaseSubscription;
 
 /// How long a lease survives without a heartbeat, by default.
 const DEFAULT_TTL: Duration = Duration::from_secs(15);
@@ -150,8 +149,9 @@ const DEFAULT_TTL: Duration = Duration::from_secs(15);
 const RECHECK_INTERVAL: Duration = Duration::from_secs(15);
 const WATCH_POLL_INTERVAL: Option<Duration> = Some(RECHECK_INTERVAL);
 
-/// The backoff before a waiter retries a request that no quorum has confirmed.
-const RETRY_BACKOFF: Duration = Duration::from_millis(50);
+/// A handle starts a new session after so many attempts to acquire a lease, because each release
+/// scans past the rows that earlier ones of its session have deleted.
+const SESSION_ACQUISITIONS_MAX: usize = 1_024;
 
 /// A handle to a namespace of leases.
 ///
@@ -175,6 +175,9 @@ struct LeaseOptions {
     ttl: Duration,
     is_fifo: bool,
     outlasts_drain: bool,
+    /// How long after their use the leases may stay held, if they belong to a [`pool`].
+    release_delay: Option<Duration>,
+    session_acquisitions_max: usize,
 }
 
 impl Leases {
@@ -191,6 +194,8 @@ impl Leases {
             ttl: DEFAULT_TTL,
             is_fifo: false,
             outlasts_drain: false,
+            release_delay: None,
+            session_acquisitions_max: SESSION_ACQUISITIONS_MAX,
         };
         Self::with_options(subscription, options)
     }
@@ -229,12 +234,6 @@ impl Leases {
     #[must_use]
     pub fn in_order(&self) -> Self {
         self.derive(|options| options.is_fifo = true)
-    }
-
-    /// Returns a handle whose leases a graceful shutdown does not free. Each stays valid until it
-    /// is dropped or the node has stopped, and in the latter case expires after its TTL.
-    pub(crate) fn outlasting_drain(&self) -> Self {
-        self.derive(|options| options.outlasts_drain = true)
     }
 
     /// Returns a handle with modified options and its own session.
@@ -282,7 +281,7 @@ impl Leases {
         if self.shared.options.is_fifo {
             return LeaseQueue::new(self, &name).try_acquire().await;
         }
-        Ok(Lease::try_acquire(self, &name).await?.break_value())
+        Ok(acquire::try_acquire(self, &name).await?.break_value())
     }
 
     /// Acquires the lease and runs `work`. If the lease is lost, stops the work, and restarts it
@@ -389,8 +388,9 @@ impl Leases {
     ///
     /// This method is cancel safe.
     pub async fn share(&self, slots: Range<u32>) -> Result<Share, LeaseError> {
-        // Members are identified by session, so each share needs its own.
-        Share::join(self.derive(|_| {}), slots).await
+        // Members are identified by session, so each share needs its own, and only one.
+        let leases = self.derive(|options| options.session_acquisitions_max = usize::MAX);
+        Share::join(leases, slots).await
     }
 
     /// Returns the current holder of every held lease, ordered by lease name.
@@ -469,30 +469,17 @@ impl Leases {
 
     /// Acquires a lease without validating its name, so that internal names are allowed.
     async fn acquire_unchecked(&self, name: &str) -> Result<Lease, LeaseError> {
-        let mut lease_subscription = LeaseSubscription::new(self.subscription());
-        loop {
-            match Lease::try_acquire(self, name).await {
-                Ok(ControlFlow::Break(lease)) => return Ok(lease),
-                Ok(ControlFlow::Continue(held_at)) => {
-                    lease_subscription.wait_for_change(name, held_at).await?;
-                }
-                Err(LeaseError::Offline) => sleep(RETRY_BACKOFF).await,
-                Err(error) => return Err(error),
-            }
-        }
+        acquire::acquire(self, name, Priority::of_waiting_call(), || {}).await
     }
 
-    /// Returns this handle's session, starting a new one if there is none or it has ended.
+    /// Returns the session for one acquisition, starting a new one if the current one takes no more.
     fn session(&self) -> Arc<Session> {
+        let options = &self.shared.options;
         let mut current = lock(&self.shared.session);
-        if let Some(session) = current
-            .upgrade()
-            .filter(|session| !session.state.has_ended())
-        {
-            return session;
-        }
-        let session = Session::new(self.subscription().clone(), &self.shared.options);
+        let session = current.upgrade().filter(|session| session.is_open());
+        let session = session.unwrap_or_else(|| Session::new(self.subscription().clone(), options));
         *current = Arc::downgrade(&session);
+        session.count_acquisition(options.session_acquisitions_max);
         session
     }
 

@@ -11,13 +11,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 
-use super::subscription::LeaseSubscription;
-use super::{Holder, Lease, LeaseError, Leases, RETRY_BACKOFF, watch};
-use crate::engine::client::RequestError;
+use super::{Holder, Lease, LeaseError, Leases, RECHECK_INTERVAL, acquire, watch};
+use crate::engine::client::{Backoff, Priority, RequestError};
 use crate::engine::protocol::AsOf;
 use crate::engine::state_machine::lease::{HELD_MAX, INTERNAL_PREFIX, LeaseRow};
-use crate::executor::sleep;
 use crate::id::Version;
+use crate::subscription::NameWatcher;
 
 /// A held lease and its waiters. Returned by [`Leases::queues`].
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -86,7 +85,7 @@ impl<'a> LeaseQueue<'a> {
     pub async fn try_acquire(&self) -> Result<Option<Lease>, LeaseError> {
         let (_, queue) = self.read(AsOf::Now).await?;
         if queue.is_empty() {
-            Ok(Lease::try_acquire(self.leases, self.name)
+            Ok(acquire::try_acquire(self.leases, self.name)
                 .await?
                 .break_value())
         } else {
@@ -104,9 +103,11 @@ impl<'a> LeaseQueue<'a> {
     /// Joins the queue, retrying while there is no quorum. Waiters that join after this returns are
     /// served later. Dropping the entry leaves the queue.
     pub async fn enqueue(&self) -> Result<Lease, LeaseError> {
+        let network = self.leases.subscription().network();
+        let mut backoff = Backoff::AFTER_TIMEOUT;
         loop {
-            match self.try_enqueue().await {
-                Err(LeaseError::Offline) => sleep(RETRY_BACKOFF).await,
+            match Priority::of_waiting_call().scope(self.try_enqueue()).await {
+                Err(LeaseError::Offline) => network.back_off(&mut backoff).await,
                 entry => return entry,
             }
         }
@@ -140,7 +141,7 @@ impl<'a> LeaseQueue<'a> {
             if taken.contains(&name) {
                 continue;
             }
-            if let ControlFlow::Break(entry) = Lease::try_acquire(self.leases, &name).await? {
+            if let ControlFlow::Break(entry) = acquire::try_acquire(self.leases, &name).await? {
                 return Ok(entry);
             }
             // A concurrent waiter took the name. Retry immediately, because later waiters overtake
@@ -156,14 +157,17 @@ impl<'a> LeaseQueue<'a> {
         token: Version,
         identity: impl Fn() -> String,
     ) -> Result<Lease, LeaseError> {
-        let mut subscription = LeaseSubscription::new(self.leases.subscription());
+        let network = self.leases.subscription().network();
+        let mut watcher = NameWatcher::new(self.leases.subscription());
+        let mut backoff = Backoff::AFTER_TIMEOUT;
         loop {
-            match self.try_acquire_at_head(token, &identity).await {
+            let attempt = self.try_acquire_at_head(token, &identity);
+            match Priority::Begun.scope(attempt).await {
                 Ok(ControlFlow::Break(lease)) => return Ok(lease),
                 Ok(ControlFlow::Continue((blocker, version))) => {
-                    subscription.wait_for_change(&blocker, version).await?;
+                    (watcher.wait_for_change(&blocker, version, RECHECK_INTERVAL)).await?;
                 }
-                Err(LeaseError::Offline) => sleep(RETRY_BACKOFF).await,
+                Err(LeaseError::Offline) => network.back_off(&mut backoff).await,
                 Err(error) => return Err(error),
             }
         }
@@ -184,7 +188,7 @@ impl<'a> LeaseQueue<'a> {
         match entries.iter().position(|(_, row)| row.changed == token) {
             Some(0) => {
                 let attempt =
-                    Lease::try_acquire(&self.leases.identity(identity()), self.name).await?;
+                    acquire::try_acquire(&self.leases.identity(identity()), self.name).await?;
                 Ok(attempt.map_continue(|held_at| (self.name.into(), held_at)))
             }
             Some(position) => {

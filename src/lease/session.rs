@@ -1,4 +1,4 @@
-//! Lease sessions: one heartbeat renews all leases of a handle, and they expire together.
+//! Lease sessions: one heartbeat renews many leases of a handle, and they expire together.
 //!
 //! ```text
 //! holder   sent ------------- relies on its leases ---------| margin
@@ -10,7 +10,7 @@
 //! clock from before it sent the heartbeat, and subtracts a safety margin that covers clock drift
 //! and the time that the program needs to stop.
 
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
@@ -20,7 +20,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::LeaseOptions;
-use crate::engine::client::{RenewResponse, RequestError};
+use crate::engine::client::{Backoff, RenewResponse, RequestError};
 use crate::engine::protocol::{LeasesQuery, RequestBody};
 use crate::engine::state_machine::Op;
 use crate::engine::state_machine::lease::{LeaseCommand, LeaseStep, SessionId};
@@ -38,7 +38,10 @@ const RENEWALS_PER_TTL: u32 = 3;
 pub(super) struct Session {
     pub(super) state: Arc<SessionState>,
     /// Cancelled when the last lease is dropped.
-    unused: CancellationToken,
+    pub(super) unused: CancellationToken,
+    /// Cancelled when new acquisitions must use another session.
+    pub(super) retired: CancellationToken,
+    acquisitions: AtomicUsize,
     is_keepalive_spawned: AtomicBool,
 }
 
@@ -50,6 +53,10 @@ pub(super) struct SessionState {
     outlasts_drain: bool,
     /// When the session's leases stop being valid. `None` until it has acquired one.
     deadline: Mutex<Option<Instant>>,
+    /// How many acquisitions the leader has confirmed.
+    confirmed: AtomicUsize,
+    /// The releases that the end of the session will replace, while it is expected: see `pool`.
+    pub(super) finished: Mutex<Option<Vec<LeaseStep>>>,
     ended: CancellationToken,
 }
 
@@ -68,16 +75,33 @@ impl Session {
                 ttl: options.ttl,
                 outlasts_drain: options.outlasts_drain,
                 deadline: Mutex::default(),
+                confirmed: AtomicUsize::new(0),
+                finished: Mutex::new(Some(Vec::new())),
                 ended: CancellationToken::new(),
             }),
             unused: CancellationToken::new(),
+            retired: CancellationToken::new(),
+            acquisitions: AtomicUsize::new(0),
             is_keepalive_spawned: AtomicBool::new(false),
         })
+    }
+
+    /// Returns whether new acquisitions may use this session.
+    pub(super) fn is_open(&self) -> bool {
+        !self.retired.is_cancelled() && !self.state.has_ended()
+    }
+
+    /// Counts an attempt to acquire a lease, and retires the session after `max` of them.
+    pub(super) fn count_acquisition(&self, max: usize) {
+        if self.acquisitions.fetch_add(1, Ordering::Relaxed) + 1 >= max {
+            self.retired.cancel();
+        }
     }
 
     /// Records an acquisition whose request was sent at `sent_at`, and starts the keepalive task on
     /// the first. Returns `false` if the session has already expired.
     pub(super) fn record_acquisition(&self, sent_at: Instant) -> bool {
+        self.state.confirmed.fetch_add(1, Ordering::Relaxed);
         let is_alive = self.state.extend(sent_at);
         if is_alive && !self.is_keepalive_spawned.swap(true, Ordering::Relaxed) {
             let keepalive = run_keepalive(self.state.clone(), self.unused.clone(), sent_at);
@@ -141,7 +165,7 @@ impl SessionState {
         true
     }
 
-    /// Returns the backoff before a failed request is retried.
+    /// Returns the backoff before a failed renewal is retried.
     fn retry_backoff(&self) -> Duration {
         self.ttl / (10 * RENEWALS_PER_TTL)
     }
@@ -174,7 +198,7 @@ impl SessionState {
                     Ok(false) | Err(RequestError::Denied(_) | RequestError::NetworkDown) => {
                         return None;
                     }
-                    Err(RequestError::Offline) => {
+                    Err(RequestError::Offline | RequestError::Overloaded) => {
                         next_attempt_at = next_attempt_at.min(Instant::now() + self.retry_backoff());
                     }
                 },
@@ -188,12 +212,18 @@ impl SessionState {
     }
 
     async fn send_renewal(&self) -> Result<bool, RequestError> {
+        let confirmed = self.confirmed.load(Ordering::Relaxed);
         let group = self.subscription.group();
         let query = LeasesQuery::Renew(self.id);
         let RenewResponse(is_alive) = self
             .subscription
             .request(RequestBody::Leases { group, query })
             .await?;
+        // The leader also rejects a session that holds no lease. It may have done so between a
+        // release and an acquisition, in which case the rejection proves nothing.
+        if !is_alive && self.confirmed.load(Ordering::Relaxed) != confirmed {
+            return Err(RequestError::Offline);
+        }
         Ok(is_alive)
     }
 
@@ -212,6 +242,7 @@ impl SessionState {
     /// a TTL has passed, by when the leader expires the session anyway.
     pub(super) async fn propose_with_retry(&self, step: LeaseStep) {
         let started_at = Instant::now();
+        let mut backoff = Backoff::AFTER_TIMEOUT;
         let command = LeaseCommand {
             session: self.id,
             step,
@@ -222,7 +253,7 @@ impl SessionState {
             if self.has_ended() && started_at.elapsed() >= self.ttl {
                 return;
             }
-            sleep(self.retry_backoff()).await;
+            self.subscription.network().back_off(&mut backoff).await;
         }
     }
 }

@@ -23,7 +23,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::assignment::{Moves, member_name, rebalance};
 use super::error::invalid;
-use super::{Lease, LeaseError, Leases, WATCH_POLL_INTERVAL};
+use super::{Lease, LeaseError, Leases, WATCH_POLL_INTERVAL, acquire};
 use crate::engine::client::RequestError;
 use crate::engine::state_machine::task::ClaimId;
 use crate::executor::sleep;
@@ -263,7 +263,7 @@ impl Rebalancer {
             });
         }
         let acquire = |slot: u32| async move {
-            let result = Lease::try_acquire(leases, &slot.to_string()).await;
+            let result = acquire::try_acquire(leases, &slot.to_string()).await;
             (slot, result)
         };
         let mut acquired = iter(moves.acquire)

@@ -13,6 +13,7 @@ use serde::de::DeserializeOwned;
 
 use crate::codec::DecodeError;
 use crate::engine::client::CountResponse;
+use crate::engine::client::Priority;
 use crate::engine::protocol::{AsOf, KeyState, StateQuery};
 use crate::engine::state_machine::{Record, SlotKey, WatchKey};
 use crate::id::{GroupId, StoreId, Version};
@@ -555,7 +556,8 @@ where
         let invalid_key = |error| InitError::Claim(ClaimError::Decode(DecodeError::of_key(&error)));
         let slot = encode_key(&key).map_err(invalid_key)?;
         // A decided slot needs neither the lock nor a quorum.
-        if let Some(value) = self.get(&key).await.map_err(InitError::from_read_error)? {
+        let (value, priority) = self.first_read(self.get(&key)).await;
+        if let Some(value) = value.map_err(InitError::from_read_error)? {
             return Ok(value);
         }
         // Do not run an initializer whose value the cluster could not store.
@@ -566,7 +568,8 @@ where
             }
         }
         let subscription = self.subscribe(slot.clone());
-        let record = init::get_or_init(self.slot_writer(&subscription, slot), init).await?;
+        let record =
+            init::get_or_init(self.slot_writer(&subscription, slot), priority, init).await?;
         // The winner also returns the decoded value, because serde may skip fields.
         let value = self.observe_and_decode(&record);
         value.map_err(|error| InitError::Claim(ClaimError::Decode(error)))
@@ -605,13 +608,33 @@ where
         let slot = encode_key(&key).map_err(ExclusiveError::Key)?;
         // One read is cheaper than a subscription. If it fails, the slow path below reports the
         // error.
-        if let Ok(Some(record)) = self.read_record(&key, self.monotonic()).await {
+        let read = self.read_record(&key, self.monotonic());
+        let (record, priority) = self.first_read(read).await;
+        if let Ok(Some(record)) = record {
             return decode(&record).map_err(ExclusiveError::Decode);
         }
         let subscription = self.subscribe(slot.clone());
-        let record = exclusive::get_or_init(self.slot_writer(&subscription, slot), init).await?;
+        let record =
+            exclusive::get_or_init(self.slot_writer(&subscription, slot), priority, init).await?;
         self.observe_and_decode(&record)
             .map_err(ExclusiveError::Decode)
+    }
+
+    /// Runs the stale read that precedes an initialization. Also returns the priority of the call's
+    /// next request, because a call waits for admission as new work only once.
+    async fn first_read<R>(
+        &self,
+        read: impl Future<Output = Result<R, ReadError>>,
+    ) -> (Result<R, ReadError>, Priority) {
+        let priority = Priority::of_waiting_call();
+        // A voter's read needs no admission, so it returns a decided slot under any load.
+        if self.subscription().network().client().is_voter() {
+            return (read.await, priority);
+        }
+        match priority.scope(read).await {
+            Ok(output) => (Ok(output), Priority::Begun),
+            Err(error) => (Err(error), priority),
+        }
     }
 
     fn slot_writer<'a>(

@@ -180,6 +180,13 @@ define_metrics! {
     refused_subscriptions: Counter, "raft_once_refusals_total" ["reason" = "subscriptions"];
     /// Writes that this Raft leader refused because its disk queue was full.
     refused_disk_queue: Counter, "raft_once_refusals_total" ["reason" = "disk_queue"];
+    /// Requests of this node that were never sent, because its admission queue was full or they
+    /// timed out in it.
+    refused_overload: Counter, "raft_once_refusals_total" ["reason" = "overload"];
+    /// Requests of this node that wait for admission.
+    admission_queued: Gauge, "raft_once_admission_queued";
+    /// How many commands this node may have in flight. It shrinks while the cluster responds slowly.
+    admission_window: Gauge, "raft_once_admission_window";
     /// Fsyncs of this voter's log.
     store_syncs: Counter, "raft_once_store_syncs_total";
     /// Seconds during which an fsync of this voter's log was overdue.

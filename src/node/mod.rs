@@ -24,10 +24,12 @@ mod thread;
 mod tickets;
 mod upgrade;
 mod voter_store;
+mod waiting;
 
+use std::any::Any;
 use std::borrow::Borrow;
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures::FutureExt;
@@ -36,7 +38,7 @@ use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use crate::clock::Clock;
 use crate::codec::AtMost;
-use crate::engine::client::Client;
+use crate::engine::client::{Backoff, Client};
 use crate::engine::peer::voter_list::VoterList;
 use crate::engine::peer::{self, BrokenLink, Secret, Ticket, TicketScope};
 use crate::engine::protocol::MembersRequest;
@@ -46,6 +48,7 @@ use crate::id::NetworkId;
 use crate::id::{NodeId, ProposalId};
 #[cfg(feature = "jobs")]
 use crate::limits::JobRules;
+use crate::sync::lock;
 
 pub use builder::NetworkBuilder;
 pub use error::NetworkError;
@@ -287,7 +290,7 @@ impl Network {
     /// This method is cancel safe.
     #[must_use = "`false` means that the node was shut down"]
     pub async fn ready(&self) -> bool {
-        status::wait_until_ready(self).await
+        waiting::wait_until_ready(self).await
     }
 
     /// Returns `true` if this node can currently write, which needs a reachable quorum with a
@@ -488,6 +491,36 @@ impl Network {
     /// connected.
     pub(crate) fn draining(&self) -> &CancellationToken {
         &self.node.draining
+    }
+
+    /// Makes this node log why it cannot write, until the returned guard is dropped.
+    pub(crate) fn join_waiters(&self) -> impl Send + Sync + use<> {
+        waiting::join_waiters(self)
+    }
+
+    /// Waits until a quorum of voters rejects this node permanently, and returns the reason.
+    pub(crate) async fn wait_for_refusal(&self) -> String {
+        waiting::wait_for_refusal(self).await
+    }
+
+    /// Sleeps for the next delay of `backoff`, or until this node can write again.
+    pub(crate) async fn back_off(&self, backoff: &mut Backoff) {
+        waiting::back_off(self, backoff).await;
+    }
+
+    /// Returns the leases that this node's exclusive initializers share, calling `open` if none is
+    /// using them. The reference here is weak, because they keep the node alive.
+    pub(crate) fn initializer_leases<T: Any + Send + Sync>(
+        &self,
+        open: impl FnOnce() -> Arc<T>,
+    ) -> Arc<T> {
+        let mut current = lock(&self.node.initializer_leases);
+        if let Some(Ok(leases)) = current.as_ref().and_then(Weak::upgrade).map(Arc::downcast) {
+            return leases;
+        }
+        let leases = open();
+        *current = Some(Arc::downgrade(&leases) as _);
+        leases
     }
 
     /// Returns the random ID of this incarnation of the node.

@@ -3,6 +3,7 @@
 //!
 //! Invariant: background tasks hold the node only weakly, so dropping the last handle stops it.
 
+use std::any::Any;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
@@ -85,12 +86,25 @@ pub(crate) struct Node {
     pub(super) drain_timed_out: CancellationToken,
     /// The exclusive initializers, which then get more time to pass on their value or their lease.
     pub(super) handovers: TaskTracker,
+    /// Their leases, whose type belongs to a higher layer.
+    pub(super) initializer_leases: Mutex<Option<Weak<dyn Any + Send + Sync>>>,
+    pub(super) waiters: Waiters,
     ticket: Ticket,
     store: Option<Arc<Store>>,
     transport: Arc<dyn Transport>,
     thread: NodeThread,
     failure: Mutex<Option<String>>,
     has_stopped: tokio::sync::Mutex<bool>,
+}
+
+/// The state that the calls which wait for a quorum share: see `waiting`.
+#[derive(Default)]
+pub(super) struct Waiters {
+    /// Has one receiver for each waiting call, and exists while the polling task runs. Its value is
+    /// why the voters reject this node, if they do.
+    pub(super) refusal: Mutex<Option<watch::Sender<Option<String>>>>,
+    /// The reason that was logged, until the recovery is.
+    pub(super) logged_reason: Mutex<Option<String>>,
 }
 
 impl Node {
@@ -153,6 +167,8 @@ impl Node {
             cleanup_tasks: TaskTracker::new(),
             drain_timed_out: CancellationToken::new(),
             handovers: TaskTracker::new(),
+            initializer_leases: Mutex::default(),
+            waiters: Waiters::default(),
             ticket: config.ticket,
             store,
             transport: config.transport,

@@ -2,7 +2,6 @@
 
 use std::fmt;
 use std::net::SocketAddr;
-use std::time::Duration;
 
 use tokio::time::Instant;
 
@@ -16,13 +15,10 @@ use crate::engine::peer::bootstrap::wait_reason::{
 };
 use crate::engine::peer::{Links, Peer};
 use crate::engine::protocol::RequestBody;
-use crate::executor::{boxed_in_runtime, timeout};
+use crate::executor::boxed_in_runtime;
 use crate::id::{GroupId, NodeId, Version};
 use crate::limits::Limits;
 use crate::metrics::Metrics;
-
-/// How often a node that is not ready checks whether to log what it is waiting for.
-const NOT_READY_LOG_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The role of a node in its cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, serde::Serialize)]
@@ -59,6 +55,9 @@ pub struct NetworkStatus {
     /// The call failed with `Offline`, but a retry fails again until the cause is fixed. Later
     /// successes do not clear this. A refused connection appears in [`VoterStatus::error`] instead.
     pub last_refusal: Option<String>,
+    /// Set while this node makes calls faster than the cluster serves them: one has waited a second
+    /// for admission, or was refused within the last ten seconds.
+    pub overload: Option<String>,
     /// Whether the cluster has removed this voter. If so, it has stopped and its data can be
     /// deleted.
     pub removed: bool,
@@ -223,6 +222,14 @@ fn describe_unjoined(links: &Links, peer: &Peer, name: &str) -> String {
 }
 
 pub(super) fn snapshot(node: &Node) -> NetworkStatus {
+    NetworkStatus {
+        cells: open_cells(node),
+        ..snapshot_without_cells(node)
+    }
+}
+
+/// Unlike `snapshot`, this takes constant time and never waits for the disk.
+pub(super) fn snapshot_without_cells(node: &Node) -> NetworkStatus {
     let links = &node.links;
     let raft = node.server.as_ref().and_then(|server| server.raft());
     let raft_status = raft
@@ -281,6 +288,7 @@ pub(super) fn snapshot(node: &Node) -> NetworkStatus {
             reason => reason.to_string(),
         },
         last_refusal: node.client.last_refusal(),
+        overload: node.client.overload(),
         failure: node.failure(),
         removed: identity.is_removed,
         voters: voters.collect(),
@@ -289,7 +297,7 @@ pub(super) fn snapshot(node: &Node) -> NetworkStatus {
             .leader
             .or_else(|| node.client.last_known_leader()),
         term: raft_status.term,
-        cells: open_cells(node),
+        cells: Vec::new(),
         metrics: node.metrics.snapshot(),
         limits: node.limits,
     }
@@ -310,28 +318,4 @@ fn open_cells(node: &Node) -> Vec<CellStatus> {
         }
     });
     cells
-}
-
-/// Waits until the node can write, logging the reason for the delay whenever it changes.
-pub(super) async fn wait_until_ready(network: &Network) -> bool {
-    let can_write = network.node.wait_until_writable();
-    tokio::pin!(can_write);
-    let mut logged_reason = String::new();
-    loop {
-        if let Ok(is_ready) = timeout(NOT_READY_LOG_INTERVAL, &mut can_write).await {
-            // Log the recovery, or the last log line would describe a problem that is over.
-            if is_ready && !logged_reason.is_empty() {
-                tracing::warn!("this node can write now");
-            }
-            return is_ready;
-        }
-        let status = network.status();
-        let reason = status.reason();
-        // A voter that is bootstrapping logs that itself.
-        let is_logged_elsewhere = status.role == Role::Voter && !status.waiting_for.is_empty();
-        if !is_logged_elsewhere && reason != logged_reason {
-            tracing::warn!(reason, "this node cannot write yet");
-            logged_reason = reason;
-        }
-    }
 }

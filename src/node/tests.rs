@@ -9,6 +9,7 @@ mod hostile;
 pub(crate) mod machines;
 mod members;
 mod membership_races;
+mod overload;
 mod partitions;
 mod refusals;
 mod requests;

@@ -6,6 +6,7 @@ use serde::de::DeserializeOwned;
 
 use crate::codec::{DecodeError, decode_value};
 use crate::engine::client::{RequestError, View};
+use crate::engine::protocol::AsOf;
 use crate::engine::state_machine::{CellName, Record, SlotKey, WatchKey};
 use crate::id::{GroupId, StoreId};
 use crate::node::Network;
@@ -134,7 +135,7 @@ impl<T> Cell<T> {
 
     /// Brings the view up to date with everything that was committed before the call.
     pub(super) async fn catch_up(&self) -> Result<(), RequestError> {
-        catch_up(&self.subscription).await
+        catch_up(&self.subscription, AsOf::Now).await
     }
 
     /// Runs `future` to completion, or fails if the node shuts down first.

@@ -22,7 +22,7 @@ pub enum Error<T> {
     /// The write **may still win**. It is safe to retry.
     #[error(
         "no majority of the voters confirmed the write in time; it may still win: write the same \
-         value again"
+         value again (Network::status shows an outage or an overload)"
     )]
     Offline(T),
     /// The value could not be encoded, or is too large. Nothing was sent.
@@ -45,7 +45,7 @@ pub enum ClaimError<T> {
     /// [`claim`](crate::Once::claim) with this [`Pending`] to learn the result.
     #[error(
         "no majority of the voters confirmed the claim in time; it may still win: call claim() \
-         again with the returned Pending"
+         again with the returned Pending (Network::status shows an outage or an overload)"
     )]
     Offline(Pending<T>),
     /// No quorum confirmed in time that the cell is empty, so the initializer did not run. Returned
@@ -126,8 +126,13 @@ pub enum ExclusiveError<T> {
     /// or their feature level is too low for an expiring map. Retrying does not help.
     #[error("the voters reject this node: {0}")]
     Refused(String),
-    /// The cluster is running 20,000 exclusive initializers. This one did not run.
-    #[error("20,000 exclusive initializers are running in the cluster; try again later")]
+    /// The cluster is running 20,000 exclusive initializers, or 100,000 calls wait for admission on
+    /// this node: see [`NetworkStatus::overload`](crate::NetworkStatus::overload). The initializer
+    /// did not run.
+    #[error(
+        "20,000 exclusive initializers are running in the cluster, or this node is overloaded; try \
+         again later"
+    )]
     Full,
     /// The node was shut down. An initializer that had not finished a second later was dropped; if
     /// it had succeeded, its value may still win.
@@ -142,6 +147,7 @@ impl<T> From<RequestError> for ExclusiveError<T> {
             RequestError::Denied(denied) => Self::Denied(denied),
             RequestError::NetworkDown => Self::NetworkDown,
             RequestError::Offline => Self::Interrupted,
+            RequestError::Overloaded => Self::Full,
         }
     }
 }

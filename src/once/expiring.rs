@@ -53,6 +53,15 @@ impl ExpiringSlots {
         Ok(is_supported)
     }
 
+    pub(super) fn ttl(&self) -> Duration {
+        Duration::from_millis(self.ttl_ms)
+    }
+
+    /// Returns the highest version of the map that this node has seen.
+    pub(super) fn version(&self) -> Version {
+        self.map.view().cached_version()
+    }
+
     /// Commits a claim within the write timeout. The reply has a record.
     pub(super) async fn claim(
         &self,
@@ -69,7 +78,7 @@ impl ExpiringSlots {
                 slot: slot.clone(),
                 proposal: proposal.clone(),
                 ttl_ms: self.ttl_ms,
-                read_version: self.map.view().cached_version(),
+                read_version: self.version(),
             });
             let now = TimeBounds::default();
             let op = Op::Expiring(ExpiringCommand { now, step });
@@ -122,7 +131,7 @@ impl ExpiringSlots {
         let view = subscription.view();
         let mut watcher = KeyWatcher::new(subscription, None);
         loop {
-            let version = view.cached_version().max(self.map.view().cached_version());
+            let version = view.cached_version().max(self.version());
             let read = self.read(view.key.slot.clone(), AsOf::AtLeast(version));
             let vacant = ControlFlow::Continue(Version::ZERO);
             let found = read.await.map(|it| it.map_or(vacant, ControlFlow::Break));

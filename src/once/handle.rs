@@ -8,6 +8,7 @@ use std::sync::Arc;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use crate::engine::client::Priority;
 use crate::id::{GroupId, StoreId, Version};
 use crate::node::Network;
 
@@ -429,7 +430,8 @@ where
         if let Some(value) = self.cell.cached() {
             return Ok(value);
         }
-        let record = init::get_or_init(self.cell.writer(), init).await?;
+        let record =
+            init::get_or_init(self.cell.writer(), Priority::of_waiting_call(), init).await?;
         let value = self.cell.decode_once(&record);
         value.map_err(|error| InitError::Claim(ClaimError::Decode(error.clone())))
     }
@@ -517,7 +519,8 @@ where
         if let Some(value) = self.cell.cached() {
             return Ok(value);
         }
-        let record = exclusive::get_or_init(self.cell.writer(), init).await?;
+        let record =
+            exclusive::get_or_init(self.cell.writer(), Priority::of_waiting_call(), init).await?;
         let value = self.cell.decode_once(&record);
         value.map_err(|error| ExclusiveError::Decode(error.clone()))
     }

@@ -10,14 +10,17 @@ use serde::de::DeserializeOwned;
 use super::claim::Pending;
 use super::error::{ClaimError, InitError};
 use super::slot::SlotWriter;
-use crate::engine::client::RequestError;
+use crate::engine::client::{Priority, RequestError};
+use crate::engine::protocol::AsOf;
 use crate::engine::state_machine::Record;
 
 /// Returns the slot's decision, running `init` and proposing its result if there is none.
 ///
-/// `writer` must subscribe to the slot itself rather than to its map.
+/// `writer` must subscribe to the slot itself rather than to its map. `priority` is that of the
+/// first request.
 pub(crate) async fn get_or_init<T, E, F, Fut>(
     writer: SlotWriter<'_>,
+    priority: Priority,
     init: F,
 ) -> Result<Arc<Record>, InitError<T, E>>
 where
@@ -28,13 +31,14 @@ where
     let subscription = writer.subscription;
     let view = subscription.view();
     let read_failed = |error: RequestError| InitError::from_read_error(error.into());
+    let read = |priority: Priority| priority.scope(writer.read_decision(AsOf::Now));
     // Try the lock before the first await, so that the first caller initializes first, as with
     // tokio.
     let uncontended = view.initializing.try_lock();
     view.load().await;
     // Read before waiting for the lock, so that during an outage callers time out concurrently
     // instead of one after another.
-    if let Some(record) = writer.read_decision().await.map_err(read_failed)? {
+    if let Some(record) = read(priority).await.map_err(read_failed)? {
         return Ok(record);
     }
     let _guard = match uncontended {
@@ -48,7 +52,7 @@ where
                 }
             };
             // The previous holder of the lock may have decided the slot.
-            if let Some(record) = writer.read_decision().await.map_err(read_failed)? {
+            if let Some(record) = read(Priority::Begun).await.map_err(read_failed)? {
                 return Ok(record);
             }
             guard
@@ -63,10 +67,12 @@ where
     // now, so that the view receives that decision. Querying after the failure would hold `E`
     // across an await, which would require `E: Send`.
     view.mark_awaited();
-    let value = match init().await {
+    let value = match Priority::Begun.scope(async { init().await }).await {
         Ok(value) => value,
         Err(error) => return view.record().cloned().ok_or(InitError::Init(error)),
     };
-    let outcome = writer.submit(Pending::from(value)).await;
+    let outcome = Priority::Begun
+        .scope(writer.submit(Pending::from(value)))
+        .await;
     Ok(outcome.map_err(InitError::Claim)?.record)
 }

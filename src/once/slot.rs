@@ -80,7 +80,9 @@ impl SlotWriter<'_> {
             (Ok(reply), _) => Ok(reply.version),
             // The response was lost, but the record shows that this write won.
             (Err(_), Some(record)) if record.proposal.id == id => Ok(record.version),
-            (Err(RequestError::Offline), _) => Err(Error::Offline(value)),
+            (Err(RequestError::Offline | RequestError::Overloaded), _) => {
+                Err(Error::Offline(value))
+            }
             (Err(RequestError::Denied(denied)), _) => Err(Error::Denied(value, denied)),
             (Err(RequestError::NetworkDown), _) => Err(Error::NetworkDown),
         }
@@ -147,7 +149,9 @@ impl SlotWriter<'_> {
             }
             // The state machine always replies with a record, so treat its absence as an unknown
             // outcome.
-            (None, Ok(None) | Err(RequestError::Offline)) => Err(ClaimError::Offline(pending)),
+            (None, Ok(None) | Err(RequestError::Offline | RequestError::Overloaded)) => {
+                Err(ClaimError::Offline(pending))
+            }
         }
     }
 
@@ -208,16 +212,19 @@ impl SlotWriter<'_> {
         }
     }
 
-    /// Returns the slot's decision, or `None` if a quorum confirms that there is none. The
-    /// subscription must be to the slot itself.
-    pub(super) async fn read_decision(&self) -> Result<Option<Arc<Record>>, RequestError> {
+    /// Returns the slot's decision, or `None` if there is none as of `as_of`. The subscription must
+    /// be to the slot itself.
+    pub(super) async fn read_decision(
+        &self,
+        as_of: AsOf,
+    ) -> Result<Option<Arc<Record>>, RequestError> {
         if let Some(expiring) = self.expiring() {
-            return expiring.read(self.slot.clone(), AsOf::Now).await;
+            return expiring.read(self.slot.clone(), as_of).await;
         }
         let view = self.subscription.view();
         let caught_up = match view.record() {
             Some(_) => Ok(()),
-            None => catch_up(self.subscription).await,
+            None => catch_up(self.subscription, as_of).await,
         };
         // The decision may have arrived although the request failed.
         match view.record() {
@@ -270,10 +277,10 @@ pub(super) async fn commit(
     }
 }
 
-/// Brings the view of a single slot up to date with everything that was committed before the call.
-pub(super) async fn catch_up(subscription: &Subscription) -> Result<(), RequestError> {
+/// Brings the view of a single slot up to date as of `as_of`.
+pub(super) async fn catch_up(subscription: &Subscription, as_of: AsOf) -> Result<(), RequestError> {
     let query = StateQuery::Key(subscription.view().key.clone());
-    let state: KeyState = subscription.read(AsOf::Now, query).await?;
+    let state: KeyState = subscription.read(as_of, query).await?;
     subscription.view().observe(&state);
     Ok(())
 }

@@ -4,12 +4,13 @@
 //!
 //! - `plan`: the parameters that a seed selects
 //! - `world`: the nodes, and how they start and crash
-//! - `faults`, `clocks`, `disks`, `polls`, `slow`: fault injection
-//! - `client`, `subscriber`, `tasks`, `leases`, `jobs`, `expiring`, `members`: workloads
+//! - `faults`, `clocks`, `disks`, `polls`, `slow`, `overload`: fault injection
+//! - `client`, `subscriber`, `tasks`, `leases`, `jobs`, `expiring`, `members`, `burst`: workloads
 //! - `run`: runs one seed and checks the result
 //!
 //! Start reading at `run::run`.
 
+mod burst;
 mod client;
 mod clocks;
 mod disks;
@@ -22,6 +23,7 @@ mod jobs;
 mod lease_check;
 mod leases;
 mod members;
+mod overload;
 mod plan;
 mod polls;
 mod records;

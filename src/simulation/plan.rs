@@ -49,6 +49,8 @@ pub(super) struct Plan {
     pub(super) slow: Option<Slowness>,
     /// Set if the clients use an expiring map instead of the other workloads.
     pub(super) expiry: Option<VoterClocks>,
+    /// Whether the run injects load instead of the other faults.
+    pub(super) has_overload: bool,
 }
 
 /// Which voters' clocks may be wrong in a run with an expiring map. An observer's always may.
@@ -96,6 +98,7 @@ impl Plan {
             has_jobs: false,
             slow: None,
             expiry: None,
+            has_overload: false,
         };
         let mut rng = StdRng::seed_from_u64(seed ^ 0x510);
         if rng.random_bool(0.3) {
@@ -133,6 +136,26 @@ impl Plan {
             // Entries need simulated time to expire.
             think_ms: self.think_ms.clamp(200, 600),
             has_leases: false,
+            ..self
+        }
+    }
+
+    /// Replaces the faults with load on three voters. The usual workloads continue at a low rate.
+    pub(super) fn with_overload(self) -> Self {
+        Self {
+            has_overload: true,
+            voters: 3,
+            clients_per_node: 1,
+            think_ms: 2_000,
+            write_timeout_ms: 5_000,
+            delay: (self.delay.0, self.delay.1.min(Duration::from_millis(5))),
+            sync_ms: (self.sync_ms.0, self.sync_ms.1.min(10)),
+            segment_bytes: 16 << 20,
+            steps: 0,
+            has_bootstrap_faults: false,
+            changes_members: false,
+            has_leases: false,
+            slow: None,
             ..self
         }
     }

@@ -9,6 +9,7 @@ use tokio::time::Instant;
 
 use super::client::{SharedState, lock_state};
 use super::handle::{Handle, is_slot, open};
+use super::overload::{self, Overload};
 use super::plan::Plan;
 use super::world::{RECOVERY_TIMEOUT, World, wait_until};
 use super::{expiring_check, lease_check, polls, slow, tasks};
@@ -182,6 +183,10 @@ async fn run_scenario(world: &mut World) -> Result<(), String> {
         ));
     }
     world.add_cell();
+    if world.plan.has_overload {
+        world.is_bootstrapped = true;
+        overload::check(world, Overload::from_seed(world.plan.seed)).await?;
+    }
     while world.steps() < world.plan.steps && !has_panicked() && world.violations.is_empty() {
         let interval_ms = world.plan.fault_interval_ms >> world.rng.random_range(0..6);
         world.sleep_random(interval_ms).await;

@@ -179,6 +179,14 @@ fn no_mix_of_faults_expires_an_entry_early() {
     run_seeds(|seed| plan(seed).with_expiry(), 2, &MIN_EXPIRY_COVERAGE);
 }
 
+#[test]
+fn no_overload_collapses_the_cluster() {
+    let with_overload = |seed| Plan::from_seed(seed).with_overload();
+    // These runs are long, so only an unoptimized build's few seeds are not reduced further.
+    let divisor = if cfg!(debug_assertions) { 2 } else { 10 };
+    run_seeds(with_overload, divisor, &[]);
+}
+
 /// Runs the configured number of seeds, divided by `divisor`, in parallel. `min_coverage` lists the
 /// minimum event counts per 16 seeds.
 fn run_seeds(plan: impl Fn(u64) -> Plan + Sync, divisor: u64, min_coverage: &[(&str, u64)]) {

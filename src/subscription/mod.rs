@@ -1,6 +1,7 @@
 //! What the typed handles have in common: a subscription to one cell, slot or namespace, which
 //! keeps the node alive and sends requests under the write timeout.
 
+mod name_watcher;
 mod stream;
 mod watcher;
 
@@ -11,13 +12,15 @@ use std::sync::Arc;
 use tokio::time::Instant;
 
 use crate::engine::client::{
-    CommitResponse, FromResponse, RequestError, TypeCheck, TypeChecks, View, ViewGuard,
+    CommitResponse, FromResponse, Permit, Priority, RequestError, TypeCheck, TypeChecks, View,
+    ViewGuard,
 };
-use crate::engine::protocol::{AsOf, KeyState, RequestBody, Response, StateQuery};
+use crate::engine::protocol::{AsOf, KeyState, RequestBody, StateQuery};
 use crate::engine::state_machine::{CellName, Op, Proposal, Record, Reply, WatchKey};
 use crate::id::{GroupId, StoreId, Version};
 use crate::node::Network;
 
+pub(crate) use name_watcher::NameWatcher;
 pub(crate) use stream::impl_stream;
 pub(crate) use watcher::KeyWatcher;
 
@@ -106,7 +109,22 @@ impl Subscription {
         deadline: Instant,
     ) -> Result<R, RequestError> {
         let proposal = self.network.client().propose(self.group(), op, deadline);
-        self.run_request(pin!(proposal)).await
+        R::from_response(self.run_request(pin!(proposal)).await?)
+    }
+
+    /// Runs `send` once a command is admitted: see `Client::admit_command`.
+    pub(crate) async fn admit_command<T, F>(
+        &self,
+        priority: Priority,
+        send: impl FnOnce(Permit) -> F + Send + 'static,
+    ) -> Result<T, RequestError>
+    where
+        T: Send + 'static,
+        F: Future<Output = T> + Send + 'static,
+    {
+        let client = self.network.client();
+        let admitted = client.admit_command(priority, self.deadline(), send);
+        self.run_request(pin!(admitted)).await
     }
 
     /// Sends a request within the write timeout.
@@ -114,8 +132,16 @@ impl Subscription {
         &self,
         request: RequestBody,
     ) -> Result<R, RequestError> {
-        let response = self.network.client().request(request, self.deadline());
-        self.run_request(pin!(response)).await
+        self.request_until(request, self.deadline()).await
+    }
+
+    pub(crate) async fn request_until<R: FromResponse>(
+        &self,
+        request: RequestBody,
+        deadline: Instant,
+    ) -> Result<R, RequestError> {
+        let response = self.network.client().request(request, deadline);
+        R::from_response(self.run_request(pin!(response)).await?)
     }
 
     /// Reads the state with the consistency that `as_of` requires.
@@ -143,16 +169,16 @@ impl Subscription {
 
     /// Runs `request` unless the node shuts down. It is borrowed because an `async fn` stores a
     /// future that it takes by value twice, and every caller up the stack copies all of that.
-    async fn run_request<R: FromResponse>(
+    async fn run_request<R>(
         &self,
-        request: Pin<&mut impl Future<Output = Result<Response, RequestError>>>,
+        request: Pin<&mut impl Future<Output = Result<R, RequestError>>>,
     ) -> Result<R, RequestError> {
         if self.is_down() {
             return Err(RequestError::NetworkDown);
         }
         match self.unless_down(request).await? {
             Err(RequestError::Offline) if self.is_down() => Err(RequestError::NetworkDown),
-            response => R::from_response(response?),
+            response => response,
         }
     }
 

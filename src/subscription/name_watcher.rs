@@ -1,48 +1,50 @@
-//! Watches a single lease, which avoids a thundering herd when other leases of its namespace
+//! Watches a single lease or task, which avoids a thundering herd when others of its namespace
 //! change.
 
-use super::RECHECK_INTERVAL;
-use crate::engine::client::{LEASE_UNWATCHABLE, RequestError};
+use std::time::Duration;
+
+use super::Subscription;
+use crate::engine::client::{NAME_UNWATCHABLE, RequestError};
 use crate::engine::state_machine::WatchKey;
 use crate::executor::timeout;
 use crate::id::Version;
-use crate::subscription::Subscription;
 
-/// A subscription to one lease at a time.
-pub(super) struct LeaseSubscription<'a> {
+/// A subscription to one name of a namespace at a time.
+pub(crate) struct NameWatcher<'a> {
     namespace: &'a Subscription,
-    lease: Option<Subscription>,
+    current: Option<Subscription>,
 }
 
-impl<'a> LeaseSubscription<'a> {
-    pub(super) fn new(namespace: &'a Subscription) -> Self {
+impl<'a> NameWatcher<'a> {
+    pub(crate) fn new(namespace: &'a Subscription) -> Self {
         Self {
             namespace,
-            lease: None,
+            current: None,
         }
     }
 
-    /// Waits until the lease has changed after `version` of the namespace. It may return without
-    /// such a change, so the caller must check the lease again. Cancel safe.
-    pub(super) async fn wait_for_change(
+    /// Waits until `name` has changed after `version` of the namespace, or for `poll_interval`. It
+    /// may return without either, so the caller must read again. Cancel safe.
+    pub(crate) async fn wait_for_change(
         &mut self,
         name: &str,
         version: Version,
+        poll_interval: Duration,
     ) -> Result<(), RequestError> {
         let namespace = self.namespace;
-        let key = WatchKey::for_lease(namespace.group(), name);
-        self.lease.take_if(|lease| lease.view().key != key);
+        let key = WatchKey::for_name(namespace.group(), name);
+        self.current.take_if(|current| current.view().key != key);
         let subscribe = || Subscription::new(namespace.network(), key);
-        let lease = self.lease.get_or_insert_with(subscribe);
+        let current = self.current.get_or_insert_with(subscribe);
         let changed = async {
-            match wait_for_version_after(lease, version).await {
+            match wait_for_version_after(current, version).await {
                 // A voter of an older release reports only that something in the namespace changed.
-                LEASE_UNWATCHABLE => _ = wait_for_version_after(namespace, version).await,
+                NAME_UNWATCHABLE => _ = wait_for_version_after(namespace, version).await,
                 // The caller's next read must include the change.
                 changed => namespace.observe_version(changed, None),
             }
         };
-        let changed = timeout(RECHECK_INTERVAL, changed);
+        let changed = timeout(poll_interval, changed);
         namespace.unless_down(changed).await.map(drop)
     }
 }
@@ -61,19 +63,23 @@ mod tests {
     use crate::lease::Leases;
     use crate::node::tests::machines::SimCluster;
 
+    const POLL_INTERVAL: Duration = Duration::from_secs(15);
+
     /// Before any lease of a namespace is released, an unused name has version zero. That is what a
     /// voter of 0.1.0 or 0.1.1 reports for every lease.
     #[tokio::test(start_paused = true)]
     async fn other_leases_wake_subscriber_only_if_its_lease_is_unwatchable() {
         let machines = SimCluster::voters(1, "a").await;
         let leases = Leases::new(&machines.nodes[&'a'], "tests");
+        let namespace = WatchKey::for_group(leases.group_id());
+        let namespace = Subscription::new(&machines.nodes[&'a'], namespace);
         let held = leases.acquire("held").await.unwrap();
         let mut others = Vec::new();
         for (name, is_woken) in [("held", false), ("unused", true)] {
-            let mut subscription = LeaseSubscription::new(leases.subscription());
+            let mut subscription = NameWatcher::new(&namespace);
             let version = others.last().unwrap_or(&held).token();
-            let mut changed = pin!(subscription.wait_for_change(name, version));
-            let short_timeout = RECHECK_INTERVAL / 10;
+            let mut changed = pin!(subscription.wait_for_change(name, version, POLL_INTERVAL));
+            let short_timeout = POLL_INTERVAL / 10;
             assert!(timeout(short_timeout, &mut changed).await.is_err());
             others.push(leases.acquire(format!("beside {name}")).await.unwrap());
             assert_eq!(

@@ -10,7 +10,7 @@ use tokio_util::task::task_tracker::TaskTrackerToken;
 use super::attempt::Claimed;
 use super::client::TaskClient;
 use super::{ClaimId, Outcome, TaskError};
-use crate::engine::client::FromResponse;
+use crate::engine::client::{FromResponse, known_level};
 use crate::engine::protocol::{Response, TasksResponse};
 use crate::engine::state_machine::level;
 use crate::engine::state_machine::task::{TaskReply, TaskStep};
@@ -128,6 +128,9 @@ async fn release(
 
 /// Returns whether the cluster logs a release as such, rather than as a failure.
 async fn supports_release(network: &Network) -> Result<bool, TaskError> {
+    if known_level(network.client()) > level::INITIAL {
+        return Ok(true);
+    }
     for _ in 0..LEVEL_POLLS_MAX {
         match network.upgrade_status().await {
             Ok(status) if status.level > level::INITIAL => return Ok(true),

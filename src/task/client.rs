@@ -9,21 +9,18 @@ use super::attempt::{Attempt, Claimed};
 use super::error::invalid;
 use super::status::{State, Status};
 use super::{ClaimId, HistoryEntry, Outcome, Policy, TaskError, Tasks};
-use crate::engine::client::{FromResponse, RequestError};
+use crate::engine::client::{Backoff, FromResponse, RequestError};
 use crate::engine::protocol::{ObservedTask, Response, TasksQuery, TasksResponse};
 use crate::engine::server::{HEARTBEAT_INTERVAL_MS, LIVENESS_TIMEOUT_MS};
 use crate::engine::state_machine::task::{
     self, REASON_BYTES_MAX, TaskCommand, TaskRefusal, TaskReply, TaskSpec, TaskStep, check_actor,
     check_name, check_outcome,
 };
-use crate::executor::{sleep, timeout};
 use crate::id::Version;
+use crate::subscription::NameWatcher;
 
 /// How many times a step is tried before conflicts make it fail with `TaskError::Busy`.
 const CONFLICT_RETRIES_MAX: u32 = 64;
-
-/// The backoff before a failed request is retried, in milliseconds.
-pub(super) const RETRY_BACKOFF_MS: u64 = 200;
 
 /// The error of a task backend: a [`TaskError`], or a failure that only this backend has.
 pub trait TaskServiceError: From<TaskError> + From<RequestError> {
@@ -145,12 +142,14 @@ impl TaskClient {
     where
         Fut: Future<Output = Result<T, TaskError>>,
     {
+        let network = self.backend.subscription().network();
+        let mut backoff = Backoff::AFTER_TIMEOUT;
         loop {
             match step().await {
-                Err(TaskError::Offline) if !self.backend.subscription().network().is_refused() => {}
+                Err(TaskError::Offline) if !network.is_refused() => {}
                 result => return result,
             }
-            sleep(Duration::from_millis(RETRY_BACKOFF_MS)).await;
+            network.back_off(&mut backoff).await;
         }
     }
 
@@ -161,31 +160,40 @@ impl TaskClient {
 
     pub(super) async fn wait(&self) -> Result<Status, TaskError> {
         self.check()?;
+        let subscription = self.backend.subscription();
+        let mut watcher = NameWatcher::new(subscription);
+        let mut backoff = Backoff::AFTER_TIMEOUT;
         loop {
-            let mut versions = self.backend.subscription().view().versions();
-            versions.mark_unchanged();
-            let is_running = match self.status().await {
+            let known = self.known_version();
+            let status = match self.status().await {
                 Ok(Some(status)) if status.has_ended() || status.state == State::Abandoned => {
                     return Ok(status);
                 }
-                Ok(status) => status.is_some_and(|status| status.state == State::Running),
+                Ok(status) => status,
                 Err(TaskError::Offline) => {
-                    let backoff = sleep(Duration::from_millis(RETRY_BACKOFF_MS));
-                    self.backend.subscription().unless_down(backoff).await?;
+                    let backoff = subscription.network().back_off(&mut backoff);
+                    subscription.unless_down(backoff).await?;
                     continue;
                 }
                 Err(error) => return Err(error),
             };
             // Also poll, because the leader detects missed heartbeats only when queried, and the
             // voter that serves the subscription may have stalled.
-            let wait_ms = if is_running {
-                HEARTBEAT_INTERVAL_MS
-            } else {
-                LIVENESS_TIMEOUT_MS
-            };
-            let changed = timeout(Duration::from_millis(wait_ms), versions.changed());
-            let _ = self.backend.subscription().unless_down(changed).await?;
+            let poll_interval = Duration::from_millis(match &status {
+                Some(status) if status.state == State::Running => HEARTBEAT_INTERVAL_MS,
+                _ => LIVENESS_TIMEOUT_MS,
+            });
+            let version = status.map_or(known, |status| status.version.max(known));
+            (watcher.wait_for_change(&self.name, version, poll_interval)).await?;
         }
+    }
+
+    /// Returns a version of the namespace that every later read of the task reflects, so any change
+    /// that such a read misses has a greater one. It is at least 1, which voters report for a task
+    /// that has never existed.
+    pub(super) fn known_version(&self) -> Version {
+        let view = self.backend.subscription().view();
+        view.cached_version().max(Version::new(1))
     }
 }
 

@@ -13,15 +13,20 @@ use tokio::time::Instant;
 
 use super::attempt::{Attempt, Here, Ran};
 use super::claim_guard::ClaimGuard;
-use super::client::{RETRY_BACKOFF_MS, TaskClient};
+use super::client::TaskClient;
 use super::run::{RunOptions, run};
 use super::status::{State, Status};
 use super::{Outcome, TaskError};
-use crate::engine::protocol::{Response, StateQuery, TasksResponse};
-use crate::executor::{sleep, timeout};
+use crate::engine::client::{Backoff, Priority, RequestError};
+use crate::engine::protocol::{AsOf, RequestBody, StateQuery, TasksQuery, TasksResponse};
+use crate::executor::timeout;
 
 /// How long a status query may take. If the leader exceeds it, the node falls back to a stale read.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// How long a stale read that has found no success is not repeated. Without a quorum, only another
+/// voter could give a different response.
+const STALE_READ_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The advice appended to the message of a failed task.
 const REMEDY: &str = "fix the cause, then reset the task";
@@ -104,14 +109,20 @@ where
     // Reuse one claim ID until an action starts, because a claim may commit although its response
     // is lost.
     let mut guard = ClaimGuard::new(client);
-    let mut has_logged_wait = false;
+    let network = client.backend.subscription().network();
+    let (mut backoff, mut waiter, mut stale_read_at) = (Backoff::AFTER_TIMEOUT, None, None);
+    client.check()?;
     let result = loop {
-        if has_succeeded(client).await {
-            return Ok(());
-        }
+        let priority = match has_succeeded(client).await {
+            Ok(true) => return Ok(()),
+            Ok(false) => Priority::Begun,
+            Err(RequestError::Overloaded) => return Err(TaskError::Busy.into()),
+            Err(_) if has_succeeded_stale(client, &mut stale_read_at).await => return Ok(()),
+            Err(_) => Priority::of_waiting_call(),
+        };
         let remaining = deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()));
         options.timeout = remaining;
-        let result = run(client, &mut options, &mut guard, &mut action).await;
+        let result = run(client, &mut options, priority, &mut guard, &mut action).await;
         match &result {
             // No action was started, so retry. The voters of a new service may still be starting.
             Err(TaskError::Offline | TaskError::InDoubt(_)) => {}
@@ -120,15 +131,13 @@ where
                 if is_pending(here) && !has_timed_out() && !options.is_single_attempt => {}
             _ => break result,
         }
-        if remaining == Some(Duration::ZERO) || client.backend.subscription().network().is_refused()
-        {
+        if remaining == Some(Duration::ZERO) || network.is_refused() {
             break result;
         }
-        if !std::mem::replace(&mut has_logged_wait, true) {
-            let reason = client.backend.subscription().network().status().reason();
-            tracing::warn!(task = client.name, reason, "waiting for a quorum");
-        }
-        sleep(Duration::from_millis(RETRY_BACKOFF_MS)).await;
+        waiter.get_or_insert_with(|| network.join_waiters());
+        let remaining = deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()));
+        let backoff = network.back_off(&mut backoff);
+        let _ = timeout(remaining.unwrap_or(Duration::MAX), backoff).await;
     };
     match result.map_err(|error| guard.hand_over_if_in_doubt(error))? {
         // The node can no longer record the success, so other replicas would see an abandoned task.
@@ -148,40 +157,50 @@ fn is_pending<T, E>(here: &Here<T, E>) -> bool {
     status.is_some_and(|status| status.state == State::Pending)
 }
 
-/// Checks with the leader whether the task has succeeded, falling back to a stale read.
-async fn has_succeeded(client: &TaskClient) -> bool {
-    match timeout(STATUS_TIMEOUT, client.status()).await {
-        Ok(Ok(status)) => status.is_some_and(|status| status.state == State::Succeeded),
-        _ => {
-            let succeeded = has_succeeded_stale(client).await;
-            if succeeded {
-                let name = &client.name;
-                tracing::info!(
-                    name,
-                    "no majority is reachable, but the task had already succeeded"
-                );
-            }
-            succeeded
-        }
-    }
+/// Checks with the leader whether the task has succeeded.
+async fn has_succeeded(client: &TaskClient) -> Result<bool, RequestError> {
+    let subscription = client.backend.subscription();
+    let (group, task) = (subscription.group(), client.name.clone());
+    let query = TasksQuery::Get { task };
+    let body = RequestBody::Tasks { group, query };
+    let request = subscription.request_until(body, Instant::now() + STATUS_TIMEOUT);
+    let TasksResponse::Task { version, observed } =
+        Priority::of_waiting_call().scope(request).await?
+    else {
+        return Err(RequestError::Offline);
+    };
+    subscription.observe_version(version, None);
+    Ok(observed.is_some_and(|observed| client.status_of(&observed).state == State::Succeeded))
 }
 
 /// Checks for a success without the leader, in the state of this node or of a reachable voter.
-async fn has_succeeded_stale(client: &TaskClient) -> bool {
+/// `read_at` is when such a read last got a response.
+async fn has_succeeded_stale(client: &TaskClient, read_at: &mut Option<Instant>) -> bool {
     let subscription = client.backend.subscription();
-    let group = subscription.group();
-    let name = client.name.clone();
-    let request = subscription.read_monotonic(StateQuery::Task { group, name });
-    match timeout(STATUS_TIMEOUT, request).await {
-        Ok(Ok(Response::Tasks(TasksResponse::Task {
-            observed: Some(observed),
-            ..
-        }))) => {
-            let is_expired = observed
-                .task
-                .is_expired(subscription.network().clock().now_ms());
-            !is_expired && client.status_of(&observed).state == State::Succeeded
-        }
-        _ => false,
+    // A voter reads its own state, which costs little.
+    let is_voter = subscription.network().client().is_voter();
+    if !is_voter && read_at.is_some_and(|at| at.elapsed() < STALE_READ_INTERVAL) {
+        return false;
     }
+    let (group, name) = (subscription.group(), client.name.clone());
+    let body = RequestBody::Read {
+        as_of: AsOf::AtLeast(subscription.view().cached_version()),
+        query: StateQuery::Task { group, name },
+    };
+    let request = subscription.request_until(body, Instant::now() + STATUS_TIMEOUT);
+    let Ok(TasksResponse::Task { observed, .. }) = request.await else {
+        return false;
+    };
+    *read_at = Some(Instant::now());
+    let now_ms = subscription.network().clock().now_ms();
+    let observed = observed.filter(|observed| !observed.task.is_expired(now_ms));
+    let has_succeeded = observed.is_some_and(|it| client.status_of(&it).state == State::Succeeded);
+    if has_succeeded {
+        let name = &client.name;
+        tracing::info!(
+            name,
+            "no majority is reachable, but the task had already succeeded"
+        );
+    }
+    has_succeeded
 }

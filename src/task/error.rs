@@ -55,8 +55,10 @@ pub enum TaskError {
          reset or delete the task"
     )]
     NotAbandoned(Box<Status>),
-    /// Every retry conflicted with a concurrent change to the task. Nothing was changed.
-    #[error("too many concurrent changes to this task; try again")]
+    /// Every retry conflicted with a concurrent change to the task, or 100,000 calls wait for
+    /// admission on this node: see [`NetworkStatus::overload`](crate::NetworkStatus::overload).
+    /// Nothing was changed.
+    #[error("too many concurrent changes to this task, or this node is overloaded; try again")]
     Busy,
     /// The action panicked with this message. The attempt is recorded as failed if a quorum is
     /// reachable.
@@ -72,7 +74,7 @@ pub enum TaskError {
 
 debug_is_display!(TaskError);
 
-impl_from_request_error!(TaskError);
+impl_from_request_error!(TaskError, Busy);
 
 /// Converts a validation failure into `TaskError::Invalid`.
 pub(super) fn invalid(reason: &'static str) -> TaskError {

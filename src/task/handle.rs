@@ -11,6 +11,7 @@ use super::ensure::{EnsureError, ensure};
 use super::run::{PendingReset, RunOptions, run, single_attempt};
 use super::status::Status;
 use super::{ClaimId, Outcome, Policy, TaskError, Tasks};
+use crate::engine::client::Priority;
 use crate::engine::state_machine::task::{TaskSpec, TaskStep};
 
 /// A handle to a named task.
@@ -133,7 +134,8 @@ impl Task {
         E: fmt::Display,
     {
         let mut guard = ClaimGuard::new(&self.client);
-        let result = run(&self.client, &mut { self.options }, &mut guard, action).await;
+        let (mut options, priority) = (self.options, Priority::of_waiting_call());
+        let result = run(&self.client, &mut options, priority, &mut guard, action).await;
         result.map_err(|error| guard.hand_over_if_in_doubt(error))
     }
 

@@ -16,10 +16,12 @@ use super::claim_guard::ClaimGuard;
 use super::client::TaskClient;
 use super::status::{State, Status};
 use super::{ClaimId, Outcome, Policy, TaskError};
+use crate::engine::client::Priority;
 use crate::engine::server::HEARTBEAT_INTERVAL_MS;
 use crate::engine::state_machine::task::TaskStep;
 use crate::executor::timeout;
 use crate::id::Version;
+use crate::subscription::NameWatcher;
 
 /// How long the caller waits for an outcome to be recorded. Recording continues in the background
 /// afterwards.
@@ -79,10 +81,12 @@ pub(super) fn single_attempt<Fut>(
 }
 
 /// Claims the task and runs `action`, or waits for the process that does. On return, `guard` owns
-/// any claim that may have committed although no action was started for it.
+/// any claim that may have committed although no action was started for it. `priority` is that of
+/// the first request.
 pub(super) async fn run<T, E, F, Fut>(
     client: &TaskClient,
     options: &mut RunOptions,
+    mut priority: Priority,
     guard: &mut ClaimGuard<'_>,
     mut action: F,
 ) -> Result<Ran<T, E>, TaskError>
@@ -92,7 +96,8 @@ where
     E: fmt::Display,
 {
     client.check()?;
-    apply_pending_reset(client, &mut options.reset).await?;
+    let reset = apply_pending_reset(client, &mut options.reset);
+    priority.scope(reset).await?;
     // A deadline that overflows `Instant` counts as no deadline.
     let new_deadline = || {
         options
@@ -102,11 +107,11 @@ where
     let mut deadline = new_deadline();
     // The result of this process's last attempt, if the task will be retried.
     let mut last_result = None;
+    let mut watcher = NameWatcher::new(client.backend.subscription());
     loop {
-        // Subscribe before claiming, so that a change between the claim and the wait is not missed.
-        let mut versions = client.backend.subscription().view().versions();
-        versions.mark_unchanged();
-        let claimed = match guard.claim().await {
+        let known = client.known_version();
+        let claim = std::mem::replace(&mut priority, Priority::Begun).scope(guard.claim());
+        let claimed = match claim.await {
             // The claim committed, but its response was lost and the attempt has since expired.
             Err(TaskError::Superseded) => {
                 guard.hand_over();
@@ -129,7 +134,7 @@ where
                 deadline = new_deadline();
                 continue;
             }
-            Claimed::RetryAfter(delay) => match client.status().await {
+            Claimed::RetryAfter(delay) => match priority.scope(client.status()).await {
                 Ok(status) => (delay, status.map(Box::new)),
                 Err(error) => return last_result.unwrap_or(Err(error)),
             },
@@ -151,9 +156,10 @@ where
             }
             delay = delay.min(remaining);
         }
-        let changed = timeout(delay, versions.changed());
+        priority = Priority::of_waiting_call();
+        let changed = watcher.wait_for_change(&client.name, status.version.max(known), delay);
         // Whether the wait times out or not, the next iteration reads the task again.
-        if let Err(error) = client.backend.subscription().unless_down(changed).await {
+        if let Err(error) = changed.await {
             return last_result.unwrap_or(Err(error.into()));
         }
     }
@@ -177,7 +183,7 @@ where
         claim: attempt.claim(),
         heartbeats: Some(attempt.spawn_heartbeats()),
     };
-    let (action_result, outcome) = attempt.run(action).await;
+    let (action_result, outcome) = Priority::Begun.scope(attempt.run(action)).await;
     let status_rx = running.finish(outcome);
     let status = match timeout(RECORD_TIMEOUT, status_rx).await {
         Ok(Ok(status)) => status,

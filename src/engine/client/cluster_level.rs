@@ -1,10 +1,10 @@
 //! What this node knows about the cluster's feature level. The level never decreases, so a cached
 //! value is a lower bound.
 
-use std::sync::OnceLock;
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use super::{Client, FromResponse, RequestError};
@@ -20,30 +20,37 @@ const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(3);
 #[derive(Default)]
 pub(super) struct ClusterLevel {
     /// The highest level that a leader has reported.
-    reported: AtomicU32,
+    reported: watch::Sender<u32>,
     /// When this node first found the level too low.
     too_low_since: OnceLock<Instant>,
 }
 
 /// Returns a lower bound of the cluster's feature level.
 pub(crate) fn known_level(client: &Client) -> u32 {
-    let reported = client.level.reported.load(Ordering::Relaxed);
+    let reported = *client.level.reported.borrow();
     reported.max(client.links.required_level())
 }
 
 /// Returns whether the cluster has reached `level`, or an error if that is unknown at `deadline`.
 pub(crate) async fn has_level(
-    client: &Client,
+    client: &Arc<Client>,
     level: u32,
     deadline: Instant,
 ) -> Result<bool, RequestError> {
     boxed_in_runtime(async {
         while Instant::now() < deadline {
             let response = client.request(RequestBody::Members(MembersRequest::Levels), deadline);
-            let is_known = match response.await.and_then(Levels::from_response) {
+            let mut reported = client.level.reported.subscribe();
+            // The first response serves all the calls of a burst.
+            let response = tokio::select! {
+                biased;
+                _ = reported.wait_for(|reported| *reported >= level) => return Ok(true),
+                response = response => response,
+            };
+            let is_known = match response.and_then(Levels::from_response) {
                 Ok(levels) => {
-                    let reported = &client.level.reported;
-                    reported.fetch_max(levels.network, Ordering::Relaxed);
+                    let raise = |reported: &mut u32| *reported = levels.network.max(*reported);
+                    client.level.reported.send_modify(raise);
                     true
                 }
                 // A leader of the first release does not understand the request.

@@ -11,7 +11,8 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use tokio::time::{Instant, timeout_at};
 
-use super::{Client, PING_DELAY, RequestError, first_attempt_timeout};
+use super::hedge::PING_DELAY;
+use super::{Client, Permit, RequestError, first_attempt_timeout};
 use crate::engine::protocol::{HOPS_MAX, Request, RequestBody, Response};
 use crate::id::NodeId;
 use crate::sync::lock;
@@ -28,13 +29,14 @@ pub(super) struct FirstAttempt<'a> {
 pub(super) async fn write(
     client: &Client,
     body: &RequestBody,
-    deadline: Instant,
+    permit: &Permit,
 ) -> Result<Response, RequestError> {
+    let deadline = permit.deadline;
     // This is pending until a voter is linked and the split-brain guard has passed.
     let round = client.candidate_voters(body).now_or_never();
     let round = round.and_then(Result::ok).unwrap_or_default();
     let Some(&voter) = round.first() else {
-        return client.send(body, None, deadline).await;
+        return client.send(body, None, permit).await;
     };
     let sent_at = Instant::now();
     let attempt_deadline = deadline.min(sent_at + first_attempt_timeout(body));
@@ -43,6 +45,7 @@ pub(super) async fn write(
     let response = match timeout_at(deadline.min(sent_at + PING_DELAY), &mut in_flight).await {
         Ok(committed @ Response::Committed { leader, .. }) => {
             *lock(&client.leader) = Some(leader);
+            client.hedging.record_commit(voter);
             return Ok(committed);
         }
         Ok(other) => ready(other).boxed(),
@@ -53,5 +56,5 @@ pub(super) async fn write(
         sent_at,
         response,
     };
-    client.send(body, Some(attempt), deadline).await
+    client.send(body, Some(attempt), permit).await
 }

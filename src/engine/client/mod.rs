@@ -1,17 +1,21 @@
-//! The client that every node's handles use to propose, read and watch. It finds the leader,
-//! retries with exponential backoff and hedges requests to unresponsive voters. Retries are safe
-//! because commands are idempotent.
+//! The client that every node's handles use to propose, read and watch. It limits the requests in
+//! flight, finds the leader, retries with exponential backoff and hedges requests to unresponsive
+//! voters. Retries are safe because commands are idempotent.
 //!
 //! ```text
-//! Once, OnceMap, Tasks, Jobs -> Client -> the local server, on a voter
-//!                                      -> a remote voter, on an observer
+//! Once, OnceMap, Tasks, Jobs -> Client -> admission -> the local server, on a voter
+//!                                                   -> a remote voter, on an observer
 //! Subscriber -> Views -> View: the cached state of each key that has a handle
 //! ```
 //!
 //! Start reading at `Client::request`.
 
+mod admission;
+mod backoff;
 mod cluster_level;
+mod error;
 mod first_attempt;
+mod hedge;
 mod own_writes;
 mod pending_loads;
 mod probe;
@@ -28,10 +32,14 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use tokio::sync::{Notify, watch};
-use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
+pub(crate) use admission::{Permit, Priority};
+pub(crate) use backoff::Backoff;
 pub(crate) use cluster_level::{has_level, known_level};
+pub use error::RequestError;
+pub(crate) use error::impl_from_request_error;
 #[cfg(feature = "jobs")]
 pub(crate) use response::JobStepResponse;
 pub(crate) use response::{
@@ -40,18 +48,18 @@ pub(crate) use response::{
 };
 pub(crate) use type_conflicts::{TypeCheck, TypeChecks};
 pub(crate) use view::View;
-pub(crate) use views::{LEASE_UNWATCHABLE, ViewGuard};
+pub(crate) use views::{NAME_UNWATCHABLE, ViewGuard};
 
+use admission::{Admission, Lane};
 use cluster_level::ClusterLevel;
 use first_attempt::FirstAttempt;
-use pending_loads::PendingLoads;
+use hedge::Hedging;
 use subscriber::Subscriber;
 use view::ViewContext;
 use views::Views;
 
 use crate::engine::peer::{
-    Denied, FrameStream, Links, Permission, is_responsive, wait_for_voter_link,
-    wait_until_network_confirmed,
+    Denied, FrameStream, Links, Permission, wait_for_voter_link, wait_until_network_confirmed,
 };
 use crate::engine::protocol::{
     AsOf, HOPS_MAX, KeyState, MembersRequest, Request, RequestBody, Response, StateQuery,
@@ -67,15 +75,8 @@ use crate::id::{GroupId, NodeId};
 use crate::metrics::NodeMetrics;
 use crate::sync::lock;
 
-/// The initial backoff between rounds over all voters. It doubles each round, and a new connection
-/// cuts it short.
-const RETRY_BACKOFF: Duration = Duration::from_millis(20);
-const RETRY_BACKOFF_MAX: Duration = Duration::from_millis(160);
-
-/// How long to wait for a response before pinging the voter to check that it is alive.
-const PING_DELAY: Duration = Duration::from_millis(150);
-
-const PING_TIMEOUT: Duration = Duration::from_millis(250);
+/// The backoff between rounds over all voters. A new connection cuts it short.
+const ROUND_BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_millis(160));
 
 /// The timeout of a request's first attempt. It doubles after each attempt that runs into it, so
 /// that a slow cluster completes the request eventually.
@@ -86,7 +87,9 @@ const REFUSAL_BACKOFF: Duration = Duration::from_secs(1);
 
 pub struct Client {
     links: Arc<Links>,
+    admission: Arc<Admission>,
     requests: Arc<RequestQueue>,
+    hedging: Hedging,
     /// The local server, if this node is a voter.
     server: Option<Arc<Server>>,
     views: Arc<Views>,
@@ -110,14 +113,17 @@ impl Client {
         let (is_connected_tx, is_connected) = watch::channel(false);
         let (can_write_tx, can_write) = watch::channel(false);
         let requests = server.as_ref().map(|server| server.requests().clone());
+        let admission = Admission::new(links.clone(), metrics.clone());
         let client = Arc::new(Self {
+            hedging: Hedging::new(links.clone()),
             requests: requests.unwrap_or_else(|| RequestQueue::new(links.clone())),
             views: Views::new(ViewContext {
                 server: server.clone(),
                 shutdown: links.shutdown_token().clone(),
-                wake_subscriber: Notify::new(),
-                pending_loads: PendingLoads::default(),
+                admission: Some(admission.clone()),
+                ..ViewContext::default()
             }),
+            admission,
             links,
             server,
             leader: Mutex::default(),
@@ -130,6 +136,7 @@ impl Client {
         let subscriber = Subscriber {
             client: client.clone(),
             is_connected: is_connected_tx,
+            failed_rounds: 0,
         };
         let probing = probe::run_write_probe(client.clone(), is_connected, can_write_tx);
         (client, async {
@@ -158,10 +165,38 @@ impl Client {
 
     /// Commits a command.
     pub async fn propose(
-        &self,
+        self: &Arc<Self>,
         group: GroupId,
         op: Op,
         deadline: Instant,
+    ) -> Result<Response, RequestError> {
+        let (priority, client) = (Priority::of_op(&op), self.clone());
+        let send = move |permit| async move { client.propose_admitted(group, op, permit).await };
+        self.admit_command(priority, deadline, send).await?
+    }
+
+    /// Runs `send` once a command is admitted, for a caller that cannot build its command earlier.
+    /// An error means that `send` was not called, unless the node has shut down.
+    pub(crate) async fn admit_command<T, F>(
+        &self,
+        priority: Priority,
+        deadline: Instant,
+        send: impl FnOnce(Permit) -> F + Send + 'static,
+    ) -> Result<T, RequestError>
+    where
+        T: Send + 'static,
+        F: Future<Output = T> + Send + 'static,
+    {
+        let admitted = self.admission.run(Lane::Commit, priority, deadline, send);
+        in_runtime(pin!(admitted)).await
+    }
+
+    /// Commits a command that has been admitted.
+    pub(crate) async fn propose_admitted(
+        &self,
+        group: GroupId,
+        op: Op,
+        mut permit: Permit,
     ) -> Result<Response, RequestError> {
         self.metrics.proposals.increment();
         let mut command = Command { group, op };
@@ -170,7 +205,8 @@ impl Client {
             command = level::downgrade(command, self.min_voter_level());
         }
         tracing::debug!(?group, %command, "proposed");
-        let response = in_runtime(pin!(self.commit(&command, deadline))).await;
+        let response = self.commit(&command, &permit).await;
+        permit.record(&response);
         match &response {
             Ok(response) => {
                 self.metrics.proposals_committed.increment();
@@ -179,13 +215,15 @@ impl Client {
                     tracing::debug!(?group, %version, %command, %leader, "committed");
                 }
             }
+            Err(_) if permit.is_abandoned() => {}
             Err(_) => self.metrics.proposals_unconfirmed.increment(),
         }
         response
     }
 
     /// Commits a command. Slot writes need nothing from the leader's state and have fast paths.
-    async fn commit(&self, command: &Command, deadline: Instant) -> Result<Response, RequestError> {
+    async fn commit(&self, command: &Command, permit: &Permit) -> Result<Response, RequestError> {
+        let deadline = permit.deadline;
         let bytes = command.encode();
         let is_slot_write = command.op.is_slot_write();
         if is_slot_write && let Some(server) = &self.server {
@@ -204,9 +242,9 @@ impl Client {
         let body = RequestBody::Commit(bytes);
         self.authorize(&body, Some(command))?;
         if is_slot_write && self.server.is_none() {
-            first_attempt::write(self, &body, deadline).await
+            first_attempt::write(self, &body, permit).await
         } else {
-            self.send(&body, None, deadline).await
+            self.send(&body, None, permit).await
         }
     }
 
@@ -224,7 +262,7 @@ impl Client {
 
     /// Reads the state with the consistency that `as_of` requires.
     pub async fn read(
-        &self,
+        self: &Arc<Self>,
         as_of: AsOf,
         query: StateQuery,
         deadline: Instant,
@@ -235,7 +273,7 @@ impl Client {
 
     /// Sends a request, retrying until a voter serves it or the deadline passes.
     pub async fn request(
-        &self,
+        self: &Arc<Self>,
         body: RequestBody,
         deadline: Instant,
     ) -> Result<Response, RequestError> {
@@ -243,7 +281,48 @@ impl Client {
         let scope = self.links.access().scope();
         let command = scope.and_then(|_| body.validate().ok()?);
         self.authorize(&body, command.as_ref())?;
-        self.send(&body, None, deadline).await
+        let Some(lane) = self.lane_of(&body) else {
+            return self.send_until(&body, None, deadline, || false).await;
+        };
+        let (priority, client) = (Priority::of_query(&body), self.clone());
+        let send = move |mut permit: Permit| async move {
+            let response = client.send(&body, None, &permit).await;
+            permit.record(&response);
+            response
+        };
+        in_runtime(pin!(self.admission.run(lane, priority, deadline, send))).await?
+    }
+
+    /// Returns the lane in which a request needs admission, if it does.
+    fn lane_of(&self, body: &RequestBody) -> Option<Lane> {
+        let is_leader = |server: &Arc<Server>| server.raft().is_some_and(|raft| raft.is_leader());
+        match body {
+            RequestBody::Commit(_) => Some(Lane::Commit),
+            RequestBody::Members(MembersRequest::Levels) => Some(Lane::Remote),
+            // Probes and operators must get through, and make few requests.
+            RequestBody::ReadIndex | RequestBody::Clock | RequestBody::Members(_) => None,
+            // A read of this voter's own state costs no other node anything. It waits only as a
+            // step of a call that goes on to commit.
+            RequestBody::Read { .. } if self.is_voter() && Priority::scoped().is_none() => None,
+            RequestBody::Read { as_of, .. } if *as_of != AsOf::Now => Some(Lane::Stale),
+            RequestBody::Read { .. } if self.is_voter() => Some(Lane::Local),
+            _ if self.server.as_ref().is_some_and(is_leader) => Some(Lane::Local),
+            _ => Some(Lane::Remote),
+        }
+    }
+
+    pub(crate) fn is_voter(&self) -> bool {
+        self.server.is_some()
+    }
+
+    /// Describes this node's overload, if calls wait long for admission or are refused.
+    pub(crate) fn overload(&self) -> Option<String> {
+        self.admission.overload()
+    }
+
+    #[cfg(test)]
+    pub(crate) fn set_queued_max(&self, queued_max: usize) {
+        self.admission.set_queued_max(queued_max);
     }
 
     /// Checks that this node's ticket, if it has one, permits writing to a cell or map.
@@ -260,15 +339,27 @@ impl Client {
         }
     }
 
-    /// Like `request`, for an authorized request whose `first` attempt may have begun.
-    async fn send(
+    /// Sends an authorized and admitted request, whose `first` attempt may have begun.
+    fn send<'a>(
+        &'a self,
+        body: &'a RequestBody,
+        first: Option<FirstAttempt<'a>>,
+        permit: &'a Permit,
+    ) -> impl Future<Output = Result<Response, RequestError>> {
+        self.send_until(body, first, permit.deadline, || permit.is_abandoned())
+    }
+
+    async fn send_until(
         &self,
         body: &RequestBody,
         first: Option<FirstAttempt<'_>>,
         deadline: Instant,
+        is_abandoned: impl Fn() -> bool + Send,
     ) -> Result<Response, RequestError> {
-        let response =
-            async { timeout_at(deadline, self.request_with_retry(body, first, deadline)).await };
+        let response = async {
+            let retrying = self.request_with_retry(body, first, deadline, is_abandoned);
+            timeout_at(deadline, retrying).await
+        };
         boxed_in_runtime(response)
             .await
             .unwrap_or(Err(RequestError::Offline))
@@ -287,16 +378,17 @@ impl Client {
 
     /// Tries the voters in rounds. If one is unresponsive, the request is hedged to the next while
     /// the first stays in flight. Every attempt carries the same command, which takes effect at
-    /// most once.
+    /// most once. No attempt starts once the caller has abandoned the request.
     async fn request_with_retry(
         &self,
         body: &RequestBody,
         first: Option<FirstAttempt<'_>>,
         deadline: Instant,
+        is_abandoned: impl Fn() -> bool,
     ) -> Result<Response, RequestError> {
         let mut in_flight = FuturesUnordered::new();
         let mut pending_voters = BTreeSet::new();
-        let mut backoff = RETRY_BACKOFF;
+        let mut backoff = ROUND_BACKOFF;
         let mut attempt_timeout = first_attempt_timeout(body);
         let (round, mut begun) = match first {
             Some(attempt) => (attempt.round, Some((attempt.sent_at, attempt.response))),
@@ -304,6 +396,9 @@ impl Client {
         };
         let mut round = round.into_iter();
         loop {
+            if begun.is_none() && is_abandoned() {
+                return Err(RequestError::Offline);
+            }
             // Skip voters that still have an attempt in flight. `None` ends the round.
             let next = round.find(|voter| pending_voters.insert(*voter));
             let (sent_at, pending) = begun.take().unzip();
@@ -319,19 +414,21 @@ impl Client {
             }));
             let next_attempt_due = async {
                 match next {
-                    Some(voter) => self.wait_for_hedge(voter, body, sent_at).await,
-                    None => self.wait_for_next_round(body, backoff).await,
+                    Some(voter) => self.hedging.wait(voter, body, sent_at).await,
+                    None => {
+                        let delay = backoff.next(&self.links);
+                        self.wait_for_next_round(body, delay).await;
+                    }
                 }
             };
-            let response = tokio::select! {
+            let (voter, response) = tokio::select! {
                 Some((voter, response, exceeded_timeout)) = in_flight.next() => {
                     pending_voters.remove(&voter);
                     attempt_timeout = attempt_timeout.max(2 * exceeded_timeout.unwrap_or_default());
-                    response
+                    (voter, response)
                 }
                 () = next_attempt_due => {
                     if next.is_none() {
-                        backoff = (2 * backoff).min(RETRY_BACKOFF_MAX);
                         round = self.candidate_voters(body).await?.into_iter();
                     }
                     continue;
@@ -340,7 +437,7 @@ impl Client {
             match response {
                 Response::Redirect { leader } => *lock(&self.leader) = leader,
                 Response::Indeterminate => {
-                    backoff = RETRY_BACKOFF;
+                    backoff = ROUND_BACKOFF;
                     // The leader may have changed. End this round, whose next voter may be the dead
                     // leader.
                     if self.forwards_to_leader(body) {
@@ -354,6 +451,9 @@ impl Client {
                 response => {
                     if let Response::Committed { leader, .. } = &response {
                         *lock(&self.leader) = Some(*leader);
+                    }
+                    if let RequestBody::Commit(_) = body {
+                        self.hedging.record_commit(voter);
                     }
                     // Split-brain guard: an observer trusts no response until its cluster is
                     // confirmed.
@@ -428,20 +528,6 @@ impl Client {
             voters.insert(0, local_id);
         }
         Ok(voters)
-    }
-
-    /// Waits until the request should be hedged to another voter. A failed ping hedges early,
-    /// because QUIC is slow to detect a killed voter. A voter that is merely busy gets longer,
-    /// because hedging would only add load on the same leader.
-    async fn wait_for_hedge(&self, voter: NodeId, body: &RequestBody, sent_at: Instant) {
-        if voter != self.links.local_id() {
-            sleep_until(sent_at + PING_DELAY + body.transfer_time()).await;
-            let ping = timeout(PING_TIMEOUT, Box::pin(is_responsive(&self.links, voter))).await;
-            if !matches!(ping, Ok(true)) {
-                return;
-            }
-        }
-        sleep(ATTEMPT_TIMEOUT).await;
     }
 
     async fn send_to_voter(
@@ -541,34 +627,6 @@ async fn response_by(deadline: Instant, response: impl Future<Output = Response>
     let response = timeout_at(deadline, response).await;
     response.unwrap_or(Response::Indeterminate)
 }
-
-/// The reason why a request got no response.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum RequestError {
-    /// No voter confirmed the request in time. A command may still commit later.
-    Offline,
-    /// This node's ticket does not permit the request. Nothing was sent.
-    Denied(Denied),
-    /// This node has been shut down. The client's callers detect this, not the client itself.
-    NetworkDown,
-}
-
-/// Implements `From<RequestError>` for a public error type that has variants of the same names.
-macro_rules! impl_from_request_error {
-    ($error:ty) => {
-        #[doc(hidden)]
-        impl From<$crate::engine::client::RequestError> for $error {
-            fn from(error: $crate::engine::client::RequestError) -> Self {
-                match error {
-                    $crate::engine::client::RequestError::Offline => Self::Offline,
-                    $crate::engine::client::RequestError::Denied(denied) => Self::Denied(denied),
-                    $crate::engine::client::RequestError::NetworkDown => Self::NetworkDown,
-                }
-            }
-        }
-    };
-}
-pub(crate) use impl_from_request_error;
 
 #[cfg(test)]
 mod tests {

@@ -1,49 +1,95 @@
-//! Coordinates waiting for views whose initial state must be loaded from disk. The load runs on
-//! another thread, so that a stalled disk cannot hang the application.
+//! Loads the initial state of views from disk. A few blocking threads share one queue of loads, so
+//! that a stalled disk cannot hang the application and a burst of handles cannot take every thread.
 
+use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Condvar, Mutex};
+use std::sync::{Arc, Condvar, Mutex};
 use std::time::Duration;
 
 use tokio::sync::Notify;
 
+use crate::engine::raft::BlockingPool;
 use crate::sync::lock;
 
 /// How long a synchronous call waits for a load. After that it proceeds as if the key were empty.
 const LOAD_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Wakes the synchronous and asynchronous waiters of all of a node's views.
+const THREADS_MAX: usize = 4;
+
+type Load = Box<dyn FnOnce() + Send>;
+
+/// Whether a view's load is in progress.
+#[derive(Default)]
+pub(super) struct LoadFlag {
+    is_set: AtomicBool,
+    cleared: Notify,
+}
+
+impl LoadFlag {
+    pub(super) fn set(&self) {
+        self.is_set.store(true, Ordering::Release);
+    }
+
+    pub(super) fn is_set(&self) -> bool {
+        self.is_set.load(Ordering::Acquire)
+    }
+
+    /// Waits until the flag is cleared.
+    pub(super) async fn wait(&self) {
+        let cleared = self.cleared.notified();
+        if self.is_set() {
+            cleared.await;
+        }
+    }
+}
+
 #[derive(Default)]
 pub(super) struct PendingLoads {
+    queue: Mutex<LoadQueue>,
     /// Set when a wait has timed out and no load has finished since. Later callers then skip the
     /// wait.
     is_stalled: AtomicBool,
     lock: Mutex<()>,
     condvar: Condvar,
-    notify: Notify,
+}
+
+#[derive(Default)]
+struct LoadQueue {
+    loads: VecDeque<Load>,
+    threads: usize,
 }
 
 impl PendingLoads {
-    /// Blocks the thread until `is_loading` is cleared, for up to `LOAD_TIMEOUT`.
-    pub(super) fn wait_blocking(&self, is_loading: &AtomicBool) {
-        if self.is_stalled.load(Ordering::Relaxed) {
-            return;
-        }
-        let is_loading = |(): &mut ()| is_loading.load(Ordering::Acquire);
-        let waited = (self.condvar).wait_timeout_while(lock(&self.lock), LOAD_TIMEOUT, is_loading);
-        if waited.is_ok_and(|(_, result)| result.timed_out()) {
-            self.is_stalled.store(true, Ordering::Relaxed);
+    /// Runs `load` in the background, or drops it if the node has stopped. This needs no task on the
+    /// node's thread, which may itself be waiting for a load.
+    pub(super) fn push(self: &Arc<Self>, blocking: &BlockingPool, load: Load) {
+        let mut queue = lock(&self.queue);
+        queue.loads.push_back(load);
+        if queue.threads < THREADS_MAX {
+            queue.threads += 1;
+            drop(queue);
+            let worker = Worker(Some(self.clone()));
+            blocking.spawn(move || worker.run());
         }
     }
 
-    /// Waits until `is_loading` is cleared.
-    pub(super) async fn wait(&self, is_loading: &AtomicBool) {
-        loop {
-            let notified = self.notify.notified();
-            if !is_loading.load(Ordering::Acquire) {
-                return;
-            }
-            notified.await;
+    /// Returns the next load. If there is none, the calling thread stops counting.
+    fn next(&self) -> Option<Load> {
+        let mut queue = lock(&self.queue);
+        let load = queue.loads.pop_front();
+        queue.threads -= usize::from(load.is_none());
+        load
+    }
+
+    /// Blocks the thread until `is_loading` is cleared, for up to `LOAD_TIMEOUT`.
+    pub(super) fn wait_blocking(&self, is_loading: &LoadFlag) {
+        if self.is_stalled.load(Ordering::Relaxed) {
+            return;
+        }
+        let is_loading = |(): &mut ()| is_loading.is_set();
+        let waited = (self.condvar).wait_timeout_while(lock(&self.lock), LOAD_TIMEOUT, is_loading);
+        if waited.is_ok_and(|(_, result)| result.timed_out()) {
+            self.is_stalled.store(true, Ordering::Relaxed);
         }
     }
 
@@ -52,27 +98,49 @@ impl PendingLoads {
         self.is_stalled.load(Ordering::Relaxed)
     }
 
-    pub(super) fn finish(&self, is_loading: &AtomicBool) {
+    pub(super) fn finish(&self, is_loading: &LoadFlag) {
         // Clear the flag under the lock, so that a blocking waiter cannot miss the notification.
         let guard = lock(&self.lock);
-        is_loading.store(false, Ordering::Release);
+        is_loading.is_set.store(false, Ordering::Release);
         drop(guard);
         self.is_stalled.store(false, Ordering::Relaxed);
         self.condvar.notify_all();
-        self.notify.notify_waiters();
+        is_loading.cleared.notify_waiters();
+    }
+}
+
+/// One of the threads. If it never runs, it drops the queued loads, which releases their waiters.
+struct Worker(Option<Arc<PendingLoads>>);
+
+impl Worker {
+    fn run(mut self) {
+        while let Some(load) = self.0.as_ref().and_then(|loads| loads.next()) {
+            load();
+        }
+        self.0 = None;
+    }
+}
+
+impl Drop for Worker {
+    fn drop(&mut self) {
+        while self.0.as_ref().and_then(|loads| loads.next()).is_some() {}
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::sync::mpsc;
+
+    use tokio::runtime::Handle;
+
     use super::*;
 
     #[test]
     fn only_first_caller_waits_for_stalled_disk() {
         let (loads, first, second) = Default::default();
-        let (loads, first, second): (PendingLoads, AtomicBool, AtomicBool) = (loads, first, second);
-        first.store(true, Ordering::Relaxed);
-        second.store(true, Ordering::Relaxed);
+        let (loads, first, second): (PendingLoads, LoadFlag, LoadFlag) = (loads, first, second);
+        first.set();
+        second.set();
         loads.wait_blocking(&first);
         assert!(loads.is_stalled.load(Ordering::Relaxed));
         (0..1_000).for_each(|_| loads.wait_blocking(&first));
@@ -84,6 +152,28 @@ mod tests {
             waiting.join().unwrap();
         });
         assert!(!loads.is_stalled.load(Ordering::Relaxed));
-        futures::executor::block_on(loads.wait(&second));
+        futures::executor::block_on(second.wait());
+    }
+
+    #[tokio::test]
+    async fn burst_of_loads_on_a_stalled_disk_takes_few_threads() {
+        let blocking = BlockingPool::new(Handle::current(), Handle::current());
+        let (loads, disk) = (Arc::<PendingLoads>::default(), Arc::new(Mutex::new(())));
+        let stall = lock(&disk);
+        let (tx, rx) = mpsc::channel();
+        for _ in 0..100 {
+            let (disk, tx) = (disk.clone(), tx.clone());
+            let load = move || {
+                drop(lock(&disk));
+                tx.send(std::thread::current().id()).unwrap();
+            };
+            loads.push(&blocking, Box::new(load));
+        }
+        drop((stall, tx));
+        let mut threads: Vec<_> = rx.iter().map(|id| format!("{id:?}")).collect();
+        assert_eq!(threads.len(), 100);
+        threads.sort();
+        threads.dedup();
+        assert!(threads.len() <= THREADS_MAX, "{threads:?}");
     }
 }

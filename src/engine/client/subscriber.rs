@@ -15,7 +15,7 @@ use crate::engine::peer::{
 };
 use crate::engine::protocol::{FRAME_KEYS_MAX, WatchRequest, WatchUpdate};
 use crate::engine::raft::StreamKind;
-use crate::engine::server::WatchSession;
+use crate::engine::server::{Server, WatchSession};
 use crate::engine::state_machine::WatchKey;
 use crate::id::NodeId;
 use crate::sync::lock;
@@ -25,6 +25,11 @@ const RECONNECT_BACKOFF: Duration = Duration::from_millis(50);
 
 /// How long to stay with a voter that has no leader. It is longer than a normal election.
 const FAILOVER_TIMEOUT: Duration = Duration::from_millis(1_000);
+
+/// Moving to another voter subscribes to all keys again. Once every voter has been tried in vain,
+/// the timeout therefore grows by this much for each key, up to the maximum.
+const FAILOVER_TIMEOUT_PER_KEY: Duration = Duration::from_millis(1);
+const FAILOVER_TIMEOUT_MAX: Duration = Duration::from_secs(8);
 
 /// The minimum interval between subscription changes. A handle that is opened and dropped within it
 /// costs the voters nothing.
@@ -38,6 +43,8 @@ pub(super) struct Subscriber {
     pub(super) client: Arc<Client>,
     /// Whether the current source has a leader and reaches a quorum.
     pub(super) is_connected: watch::Sender<bool>,
+    /// The rounds over all voters that have ended since a source was last usable.
+    pub(super) failed_rounds: u32,
 }
 
 /// The source of watch updates.
@@ -89,7 +96,7 @@ impl Source {
 
 impl Subscriber {
     /// Subscribes to one source after another for the lifetime of the node.
-    pub(super) async fn run(self) {
+    pub(super) async fn run(mut self) {
         loop {
             if let Some(server) = &self.client.server {
                 self.subscribe(Source::Local(WatchSession::new(server.clone(), None)))
@@ -108,6 +115,7 @@ impl Subscriber {
                     self.subscribe(Source::Remote(stream)).await;
                 }
             }
+            self.failed_rounds = self.failed_rounds.saturating_add(1);
             let mut links = self.client.links.changes();
             // A new connection may lead to a voter that can reach a quorum.
             let _ = tokio::time::timeout(RECONNECT_BACKOFF, links.changed()).await;
@@ -124,15 +132,16 @@ impl Subscriber {
     }
 
     /// Subscribes to one source until it ends or stays without a leader for too long.
-    async fn subscribe(&self, mut source: Source) {
+    async fn subscribe(&mut self, mut source: Source) {
         let keys = self.client.views.reset_subscriptions();
         type_conflicts::check_empty_cells(&self.client, &keys);
+        let key_count = u32::try_from(keys.len()).unwrap_or(u32::MAX);
         if source
             .update_subscriptions(keys, Vec::new())
             .await
             .is_some()
         {
-            self.receive_updates(&mut source).await;
+            self.receive_updates(&mut source, key_count).await;
         }
         if let Source::Remote(..) = source {
             self.client.views.set_all_offline();
@@ -142,13 +151,14 @@ impl Subscriber {
 
     /// Applies the source's updates to the views and sends it subscription changes. Returns when
     /// the source ends or another one should be used.
-    async fn receive_updates(&self, source: &mut Source) -> Option<()> {
+    async fn receive_updates(&mut self, source: &mut Source, key_count: u32) -> Option<()> {
         let mut failover_at = None;
         let mut has_warned = false;
         let mut resubscribe_at = None;
         let mut next_change_at = Instant::now();
         let is_local = matches!(source, Source::Local(..));
-        let local_recovered = self.wait_for_local_server(!is_local);
+        let local_recovered =
+            wait_for_local_server(self.client.server.clone().filter(|_| !is_local));
         tokio::pin!(local_recovered);
         loop {
             let sleep_until_set = async |at: Option<Instant>| match at {
@@ -170,7 +180,11 @@ impl Subscriber {
                     // A local source is usable as long as it reaches the leader, even without a
                     // quorum.
                     let is_usable = is_connected || (is_local && update.leader.is_some());
-                    let deadline = failover_at.unwrap_or_else(|| Instant::now() + FAILOVER_TIMEOUT);
+                    if is_usable {
+                        self.failed_rounds = 0;
+                    }
+                    let timeout = self.failover_timeout(key_count);
+                    let deadline = failover_at.unwrap_or_else(|| Instant::now() + timeout);
                     failover_at = (!is_usable).then_some(deadline);
                     if update.refused > 0 {
                         resubscribe_at = resubscribe_at.or(Some(Instant::now() + RESUBSCRIBE_BACKOFF));
@@ -214,12 +228,17 @@ impl Subscriber {
         Some(())
     }
 
-    /// Waits until the local server has caught up again. Never returns on an observer or for a
-    /// local source.
-    async fn wait_for_local_server(&self, is_remote: bool) {
-        match self.client.server.as_ref().filter(|_| is_remote) {
-            Some(server) => server.wait_until_caught_up().await,
-            None => std::future::pending().await,
-        }
+    fn failover_timeout(&self, key_count: u32) -> Duration {
+        // The first round may have begun at its last voter.
+        let keys = if self.failed_rounds > 1 { key_count } else { 0 };
+        (FAILOVER_TIMEOUT + keys * FAILOVER_TIMEOUT_PER_KEY).min(FAILOVER_TIMEOUT_MAX)
+    }
+}
+
+/// Waits until the local server has caught up again. Never returns without one.
+async fn wait_for_local_server(server: Option<Arc<Server>>) {
+    match server {
+        Some(server) => server.wait_until_caught_up().await,
+        None => std::future::pending().await,
     }
 }

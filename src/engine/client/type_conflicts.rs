@@ -57,7 +57,7 @@ pub(super) fn check_empty_cells(client: &Arc<Client>, keys: &[WatchKey]) {
     });
 }
 
-async fn check_empty_cell(client: &Client, view: &View) {
+async fn check_empty_cell(client: &Arc<Client>, view: &View) {
     let Some(name) = view.name.as_ref().filter(|_| view.record().is_none()) else {
         return;
     };
@@ -155,7 +155,7 @@ async fn run_checks(client: Arc<Client>, shutdown: CancellationToken) {
     }
 }
 
-async fn run_check(client: &Client, check: TypeCheck) {
+async fn run_check(client: &Arc<Client>, check: TypeCheck) {
     let deadline = Instant::now() + QUORUM_TIMEOUT;
     match check {
         TypeCheck::Cell(name, version) => {
@@ -211,7 +211,7 @@ fn type_slot(store_id: &StoreId, is_expiring: bool) -> SlotKey {
 }
 
 /// Warns if the store ID was first written as the other kind of map.
-async fn check_map_kind(client: &Client, store_id: &StoreId, kind: GroupKind) {
+async fn check_map_kind(client: &Arc<Client>, store_id: &StoreId, kind: GroupKind) {
     let first_written_at = async |is_expiring| {
         let key = WatchKey::new(GroupId::map_types(), type_slot(store_id, is_expiring));
         let (as_of, deadline) = (

@@ -1,17 +1,20 @@
 //! This node's cached state of one watch key, with notifications for those who wait on it.
 
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Once, OnceLock, Weak};
 
 use tokio::sync::{Mutex, Notify, watch};
 use tokio_util::sync::CancellationToken;
 
-use super::pending_loads::PendingLoads;
+use super::admission::Admission;
+use super::pending_loads::{LoadFlag, PendingLoads};
 use crate::engine::peer::Denied;
 use crate::engine::protocol::KeyState;
 use crate::engine::server::Server;
 use crate::engine::state_machine::{CellName, Record, WatchKey};
 use crate::id::Version;
+use crate::sync::lock;
 
 /// State shared by all views of a node.
 #[derive(Default)]
@@ -22,7 +25,10 @@ pub(crate) struct ViewContext {
     pub(super) shutdown: CancellationToken,
     /// Wakes this node's `Subscriber`.
     pub(super) wake_subscriber: Notify,
-    pub(super) pending_loads: PendingLoads,
+    /// The keys that have become awaited since the subscriber last checked.
+    pub(super) newly_awaited: std::sync::Mutex<BTreeSet<WatchKey>>,
+    pub(super) pending_loads: Arc<PendingLoads>,
+    pub(super) admission: Option<Arc<Admission>>,
 }
 
 /// The cached state of one key.
@@ -37,7 +43,7 @@ pub struct View {
     this: Weak<Self>,
     initial_load: Once,
     /// Whether another thread is still loading the initial state from disk.
-    is_loading: AtomicBool,
+    is_loading: LoadFlag,
     record: OnceLock<Arc<Record>>,
     version: watch::Sender<Version>,
     online: watch::Sender<bool>,
@@ -67,7 +73,7 @@ impl View {
             name,
             context,
             initial_load: Once::new(),
-            is_loading: AtomicBool::new(false),
+            is_loading: LoadFlag::default(),
             record: OnceLock::new(),
             version: watch::Sender::new(Version::ZERO),
             online: watch::Sender::new(false),
@@ -84,7 +90,7 @@ impl View {
     pub(crate) fn load_blocking(&self) {
         self.initial_load.call_once(|| self.start_load());
         // An online view has already received everything that the disk could add.
-        if self.is_loading.load(Ordering::Acquire) && !self.is_online() {
+        if self.is_loading.is_set() && !self.is_online() {
             self.context.pending_loads.wait_blocking(&self.is_loading);
         }
     }
@@ -93,7 +99,7 @@ impl View {
     /// before the synchronous accessors.
     pub(crate) async fn load(&self) {
         self.initial_load.call_once(|| self.start_load());
-        self.context.pending_loads.wait(&self.is_loading).await;
+        self.is_loading.wait().await;
     }
 
     fn start_load(&self) {
@@ -103,13 +109,10 @@ impl View {
         match server.key_state_in_memory(&self.key) {
             Ok(Some(state)) => self.observe(&state),
             Ok(None) => {
-                self.is_loading.store(true, Ordering::Release);
+                self.is_loading.set();
                 let load = LoadGuard(self.this.clone());
-                let key = self.key.clone();
-                let reader = server.clone();
-                server
-                    .blocking
-                    .spawn(move || load.complete(reader.key_state_blocking(&key).ok()));
+                let loads = &self.context.pending_loads;
+                loads.push(&server.blocking, Box::new(move || load.run()));
             }
             // A voter that cannot read its state is about to stop.
             Err(_) => {}
@@ -137,6 +140,13 @@ impl View {
         }
     }
 
+    /// Waits until the key has been written, without making this node subscribe to it any sooner.
+    pub(crate) async fn wait_for_any_version(&self) {
+        let mut versions = self.version.subscribe();
+        // This cannot fail, because the view owns the sender.
+        let _ = versions.wait_for(|version| *version > Version::ZERO).await;
+    }
+
     /// Returns the version, which is never older than the cached record. May block like
     /// `load_blocking`.
     pub(crate) fn version(&self) -> Version {
@@ -156,6 +166,7 @@ impl View {
     /// Marks the key as awaited, which makes this node subscribe to it without delay.
     pub(crate) fn mark_awaited(&self) {
         if !self.is_awaited.swap(true, Ordering::Relaxed) {
+            lock(&self.context.newly_awaited).insert(self.key.clone());
             self.context.wake_subscriber.notify_one();
         }
     }
@@ -225,8 +236,11 @@ impl View {
 struct LoadGuard(Weak<View>);
 
 impl LoadGuard {
-    fn complete(&self, state: Option<KeyState>) {
-        if let (Some(view), Some(state)) = (self.0.upgrade(), state) {
+    fn run(self) {
+        if let Some(view) = self.0.upgrade()
+            && let Some(server) = &view.context.server
+            && let Ok(state) = server.key_state_blocking(&view.key)
+        {
             view.observe(&state);
         }
     }
@@ -294,7 +308,7 @@ mod tests {
 
     /// Returns whether `read` blocks while the first load from disk never completes.
     fn blocks(view: &View, read: impl FnOnce(&View)) -> bool {
-        view.is_loading.store(true, Ordering::Release);
+        view.is_loading.set();
         read(view);
         view.context.pending_loads.has_timed_out()
     }

@@ -19,10 +19,14 @@ use crate::sync::lock;
 /// Most claims finish sooner and cost the voters only a write.
 const SUBSCRIBE_DELAY: Duration = Duration::from_millis(100);
 
-/// The sentinel version of a lease's view whose voter cannot report changes of a single lease.
-/// Releases before 0.1.2 accept the subscription, mistake the lease for an empty slot at version
-/// zero, and never send an update.
-pub(crate) const LEASE_UNWATCHABLE: Version = Version::new(u64::MAX);
+/// The same while calls wait for admission. Otherwise each of them would cost the voters a
+/// subscription, however few they can serve.
+const SUBSCRIBE_DELAY_UNDER_LOAD: Duration = Duration::from_secs(10);
+
+/// The sentinel version of a view whose voter cannot report changes of a single lease (before
+/// 0.1.2) or task (before 0.1.3). It accepts the subscription, mistakes the name for an empty slot
+/// at version zero, and never sends an update.
+pub(crate) const NAME_UNWATCHABLE: Version = Version::new(u64::MAX);
 
 pub(super) struct Views {
     table: Mutex<ViewTable>,
@@ -33,8 +37,9 @@ pub(super) struct Views {
 #[derive(Default)]
 struct ViewTable {
     views: BTreeMap<WatchKey, ViewEntry>,
-    /// Keys that are not subscribed yet, with the time at which their first handle was opened.
-    added: BTreeMap<WatchKey, Instant>,
+    /// The keys that are subscribed after a delay, by when their first handle was opened.
+    delayed: BTreeMap<Opening, WatchKey>,
+    openings: u64,
     /// Keys that are still subscribed but have no handle.
     removed: BTreeSet<WatchKey>,
     /// When the subscriber next checks for changes on its own. `None` if it waits to be woken.
@@ -42,35 +47,30 @@ struct ViewTable {
     own_writes: OwnWrites,
 }
 
-impl ViewTable {
-    /// Returns when to subscribe to a key whose first handle was opened at `opened_at`, or `None`
-    /// if not until it is awaited.
-    fn subscribe_at(&self, key: &WatchKey, opened_at: Instant) -> Option<Instant> {
-        let entry = self.views.get(key);
-        if entry.is_some_and(|entry| entry.view.is_awaited()) {
-            Some(opened_at)
-        } else if entry.is_some_and(|entry| entry.view.is_subscribed_on_demand()) {
-            None
-        } else {
-            Some(opened_at + SUBSCRIBE_DELAY)
-        }
-    }
-
-    /// Returns when the next subscription change is due.
-    fn changes_at(&self) -> Option<Instant> {
-        if !self.removed.is_empty() {
-            return Some(Instant::now());
-        }
-        let added = self.added.iter();
-        added
-            .filter_map(|(key, at)| self.subscribe_at(key, *at))
-            .min()
-    }
-}
+/// When a view was opened, and a number that makes that unique.
+type Opening = (Instant, u64);
 
 struct ViewEntry {
     view: Arc<View>,
     ref_count: usize,
+    opening: Opening,
+    is_subscribed: bool,
+}
+
+impl ViewTable {
+    /// Marks a key as subscribed. Returns `false` if it already was, or has no handle.
+    fn mark_subscribed(&mut self, key: &WatchKey) -> bool {
+        let Some(entry) = self.views.get_mut(key) else {
+            return false;
+        };
+        self.delayed.remove(&entry.opening);
+        !std::mem::replace(&mut entry.is_subscribed, true)
+    }
+
+    /// Returns when the oldest delayed key was opened.
+    fn oldest_opening(&self) -> Option<Instant> {
+        self.delayed.keys().next().map(|(opened_at, _)| *opened_at)
+    }
 }
 
 /// Keeps a view alive and its key subscribed until it is dropped.
@@ -118,17 +118,27 @@ impl Views {
         let mut table = self.table();
         let ViewTable {
             views,
-            added,
+            delayed,
+            openings,
             own_writes,
             ..
         } = &mut *table;
         let entry = views.entry(key.clone()).or_insert_with(|| {
-            added.insert(key.clone(), Instant::now());
             let view = View::new(key, name, denied, self.context.clone());
             if let Some(written) = own_writes.get(&view.key) {
                 view.observe(written);
             }
-            ViewEntry { view, ref_count: 0 }
+            *openings += 1;
+            let opening = (Instant::now(), *openings);
+            if !view.is_subscribed_on_demand() {
+                delayed.insert(opening, view.key.clone());
+            }
+            ViewEntry {
+                view,
+                ref_count: 0,
+                opening,
+                is_subscribed: false,
+            }
         });
         entry.ref_count += 1;
         let view = entry.view.clone();
@@ -160,12 +170,24 @@ impl Views {
             if entry.ref_count > 0 {
                 return;
             }
+            let (opening, is_subscribed) = (entry.opening, entry.is_subscribed);
+            if entry.view.is_awaited() {
+                lock(&self.context.newly_awaited).remove(key);
+            }
             table.views.remove(key);
-            if table.added.remove(key).is_none() {
+            table.delayed.remove(&opening);
+            if is_subscribed {
                 table.removed.insert(key.clone());
                 drop(table);
                 self.context.wake_subscriber.notify_one();
             }
+        }
+    }
+
+    fn subscribe_delay(&self) -> Duration {
+        match &self.context.admission {
+            Some(admission) if admission.has_backlog() => SUBSCRIBE_DELAY_UNDER_LOAD,
+            _ => SUBSCRIBE_DELAY,
         }
     }
 
@@ -175,9 +197,16 @@ impl Views {
             sleep_until(at).await;
         }
         loop {
+            let delay = self.subscribe_delay();
             let changes_at = {
                 let mut table = self.table();
-                table.wake_at = table.changes_at();
+                if !table.removed.is_empty() || !lock(&self.context.newly_awaited).is_empty() {
+                    return;
+                }
+                // Check again after the short delay, because the load may have ended.
+                let recheck_at = Instant::now() + SUBSCRIBE_DELAY;
+                let due = table.oldest_opening().map(|at| at + delay);
+                table.wake_at = due.map(|due| due.min(recheck_at));
                 table.wake_at
             };
             match changes_at {
@@ -191,32 +220,29 @@ impl Views {
 
     /// Removes and returns the keys that are due to be subscribed, and those to unsubscribe.
     pub(super) fn take_changes(&self) -> (Vec<WatchKey>, Vec<WatchKey>) {
+        let delay = self.subscribe_delay();
         let mut table = self.table();
+        let mut due = Vec::from_iter(std::mem::take(&mut *lock(&self.context.newly_awaited)));
         let now = Instant::now();
-        let added = std::mem::take(&mut table.added);
-        let (due, not_due): (BTreeMap<_, _>, _) =
-            added.into_iter().partition(|(key, opened_at)| {
-                table
-                    .subscribe_at(key, *opened_at)
-                    .is_some_and(|at| at <= now)
-            });
-        table.added = not_due;
+        while table.oldest_opening().is_some_and(|at| at + delay <= now) {
+            due.extend(table.delayed.pop_first().map(|(_, key)| key));
+        }
+        due.retain(|key| table.mark_subscribed(key));
         let removed = std::mem::take(&mut table.removed);
-        (due.into_keys().collect(), removed.into_iter().collect())
+        (due, removed.into_iter().collect())
     }
 
     /// Returns all keys to subscribe to at a new source, and clears the pending changes that this
     /// covers.
     pub(super) fn reset_subscriptions(&self) -> Vec<WatchKey> {
         let mut table = self.table();
-        let mut on_demand = std::mem::take(&mut table.added);
-        on_demand.retain(|key, opened_at| table.subscribe_at(key, *opened_at).is_none());
-        table.added = on_demand;
+        table.delayed.clear();
         table.removed.clear();
-        let keys = table.views.keys();
-        keys.filter(|key| !table.added.contains_key(key))
-            .cloned()
-            .collect()
+        let wanted = table.views.iter_mut().filter_map(|(key, entry)| {
+            entry.is_subscribed |= entry.view.is_awaited() || !entry.view.is_subscribed_on_demand();
+            entry.is_subscribed.then(|| key.clone())
+        });
+        wanted.collect()
     }
 
     pub(super) fn get(&self, key: &WatchKey) -> Option<Arc<View>> {
@@ -240,10 +266,8 @@ impl Views {
     pub(super) fn offline_keys(&self) -> Vec<WatchKey> {
         let table = self.table();
         let views = table.views.iter();
-        // Keys in `added` are subscribed through the normal path, if at all.
-        let offline = views.filter(|(key, entry)| {
-            let view = &entry.view;
-            !view.is_online() && view.denied.is_none() && !table.added.contains_key(key)
+        let offline = views.filter(|(_, entry)| {
+            entry.is_subscribed && !entry.view.is_online() && entry.view.denied.is_none()
         });
         offline.map(|(key, _)| key.clone()).collect()
     }
@@ -258,11 +282,11 @@ impl Views {
                 continue;
             };
             view.observe(&key_update.state);
-            // Version zero for a lease is taken as the sign of an older voter: see
-            // `LEASE_UNWATCHABLE`.
-            if key_update.state.version == Version::ZERO && view.key.lease_name().is_some() {
+            // Version zero for a name is taken as the sign of an older voter: see
+            // `NAME_UNWATCHABLE`.
+            if key_update.state.version == Version::ZERO && view.key.name().is_some() {
                 view.observe(&KeyState {
-                    version: LEASE_UNWATCHABLE,
+                    version: NAME_UNWATCHABLE,
                     record: None,
                 });
             }

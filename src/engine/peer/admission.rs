@@ -15,7 +15,7 @@ use super::auth::scope::TicketScope;
 use super::auth::ticket::Ticket;
 use super::contacts::{Contact, LinkError};
 use super::identity::Member;
-use super::limits::{OBSERVER_CLIENT_REQUESTS_MAX, VOTER_CLIENT_REQUESTS_MAX, budget};
+use super::limits::{HEARTBEAT_STREAMS, budget, client_requests_max};
 use super::link::handshake::{
     HELLO_BYTES_MAX, Hello, PeerInfo, Welcome, decode_response, encode_response,
 };
@@ -338,11 +338,8 @@ fn establish_link(
         connection: connection.clone(),
         dialer,
         advertised_network,
-        client_permits: Semaphore::new(if links.is_voter() {
-            VOTER_CLIENT_REQUESTS_MAX
-        } else {
-            OBSERVER_CLIENT_REQUESTS_MAX
-        }),
+        client_permits: Semaphore::new(client_requests_max(links.is_voter())),
+        heartbeat_permits: Semaphore::new(HEARTBEAT_STREAMS),
     });
     // `add` runs the checks that need the link table: the cluster ID, the feature level and the
     // observer limit.

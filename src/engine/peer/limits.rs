@@ -16,13 +16,16 @@ const VOTER_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 /// The concurrent streams granted to an observer.
 pub(super) const OBSERVER_STREAMS_MAX: u32 = 64;
-/// How many of an observer's streams may carry client requests. The rest are reserved for pings and
-/// the watch stream.
-pub(super) const OBSERVER_CLIENT_REQUESTS_MAX: usize = 48;
+/// How many of an observer's streams may carry client requests. The rest are reserved for
+/// heartbeats, pings and the long-lived streams.
+const OBSERVER_CLIENT_REQUESTS_MAX: usize = 48;
 const OBSERVER_ALLOWANCE: Allowance = Allowance {
     streams_max: OBSERVER_STREAMS_MAX,
     receive_window_bytes: 1024 * 1024,
 };
+
+/// How many further streams of a link may carry the heartbeats of leases, tasks and jobs.
+pub(crate) const HEARTBEAT_STREAMS: usize = 8;
 
 /// Extra links for admin tickets beyond `observer_links_max`.
 pub(super) const OPERATOR_LINKS_MAX: usize = 16;
@@ -36,6 +39,15 @@ pub(super) const OBSERVER_POOL_BYTES_MAX: usize = 256 * 1024 * 1024;
 
 /// The largest response accepted from an observer, which has no reason to send a large one.
 pub(super) const OBSERVER_REPLY_BYTES_MAX: usize = 4 * 1024;
+
+/// Returns how many client requests a node may have open on one link.
+pub(crate) fn client_requests_max(is_voter: bool) -> usize {
+    if is_voter {
+        VOTER_CLIENT_REQUESTS_MAX
+    } else {
+        OBSERVER_CLIENT_REQUESTS_MAX
+    }
+}
 
 pub(super) fn allowance(is_voter: bool) -> Allowance {
     if is_voter {

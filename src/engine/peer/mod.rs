@@ -48,6 +48,7 @@ pub(crate) use dial::{
     is_responsive, link_voter, wait_for_rollback_detection, wait_for_voter_link,
 };
 pub(crate) use identity::{Identity, Member};
+pub(crate) use limits::{HEARTBEAT_STREAMS, client_requests_max};
 pub(crate) use link::registry::Links;
 pub(crate) use link::stream::{FrameReceiver, FrameSender, FrameStream};
 pub(crate) use link::{CallError, Peer};

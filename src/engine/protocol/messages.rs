@@ -87,6 +87,21 @@ impl RequestBody {
         }
     }
 
+    /// Returns whether this request keeps a lease, an attempt or a worker alive.
+    pub(crate) fn is_heartbeat(&self) -> bool {
+        match self {
+            Self::Leases { query, .. } => matches!(query, LeasesQuery::Renew(_)),
+            Self::Tasks { query, .. } => query.is_heartbeat(),
+            Self::Jobs { query, .. } => {
+                matches!(
+                    query,
+                    JobsQuery::Renew { .. } | JobsQuery::WorkerHeartbeat { .. }
+                )
+            }
+            _ => false,
+        }
+    }
+
     /// Returns the lowest feature level at which a voter understands this request.
     /// `JobsQuery::Notifications` is not covered, because its sender checks the level itself.
     pub(crate) fn min_level(&self) -> u32 {

@@ -90,6 +90,10 @@ pub enum TasksResponse {
 }
 
 impl TasksQuery {
+    pub(crate) fn is_heartbeat(&self) -> bool {
+        matches!(self, Self::Renew { .. } | Self::Report { .. })
+    }
+
     /// Rejects a query that a well-behaved node would never send for this group.
     pub(crate) fn validate(&self, group: GroupId) -> Result<(), &'static str> {
         if !group.is_tasks() {

@@ -5,10 +5,14 @@
 //! which is as much CPU as twenty small commands take. openraft starts a round for whatever has
 //! arrived, so concurrent writers would otherwise split into ever smaller groups. A lone write
 //! never waits.
+//!
+//! This is also the leader's admission control. Proposals enter the log only as fast as it is
+//! applied, and a proposer that times out while it waits for the queue has cost nothing.
 
 use std::sync::Weak;
+use std::time::Duration;
 
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
 
 use super::config::BATCH_DELAY_MAX;
@@ -17,6 +21,13 @@ use super::{OpenRaft, Raft};
 
 /// The capacity of the queue, and so the largest batch. Further proposers wait for room.
 const QUEUED_MAX: usize = 4_096;
+
+/// No batch is submitted while the log has this many entries that are not applied. It is enough for
+/// 54,000 writes a second with a round trip of 300 ms.
+const UNAPPLIED_MAX: u64 = 16_384;
+
+/// How often a leader that is not applying checks whether it was deposed.
+const DEPOSED_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 pub(super) enum Proposal {
     /// The responder receives the outcome. If it is dropped instead, the outcome is unknown.
@@ -37,14 +48,27 @@ pub(super) async fn run_proposer(raft: Weak<Raft>, mut queue: mpsc::Receiver<Pro
     loop {
         let mut batch = Vec::new();
         queue.recv_many(&mut batch, QUEUED_MAX).await;
+        while has_backlog(&raft, &mut applied) {
+            if let Ok(Err(_)) = timeout(DEPOSED_POLL_INTERVAL, applied.changed()).await {
+                return;
+            }
+        }
         let Some(voter) = raft.upgrade() else { return };
-        applied.mark_unchanged();
         // tokio's cooperative budget would let the core run in the middle of a batch, and split it.
         let submit_all = |core| tokio::task::unconstrained(submit(core, batch));
         voter.call(submit_all).await;
         drop(voter);
         let _ = timeout(BATCH_DELAY_MAX, applied.changed()).await;
     }
+}
+
+/// A voter that is not the leader has none, because it rejects proposals immediately.
+fn has_backlog(raft: &Weak<Raft>, applied: &mut watch::Receiver<u64>) -> bool {
+    let applied = *applied.borrow_and_update();
+    raft.upgrade().is_some_and(|voter| {
+        let last_index = voter.log.last().map_or(0, |last| last.index);
+        last_index >= applied + UNAPPLIED_MAX && voter.is_leader()
+    })
 }
 
 async fn submit(core: OpenRaft, batch: Vec<Proposal>) {

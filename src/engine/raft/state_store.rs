@@ -3,7 +3,7 @@
 //!
 //! Invariant: the listener and the applied index see a batch before any proposer gets its reply.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -21,7 +21,7 @@ use super::types::{
     position, to_snapshot_meta,
 };
 use crate::engine::state_machine::expiring::{ExpiringCommand, ExpiringStep};
-use crate::engine::state_machine::lease::{self, LeaseName};
+use crate::engine::state_machine::lease;
 use crate::engine::state_machine::{self, Command, Op, Record, Reply, SlotKey};
 use crate::engine::storage::{AppliedTo, VoterState};
 use crate::id::{GroupId, Version};
@@ -32,8 +32,8 @@ pub(crate) struct AppliedChange {
     pub(crate) group: GroupId,
     /// The slot that the command decided, if any.
     pub(crate) decided: Option<SlotKey>,
-    /// The leases that the command may have acquired or released.
-    pub(crate) leases: Vec<LeaseName>,
+    /// The leases or the task that the command may have changed.
+    pub(crate) names: Vec<String>,
 }
 
 /// Receives notifications of applied commands, before their proposers get a reply.
@@ -98,8 +98,8 @@ impl StateStore {
     }
 }
 
-/// Applies a batch in one commit. If `time_limit` runs out, commits what has been applied and
-/// returns the remaining entries.
+/// Applies a batch in one commit. If `time_limit` runs out, or a single command would exceed it,
+/// commits what has been applied and returns the remaining entries.
 pub(super) fn apply(
     state: &VoterState,
     listener: &Weak<dyn ApplyListener>,
@@ -107,42 +107,47 @@ pub(super) fn apply(
     batch: Vec<EntryResponder<Types>>,
     time_limit: Option<Duration>,
 ) -> io::Result<Vec<EntryResponder<Types>>> {
-    let Some((first, _)) = batch.first() else {
-        return Ok(batch);
-    };
-    let mut last = position(&first.log_id);
+    let mut last = None;
     let started_at = Instant::now();
-    let mut batch = batch.into_iter();
+    let mut batch = VecDeque::from(batch);
     let mut membership = None;
     let mut rows = state.write().map_err(io::Error::other)?;
     let mut changes = Vec::with_capacity(batch.len());
     let mut replies = Vec::new();
     // Interns records by the version at which they were decided.
     let mut records: BTreeMap<Version, Arc<Record>> = BTreeMap::new();
-    for (entry, responder) in batch.by_ref() {
-        last = position(&entry.log_id);
-        let version = Version::new(last.index);
-        let reply = match entry.payload {
+    while let Some((entry, responder)) = batch.pop_front() {
+        let at = position(&entry.log_id);
+        let version = Version::new(at.index);
+        let reply = match &entry.payload {
             EntryPayload::Blank => Reply::empty(version),
             EntryPayload::Membership(members) => {
-                let members = StoredMembership::new(Some(entry.log_id), members);
+                let members = StoredMembership::new(Some(entry.log_id), members.clone());
                 membership = Some(Members::from(&members).encode());
                 Reply::empty(version)
             }
             EntryPayload::Normal(Payload(command)) => {
                 // An unknown command must stop this voter: skipping it would make the state diverge
                 // from that of the other voters.
-                let command = Command::decode(&command).map_err(|error| {
+                let command = Command::decode(command).map_err(|error| {
                     io::Error::other(format!(
                         "log entry {version} contains a command that this build does not support \
                          ({error}); run the same raft-once version as the other voters"
                     ))
                 })?;
-                let leases = match &command.op {
+                if time_limit.is_some()
+                    && let Op::Lease(step) = &command.op
+                    && lease::is_slow(&rows, command.group, step).map_err(io::Error::other)?
+                {
+                    batch.push_front((entry, responder));
+                    break;
+                }
+                let names = match &command.op {
                     Op::Lease(step) => lease::affected_by(&rows, command.group, step),
+                    Op::Task(step) => Ok(vec![step.task.clone()]),
                     _ => Ok(Vec::new()),
                 };
-                let leases = leases.map_err(io::Error::other)?;
+                let names = names.map_err(io::Error::other)?;
                 let mut reply =
                     state_machine::apply(&mut rows, version, &command).map_err(io::Error::other)?;
                 // Thousands of replies may carry the same large value, so they share one copy.
@@ -151,15 +156,19 @@ pub(super) fn apply(
                     *record = interned.or_insert_with(|| record.clone()).clone();
                 }
                 tracing::debug!(group = ?command.group, %version, %command, "applied");
-                changes.push(applied_change(version, command, &reply, leases));
+                changes.push(applied_change(version, command, &reply, names));
                 reply
             }
         };
+        last = Some(at);
         replies.extend(responder.map(|responder| (responder, reply)));
         if time_limit.is_some_and(|limit| started_at.elapsed() > limit) {
             break;
         }
     }
+    let Some(last) = last else {
+        return Ok(batch.into());
+    };
     rows.commit(last, membership.as_deref())
         .map_err(io::Error::other)?;
     if let Some(listener) = listener.upgrade() {
@@ -169,14 +178,14 @@ pub(super) fn apply(
     for (responder, reply) in replies {
         responder.send(reply);
     }
-    Ok(batch.collect())
+    Ok(batch.into())
 }
 
 fn applied_change(
     version: Version,
     command: Command,
     reply: &Reply,
-    leases: Vec<LeaseName>,
+    names: Vec<String>,
 ) -> AppliedChange {
     let record = reply.record.as_ref();
     let has_won = record.is_some_and(|record| record.version == version);
@@ -190,7 +199,7 @@ fn applied_change(
             }) if has_won => Some(claim.slot),
             _ => None,
         },
-        leases,
+        names,
     }
 }
 

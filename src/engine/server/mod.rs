@@ -31,6 +31,8 @@ mod request_queue;
 mod request_stream;
 mod route;
 #[cfg(test)]
+mod service_rate;
+#[cfg(test)]
 mod tests;
 pub(crate) mod tickets;
 mod watch;
@@ -116,6 +118,8 @@ pub struct Server {
     metrics: Arc<NodeMetrics>,
     clock: Clock,
     job_rules: JobRules,
+    #[cfg(test)]
+    pub(crate) rate: service_rate::ServiceRate,
 }
 
 struct RunningVoter {
@@ -160,6 +164,8 @@ impl Server {
             metrics,
             clock,
             job_rules,
+            #[cfg(test)]
+            rate: Default::default(),
         };
         server.sync_feature_level();
         Arc::new(server)
@@ -262,6 +268,8 @@ impl Server {
         if !is_leader || backpressure::is_overloaded(&voter.raft, &self.limits) {
             return None;
         }
+        #[cfg(test)]
+        self.rate.serve().await;
         route::write(&voter.leader, command, bytes).await.ok()
     }
 
@@ -318,6 +326,11 @@ impl Server {
         let Some(voter) = self.voter.get() else {
             return Response::Redirect { leader: None };
         };
+        // A voter's own reads run on their caller's thread.
+        #[cfg(test)]
+        if validated.from.is_some() || !matches!(validated.body, RequestBody::Read { .. }) {
+            self.rate.serve().await;
+        }
         if let RequestBody::Read { as_of, query } = validated.body {
             return Box::pin(self.read(voter, as_of, query, validated.deadline)).await;
         }

@@ -4,11 +4,12 @@
 use crate::engine::protocol::{
     JobsResponse, KeyState, LeasesResponse, ObservedTask, Response, StateQuery, TasksResponse,
 };
+use crate::engine::state_machine::lease::{LeaseName, LeaseRow};
 use crate::engine::state_machine::task::ClaimId;
 use crate::engine::state_machine::{
     Rows, WatchKey, cells, expiring, job, lease, names, slots, task,
 };
-use crate::id::Version;
+use crate::id::{GroupId, Version};
 
 pub(super) fn execute<R: Rows>(rows: &R, query: StateQuery) -> Result<Response, R::Error> {
     Ok(match query {
@@ -48,7 +49,7 @@ pub(super) fn execute<R: Rows>(rows: &R, query: StateQuery) -> Result<Response, 
             Response::Jobs(JobsResponse::Changes(changes))
         }
         StateQuery::Leases { group, from } => {
-            let (mut leases, next) = lease::page(rows, group, &from)?;
+            let (mut leases, next) = lease_page(rows, group, from)?;
             // Redact the claim IDs, because anyone who knows one can release its lease.
             for held in leases
                 .iter_mut()
@@ -65,11 +66,32 @@ pub(super) fn execute<R: Rows>(rows: &R, query: StateQuery) -> Result<Response, 
     })
 }
 
+/// Held leases, and the cursor of the next page.
+type LeasePage = (Vec<(LeaseName, LeaseRow)>, Option<LeaseName>);
+
+/// Returns the page of leases that starts at `from`.
+///
+/// The protocol has no query for one lease, so every release reads the page that starts at its
+/// name. Such a page therefore ends after that name. A listing starts at the empty name, and gets a
+/// short page only between two full ones, because the cursor of a short page is no valid name.
+fn lease_page<R: Rows>(rows: &R, group: GroupId, from: LeaseName) -> Result<LeasePage, R::Error> {
+    if lease::check_lease_name(&from).is_err() {
+        return lease::page(rows, group, &from);
+    }
+    let next = format!("{from}\0");
+    let row = Some(lease::get(rows, group, &from)?).filter(|row| row.held.is_some());
+    Ok((Vec::from_iter(row.map(|row| (from, row))), Some(next)))
+}
+
 /// Reads the version of a watch key, and its record if it is a permanently decided cell or slot.
 pub(super) fn key_state<R: Rows>(rows: &R, key: &WatchKey) -> Result<KeyState, R::Error> {
     let WatchKey { group, slot } = key;
-    if let Some(name) = key.lease_name() {
-        let version = lease::get(rows, *group, name)?.changed;
+    if let Some(name) = key.name() {
+        let version = if group.is_leases() {
+            lease::get(rows, *group, name)?.changed
+        } else {
+            task::changed_at(rows, *group, name)?
+        };
         return Ok(KeyState {
             version,
             record: None,
@@ -93,4 +115,30 @@ pub(super) fn key_state<R: Rows>(rows: &R, key: &WatchKey) -> Result<KeyState, R
         }
     };
     Ok(KeyState { version, record })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::lease::Leases;
+    use crate::node::tests::tuned::TunedCluster;
+
+    #[tokio::test(start_paused = true)]
+    async fn page_from_the_name_of_a_lease_has_no_other_lease() {
+        let voters = TunedCluster::voters("a").await;
+        let leases = Leases::new(voters.node('a'), "tests");
+        let _held = futures::future::join_all(["a", "b", "c"].map(|it| leases.acquire(it))).await;
+        let rows = voters.server('a').state.read().unwrap();
+        let read = |from: &str| {
+            let (page, next) = lease_page(&rows, leases.group_id(), from.into()).unwrap();
+            (
+                String::from_iter(page.into_iter().map(|(name, _)| name)),
+                next,
+            )
+        };
+        assert_eq!(read(""), ("abc".into(), None));
+        let (page, next) = read("a");
+        assert_eq!((&*page, read(&next.unwrap())), ("a", ("bc".into(), None)));
+        assert_eq!(read("absent").0, "");
+    }
 }

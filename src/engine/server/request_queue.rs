@@ -38,7 +38,10 @@ struct VoterQueue {
 #[derive(Default)]
 struct QueuedRequests {
     waiting: VecDeque<(Vec<u8>, oneshot::Sender<Vec<u8>>)>,
-    /// The response channels of sent requests, by request ID.
+    /// The length of `waiting` after canceled requests were last removed from it.
+    waiting_after_purge: usize,
+    /// The response channels of sent requests, by request ID. A canceled request stays until its
+    /// response arrives, because the voter still works on it.
     in_flight: BTreeMap<u64, oneshot::Sender<Vec<u8>>>,
     last_id: u64,
 }
@@ -64,7 +67,11 @@ impl RequestQueue {
             rx.await.ok()
         } else {
             // Boxed, like every rare and large branch of a write: see `route.rs`.
-            Box::pin(self.links.call_for_client(to, frame)).await.ok()
+            // A ReadIndex stands for all of a voter's reads, so it must not wait behind them either.
+            let is_heartbeat =
+                request.body.is_heartbeat() || request.body == RequestBody::ReadIndex;
+            let call = self.links.call_for_client(to, frame, is_heartbeat);
+            Box::pin(call).await.ok()
         };
         // The voter may have executed the request even though no response arrived.
         let response = response.and_then(|bytes| Response::decode(&bytes).ok());
@@ -89,9 +96,7 @@ impl RequestQueue {
             queue
         });
         // Push while holding both locks, or the stream could end in between and lose the request.
-        lock(&queue.requests)
-            .waiting
-            .push_back((frame, response_tx));
+        lock(&queue.requests).push(frame, response_tx);
         queue.changed.notify_one();
         drop(voters);
         if let Some(stream) = new_stream {
@@ -183,12 +188,16 @@ impl VoterQueue {
 }
 
 impl QueuedRequests {
-    fn take_batch(&mut self) -> Vec<(u64, Vec<u8>)> {
-        if self.in_flight.len() >= IN_FLIGHT_MAX {
-            // A voter without a quorum responds late, so free the capacity of canceled requests.
-            self.in_flight
-                .retain(|_, response_tx| !response_tx.is_closed());
+    fn push(&mut self, frame: Vec<u8>, response_tx: oneshot::Sender<Vec<u8>>) {
+        // Admission bounds the live requests. This bounds the others while the voter is silent.
+        if self.waiting.len() >= IN_FLIGHT_MAX + 2 * self.waiting_after_purge {
+            self.waiting.retain(|(_, tx)| !tx.is_closed());
+            self.waiting_after_purge = self.waiting.len();
         }
+        self.waiting.push_back((frame, response_tx));
+    }
+
+    fn take_batch(&mut self) -> Vec<(u64, Vec<u8>)> {
         let mut batch = Vec::new();
         let mut bytes = 0;
         while batch.len() < ITEMS_MAX && bytes < FRAME_BYTES && self.in_flight.len() < IN_FLIGHT_MAX
@@ -244,7 +253,7 @@ mod tests {
     ) -> Vec<oneshot::Receiver<Vec<u8>>> {
         let enqueue = |_| {
             let (tx, rx) = oneshot::channel();
-            requests.waiting.push_back((vec![0; bytes], tx));
+            requests.push(vec![0; bytes], tx);
             rx
         };
         (0..count).map(enqueue).collect()
@@ -258,12 +267,20 @@ mod tests {
     }
 
     #[test]
-    fn only_canceled_requests_free_capacity() {
+    fn canceled_requests_keep_their_capacity_once_sent() {
         let mut requests = QueuedRequests::default();
         let mut callers = queue(&mut requests, IN_FLIGHT_MAX + 9, 1);
         assert_eq!(requests.take_batch().len(), IN_FLIGHT_MAX);
-        assert_eq!(requests.take_batch().len(), 0);
         callers.drain(..2);
-        assert_eq!(requests.take_batch().len(), 2);
+        assert_eq!(requests.take_batch().len(), 0);
+        requests.in_flight.pop_first();
+        assert_eq!(requests.take_batch().len(), 1);
+    }
+
+    #[test]
+    fn canceled_requests_do_not_pile_up_unsent() {
+        let mut requests = QueuedRequests::default();
+        (0..10 * IN_FLIGHT_MAX).for_each(|_| drop(queue(&mut requests, 1, 1)));
+        assert!(requests.waiting.len() <= IN_FLIGHT_MAX);
     }
 }

@@ -18,8 +18,8 @@ pub type SlotKey = Vec<u8>;
 /// The longest slot key, in bytes.
 pub(crate) const SLOT_BYTES_MAX: usize = 1024;
 
-/// The target of a watch: a cell, a map slot, a lease, or a whole map or namespace. For a lease,
-/// `slot` is its name. For a cell, a whole map or a namespace, it is empty.
+/// The target of a watch: a cell, a map slot, a lease, a task, or a whole map or namespace. For a
+/// lease or a task, `slot` is its name. For a cell, a whole map or a namespace, it is empty.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
 pub struct WatchKey {
     pub group: GroupId,
@@ -35,14 +35,14 @@ impl WatchKey {
         Self::new(group, SlotKey::new())
     }
 
-    pub(crate) fn for_lease(group: GroupId, name: &str) -> Self {
+    pub(crate) fn for_name(group: GroupId, name: &str) -> Self {
         Self::new(group, name.into())
     }
 
-    /// Returns the name of the lease, if this is a single lease.
-    pub(crate) fn lease_name(&self) -> Option<&str> {
-        let is_lease = self.group.is_leases() && !self.slot.is_empty();
-        is_lease.then(|| str::from_utf8(&self.slot).ok())?
+    /// Returns the name, if this is a single lease or task.
+    pub(crate) fn name(&self) -> Option<&str> {
+        let is_named = (self.group.is_leases() || self.group.is_tasks()) && !self.slot.is_empty();
+        is_named.then(|| str::from_utf8(&self.slot).ok())?
     }
 }
 

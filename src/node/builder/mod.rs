@@ -208,7 +208,8 @@ impl NetworkBuilder {
     }
 
     /// Sets the write timeout in milliseconds: how long a write, claim or linearizable read waits
-    /// for a quorum before it fails with `Offline`. The default is 5,000.
+    /// for a quorum before it fails with `Offline`. The default is 5,000. Under overload, it
+    /// includes their wait for admission, but not that of an initializer, a lock or a task.
     pub fn write_timeout_ms(mut self, ms: u64) -> Self {
         self.write_timeout = Duration::from_millis(ms);
         self

@@ -23,6 +23,13 @@ pub(crate) fn clock_from(ms: u64) -> Clock {
     Clock::new(move || ms + started_at.elapsed().as_millis() as u64)
 }
 
+impl Network {
+    /// Returns this node's server, if it is a voter.
+    pub(crate) fn server(&self) -> Option<&Arc<Server>> {
+        self.node.server.as_ref()
+    }
+}
+
 pub(crate) struct TunedCluster(SimCluster);
 
 impl TunedCluster {
@@ -94,7 +101,7 @@ impl TunedCluster {
     }
 
     pub(crate) fn server(&self, name: char) -> &Arc<Server> {
-        self.node(name).node.server.as_ref().unwrap()
+        self.node(name).server().unwrap()
     }
 
     pub(crate) fn disk(&self, name: char) -> &SimDisk {

@@ -4,6 +4,7 @@
 //! `older_releases` to the long tier.
 
 mod client;
+mod exclusive;
 mod finalize;
 mod load;
 mod locks;

@@ -1,5 +1,6 @@
 //! The library as programs see it, on a simulated network in paused time.
 
+mod admission;
 mod cancellation;
 mod cells;
 mod claims;
@@ -11,8 +12,10 @@ mod failover;
 mod gateways;
 mod growth;
 mod init;
+mod initializer_cost;
 mod initializer_shutdown;
 mod lease_lists;
+mod lease_sessions;
 mod leases;
 mod lock_order;
 mod maps;
@@ -27,4 +30,5 @@ mod tasks;
 mod test_kit;
 mod ticket_lists;
 mod voter_lists;
+mod waiter_cost;
 mod when;

@@ -137,6 +137,8 @@ pub(super) struct Link {
     /// Limits concurrent client requests, reserving the other streams for Raft. Otherwise requests
     /// that wait for a leader could block the votes needed to elect one.
     pub(super) client_permits: Semaphore,
+    /// Further permits that only heartbeats may take.
+    pub(super) heartbeat_permits: Semaphore,
 }
 
 impl Link {

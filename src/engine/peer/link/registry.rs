@@ -343,12 +343,17 @@ impl Links {
         &self,
         to: NodeId,
         frame: Vec<u8>,
+        is_heartbeat: bool,
     ) -> impl Future<Output = Result<Vec<u8>, CallError>> + Send + 'static {
         let link = self.voter_link(to);
         async move {
             let link = link?;
-            // This cannot fail, because the semaphore is never closed.
-            let _permit = link.client_permits.acquire().await;
+            // This cannot fail, because the semaphores are never closed.
+            let _permit = tokio::select! {
+                biased;
+                permit = link.client_permits.acquire() => permit,
+                permit = link.heartbeat_permits.acquire(), if is_heartbeat => permit,
+            };
             Ok(link.request(kind::REQUEST, frame).await?)
         }
     }

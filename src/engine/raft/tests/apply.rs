@@ -12,6 +12,9 @@ use super::super::config::APPLY_BATCH_BYTES;
 use super::super::state_store::apply;
 use super::voters::set;
 use super::*;
+use crate::engine::state_machine::lease::{Acquire, LeaseCommand, LeaseStep, SessionId};
+use crate::engine::state_machine::{Command, Op};
+use crate::id::{GroupId, NodeId, Version};
 
 /// Records the changes of each commit.
 #[derive(Default)]
@@ -80,4 +83,52 @@ async fn losing_write_is_not_reported_as_decision() {
 async fn batch_stops_after_one_command_when_time_limit_is_exceeded() {
     let (changes, remaining) = apply_three(Some(Duration::ZERO));
     assert_eq!((changes.len(), remaining), (1, 2));
+}
+
+/// A purge of tombstones takes as long as ten thousand ordinary commands, and so can the end of a
+/// session.
+#[tokio::test(start_paused = true)]
+async fn lease_command_that_touches_many_rows_is_not_applied_inline() {
+    let disk = Disk::open(&SimDisk::new(1)).unwrap();
+    let listener: Weak<dyn ApplyListener> = Weak::<Commits>::new();
+    let (applied, _applied_rx) = watch::channel(0);
+    let session = SessionId {
+        node: NodeId::from_u64(1),
+        boot: [1; 16],
+        random: [1; 16],
+    };
+    let acquire = |name: u64| {
+        LeaseStep::Acquire(Acquire {
+            name: name.to_string(),
+            claim: Default::default(),
+            holder: String::new(),
+            ttl_ms: 1_000,
+            read_version: Version::new(u64::MAX),
+        })
+    };
+    let mut index = 0;
+    // Returns how many of the steps had to be left to a blocking thread, and applies those too.
+    let mut deferred = |steps: Vec<LeaseStep>| {
+        let batch = steps.into_iter().map(|step| {
+            let op = Op::Lease(LeaseCommand { session, step });
+            let group = GroupId::of_leases("tests");
+            let payload = EntryPayload::Normal(Payload(Command { group, op }.encode()));
+            index += 1;
+            let log_id = at(1, index);
+            (RaftEntry { log_id, payload }, None)
+        });
+        let apply = |batch, limit| apply(&disk.state, &listener, &applied, batch, limit).unwrap();
+        let remaining = apply(batch.collect(), Some(Duration::MAX));
+        let count = remaining.len();
+        assert!(apply(remaining, None).is_empty());
+        assert_eq!(*applied.borrow(), index);
+        count
+    };
+    assert_eq!(deferred(vec![acquire(0), LeaseStep::End]), 0);
+    for names in [0..20_000, 20_000..40_000] {
+        assert_eq!(deferred(names.map(acquire).collect()), 0);
+        assert_eq!(deferred(vec![LeaseStep::End]), 1);
+    }
+    assert_eq!(deferred(vec![acquire(40_000), acquire(40_001)]), 2);
+    assert_eq!(deferred(vec![acquire(40_002)]), 0);
 }

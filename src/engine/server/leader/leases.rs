@@ -4,9 +4,12 @@
 //! Invariant: the leader starts a TTL no earlier than the holder does, so the holder stops relying
 //! on a lease before it can be granted again.
 
+use tokio::time::timeout;
+
 use super::{Leader, LeaderError};
 use crate::engine::protocol::{LeasesQuery, LeasesResponse, Response};
 use crate::engine::raft::Payload;
+use crate::engine::server::QUORUM_TIMEOUT;
 use crate::engine::state_machine::lease::{self, Acquire, LeaseState, LeaseStep, SessionId};
 use crate::engine::state_machine::{self, Command, Op};
 use crate::id::GroupId;
@@ -91,7 +94,7 @@ impl LeaseLeader<'_> {
         let LeasesQuery::Renew(session) = query;
         // Any later leader is elected after this confirmation, and then grants the session a full
         // TTL.
-        self.0.confirm_leadership().await?;
+        self.0.confirm_term().await?;
         // The order matters: an ending session is marked expired first, and its row is deleted
         // later.
         let is_alive = self.0.liveness.renew_session(self.0.term(), group, session);
@@ -103,22 +106,40 @@ impl LeaseLeader<'_> {
     /// again.
     pub(super) async fn end_expired_sessions(&self) -> Result<(), LeaderError> {
         let term = self.0.term();
-        let sessions = lease::sessions(&self.0.rows()?)?;
-        let expired = self.0.liveness.expired_sessions(term, sessions);
+        let expired = self.find_expired_sessions(term).await?;
         if expired.is_empty() {
             return Ok(());
         }
         // Append nothing without a quorum, or the log would grow with every check.
-        self.0.confirm_leadership().await?;
+        let confirmed = timeout(QUORUM_TIMEOUT, self.0.confirm_leadership()).await;
+        confirmed.unwrap_or(Err(LeaderError::NotLeader))?;
         for (group, session) in expired {
             let step = LeaseStep::End;
             let op = Op::Lease(lease::LeaseCommand { session, step });
             tracing::info!(?group, node = %session.node, "session expired; releasing its leases");
             let command = Payload(Command { group, op }.encode());
             // Append only in this term: the session may since have renewed with another leader.
-            self.0.raft.append_in_term(term, command).await;
+            let appended = timeout(QUORUM_TIMEOUT, self.0.raft.append_in_term(term, command));
+            appended.await.map_err(|_| LeaderError::Indeterminate)?;
         }
         Ok(())
+    }
+
+    /// Checks the stored sessions one page at a time, and lets Raft run in between.
+    async fn find_expired_sessions(
+        &self,
+        term: u64,
+    ) -> Result<Vec<(GroupId, SessionId)>, LeaderError> {
+        let (mut expired, mut cursor) = (Vec::new(), Vec::new());
+        loop {
+            let (sessions, next) = lease::sessions(&self.0.rows()?, cursor)?;
+            expired.extend(self.0.liveness.check_sessions(term, sessions));
+            let Some(next) = next else { break };
+            cursor = next;
+            tokio::task::yield_now().await;
+        }
+        self.0.liveness.forget_unchecked_sessions(term);
+        Ok(expired)
     }
 }
 

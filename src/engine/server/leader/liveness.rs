@@ -72,7 +72,7 @@ struct TermLiveness {
     executors_after_eviction: usize,
     workers: BTreeMap<(GroupId, String), WorkerLiveness>,
     has_warned_of_workers: bool,
-    sessions: BTreeMap<(GroupId, SessionId), SessionLiveness>,
+    sessions: BTreeMap<(GroupId, SessionId), TrackedSession>,
     /// The number of stored sessions at the last check.
     stored_sessions: usize,
 }
@@ -94,6 +94,21 @@ struct ExecutorLiveness {
 struct WorkerLiveness {
     last_heartbeat: Instant,
     programs: Vec<String>,
+}
+
+struct TrackedSession {
+    liveness: SessionLiveness,
+    /// Whether the check in progress has found it stored.
+    is_checked: bool,
+}
+
+impl TrackedSession {
+    fn alive() -> Self {
+        Self {
+            liveness: SessionLiveness::Alive(Instant::now()),
+            is_checked: false,
+        }
+    }
 }
 
 #[derive(Clone, Copy)]
@@ -257,19 +272,20 @@ impl LivenessTracker {
         };
         // A session that does not fit gets a full TTL from the first check that finds it stored.
         let has_capacity = state.sessions.len() < state.stored_sessions + UNSTORED_SESSIONS_MAX;
-        let alive = SessionLiveness::Alive(Instant::now());
-        match state.sessions.get_mut(&(group, session)) {
+        let key = (group, session);
+        match state.sessions.get_mut(&key).map(|it| &mut it.liveness) {
             Some(SessionLiveness::Expired(_)) => return false,
-            Some(liveness) => *liveness = alive,
-            None if has_capacity => drop(state.sessions.insert((group, session), alive)),
+            Some(SessionLiveness::Alive(at)) => *at = Instant::now(),
+            None if has_capacity => drop(state.sessions.insert(key, TrackedSession::alive())),
             None => {}
         }
         true
     }
 
-    /// Returns the sessions that have sent no heartbeat within their TTL. `sessions` lists every
-    /// stored session with its TTL in milliseconds.
-    pub(super) fn expired_sessions(
+    /// Returns those of `sessions` that have sent no heartbeat within their TTL, which is in
+    /// milliseconds. A check passes every stored session, in any number of calls, and ends with
+    /// `forget_unchecked_sessions`.
+    pub(super) fn check_sessions(
         &self,
         term: u64,
         sessions: Vec<(GroupId, SessionId, u64)>,
@@ -279,35 +295,45 @@ impl LivenessTracker {
         };
         let now = Instant::now();
         let mut expired = Vec::new();
-        let mut previous = std::mem::take(&mut state.sessions);
         for (group, session, ttl_ms) in sessions {
             let key = (group, session);
-            let liveness = match previous.remove(&key) {
-                Some(SessionLiveness::Alive(at)) if now - at >= Duration::from_millis(ttl_ms) => {
-                    SessionLiveness::Expired(now)
-                }
-                Some(unchanged) => unchanged,
-                None => SessionLiveness::Alive(now),
-            };
-            if matches!(liveness, SessionLiveness::Expired(_)) {
+            let tracked = state.sessions.entry(key);
+            let tracked = tracked.or_insert_with(TrackedSession::alive);
+            tracked.is_checked = true;
+            if let SessionLiveness::Alive(at) = tracked.liveness
+                && now - at >= Duration::from_millis(ttl_ms)
+            {
+                tracked.liveness = SessionLiveness::Expired(now);
+            }
+            if matches!(tracked.liveness, SessionLiveness::Expired(_)) {
                 expired.push(key);
             }
-            state.sessions.insert(key, liveness);
         }
-        state.stored_sessions = state.sessions.len();
+        expired
+    }
+
+    /// Ends a check, and stops tracking the sessions that it has not found.
+    pub(super) fn forget_unchecked_sessions(&self, term: u64) {
+        let Some(mut state) = self.in_term(term) else {
+            return;
+        };
+        let now = Instant::now();
         // Remember expired sessions after their rows are gone, for the longest possible TTL: their
         // owners may not have noticed yet and must not be able to renew.
-        let needs_tombstone = |liveness: &SessionLiveness| match liveness {
-            SessionLiveness::Expired(since) => now - *since < Duration::from_millis(TTL_MS_MAX),
+        let needs_tombstone = |liveness| match liveness {
+            SessionLiveness::Expired(since) => now - since < Duration::from_millis(TTL_MS_MAX),
             SessionLiveness::Alive(_) => false,
         };
-        let tombstones = previous
-            .into_iter()
-            .filter(|(_, liveness)| needs_tombstone(liveness));
-        state
-            .sessions
-            .extend(tombstones.take(UNSTORED_SESSIONS_MAX));
-        expired
+        let mut tombstones = 0;
+        state.sessions.retain(|_, tracked| {
+            if std::mem::take(&mut tracked.is_checked) {
+                return true;
+            }
+            let is_kept = tombstones < UNSTORED_SESSIONS_MAX && needs_tombstone(tracked.liveness);
+            tombstones += usize::from(is_kept);
+            is_kept
+        });
+        state.stored_sessions = state.sessions.len() - tombstones;
     }
 }
 

@@ -7,10 +7,10 @@
 use std::sync::Weak;
 use std::time::Duration;
 
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 use super::leases::LeaseLeader;
-use crate::engine::server::{QUORUM_TIMEOUT, RunningVoter, Server};
+use crate::engine::server::{RunningVoter, Server};
 use crate::id::Version;
 
 /// How often the leader checks for expired sessions.
@@ -42,7 +42,7 @@ pub(crate) async fn run_liveness_monitor(server: Weak<Server>) {
                     leader.liveness.record_quorum_ack(at);
                 }
                 // A failure is retried at the next check.
-                let _ = timeout(QUORUM_TIMEOUT, LeaseLeader(leader).end_expired_sessions()).await;
+                let _ = LeaseLeader(leader).end_expired_sessions().await;
             }
         }
         drop(server);

@@ -105,6 +105,20 @@ impl Leader {
         Ok(Version::new(index))
     }
 
+    /// Confirms leadership for a heartbeat, which must not wait until other clients' commands are
+    /// applied. The state then reflects every command that any leader has acknowledged: this one
+    /// applies before it responds, and the others' entries precede those of its term.
+    pub(super) async fn confirm_term(&self) -> Result<(), LeaderError> {
+        let term = self.term();
+        let index = self.raft.read_index().await.ok_or(LeaderError::NotLeader)?;
+        let applied_term = self.state.applied()?.at.map(|at| at.term);
+        if applied_term == Some(term) && self.term() == term {
+            return Ok(());
+        }
+        let applied = self.raft.wait_until_applied(index).await;
+        applied.ok_or(LeaderError::NotLeader)
+    }
+
     /// Returns the cluster time in milliseconds since the Unix epoch.
     pub(super) fn now_ms(&self) -> Result<u64, LeaderError> {
         // `NotLeader` makes the client retry. The clocks are compared as soon as the voters are

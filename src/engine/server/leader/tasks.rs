@@ -3,6 +3,8 @@
 
 use std::time::Duration;
 
+use futures::TryFutureExt;
+
 use super::liveness::{AttemptRef, LIVENESS_TIMEOUT};
 use super::{Leader, LeaderError};
 use crate::engine::protocol::{ObservedTask, Process, Response, TasksQuery, TasksResponse};
@@ -23,6 +25,11 @@ pub trait TaskBackend {
 
     /// Waits until `rows` reflects everything committed before the call.
     fn read_barrier(&self) -> impl Future<Output = Result<Version, LeaderError>> + Send;
+
+    /// Waits until `rows` reflects everything acknowledged before the call.
+    fn heartbeat_barrier(&self) -> impl Future<Output = Result<(), LeaderError>> + Send {
+        self.read_barrier().map_ok(drop)
+    }
 
     fn write(&self, command: Command) -> impl Future<Output = Result<Reply, LeaderError>> + Send;
 
@@ -165,7 +172,11 @@ impl<B: TaskBackend> TaskLeader<'_, B> {
         group: GroupId,
         query: TasksQuery,
     ) -> Result<TasksResponse, LeaderError> {
-        self.0.read_barrier().await?;
+        if query.is_heartbeat() {
+            self.0.heartbeat_barrier().await?;
+        } else {
+            self.0.read_barrier().await?;
+        }
         Ok(match query {
             TasksQuery::Get { task: name } => {
                 self.expire_overdue(group, &name).await?;
@@ -247,6 +258,10 @@ impl TaskBackend for Leader {
 
     async fn read_barrier(&self) -> Result<Version, LeaderError> {
         Leader::confirm_leadership(self).await
+    }
+
+    async fn heartbeat_barrier(&self) -> Result<(), LeaderError> {
+        self.confirm_term().await
     }
 
     async fn write(&self, command: Command) -> Result<Reply, LeaderError> {

@@ -1,5 +1,5 @@
 //! The watch registry: maps each key to its subscribers and tracks their pending changes. A key is
-//! a cell, a map slot, a lease, or a whole map or namespace.
+//! a cell, a map slot, a lease, a task, or a whole map or namespace.
 //!
 //! ```text
 //! applied entries -> Watches -> Feed (one per subscriber) -> WatchUpdate
@@ -142,15 +142,15 @@ impl Watches {
         for AppliedChange {
             group,
             decided,
-            leases,
+            names,
         } in changes
         {
             notify(WatchKey::for_group(*group));
             if let Some(slot) = decided.as_ref().filter(|slot| !slot.is_empty()) {
                 notify(WatchKey::new(*group, slot.clone()));
             }
-            for name in leases {
-                notify(WatchKey::for_lease(*group, name));
+            for name in names {
+                notify(WatchKey::for_name(*group, name));
             }
         }
     }
@@ -274,7 +274,7 @@ mod tests {
         watches.on_applied(&[AppliedChange {
             group,
             decided,
-            leases: Vec::new(),
+            names: Vec::new(),
         }]);
         assert_eq!(
             (active.take_changed(9), removed.take_changed(9)),

@@ -195,6 +195,20 @@ pub(crate) fn affected_by<R: Rows>(
     }
 }
 
+/// Returns whether the command would touch thousands of rows if it were applied next.
+pub(crate) fn is_slow<R: Rows>(
+    rows: &R,
+    group: GroupId,
+    command: &LeaseCommand,
+) -> Result<bool, R::Error> {
+    match command.step {
+        // It may purge the tombstones.
+        LeaseStep::Acquire(_) => Ok(table::totals(rows, group)?.names >= table::NAMES_MAX),
+        LeaseStep::Release { .. } => Ok(false),
+        LeaseStep::End => table::holds_several_pages(rows, group, command.session),
+    }
+}
+
 /// Applies the command at log index `version` to a group's leases. Returns whether the group's
 /// version advances.
 ///

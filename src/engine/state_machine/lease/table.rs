@@ -57,24 +57,25 @@ pub(crate) fn page<R: Rows>(
     Ok((leases, next))
 }
 
-/// Returns the sessions of all namespaces, each with its TTL in milliseconds.
-pub(crate) fn sessions<R: Rows>(rows: &R) -> Result<Vec<(GroupId, SessionId, u64)>, R::Error> {
-    let mut keys = vec![SESSION]..vec![SESSION + 1];
-    let mut sessions = Vec::new();
-    loop {
-        let (entries, next) = rows::page(rows, &keys)?;
-        for (key, value) in entries {
-            let session: SessionRow = rows::unpack(&value)?;
-            let group = key.get(1..).and_then(|key| key.first_chunk());
-            let group = group.ok_or(MalformedError::Body("a session's key has no group".into()))?;
-            let id = rows::unpack(rows::key_suffix(&key))?;
-            sessions.push((GroupId::from_bytes(*group), id, session.ttl_ms));
-        }
-        match next {
-            Some(next) => keys.start = next,
-            None => return Ok(sessions),
-        }
+/// A stored session: its namespace, its ID and its TTL in milliseconds.
+type StoredSession = (GroupId, SessionId, u64);
+
+/// Returns a page of the sessions of all namespaces, and the cursor of the next page. The first
+/// page has the empty cursor.
+pub(crate) fn sessions<R: Rows>(
+    rows: &R,
+    cursor: Vec<u8>,
+) -> Result<rows::Page<StoredSession, Vec<u8>>, R::Error> {
+    let (entries, next) = rows::page(rows, &(cursor.max(vec![SESSION])..vec![SESSION + 1]))?;
+    let mut sessions = Vec::with_capacity(entries.len());
+    for (key, value) in entries {
+        let session: SessionRow = rows::unpack(&value)?;
+        let group = key.get(1..).and_then(|key| key.first_chunk());
+        let group = group.ok_or(MalformedError::Body("a session's key has no group".into()))?;
+        let id = rows::unpack(rows::key_suffix(&key))?;
+        sessions.push((GroupId::from_bytes(*group), id, session.ttl_ms));
     }
+    Ok((sessions, next))
 }
 
 /// Returns whether the session holds any lease.
@@ -221,6 +222,15 @@ pub(super) fn held_by<R: Rows>(
             None => return Ok(names),
         }
     }
+}
+
+pub(super) fn holds_several_pages<R: Rows>(
+    rows: &R,
+    group: GroupId,
+    session: SessionId,
+) -> Result<bool, R::Error> {
+    let (_, next) = rows::page(rows, &session_lease_keys(group, session))?;
+    Ok(next.is_some())
 }
 
 /// Frees all leases of a session. Returns whether there were any.

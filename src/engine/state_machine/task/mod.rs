@@ -34,7 +34,7 @@ pub use record::{
     Policy, REASON_BYTES_MAX, TaskMetadata, TaskOrigin, TaskRow, TaskSpec, check_name,
 };
 pub use table::get;
-pub(crate) use table::{ChangedTasks, append_history, changes, history, page};
+pub(crate) use table::{ChangedTasks, append_history, changed_at, changes, history, page};
 
 /// The most tasks in one namespace, including ended tasks that have not expired.
 pub const TASKS_MAX: u64 = 10_000;

@@ -34,6 +34,19 @@ pub fn get<R: Rows>(rows: &R, group: GroupId, name: &str) -> Result<Option<TaskR
     rows::find(rows, &rows::key(TASK, group, name.as_bytes()))
 }
 
+/// Returns a version at or after the last change of a task, its removal included. It is never zero,
+/// which a subscriber takes for the response of an older release.
+pub(crate) fn changed_at<R: Rows>(
+    rows: &R,
+    group: GroupId,
+    name: &str,
+) -> Result<Version, R::Error> {
+    Ok(match get(rows, group, name)? {
+        Some(task) => task.version(),
+        None => totals(rows, group)?.removed.max(Version::new(1)),
+    })
+}
+
 /// Returns a page of tasks starting at name `from`, and the first name of the next page.
 pub(crate) fn page<R: Rows>(
     rows: &R,

@@ -13,8 +13,8 @@ use super::bloom::{KEYS_MAX, KeyFilter};
 use super::stored::StoredRows;
 use super::tables::INCOMING;
 
-/// A state with more rows at startup gets no filter, because building it would read the whole file.
-const FILTERED_ROWS_MAX: u64 = 1_000_000;
+/// A state with more rows gets no new filter, because it would soon be full.
+const FILTERED_ROWS_MAX: u64 = KEYS_MAX as u64 / 2;
 
 /// The filters that a write transaction must add its keys to.
 #[derive(Default)]
@@ -41,7 +41,7 @@ pub(super) fn needs_new_filter(stored: &StoredRows, slack_keys: u64) -> bool {
         None => rows <= FILTERED_ROWS_MAX,
         Some(filter) => {
             let live_keys = rows + stored.staged_count;
-            live_keys <= KEYS_MAX as u64 / 2 && filter.keys() as u64 > 2 * live_keys + slack_keys
+            live_keys <= FILTERED_ROWS_MAX && filter.keys() as u64 > 2 * live_keys + slack_keys
         }
     }
 }

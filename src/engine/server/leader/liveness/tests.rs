@@ -29,6 +29,19 @@ fn session(n: u64) -> SessionId {
     }
 }
 
+impl LivenessTracker {
+    /// Runs a whole check of the stored `sessions`.
+    fn expired_sessions(
+        &self,
+        term: u64,
+        sessions: Vec<(GroupId, SessionId, u64)>,
+    ) -> Vec<(GroupId, SessionId)> {
+        let expired = self.check_sessions(term, sessions);
+        self.forget_unchecked_sessions(term);
+        expired
+    }
+}
+
 fn expired(tracker: &LivenessTracker, term: u64) -> Vec<u64> {
     let sessions = [1, 2].map(|n| (GROUP, session(n), TTL_MS)).to_vec();
     let expired = tracker.expired_sessions(term, sessions).into_iter();

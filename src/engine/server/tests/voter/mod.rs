@@ -268,7 +268,7 @@ impl Voter {
         let change = AppliedChange {
             group,
             decided,
-            leases: Vec::new(),
+            names: Vec::new(),
         };
         ApplyListener::on_applied(&*self.server, &[change]);
     }

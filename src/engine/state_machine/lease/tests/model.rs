@@ -85,7 +85,7 @@ impl LeaseFixture {
         };
         assert_eq!(totals(&self.state, namespace()).unwrap(), counted);
         assert_eq!(keys_in(SESSION_LEASE).count(), held.len());
-        let sessions = sessions(&self.state).unwrap().into_iter();
+        let sessions = sessions(&self.state, Vec::new()).unwrap().0.into_iter();
         let mut sessions: Vec<_> = sessions.map(|(_, session, _)| session).collect();
         let mut holding: Vec<_> = held.into_iter().map(|(session, _)| session).collect();
         holding.sort();

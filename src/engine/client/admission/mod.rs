@@ -1,0 +1,402 @@
+//! Admission control: a node sends only as many requests as the cluster answers promptly, and the
+//! others wait here, where waiting costs the voters nothing.
+//!
+//! ```text
+//! caller -> room in its lane? -- yes --> the caller's future sends the request
+//!                 | no
+//!                 v
+//!           bounded queue -> scheduler -> a task of the node sends the request
+//! ```
+//!
+//! Invariants:
+//!
+//! - A slot is held only while a request is in flight, never while user code runs, so nested calls
+//!   cannot deadlock.
+//! - Attempt timers start after admission, so waiting causes no retry.
+//! - A canceled request keeps its slot until it is answered or would be retried, because the leader
+//!   still works on it.
+//! - A queued request starts and finishes without its caller being polled. A program may leave
+//!   thousands of futures in a `buffered` stream while it awaits another call.
+
+mod priority;
+mod queue;
+mod scheduler;
+mod window;
+
+use std::future::poll_fn;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
+
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use tokio::runtime::Handle;
+use tokio::sync::oneshot;
+use tokio::time::{Instant, sleep, timeout_at};
+
+pub(crate) use priority::Priority;
+pub(super) use scheduler::Lane;
+
+use queue::Position;
+use scheduler::{Driver, Scheduler};
+
+use super::error::RequestError;
+use crate::engine::peer::Links;
+use crate::metrics::NodeMetrics;
+use crate::sync::lock;
+
+/// The capacity of each queue: a few seconds of work for a cluster on ordinary hardware.
+const QUEUED_MAX: usize = 100_000;
+
+/// The shortest delay of a refusal. Programs retry `Offline` without a backoff of their own, and
+/// would otherwise never yield.
+const REFUSAL_DELAY_MS: u64 = 10;
+
+/// A longer wait for admission shows in the status.
+const OVERLOAD_WAIT: Duration = Duration::from_secs(1);
+
+/// How long a refusal shows in the status, and how often one is logged.
+const REPORT_INTERVAL: Duration = Duration::from_secs(10);
+
+pub(super) struct Admission {
+    state: Mutex<State>,
+    links: Arc<Links>,
+    metrics: Arc<NodeMetrics>,
+}
+
+struct State {
+    scheduler: Scheduler<QueuedRequest>,
+    queued_max: usize,
+    /// Whether a thread is in `dispatch`, and will see any change before it returns.
+    is_dispatching: bool,
+    last_refusal_at: Option<Instant>,
+    last_warning_at: Option<Instant>,
+}
+
+/// Never drop one under the lock: it may own a lease or a node, whose `Drop` makes requests.
+struct QueuedRequest {
+    timeout: Duration,
+    caller_has_left: Arc<AtomicBool>,
+    start: Box<dyn FnOnce(Permit) -> BoxFuture<'static, ()> + Send>,
+}
+
+/// The right to have one request in flight.
+pub(crate) struct Permit {
+    admission: Arc<Admission>,
+    lane: Lane,
+    driver: Driver,
+    admitted_at: Instant,
+    pub(super) deadline: Instant,
+    caller_has_left: Arc<AtomicBool>,
+    has_response: bool,
+}
+
+impl Permit {
+    /// Records how the request has ended.
+    pub(super) fn record<T>(&mut self, result: &Result<T, RequestError>) {
+        self.has_response = result.is_ok();
+    }
+
+    /// Returns whether the caller has been canceled, so that no further attempt should start.
+    pub(super) fn is_abandoned(&self) -> bool {
+        self.caller_has_left.load(Ordering::Relaxed)
+    }
+}
+
+impl Drop for Permit {
+    fn drop(&mut self) {
+        let mut state = lock(&self.admission.state);
+        let (admitted_at, now) = (self.admitted_at, Instant::now());
+        (state.scheduler).release(self.lane, self.driver, admitted_at, self.has_response, now);
+        self.admission.dispatch(state);
+    }
+}
+
+impl Admission {
+    pub(super) fn new(links: Arc<Links>, metrics: Arc<NodeMetrics>) -> Arc<Self> {
+        let scheduler = Scheduler::new(links.is_voter());
+        metrics.admission_window.set(scheduler.window() as u64);
+        let state = State {
+            scheduler,
+            queued_max: QUEUED_MAX,
+            is_dispatching: false,
+            last_refusal_at: None,
+            last_warning_at: None,
+        };
+        Arc::new(Self {
+            state: Mutex::new(state),
+            links,
+            metrics,
+        })
+    }
+
+    /// Runs `send` once it is admitted. It must be polled in a runtime context.
+    ///
+    /// An error means that `send` was not called, unless the node has shut down. If this future is
+    /// dropped after `send` was called, that continues in the background.
+    pub(super) async fn run<T, F>(
+        self: &Arc<Self>,
+        lane: Lane,
+        priority: Priority,
+        deadline: Instant,
+        send: impl FnOnce(Permit) -> F + Send + 'static,
+    ) -> Result<T, RequestError>
+    where
+        T: Send + 'static,
+        F: Future<Output = T> + Send + 'static,
+    {
+        let now = Instant::now();
+        let caller_has_left = Arc::<AtomicBool>::default();
+        if lock(&self.state).scheduler.try_admit(lane, priority, now) {
+            let permit = self.permit(lane, Driver::Caller, deadline, caller_has_left.clone());
+            let mut request = InlineRequest {
+                future: Some(send(permit).boxed()),
+                runtime: Handle::current(),
+                links: &self.links,
+                caller_has_left,
+            };
+            return Ok(request.finish().await);
+        }
+        let (tx, rx) = oneshot::channel();
+        let request = QueuedRequest {
+            timeout: deadline - now,
+            caller_has_left,
+            // If the caller has left, this drops the output.
+            start: Box::new(|permit| send(permit).map(|output| _ = tx.send(output)).boxed()),
+        };
+        Box::pin(self.run_queued(lane, priority, request, rx)).await
+    }
+
+    async fn run_queued<T>(
+        self: &Arc<Self>,
+        lane: Lane,
+        priority: Priority,
+        request: QueuedRequest,
+        mut output: oneshot::Receiver<T>,
+    ) -> Result<T, RequestError> {
+        let timeout = request.timeout;
+        let Some(entry) = self.enqueue(lane, priority, request) else {
+            sleep(self.links.jittered(REFUSAL_DELAY_MS)).await;
+            return Err(match priority {
+                Priority::Waiting => RequestError::Overloaded,
+                _ => RequestError::Offline,
+            });
+        };
+        let queued_at = entry.position.0;
+        let mut deadline = queued_at + timeout;
+        loop {
+            if let Ok(output) = timeout_at(deadline, &mut output).await {
+                return output.map_err(|_| RequestError::Offline);
+            }
+            let mut state = lock(&self.state);
+            if !(state.scheduler.queue(lane, priority)).contains(entry.position) {
+                break;
+            }
+            deadline = state.timer_start(lane, priority, queued_at) + timeout;
+            if deadline <= Instant::now() {
+                self.record_expiry(&mut state, lane, queued_at);
+                return Err(RequestError::Offline);
+            }
+        }
+        // The request has started, and has a deadline of its own.
+        output.await.map_err(|_| RequestError::Offline)
+    }
+
+    /// Returns `None` if the queue is full.
+    fn enqueue(
+        self: &Arc<Self>,
+        lane: Lane,
+        priority: Priority,
+        request: QueuedRequest,
+    ) -> Option<QueueEntry<'_>> {
+        let mut state = lock(&self.state);
+        if state.scheduler.queue(lane, priority).len() >= state.queued_max {
+            self.record_refusal(&mut state);
+            drop(state);
+            return None;
+        }
+        let caller_has_left = request.caller_has_left.clone();
+        let position = (state.scheduler).push(lane, priority, request, Instant::now());
+        self.dispatch(state);
+        Some(QueueEntry {
+            admission: self,
+            lane,
+            priority,
+            position,
+            caller_has_left,
+        })
+    }
+
+    /// Starts the queued requests for which there is room.
+    fn dispatch<'a>(self: &'a Arc<Self>, mut state: MutexGuard<'a, State>) {
+        // A stopped runtime drops each task at once, and its permit would dispatch recursively.
+        if state.is_dispatching {
+            return;
+        }
+        loop {
+            let now = Instant::now();
+            let Some(next) = state.scheduler.pop(now) else {
+                break;
+            };
+            let request = next.entry;
+            let timer_start = state.timer_start(next.lane, next.priority, next.queued_at);
+            let deadline = timer_start + request.timeout;
+            if deadline <= now {
+                self.record_expiry(&mut state, next.lane, next.queued_at);
+            }
+            state.is_dispatching = true;
+            drop(state);
+            let caller_has_left = request.caller_has_left;
+            let permit = self.permit(next.lane, Driver::Background, deadline, caller_has_left);
+            if deadline > now {
+                self.links.spawn((request.start)(permit));
+            } else {
+                drop((request.start, permit));
+            }
+            state = lock(&self.state);
+            state.is_dispatching = false;
+        }
+        self.publish(&state);
+    }
+
+    fn permit(
+        self: &Arc<Self>,
+        lane: Lane,
+        driver: Driver,
+        deadline: Instant,
+        caller_has_left: Arc<AtomicBool>,
+    ) -> Permit {
+        Permit {
+            admission: self.clone(),
+            lane,
+            driver,
+            admitted_at: Instant::now(),
+            deadline,
+            caller_has_left,
+            has_response: false,
+        }
+    }
+
+    fn publish(&self, state: &State) {
+        let (metrics, scheduler) = (&self.metrics, &state.scheduler);
+        for (gauge, value) in [
+            (&metrics.admission_queued, scheduler.queued()),
+            (&metrics.admission_window, scheduler.window()),
+        ] {
+            if gauge.get() != value as u64 {
+                gauge.set(value as u64);
+            }
+        }
+    }
+
+    /// Counts a request that has timed out in its queue as refused, unless an outage is to blame.
+    fn record_expiry(&self, state: &mut State, lane: Lane, queued_at: Instant) {
+        let last_response_at = state.scheduler.last_response_at(lane);
+        if last_response_at.is_some_and(|at| at > queued_at && at.elapsed() < OVERLOAD_WAIT) {
+            self.record_refusal(state);
+        }
+    }
+
+    fn record_refusal(&self, state: &mut State) {
+        self.metrics.refused_overload.increment();
+        state.last_refusal_at = Some(Instant::now());
+        if !is_recent(state.last_warning_at) {
+            state.last_warning_at = state.last_refusal_at;
+            tracing::warn!(
+                waiting = state.scheduler.queued(),
+                "this node is overloaded and refuses calls: make fewer concurrent calls"
+            );
+        }
+    }
+
+    /// Returns whether any request waits for admission.
+    pub(super) fn has_backlog(&self) -> bool {
+        lock(&self.state).scheduler.queued() > 0
+    }
+
+    /// Describes the overload, if there is one.
+    pub(super) fn overload(&self) -> Option<String> {
+        let state = lock(&self.state);
+        let longest_wait = state.scheduler.longest_wait(Instant::now());
+        let has_refused = is_recent(state.last_refusal_at);
+        (has_refused || longest_wait >= OVERLOAD_WAIT).then(|| {
+            format!(
+                "this node makes calls faster than the cluster serves them: {} wait for admission{}",
+                state.scheduler.queued(),
+                if has_refused { ", and others were refused" } else { "" },
+            )
+        })
+    }
+
+    #[cfg(test)]
+    pub(super) fn set_queued_max(&self, queued_max: usize) {
+        lock(&self.state).queued_max = queued_max;
+    }
+}
+
+fn is_recent(at: Option<Instant>) -> bool {
+    at.is_some_and(|at| at.elapsed() < REPORT_INTERVAL)
+}
+
+impl State {
+    /// Returns from when a queued request's timeout counts. Except for a single call, it restarts
+    /// with each response in its lane, so it measures an outage rather than the queue.
+    fn timer_start(&self, lane: Lane, priority: Priority, queued_at: Instant) -> Instant {
+        match self.scheduler.last_response_at(lane) {
+            Some(at) if priority != Priority::Single => at.max(queued_at),
+            _ => queued_at,
+        }
+    }
+}
+
+/// Removes its request from the queue when the caller leaves.
+struct QueueEntry<'a> {
+    admission: &'a Admission,
+    lane: Lane,
+    priority: Priority,
+    position: Position,
+    caller_has_left: Arc<AtomicBool>,
+}
+
+impl Drop for QueueEntry<'_> {
+    fn drop(&mut self) {
+        self.caller_has_left.store(true, Ordering::Relaxed);
+        let mut state = lock(&self.admission.state);
+        let now = Instant::now();
+        let request = (state.scheduler).remove(self.lane, self.priority, self.position, now);
+        self.admission.publish(&state);
+        drop(state);
+        drop(request);
+    }
+}
+
+/// A request that its caller polls. If the caller leaves, a task finishes it.
+struct InlineRequest<'a, T: 'static> {
+    future: Option<BoxFuture<'static, T>>,
+    /// The runtime of the future's timers, which panic if they outlive it.
+    runtime: Handle,
+    links: &'a Links,
+    caller_has_left: Arc<AtomicBool>,
+}
+
+impl<T> InlineRequest<'_, T> {
+    fn finish(&mut self) -> impl Future<Output = T> {
+        poll_fn(|cx| {
+            // Taken out, so that a future that has finished or panicked is not polled again.
+            let mut future = self.future.take().expect("polled after completion");
+            let poll = future.as_mut().poll(cx);
+            self.future = poll.is_pending().then_some(future);
+            poll
+        })
+    }
+}
+
+impl<T> Drop for InlineRequest<'_, T> {
+    fn drop(&mut self) {
+        if let Some(future) = self.future.take() {
+            self.caller_has_left.store(true, Ordering::Relaxed);
+            let shutdown = self.links.shutdown_token().clone();
+            (self.runtime).spawn(shutdown.run_until_cancelled_owned(future.map(drop)));
+        }
+    }
+}

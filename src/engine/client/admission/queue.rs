@@ -1,0 +1,127 @@
+//! A queue of requests that wait for admission: FIFO, unless that serves only callers who are about
+//! to give up.
+//!
+//! Under sustained overload, the head of a FIFO queue is as old as its caller's patience. Every
+//! request would start just before it is abandoned, and none would succeed. LIFO avoids that, but
+//! starves callers that FIFO would have served in time. This queue therefore learns the patience
+//! from the callers that leave near its head, and skips those that have used much of it.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+/// A request is skipped once it has waited for the patience divided by this. The remainder is for
+/// the rest of its call.
+const PATIENCE_DIVISOR: u32 = 3;
+
+/// How long after a caller has left the queue becomes FIFO again.
+const PATIENCE_TTL: Duration = Duration::from_secs(1);
+
+/// The time of arrival, and a number that makes it unique.
+pub(super) type Position = (Instant, u64);
+
+pub(super) struct Queue<T> {
+    entries: BTreeMap<Position, T>,
+    arrivals: u64,
+    /// When a caller near the head last left, and how long it had waited.
+    patience: Option<(Instant, Duration)>,
+}
+
+impl<T> Default for Queue<T> {
+    fn default() -> Self {
+        Self {
+            entries: BTreeMap::new(),
+            arrivals: 0,
+            patience: None,
+        }
+    }
+}
+
+impl<T> Queue<T> {
+    pub(super) fn len(&self) -> usize {
+        self.entries.len()
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.entries.is_empty()
+    }
+
+    pub(super) fn contains(&self, position: Position) -> bool {
+        self.entries.contains_key(&position)
+    }
+
+    pub(super) fn longest_wait(&self, now: Instant) -> Duration {
+        let head = self.entries.keys().next();
+        head.map_or(Duration::ZERO, |(arrived_at, _)| now - *arrived_at)
+    }
+
+    pub(super) fn push(&mut self, entry: T, now: Instant) -> Position {
+        self.arrivals += 1;
+        self.entries.insert((now, self.arrivals), entry);
+        (now, self.arrivals)
+    }
+
+    /// Removes an entry whose caller has given up.
+    pub(super) fn remove(&mut self, position: Position, now: Instant) -> Option<T> {
+        let longest_wait = self.longest_wait(now);
+        let entry = self.entries.remove(&position)?;
+        // One impatient caller far from the head says nothing about the others.
+        let waited = now - position.0;
+        if waited >= longest_wait / 2 {
+            self.patience = Some((now, waited));
+        }
+        Some(entry)
+    }
+
+    pub(super) fn pop_oldest(&mut self) -> Option<(Position, T)> {
+        self.entries.pop_first()
+    }
+
+    /// Removes the oldest entry whose caller has time left, or else the newest.
+    pub(super) fn pop(&mut self, now: Instant) -> Option<(Position, T)> {
+        let patience = self.patience.filter(|(at, _)| now - *at < PATIENCE_TTL);
+        let cutoff = patience.and_then(|(_, waited)| now.checked_sub(waited / PATIENCE_DIVISOR));
+        let Some(cutoff) = cutoff else {
+            return self.pop_oldest();
+        };
+        match self.entries.range((cutoff, 0)..).next() {
+            Some((&position, _)) => self.entries.remove_entry(&position),
+            None => self.entries.pop_last(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns a queue with the entries 0 to 29, which arrived at intervals of 100 ms, their
+    /// positions, and the time after the last interval.
+    fn filled() -> (Queue<u32>, Vec<Position>, Instant) {
+        let (mut queue, start) = (Queue::default(), Instant::now());
+        let at = |n: u32| start + n * Duration::from_millis(100);
+        let positions = (0..30).map(|n| queue.push(n, at(n))).collect();
+        (queue, positions, at(30))
+    }
+
+    fn pop(queue: &mut Queue<u32>, now: Instant) -> u32 {
+        queue.pop(now).unwrap().1
+    }
+
+    #[test]
+    fn order_is_fifo_while_callers_near_the_head_stay() {
+        let (mut queue, positions, now) = filled();
+        assert_eq!(queue.remove(positions[25], now), Some(25));
+        assert_eq!([pop(&mut queue, now), pop(&mut queue, now)], [0, 1]);
+    }
+
+    #[test]
+    fn callers_that_are_about_to_leave_come_last_until_none_leaves() {
+        let (mut queue, positions, now) = filled();
+        queue.remove(positions[0], now);
+        let order: Vec<_> = (0..12).map(|_| pop(&mut queue, now)).collect();
+        assert_eq!(order, [20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 19, 18]);
+        assert_eq!(pop(&mut queue, now + PATIENCE_TTL), 1);
+    }
+}

@@ -1,0 +1,323 @@
+//! Decides which waiting request starts next. It has no clock, task or lock of its own.
+//!
+//! Requests are admitted by priority. While begun work waits in one lane, new work also waits in
+//! the others, because its next request would only join that backlog. To prevent starvation, new
+//! work that has been passed over [`PASSED_OVER_MAX`] times gets one turn.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::priority::Priority;
+use super::queue::{Position, Queue};
+use super::window::Window;
+use crate::engine::peer::{HEARTBEAT_STREAMS, client_requests_max};
+
+/// It must exceed the requests of any one call, or the turns alone would overload the node.
+const PASSED_OVER_MAX: u32 = 16;
+
+/// A lane that has had no response for this long holds back no other lane, so that reads continue
+/// without a quorum.
+const STALL_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// So many requests of a lane's queues may run even if the lane is full. Its other slots belong to
+/// callers' futures, which may not be polled until a queued request finishes.
+const BACKGROUND_MIN: usize = 8;
+
+/// Requests that share a limit on how many may be in flight. The window limits each lane, because
+/// queries lead to commands and need the same CPU.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(in crate::engine::client) enum Lane {
+    /// Commands, whose latency sets the window.
+    Commit,
+    /// Queries that go to another node. Each takes one of a link's few streams.
+    Remote,
+    /// Queries that this voter serves itself.
+    Local,
+    /// Reads that need no quorum, so their responses must not count as progress of the others.
+    Stale,
+}
+
+const LANES: [Lane; 4] = [Lane::Commit, Lane::Remote, Lane::Local, Lane::Stale];
+
+/// Who polls an admitted request.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Driver {
+    Caller,
+    Background,
+}
+
+pub(super) struct Scheduler<T> {
+    lanes: [LaneState<T>; LANES.len()],
+    window: Window,
+    is_voter: bool,
+    queued: usize,
+}
+
+struct LaneState<T> {
+    in_flight: usize,
+    in_background: usize,
+    last_response_at: Option<Instant>,
+    /// By priority, as is `passed_over`.
+    queues: [Queue<T>; Priority::ALL.len()],
+    passed_over: [u32; Priority::ALL.len()],
+}
+
+/// A request that has left its queue and counts as in flight.
+pub(super) struct Admitted<T> {
+    pub(super) lane: Lane,
+    pub(super) priority: Priority,
+    pub(super) queued_at: Instant,
+    pub(super) entry: T,
+}
+
+impl<T> Scheduler<T> {
+    pub(super) fn new(is_voter: bool) -> Self {
+        Self {
+            lanes: LANES.map(|_| LaneState {
+                in_flight: 0,
+                in_background: 0,
+                last_response_at: None,
+                queues: Default::default(),
+                passed_over: Default::default(),
+            }),
+            window: Window::new(),
+            is_voter,
+            queued: 0,
+        }
+    }
+
+    pub(super) fn queued(&self) -> usize {
+        self.queued
+    }
+
+    pub(super) fn window(&self) -> usize {
+        self.window.size()
+    }
+
+    pub(super) fn queue(&self, lane: Lane, priority: Priority) -> &Queue<T> {
+        &self.lanes[lane as usize].queues[priority as usize]
+    }
+
+    pub(super) fn last_response_at(&self, lane: Lane) -> Option<Instant> {
+        self.lanes[lane as usize].last_response_at
+    }
+
+    /// Returns the longest wait in the lanes that are not stalled.
+    pub(super) fn longest_wait(&self, now: Instant) -> Duration {
+        let lanes = self.lanes.iter().filter(|lane| lane.is_progressing(now));
+        let queues = lanes.flat_map(|lane| &lane.queues);
+        let waits = queues.map(|queue| queue.longest_wait(now));
+        waits.max().unwrap_or_default()
+    }
+
+    /// Admits a request without queueing it, if no other waits and its lane has room.
+    pub(super) fn try_admit(&mut self, lane: Lane, priority: Priority, now: Instant) -> bool {
+        let has_room = self.lanes[lane as usize].in_flight < self.limit(lane, priority);
+        let is_admitted = has_room && self.queued == 0;
+        if is_admitted {
+            self.occupy(lane, Driver::Caller, now);
+        }
+        is_admitted
+    }
+
+    pub(super) fn push(
+        &mut self,
+        lane: Lane,
+        priority: Priority,
+        entry: T,
+        now: Instant,
+    ) -> Position {
+        self.queued += 1;
+        self.lanes[lane as usize].queues[priority as usize].push(entry, now)
+    }
+
+    /// Removes a request whose caller has given up, unless it has been admitted.
+    pub(super) fn remove(
+        &mut self,
+        lane: Lane,
+        priority: Priority,
+        position: Position,
+        now: Instant,
+    ) -> Option<T> {
+        let entry = self.lanes[lane as usize].queues[priority as usize].remove(position, now)?;
+        self.queued -= 1;
+        Some(entry)
+    }
+
+    /// Admits the next waiting request, if one may start.
+    pub(super) fn pop(&mut self, now: Instant) -> Option<Admitted<T>> {
+        if self.queued == 0 {
+            return None;
+        }
+        let mut lanes = LANES.into_iter();
+        let (lane, priority) = lanes.find_map(|lane| Some((lane, self.next_in(lane, now)?)))?;
+        let queue = &mut self.lanes[lane as usize].queues[priority as usize];
+        let ((queued_at, _), entry) = if priority.is_new_work() {
+            queue.pop(now)?
+        } else {
+            queue.pop_oldest()?
+        };
+        self.queued -= 1;
+        self.occupy(lane, Driver::Background, now);
+        self.count_turn(lane, priority);
+        Some(Admitted {
+            lane,
+            priority,
+            queued_at,
+            entry,
+        })
+    }
+
+    /// Frees the slot of a request that was admitted at `admitted_at`.
+    pub(super) fn release(
+        &mut self,
+        lane: Lane,
+        driver: Driver,
+        admitted_at: Instant,
+        has_response: bool,
+        now: Instant,
+    ) {
+        let state = &mut self.lanes[lane as usize];
+        // Calls also wait for the window in the other lanes, while fewer commands are in flight.
+        let is_limiting = self.queued > 0 && 4 * state.in_flight >= self.window.size();
+        state.in_flight -= 1;
+        state.in_background -= usize::from(driver == Driver::Background);
+        if has_response {
+            state.last_response_at = Some(now);
+        }
+        match lane {
+            Lane::Commit if has_response => self.window.on_response(now - admitted_at, is_limiting),
+            Lane::Commit => self.window.on_failure(now - admitted_at),
+            Lane::Remote | Lane::Local | Lane::Stale => {}
+        }
+    }
+
+    fn limit(&self, lane: Lane, priority: Priority) -> usize {
+        let needs_stream = lane == Lane::Remote || (lane == Lane::Stale && !self.is_voter);
+        let mut limit = self.window.size();
+        if needs_stream {
+            limit = limit.min(client_requests_max(self.is_voter));
+        }
+        match priority {
+            Priority::Heartbeat => limit + HEARTBEAT_STREAMS,
+            _ => limit,
+        }
+    }
+
+    fn occupy(&mut self, lane: Lane, driver: Driver, now: Instant) {
+        let state = &mut self.lanes[lane as usize];
+        state.in_flight += 1;
+        state.in_background += usize::from(driver == Driver::Background);
+        let commands = self.lanes[Lane::Commit as usize].in_flight;
+        self.window.on_admitted(commands, now);
+    }
+
+    /// Returns the queue of `lane` whose request may start now.
+    fn next_in(&self, lane: Lane, now: Instant) -> Option<Priority> {
+        let state = &self.lanes[lane as usize];
+        let mut waiting = Priority::ALL.into_iter().filter(|it| state.has_queued(*it));
+        let highest = waiting.clone().next()?;
+        let is_full = state.in_flight >= self.limit(lane, highest);
+        if is_full && state.in_background >= BACKGROUND_MIN {
+            return None;
+        }
+        if highest == Priority::Heartbeat {
+            return Some(highest);
+        }
+        let has_turn = |it: &Priority| state.passed_over[*it as usize] >= PASSED_OVER_MAX;
+        let holds_back = |other: &LaneState<T>| {
+            let has_begun_work =
+                other.has_queued(Priority::Heartbeat) || other.has_queued(Priority::Begun);
+            has_begun_work && other.is_progressing(now)
+        };
+        let may_start = !highest.is_new_work() || !self.lanes.iter().any(holds_back);
+        waiting.find(has_turn).or(may_start.then_some(highest))
+    }
+
+    /// Records that the new work below `priority` was passed over.
+    fn count_turn(&mut self, lane: Lane, priority: Priority) {
+        self.lanes[lane as usize].passed_over[priority as usize] = 0;
+        for (other, state) in LANES.into_iter().zip(&mut self.lanes) {
+            // New work competes only within its lane.
+            if other != lane && priority.is_new_work() {
+                continue;
+            }
+            for lower in Priority::ALL {
+                if lower > priority && lower.is_new_work() && state.has_queued(lower) {
+                    let count = &mut state.passed_over[lower as usize];
+                    *count = count.saturating_add(1);
+                }
+            }
+        }
+    }
+}
+
+impl<T> LaneState<T> {
+    fn has_queued(&self, priority: Priority) -> bool {
+        !self.queues[priority as usize].is_empty()
+    }
+
+    fn is_progressing(&self, now: Instant) -> bool {
+        self.last_response_at
+            .is_some_and(|at| now - at < STALL_TIMEOUT)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns a scheduler whose `lane` is full of requests from its queue.
+    fn with_full(lane: Lane, now: Instant) -> Scheduler<()> {
+        let mut scheduler = Scheduler::new(false);
+        for _ in 0..scheduler.limit(lane, Priority::Single) {
+            scheduler.push(lane, Priority::Single, (), now);
+            scheduler.pop(now).unwrap();
+        }
+        scheduler
+    }
+
+    /// Finishes one request of `lane`, and returns the priority of the next that starts.
+    fn step(scheduler: &mut Scheduler<()>, lane: Lane, now: Instant) -> Priority {
+        scheduler.release(lane, Driver::Background, now, true, now);
+        scheduler.pop(now).unwrap().priority
+    }
+
+    #[test]
+    fn begun_work_goes_first_but_starves_nothing() {
+        let now = Instant::now();
+        let mut scheduler = with_full(Lane::Remote, now);
+        for priority in [Priority::Waiting, Priority::Single, Priority::Begun] {
+            (0..100).for_each(|_| _ = scheduler.push(Lane::Remote, priority, (), now));
+        }
+        let order: Vec<_> = (0..19)
+            .map(|_| step(&mut scheduler, Lane::Remote, now))
+            .collect();
+        assert_eq!(order[..16], [Priority::Begun; 16]);
+        let expected = [Priority::Single, Priority::Waiting, Priority::Begun];
+        assert_eq!(order[16..], expected);
+    }
+
+    #[test]
+    fn only_heartbeats_start_in_a_full_lane() {
+        let now = Instant::now();
+        let mut scheduler = with_full(Lane::Remote, now);
+        scheduler.push(Lane::Remote, Priority::Begun, (), now);
+        assert!(scheduler.pop(now).is_none());
+        scheduler.push(Lane::Remote, Priority::Heartbeat, (), now);
+        assert_eq!(scheduler.pop(now).unwrap().priority, Priority::Heartbeat);
+    }
+
+    #[test]
+    fn backlog_of_begun_work_holds_back_other_lanes_until_it_stalls() {
+        let now = Instant::now();
+        let mut scheduler = with_full(Lane::Remote, now);
+        (0..2).for_each(|_| _ = scheduler.push(Lane::Remote, Priority::Begun, (), now));
+        step(&mut scheduler, Lane::Remote, now);
+        scheduler.push(Lane::Commit, Priority::Waiting, (), now);
+        assert!(scheduler.pop(now).is_none());
+        let next = scheduler.pop(now + STALL_TIMEOUT).unwrap();
+        assert_eq!(next.lane, Lane::Commit);
+    }
+}

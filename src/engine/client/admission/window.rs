@@ -1,0 +1,163 @@
+//! How many commands a node may have in flight: a congestion window that follows latency.
+//!
+//! No constant would do. 128 commands are a second of work for a starved leader, and would cap a
+//! link with a round trip of 300 ms at 430 commands a second. The window therefore doubles with
+//! each round trip in which responses are timely, and shrinks to a quarter with each in which they
+//! are late. A response is late if it takes longer than [`LATENCY_TARGET`] and also several times
+//! the *baseline*, which is the lowest recent latency and stands for the link and the disk.
+//!
+//! Under sustained overload the window oscillates, and the baseline depends on that. Each trough
+//! lowers the latency to a quarter of the limit, so the next limit is at most 2.5 / 4 of the last.
+//! If the window settled instead, the baseline would include the queue and the limit would creep
+//! upward.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+const INITIAL: f32 = 128.0;
+
+/// Every node keeps this much, so a busy node cannot starve the others.
+const MIN: f32 = 32.0;
+const MAX: f32 = 8_192.0;
+
+/// Far below the timeouts of requests and leases, and above a busy machine's scheduling delays.
+const LATENCY_TARGET: Duration = Duration::from_millis(250);
+
+/// A write can take twice the baseline without any overload, by just missing an fsync.
+const BASELINE_FACTOR: f32 = 2.5;
+
+/// The baseline covers the last one to two periods that had a response.
+const PERIOD: Duration = Duration::from_secs(5);
+
+pub(super) struct Window {
+    size: f32,
+    /// No response has been late since the window was last unused. It then quadruples, so that a
+    /// burst on a long link needs few round trips.
+    is_starting: bool,
+    period_started_at: Instant,
+    /// The most commands in flight in this period.
+    peak: usize,
+    lowest_latency: Option<Duration>,
+    previous_lowest_latency: Option<Duration>,
+}
+
+impl Window {
+    pub(super) fn new() -> Self {
+        Self {
+            size: INITIAL,
+            is_starting: true,
+            period_started_at: Instant::now(),
+            peak: 0,
+            lowest_latency: None,
+            previous_lowest_latency: None,
+        }
+    }
+
+    pub(super) fn size(&self) -> usize {
+        self.size as usize
+    }
+
+    /// Records that a request was admitted, after which `in_flight` commands are unanswered.
+    pub(super) fn on_admitted(&mut self, in_flight: usize, now: Instant) {
+        let elapsed = now - self.period_started_at;
+        if elapsed >= PERIOD {
+            // An unused window says nothing about what the cluster can serve now.
+            let used = if elapsed < 2 * PERIOD { self.peak } else { 0 };
+            self.size = self.size.min(2.0 * used as f32);
+            if used < MIN as usize {
+                (self.size, self.is_starting) = (INITIAL, true);
+            }
+            self.previous_lowest_latency =
+                (self.lowest_latency.take()).or(self.previous_lowest_latency);
+            (self.period_started_at, self.peak) = (now, 0);
+        }
+        self.peak = self.peak.max(in_flight);
+    }
+
+    /// Records a response. `is_limiting` says whether calls are waiting for this window.
+    pub(super) fn on_response(&mut self, latency: Duration, is_limiting: bool) {
+        self.lowest_latency = Some(self.lowest_latency.map_or(latency, |it| it.min(latency)));
+        let limit = self.latency_limit();
+        if latency > limit {
+            self.shrink();
+        } else if is_limiting {
+            let is_fast = self.is_starting && latency <= limit / 2;
+            self.size = (self.size + if is_fast { 3.0 } else { 1.0 }).min(MAX);
+        }
+    }
+
+    /// Records a command that has ended without a response.
+    pub(super) fn on_failure(&mut self, elapsed: Duration) {
+        if elapsed > self.latency_limit() {
+            self.shrink();
+        }
+    }
+
+    fn shrink(&mut self) {
+        self.size = (self.size - 0.75).max(MIN);
+        self.is_starting = false;
+    }
+
+    fn latency_limit(&self) -> Duration {
+        let recent = [self.lowest_latency, self.previous_lowest_latency];
+        let baseline = recent.into_iter().flatten().min().unwrap_or_default();
+        baseline.mul_f32(BASELINE_FACTOR).max(LATENCY_TARGET)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::VecDeque;
+
+    use super::*;
+
+    /// Keeps the window full for a minute, against a FIFO server behind a link whose round trip is
+    /// a function of the time. Returns the rate and the highest latency of the last 30 seconds.
+    fn saturate(per_second: u32, round_trip: impl Fn(Duration) -> Duration) -> (u32, Duration) {
+        let (mut window, start) = (Window::new(), Instant::now());
+        let (mut now, mut busy_until, mut in_flight) = (start, start, VecDeque::new());
+        let (mut responses, mut highest) = (0, Duration::ZERO);
+        while now - start < Duration::from_secs(60) {
+            while in_flight.len() < window.size() {
+                busy_until = busy_until.max(now) + Duration::from_secs(1) / per_second;
+                in_flight.push_back((now, busy_until + round_trip(now - start)));
+                window.on_admitted(in_flight.len(), now);
+            }
+            let (sent_at, answered_at) = in_flight.pop_front().unwrap();
+            now = now.max(answered_at);
+            window.on_response(now - sent_at, true);
+            if now - start >= Duration::from_secs(30) {
+                (responses, highest) = (responses + 1, highest.max(now - sent_at));
+            }
+        }
+        (responses / 30, highest)
+    }
+
+    #[test]
+    fn latency_stays_bounded_while_the_server_is_kept_busy() {
+        for per_second in [500, 5_000, 20_000] {
+            let (rate, highest) = saturate(per_second, |_| Duration::from_millis(2));
+            assert!(rate >= per_second * 95 / 100, "{rate} of {per_second}");
+            assert!(highest <= 5 * LATENCY_TARGET / 2, "{highest:?}");
+        }
+    }
+
+    #[test]
+    fn long_link_is_filled_even_if_it_was_short_before() {
+        for short_for in [0, 10].map(Duration::from_secs) {
+            let round_trip = |at| Duration::from_millis(if at < short_for { 1 } else { 800 });
+            let (rate, _) = saturate(10_000, round_trip);
+            assert!(rate >= 9_000, "{rate} after {short_for:?}");
+        }
+    }
+
+    #[test]
+    fn window_of_an_earlier_burst_is_not_reused() {
+        let mut window = Window::new();
+        (0..10_000).for_each(|_| window.on_response(Duration::ZERO, true));
+        assert_eq!(window.size(), MAX as usize);
+        window.on_admitted(1, Instant::now() + PERIOD);
+        assert_eq!(window.size(), INITIAL as usize);
+    }
+}

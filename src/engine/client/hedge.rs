@@ -1,0 +1,98 @@
+//! Decides when a request that is late at one voter is also sent to the next.
+//!
+//! A dead voter must be left quickly, and QUIC is slow to detect one, so a late request pings it. A
+//! voter that is merely busy must not be left, because the copy would only add load on the same
+//! leader. Late requests come in bursts, so they share their pings.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use futures::FutureExt;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, sleep_until, timeout};
+
+use crate::engine::peer::{Links, is_responsive};
+use crate::engine::protocol::RequestBody;
+use crate::engine::server::ATTEMPT_TIMEOUT;
+use crate::id::NodeId;
+use crate::sync::lock;
+
+/// How long to wait for a response before pinging the voter to check that it is alive.
+pub(super) const PING_DELAY: Duration = Duration::from_millis(150);
+
+const PING_TIMEOUT: Duration = Duration::from_millis(250);
+
+pub(super) struct Hedging {
+    links: Arc<Links>,
+    /// The voter that last answered a command, and when.
+    last_commit: Mutex<Option<(NodeId, Instant)>>,
+    pings: Mutex<BTreeMap<NodeId, Ping>>,
+}
+
+struct Ping {
+    sent_at: Instant,
+    /// Whether the voter has responded in time, once that is known.
+    result: watch::Receiver<Option<bool>>,
+}
+
+impl Hedging {
+    pub(super) fn new(links: Arc<Links>) -> Self {
+        Self {
+            links,
+            last_commit: Mutex::default(),
+            pings: Mutex::default(),
+        }
+    }
+
+    pub(super) fn record_commit(&self, voter: NodeId) {
+        *lock(&self.last_commit) = Some((voter, Instant::now()));
+    }
+
+    /// Waits until a request that went to `voter` at `sent_at` should be hedged.
+    pub(super) async fn wait(&self, voter: NodeId, body: &RequestBody, sent_at: Instant) {
+        if voter == self.links.local_id() {
+            return sleep(ATTEMPT_TIMEOUT).await;
+        }
+        let mut silent_since = sent_at;
+        loop {
+            let ping_at = silent_since + PING_DELAY + body.transfer_time();
+            sleep_until(ping_at).await;
+            if self.has_responded_since(voter, silent_since).await {
+                sleep_until(ping_at + ATTEMPT_TIMEOUT).await;
+            }
+            // Commands are served in order, so this one's turn will come while others are answered.
+            match (body, *lock(&self.last_commit)) {
+                (RequestBody::Commit(_), Some((by, at))) if by == voter && at > silent_since => {
+                    silent_since = at;
+                }
+                _ => return,
+            }
+        }
+    }
+
+    /// Returns whether the voter answers a ping that was sent after `since`.
+    async fn has_responded_since(&self, voter: NodeId, since: Instant) -> bool {
+        let mut result = self.ping(voter, since);
+        let result = result.wait_for(Option::is_some).await;
+        result.is_ok_and(|has_responded| *has_responded == Some(true))
+    }
+
+    fn ping(&self, voter: NodeId, since: Instant) -> watch::Receiver<Option<bool>> {
+        let mut pings = lock(&self.pings);
+        if let Some(ping) = pings.get(&voter).filter(|ping| ping.sent_at > since) {
+            return ping.result.clone();
+        }
+        let (tx, rx) = watch::channel(None);
+        let (sent_at, result) = (Instant::now(), rx.clone());
+        pings.retain(|_, ping| sent_at - ping.sent_at < ATTEMPT_TIMEOUT);
+        pings.insert(voter, Ping { sent_at, result });
+        drop(pings);
+        let links = self.links.clone();
+        self.links.spawn(async move {
+            let ping = timeout(PING_TIMEOUT, is_responsive(&links, voter).boxed()).await;
+            tx.send_replace(Some(ping == Ok(true)));
+        });
+        rx
+    }
+}

@@ -1,0 +1,94 @@
+//! The leases of a node's exclusive initializers, which share sessions and are released together.
+//!
+//! Once a slot is decided, no caller needs its lease: waiters wake at the decision. The holder
+//! therefore only marks the lease as finished, and one `End` frees all those of a session. An
+//! initialization costs two log entries instead of three, with commands that every release knows.
+//!
+//! Invariant: `End` is sent only after every lease of the session has been dropped or finished. If
+//! a slow initializer delays that, the finished leases are released singly, because they count
+//! toward the namespace's limit and an expiring slot may be needed again.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::session::Session;
+use super::{Lease, LeaseError, Leases, acquire};
+use crate::engine::client::Priority;
+use crate::engine::state_machine::lease::LeaseStep;
+use crate::executor::timeout;
+use crate::node::Network;
+use crate::sync::lock;
+
+/// Keeps `End` cheap to apply, and limits the finished leases that one node holds.
+const SESSION_ACQUISITIONS_MAX: usize = 256;
+
+/// How long a session accepts acquisitions after its first lease has finished.
+const LINGER: Duration = Duration::from_millis(500);
+
+/// How long it then waits for its other leases.
+const STRAGGLER_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Finished leases are free after this time, unless the cluster is slow.
+pub(crate) const RELEASE_DELAY: Duration = Duration::from_secs(2);
+
+pub(crate) struct LeasePool(Leases);
+
+impl LeasePool {
+    /// Returns this node's pool. Its leases outlast a graceful shutdown: each stays valid until it
+    /// is dropped or the node has stopped, and in the latter case expires after its TTL.
+    pub(crate) fn of(network: &Network, namespace: &str) -> Self {
+        let shared = network.initializer_leases(|| {
+            let leases = Leases::new(network, namespace).derive(|options| {
+                options.outlasts_drain = true;
+                options.release_delay = Some(RELEASE_DELAY);
+                options.session_acquisitions_max = SESSION_ACQUISITIONS_MAX;
+            });
+            leases.shared
+        });
+        Self(Leases { shared })
+    }
+
+    /// Waits until the lease is acquired. Calls `on_wait` before it waits for a holder or a quorum.
+    pub(crate) async fn acquire(
+        &self,
+        name: &str,
+        priority: Priority,
+        on_wait: impl Fn(),
+    ) -> Result<Lease, LeaseError> {
+        acquire::acquire(&self.0, name, priority, on_wait).await
+    }
+
+    /// Releases a lease within [`RELEASE_DELAY`].
+    pub(crate) fn finish(self, mut lease: Lease) {
+        let mut finished = lock(&lease.session.state.finished);
+        // Without a list, the session has stopped waiting, and dropping the lease releases it.
+        let Some(releases) = &mut *finished else {
+            return;
+        };
+        releases.push(lease.release_step());
+        let is_first = releases.len() == 1;
+        drop(finished);
+        lease.is_released = true;
+        if is_first {
+            let network = self.0.subscription().network().clone();
+            network.spawn_graceful(self.end_session(lease.session.clone()));
+        }
+    }
+
+    /// Frees the finished leases of a session. It owns the pool, so that later calls find the
+    /// session meanwhile.
+    async fn end_session(self, session: Arc<Session>) {
+        let network = self.0.subscription().network();
+        let retired = session.retired.cancelled();
+        let _ = timeout(LINGER, network.draining().run_until_cancelled(retired)).await;
+        session.retired.cancel();
+        let (state, unused) = (session.state.clone(), session.unused.clone());
+        drop(session);
+        if timeout(STRAGGLER_TIMEOUT, unused.cancelled()).await.is_ok() {
+            return state.propose_with_retry(LeaseStep::End).await;
+        }
+        let releases = lock(&state.finished).take().unwrap_or_default();
+        let releases = releases.into_iter();
+        futures::future::join_all(releases.map(|step| state.propose_with_retry(step))).await;
+    }
+}

@@ -1,0 +1,114 @@
+//! Calls that wait for a quorum. However many there are, one task per node polls for the reason and
+//! logs it, so an outage costs a waiting call no timer.
+
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use futures::FutureExt;
+use tokio::sync::watch;
+use tokio::time::sleep;
+
+use super::start::Node;
+use super::{Network, Role, status};
+use crate::engine::client::Backoff;
+use crate::executor::timeout;
+use crate::sync::lock;
+
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Counts the caller as waiting until the receiver is dropped, and starts the task if necessary.
+pub(super) fn join_waiters(network: &Network) -> watch::Receiver<Option<String>> {
+    let mut refusal = lock(&network.node.waiters.refusal);
+    if let Some(tx) = &*refusal {
+        return tx.subscribe();
+    }
+    let rx = refusal.insert(watch::Sender::new(None)).subscribe();
+    drop(refusal);
+    network.spawn(run_polls(Arc::downgrade(&network.node)));
+    rx
+}
+
+pub(super) async fn wait_for_refusal(network: &Network) -> String {
+    let mut can_write = network.client().can_write();
+    loop {
+        let _ = can_write.wait_for(|can_write| !can_write).await;
+        let mut refusal = join_waiters(network);
+        let refused = refusal.wait_for(Option::is_some);
+        tokio::select! {
+            biased;
+            Some(reason) = refused.map(|reason| reason.ok()?.clone()) => return reason,
+            can_write = network.node.wait_until_writable() => if !can_write {
+                break;
+            },
+        }
+    }
+    // The node has stopped, which the caller's request reports.
+    std::future::pending().await
+}
+
+pub(super) async fn back_off(network: &Network, backoff: &mut Backoff) {
+    let mut can_write = network.client().can_write();
+    can_write.mark_unchanged();
+    let recovered = async { while can_write.changed().await.is_ok() && !*can_write.borrow() {} };
+    let _ = timeout(backoff.next(&network.node.links), recovered).await;
+}
+
+/// Waits until the node can write. Returns `false` if it stops first.
+pub(super) async fn wait_until_ready(network: &Network) -> bool {
+    if network.can_write() {
+        return true;
+    }
+    let _waiter = join_waiters(network);
+    let is_ready = network.node.wait_until_writable().await;
+    if is_ready {
+        log_recovery(&network.node);
+    }
+    is_ready
+}
+
+async fn run_polls(node: Weak<Node>) {
+    loop {
+        sleep(POLL_INTERVAL).await;
+        let Some(node) = node.upgrade() else { return };
+        let mut refusal = lock(&node.waiters.refusal);
+        let Some(tx) = refusal.clone().filter(|tx| !tx.is_closed()) else {
+            *refusal = None;
+            return;
+        };
+        drop(refusal);
+        let reason = poll(&node);
+        tx.send_if_modified(|current| std::mem::replace(current, reason.clone()) != reason);
+    }
+}
+
+/// Logs why the node cannot write, if that has changed. Returns why the voters reject it.
+fn poll(node: &Node) -> Option<String> {
+    if *node.client.can_write().borrow() {
+        log_recovery(node);
+        return None;
+    }
+    let status = status::snapshot_without_cells(node);
+    let reason = status.reason();
+    // A voter that is bootstrapping logs that itself.
+    let is_logged_elsewhere = status.role == Role::Voter && !status.waiting_for.is_empty();
+    if !is_logged_elsewhere {
+        let previous = lock(&node.waiters.logged_reason).replace(reason.clone());
+        if previous.as_ref() != Some(&reason) {
+            tracing::warn!(reason, "this node cannot write yet");
+        }
+    }
+    let refusal = node.wait_for_admission().now_or_never().flatten()?;
+    // `refusal` assumes a ticket, whereas the status also covers a wrong secret.
+    Some(if node.client.has_secret() {
+        reason
+    } else {
+        refusal
+    })
+}
+
+/// Without this, the last log line would describe a problem that is over.
+fn log_recovery(node: &Node) {
+    if lock(&node.waiters.logged_reason).take().is_some() {
+        tracing::warn!("this node can write now");
+    }
+}
