@@ -24,7 +24,7 @@ use super::outcome::{AttemptResult, OutputTail};
 use super::targets::TargetFilter;
 use super::{crypto, duration, headers, response, webhook};
 use crate::engine::state_machine::job::{Action, Call, JobSpec};
-use crate::engine::state_machine::task::{Failure, Outcome};
+use crate::engine::state_machine::task::Outcome;
 use crate::limits::JobRules;
 use error::describe_error;
 
@@ -33,7 +33,7 @@ const REDIRECTS_MAX: usize = 5;
 /// Timeout for the call or command that delivers a failure notification.
 const NOTIFY_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A notification whose connection times out was certainly not delivered, so it can be retried.
+/// Shorter than `NOTIFY_TIMEOUT`, so that the error tells an unreachable webhook from a slow one.
 const NOTIFY_CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
 const COMMAND_NOT_ALLOWED: &str = "this worker does not allow this command: allow it on all voters";
@@ -46,9 +46,7 @@ type Headers = Vec<(String, String)>;
 
 /// Why a call did not succeed.
 enum RequestFailure {
-    /// The request was not sent.
-    NotSent(String),
-    /// The request may have arrived.
+    /// The request may or may not have arrived.
     NoResponse(String),
     Rejected(String, Box<Response>),
 }
@@ -148,9 +146,7 @@ impl ActionRunner {
                     Ok(Err(RequestFailure::Rejected(reason, response))) => {
                         response::read_failure(*response, reason).await
                     }
-                    Ok(Err(
-                        RequestFailure::NotSent(reason) | RequestFailure::NoResponse(reason),
-                    )) => AttemptResult::failed(reason),
+                    Ok(Err(RequestFailure::NoResponse(reason))) => AttemptResult::failed(reason),
                     Err(elapsed) => timed_out(elapsed),
                 }
             }
@@ -176,17 +172,16 @@ impl ActionRunner {
         call: &Call,
         key: &str,
     ) -> Result<Response, RequestFailure> {
-        let client = client.clone().map_err(RequestFailure::NotSent)?;
-        let (method, mut url, headers) = self.prepare(call).map_err(RequestFailure::NotSent)?;
+        let client = client.clone().map_err(RequestFailure::NoResponse)?;
+        let (method, mut url, headers) = self.prepare(call).map_err(RequestFailure::NoResponse)?;
         let mut redirects = 0;
         loop {
             let request = self.build_request(&client, call, &method, &url, &headers);
-            let request = request.map_err(RequestFailure::NotSent)?;
+            let request = request.map_err(RequestFailure::NoResponse)?;
             let response = request.header(IDEMPOTENCY_KEY, key).send().await;
             // Strip the URL from the error, because it may be a credential.
-            let response = response.map_err(|error| match error.without_url() {
-                cause if cause.is_connect() => RequestFailure::NotSent(describe_error(&cause)),
-                cause => RequestFailure::NoResponse(describe_error(&cause)),
+            let response = response.map_err(|error| {
+                RequestFailure::NoResponse(describe_error(&error.without_url()))
             })?;
             if is_completed(&method, response.status()) {
                 return Ok(response);
@@ -230,7 +225,7 @@ impl ActionRunner {
         };
         timeout(NOTIFY_TIMEOUT, sending).await.unwrap_or_else(|_| {
             let reason = format!("timed out after {}", duration::format(NOTIFY_TIMEOUT));
-            Err(DeliveryError::Unconfirmed(reason))
+            Err(DeliveryError::new(reason))
         })
     }
 
@@ -240,7 +235,7 @@ impl ActionRunner {
         report: &FailureReport,
     ) -> Result<(), DeliveryError> {
         let url = webhook::resolve(&call.url, self.rules.secrets.as_deref());
-        call.url = url.map_err(DeliveryError::refused)?;
+        call.url = url.map_err(DeliveryError::new)?;
         call.body.clone_from(&report.json);
         let is_content_type =
             |(name, _): &(String, String)| name.to_ascii_lowercase().starts_with("content-type");
@@ -250,13 +245,12 @@ impl ActionRunner {
         }
         let request = self.call(&self.notification_client, &call, &report.key);
         request.await.map(drop).map_err(|error| match error {
-            RequestFailure::NotSent(reason) => DeliveryError::refused(reason),
-            RequestFailure::NoResponse(reason) => DeliveryError::Unconfirmed(reason),
+            RequestFailure::NoResponse(reason) => DeliveryError::new(reason),
             // Omit the body, which may quote the URL.
-            RequestFailure::Rejected(reason, response) => {
-                let retry_after = response::retry_after(&response);
-                DeliveryError::from_response(response.status(), reason, retry_after)
-            }
+            RequestFailure::Rejected(reason, response) => DeliveryError {
+                reason,
+                retry_after: response::retry_after(&response),
+            },
         })
     }
 
@@ -266,7 +260,7 @@ impl ActionRunner {
         report: &FailureReport,
     ) -> Result<(), DeliveryError> {
         if !argv.first().is_some_and(|name| self.rules.allows(name)) {
-            return Err(DeliveryError::refused(COMMAND_NOT_ALLOWED));
+            return Err(DeliveryError::new(COMMAND_NOT_ALLOWED));
         }
         let mut tail = OutputTail::default();
         let user = self.rules.user.as_deref();
@@ -276,12 +270,9 @@ impl ActionRunner {
         ];
         match command(argv, &report.key, &env, user, &mut tail).await {
             Outcome::Succeeded { .. } => Ok(()),
-            // `Failure::Error` means that the command did not start: one that did ends with an exit
-            // code or a signal.
-            Outcome::Failed(Failure::Error(reason)) => Err(DeliveryError::refused(reason)),
             failed @ Outcome::Failed(_) => {
                 let result = AttemptResult::from(failed).with_output(tail.as_bytes());
-                Err(DeliveryError::Unconfirmed(result.reason()))
+                Err(DeliveryError::new(result.reason()))
             }
         }
     }

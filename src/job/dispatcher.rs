@@ -38,7 +38,7 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(1);
 /// The most destinations that one worker sends to concurrently.
 const SENDERS_MAX: usize = 256;
 
-/// How long a refused notification is retried.
+/// How long a notification is retried.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// How long an undelivered notification stays visible to operators.
@@ -229,10 +229,10 @@ impl DestinationSender {
         let (result, busy_for) = match self.notifier.send(action, job, &incident).await {
             Ok(()) => (DeliveryResult::Delivered, SEND_INTERVAL),
             Err(error) => {
-                let is_retried = error.is_safe_to_retry() && Instant::now() < due.retry_until;
+                let is_retried = Instant::now() < due.retry_until;
                 self.notifier.log_failure(job, &error, is_retried);
                 let result = failure_result(&error, is_retried, row.attempts.saturating_add(1));
-                (result, error.retry_after().max(SEND_INTERVAL))
+                (result, error.retry_after.max(SEND_INTERVAL))
             }
         };
         let cooldown_ms = busy_for.as_millis() as u64;

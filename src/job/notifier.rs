@@ -125,8 +125,8 @@ impl Notifier {
             let Err(error) = self.send(&action, job, incident).await else {
                 return;
             };
-            let delay = delivery::backoff(attempt).max(error.retry_after());
-            let is_retried = error.is_safe_to_retry() && Instant::now() + delay < deadline;
+            let delay = delivery::backoff(attempt).max(error.retry_after);
+            let is_retried = Instant::now() + delay < deadline;
             self.log_failure(job, &error, is_retried);
             if !is_retried {
                 break;

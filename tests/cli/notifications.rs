@@ -72,28 +72,51 @@ fn refused_notification_is_retried_with_the_same_key_and_then_starts_the_quiet_p
 }
 
 #[apply(test_case!)]
-fn unconfirmed_notification_is_shown_and_not_repeated_and_the_next_failure_is_sent() {
-    let webhook = Webhook::scripted(&[NO_RESPONSE]);
+fn notification_whose_delivery_is_unknown_is_retried_with_the_same_key() {
+    const RESPONSES: [&[&str]; 3] = [
+        &[NO_RESPONSE],
+        &["500 Internal Server Error"],
+        &["504 Gateway Timeout"],
+    ];
     let node = Node::start(1, WORKER);
-    apply(&node.lab, "backup", &failing(webhook.url()));
+    let webhooks = RESPONSES.map(Webhook::scripted);
+    for (number, webhook) in webhooks.iter().enumerate() {
+        let name = format!("backup-{number}");
+        apply(&node.lab, &name, &failing(webhook.url()));
+        fail(&node.lab, &name);
+    }
+    for webhook in &webhooks {
+        let retry = webhook.accepted(1).remove(0);
+        assert_eq!(retry.key, webhook.received()[0].key);
+    }
+    assert_eq!(attempts(&node, "retried"), 3);
+    assert_eq!(attempts(&node, "failed"), 0);
+}
+
+#[apply(test_case!)]
+fn failed_notification_command_is_shown_and_retried_with_the_same_key() {
+    let node = Node::start(1, WORKER);
+    let mut job = failing("");
+    let script = "echo $ONCE_IDEMPOTENCY_KEY >> keys; test -e go";
+    job["onFailure"] = json!({"command": ["sh", "-c", script]});
+    apply(&node.lab, "backup", &job);
     fail(&node.lab, "backup");
     let error = until("it is shown", || notification_error(&node.lab, "backup"));
-    assert!(
-        error.starts_with("notification failed, given up"),
-        "{error}"
-    );
+    assert_eq!(error, "notification failed, to be retried: exit code 1");
     let listed = node.lab.once("jobs list");
     assert!(listed.err.contains(&error), "{listed:?}");
-    assert_eq!(attempts(&node, "failed"), 1);
     let overview = node.ask("GET", "/api/overview").expect(200);
     assert_eq!(overview["jobs"]["unreported"][0]["name"], "backup");
 
-    fail(&node.lab, "backup");
-    let second = webhook.accepted(1).remove(0);
-    assert_ne!(second.key, webhook.received()[0].key);
+    std::fs::write(node.lab.path("go"), "").unwrap();
     until("the error is cleared", || {
         notification_error(&node.lab, "backup").is_none()
     });
+    let keys = node.lab.lines("keys");
+    assert!(
+        keys.len() > 1 && keys.iter().all(|key| *key == keys[0]),
+        "{keys:?}"
+    );
 }
 
 #[apply(test_case!)]

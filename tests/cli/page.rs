@@ -415,7 +415,7 @@ fn tables_have_headings_times_have_zones_and_an_undelivered_notification_is_show
     browser.click(&button(id, "run-now"));
     browser.until_shows("#summary", "1 job unreported");
     let unreported = format!("[data-trouble='notification {id}']");
-    browser.until_shows(&unreported, "given up: exit code 1");
+    browser.until_shows(&unreported, "to be retried: exit code 1");
 
     browser.click(&button(id, "history"));
     browser.script("document.querySelectorAll('details').forEach((one) => (one.open = true))");
