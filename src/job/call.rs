@@ -14,16 +14,17 @@ use reqwest::redirect::Policy as Redirects;
 use reqwest::{Client, Method, RequestBuilder, Response, StatusCode};
 use rustls::{ClientConfig, RootCertStore};
 use rustls_platform_verifier::BuilderVerifierExt;
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 use url::Url;
 
 use super::command::command;
 use super::delivery::DeliveryError;
 use super::failure_report::FailureReport;
-use super::outcome::{AttemptResult, OutputTail};
+use super::outcome::AttemptResult;
 use super::targets::TargetFilter;
 use super::{crypto, duration, headers, response, webhook};
 use crate::engine::state_machine::job::{Action, Call, JobSpec};
+#[cfg(test)]
 use crate::engine::state_machine::task::Outcome;
 use crate::limits::JobRules;
 use error::describe_error;
@@ -126,42 +127,46 @@ impl ActionRunner {
         }
     }
 
-    /// Makes one attempt at a job's action. Every failure is reported in the result.
-    pub(super) async fn run(&self, spec: &JobSpec, key: &str, attempt: u32) -> AttemptResult {
+    /// Makes one attempt at a job's action. Every failure is reported in the result. If `interrupt`
+    /// resolves first, ends the action and returns that result.
+    pub(super) async fn run(
+        &self,
+        spec: &JobSpec,
+        key: &str,
+        attempt: u32,
+        interrupt: impl Future<Output = AttemptResult>,
+    ) -> AttemptResult {
         let time_limit = Duration::from_millis(spec.timeout_ms);
-        let timed_out =
-            |_| AttemptResult::failed(format!("timed out after {}", duration::format(time_limit)));
         #[cfg(test)]
         if let Some(stub) = &self.stub {
-            let outcome = timeout(time_limit, stub(key.into(), attempt)).await;
-            return outcome.map_or_else(timed_out, AttemptResult::from);
+            let action = async { stub(key.into(), attempt).await.into() };
+            return first_of(action, first_of(interrupt, time_out(time_limit))).await;
         }
         match &spec.action {
-            Action::Call(call) => {
-                let deadline = Instant::now() + time_limit;
-                match timeout_at(deadline, self.call(&self.client, call, key)).await {
-                    Ok(Ok(response)) => response::read_success(response, deadline).await,
-                    // Read the body outside the timeout, so that a slow body cannot hide the
-                    // status.
-                    Ok(Err(RequestFailure::Rejected(reason, response))) => {
-                        response::read_failure(*response, reason).await
-                    }
-                    Ok(Err(RequestFailure::NoResponse(reason))) => AttemptResult::failed(reason),
-                    Err(elapsed) => timed_out(elapsed),
-                }
-            }
+            Action::Call(call) => first_of(self.run_call(call, key, time_limit), interrupt).await,
             // Check again, because the job may have changed since this worker decided to claim it.
             Action::Command(argv) if !argv.first().is_some_and(|name| self.rules.allows(name)) => {
                 AttemptResult::failed(COMMAND_NOT_ALLOWED)
             }
             Action::Command(argv) => {
-                let mut tail = OutputTail::default();
                 let user = self.rules.user.as_deref();
                 let env = [("ONCE_ATTEMPT", &*attempt.to_string())];
-                let running = timeout(time_limit, command(argv, key, &env, user, &mut tail));
-                let result = running.await.map_or_else(timed_out, AttemptResult::from);
-                result.with_output(tail.as_bytes())
+                let interrupt = first_of(interrupt, time_out(time_limit));
+                command(argv, key, &env, user, interrupt).await
             }
+        }
+    }
+
+    async fn run_call(&self, call: &Call, key: &str, time_limit: Duration) -> AttemptResult {
+        let deadline = Instant::now() + time_limit;
+        match timeout_at(deadline, self.call(&self.client, call, key)).await {
+            Ok(Ok(response)) => response::read_success(response, deadline).await,
+            // Read the body outside the timeout, so that a slow body cannot hide the status.
+            Ok(Err(RequestFailure::Rejected(reason, response))) => {
+                response::read_failure(*response, reason).await
+            }
+            Ok(Err(RequestFailure::NoResponse(reason))) => AttemptResult::failed(reason),
+            Err(_) => AttemptResult::failed(timeout_reason(time_limit)),
         }
     }
 
@@ -217,16 +222,13 @@ impl ActionRunner {
         action: &Action,
         report: &FailureReport,
     ) -> Result<(), DeliveryError> {
-        let sending = async {
-            match action {
-                Action::Call(call) => self.notify_webhook(call.clone(), report).await,
-                Action::Command(argv) => self.notify_command(argv, report).await,
+        match action {
+            Action::Call(call) => {
+                let sent = timeout(NOTIFY_TIMEOUT, self.notify_webhook(call.clone(), report)).await;
+                sent.unwrap_or_else(|_| Err(DeliveryError::new(timeout_reason(NOTIFY_TIMEOUT))))
             }
-        };
-        timeout(NOTIFY_TIMEOUT, sending).await.unwrap_or_else(|_| {
-            let reason = format!("timed out after {}", duration::format(NOTIFY_TIMEOUT));
-            Err(DeliveryError::new(reason))
-        })
+            Action::Command(argv) => self.notify_command(argv, report).await,
+        }
     }
 
     async fn notify_webhook(
@@ -262,18 +264,16 @@ impl ActionRunner {
         if !argv.first().is_some_and(|name| self.rules.allows(name)) {
             return Err(DeliveryError::new(COMMAND_NOT_ALLOWED));
         }
-        let mut tail = OutputTail::default();
         let user = self.rules.user.as_deref();
         let env = [
             ("ONCE_FAILURE", report.json.as_str()),
             ("ONCE_FAILURE_TEXT", report.text.as_str()),
         ];
-        match command(argv, &report.key, &env, user, &mut tail).await {
-            Outcome::Succeeded { .. } => Ok(()),
-            failed @ Outcome::Failed(_) => {
-                let result = AttemptResult::from(failed).with_output(tail.as_bytes());
-                Err(DeliveryError::new(result.reason()))
-            }
+        let result = command(argv, &report.key, &env, user, time_out(NOTIFY_TIMEOUT)).await;
+        if result.outcome.is_success() {
+            Ok(())
+        } else {
+            Err(DeliveryError::new(result.reason()))
         }
     }
 
@@ -324,6 +324,27 @@ impl ActionRunner {
         }
         Ok(request)
     }
+}
+
+/// Returns the result that is ready first, preferring `first`.
+async fn first_of(
+    first: impl Future<Output = AttemptResult>,
+    second: impl Future<Output = AttemptResult>,
+) -> AttemptResult {
+    tokio::select! {
+        biased;
+        result = first => result,
+        result = second => result,
+    }
+}
+
+async fn time_out(time_limit: Duration) -> AttemptResult {
+    sleep(time_limit).await;
+    AttemptResult::failed(timeout_reason(time_limit))
+}
+
+fn timeout_reason(time_limit: Duration) -> String {
+    format!("timed out after {}", duration::format(time_limit))
 }
 
 /// Returns whether the server has processed the call. After a method other than GET or HEAD, a 303

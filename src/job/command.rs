@@ -1,18 +1,21 @@
-//! Runs a job's command in its own session. Cancelling it kills the whole process group.
+//! Runs a job's command in its own session. An interrupt sends its process group SIGTERM and, after
+//! a grace period, SIGKILL. Cancelling it kills the group immediately.
 
 use std::fs::File;
 use std::io::{self, Read};
 use std::os::unix::fs::fchown;
 use std::os::unix::process::ExitStatusExt;
 use std::process::{ExitStatus, Stdio};
+use std::time::Duration;
 
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::{Pid, User};
 use process_wrap::tokio::{CommandWrap, CommandWrapper, ProcessSession};
 use tokio::net::unix::pipe::Receiver;
 use tokio::process::{Child, Command};
+use tokio::time::{sleep, timeout};
 
-use super::outcome::OutputTail;
+use super::outcome::{AttemptResult, OutputTail};
 use crate::engine::state_machine::task::{Failure, Outcome};
 
 /// Prefix of the voter's environment variables. They include secrets, so commands do not inherit
@@ -31,22 +34,33 @@ const FIRST_NON_STDIO_FD: i32 = 3;
 const CHUNK_BYTES: usize = 4 * 1024;
 const DRAIN_CHUNKS_MAX: usize = 256;
 
+/// The grace period between SIGTERM and SIGKILL. With one heartbeat interval, it is below the
+/// liveness timeout, so the commands of a worker that shuts down end before another worker retries.
+pub(super) const TERMINATION_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How often a terminating process group is checked for members.
+const GROUP_POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// Bounds the wait after SIGKILL, which does not end a process that is blocked on a hung disk.
+const KILL_TIMEOUT: Duration = Duration::from_secs(1);
+
 /// Runs a command with the additional variables `env`, as `user` if given, and captures the end of
-/// its output in `tail`. Dropping the future kills the command's process group.
+/// its output. If `interrupt` resolves first, terminates the command and returns that result,
+/// whatever the exit status. Dropping the future kills the command's process group.
 pub(super) async fn command(
     argv: &[String],
     key: &str,
     env: &[(&str, &str)],
     user: Option<&str>,
-    tail: &mut OutputTail,
-) -> Outcome {
+    interrupt: impl Future<Output = AttemptResult>,
+) -> AttemptResult {
     let Some((program, arguments)) = argv.split_first() else {
-        return Outcome::failed("the command is empty");
+        return AttemptResult::failed("the command is empty");
     };
     let mut command = build_command(program, arguments, key, env);
     let user = match user.map(|user| run_as(&mut command, user)).transpose() {
         Ok(user) => user,
-        Err(reason) => return Outcome::failed(reason),
+        Err(reason) => return AttemptResult::failed(reason),
     };
     let spawned = io::pipe().and_then(|(output, input)| {
         // Scripts open `/dev/stderr`, which requires owning the pipe. If a container forbids the
@@ -61,10 +75,28 @@ pub(super) async fn command(
     });
     // Close our copies of the pipe's write end, or the reader would never see EOF.
     drop(command);
-    let exit_status = match spawned {
-        Ok((child, output)) => ProcessGroup(child).wait_for_exit(output, tail).await,
-        Err(error) => return Outcome::failed(format!("cannot start {program:?}: {error}")),
+    let (child, output) = match spawned {
+        Ok(spawned) => spawned,
+        Err(error) => return AttemptResult::failed(format!("cannot start {program:?}: {error}")),
     };
+    let mut group = ProcessGroup::new(child);
+    let mut tail = OutputTail::default();
+    // Reading continues during termination, or a command that logs its cleanup could block.
+    let reading = async {
+        read_all(&output, &mut tail).await;
+        std::future::pending::<()>().await;
+    };
+    let result = tokio::select! {
+        result = group.wait_or_terminate(interrupt) => result,
+        () = reading => unreachable!("the reader never completes"),
+    };
+    if let Err(error) = read_remaining(output, &mut tail) {
+        tracing::warn!(%error, "cannot read the output of {program:?}");
+    }
+    result.with_output(tail.as_bytes())
+}
+
+fn outcome_of(exit_status: io::Result<ExitStatus>) -> Outcome {
     match exit_status {
         Ok(status) if status.success() => Outcome::SUCCESS,
         Ok(status) => Outcome::Failed(match status.code() {
@@ -123,38 +155,81 @@ fn run_as(command: &mut Command, name: &str) -> Result<u32, String> {
     Ok(uid)
 }
 
-/// A command and its descendants. Dropping it before the command has been reaped kills them all.
-struct ProcessGroup(Child);
+/// A command and the descendants in its process group. Dropping it while they are running or
+/// terminating kills them all.
+struct ProcessGroup {
+    command: Child,
+    /// Cleared as soon as the group may be empty, because its ID can then be reused.
+    id: Option<Pid>,
+}
 
 impl ProcessGroup {
-    async fn wait_for_exit(
-        mut self,
-        output: Receiver,
-        tail: &mut OutputTail,
-    ) -> io::Result<ExitStatus> {
-        let reading = async {
-            read_all(&output, tail).await;
-            std::future::pending::<()>().await;
-        };
-        let status = tokio::select! {
-            status = self.0.wait() => status,
-            () = reading => unreachable!("the reader never completes"),
-        };
-        // The command's own output is in the pipe by now, but the runtime may not have seen the
-        // readiness event, so read it directly.
-        let mut pipe = File::from(output.into_nonblocking_fd()?);
-        let mut chunk = [0; CHUNK_BYTES];
-        for _ in 0..DRAIN_CHUNKS_MAX {
-            match pipe.read(&mut chunk) {
-                Ok(0) | Err(_) => break,
-                Ok(count) => tail.push(&chunk[..count]),
-            }
-        }
-        // Keep draining the pipe, because background children may continue to write.
-        let background_output = Receiver::from_owned_fd(pipe.into())?;
-        tokio::spawn(async move { read_all(&background_output, &mut OutputTail::default()).await });
-        status
+    fn new(command: Child) -> Self {
+        let id = command.id().map(|id| Pid::from_raw(id as i32));
+        Self { command, id }
     }
+
+    async fn wait_or_terminate(
+        &mut self,
+        interrupt: impl Future<Output = AttemptResult>,
+    ) -> AttemptResult {
+        let result = tokio::select! {
+            biased;
+            status = self.command.wait() => outcome_of(status).into(),
+            result = interrupt => {
+                self.terminate().await;
+                result
+            }
+        };
+        self.id = None;
+        result
+    }
+
+    /// Waits for the whole group, because a shell exits on SIGTERM while its child still cleans up.
+    async fn terminate(&mut self) {
+        self.signal(Signal::SIGTERM);
+        // A stopped process handles SIGTERM only when it continues.
+        self.signal(Signal::SIGCONT);
+        let emptied = async {
+            let _ = self.command.wait().await;
+            while self.signal(None) {
+                sleep(GROUP_POLL_INTERVAL).await;
+            }
+        };
+        if timeout(TERMINATION_TIMEOUT, emptied).await.is_err() {
+            self.signal(Signal::SIGKILL);
+            self.id = None;
+            let _ = timeout(KILL_TIMEOUT, self.command.wait()).await;
+        }
+    }
+
+    /// Signals the group, and returns whether it has a member.
+    fn signal(&self, signal: impl Into<Option<Signal>>) -> bool {
+        self.id.is_some_and(|id| killpg(id, signal).is_ok())
+    }
+}
+
+impl Drop for ProcessGroup {
+    fn drop(&mut self) {
+        self.signal(Signal::SIGKILL);
+    }
+}
+
+/// Reads what a command wrote before it exited. That is in the pipe by now, but the runtime may not
+/// have seen the readiness event.
+fn read_remaining(output: Receiver, tail: &mut OutputTail) -> io::Result<()> {
+    let mut pipe = File::from(output.into_nonblocking_fd()?);
+    let mut chunk = [0; CHUNK_BYTES];
+    for _ in 0..DRAIN_CHUNKS_MAX {
+        match pipe.read(&mut chunk) {
+            Ok(0) | Err(_) => break,
+            Ok(count) => tail.push(&chunk[..count]),
+        }
+    }
+    // Keep draining the pipe, because background children may continue to write.
+    let background_output = Receiver::from_owned_fd(pipe.into())?;
+    tokio::spawn(async move { read_all(&background_output, &mut OutputTail::default()).await });
+    Ok(())
 }
 
 /// Reads until every writer has closed the pipe.
@@ -172,20 +247,9 @@ async fn read_all(output: &Receiver, tail: &mut OutputTail) {
     }
 }
 
-impl Drop for ProcessGroup {
-    fn drop(&mut self) {
-        // A reaped child has no ID, which prevents signaling a recycled PID.
-        if let Some(group) = self.0.id() {
-            // The group may already be empty.
-            let _ = killpg(Pid::from_raw(group as i32), Signal::SIGKILL);
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
+    use std::future::pending;
     use std::io::Write as _;
 
     use super::*;
@@ -220,8 +284,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("pid");
         let argv = script(&file, "wait");
-        let mut tail = OutputTail::default();
-        let running = command(&argv, "k", &[], None, &mut tail);
+        let running = command(&argv, "k", &[], None, pending());
         let child = tokio::select! {
             outcome = running => panic!("the command exited early: {outcome:?}"),
             child = wait_for_child_pid(&file) => child,
@@ -232,14 +295,49 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn interrupt_waits_for_the_cleanup_of_a_child_that_outlives_the_command() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("pid");
+        // The child cleans up only after the command has been reaped.
+        let cleanup = "while kill -0 $PPID 2>&-; do sleep 0.01; done; echo cleaned up; exit";
+        let [_, _, start] = script(&file, "wait");
+        let child = format!("trap '{cleanup}' TERM; {start}");
+        let argv = ["sh", "-c", r#"sh -c "$0" & wait"#, &child].map(String::from);
+        let interrupt = async {
+            wait_for_child_pid(&file).await;
+            AttemptResult::failed("interrupted")
+        };
+        let result = command(&argv, "k", &[], None, interrupt).await;
+        assert_eq!(result.reason(), "interrupted: cleaned up");
+    }
+
+    #[tokio::test]
+    async fn group_that_ignores_sigterm_is_killed_after_the_grace_period() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("pid");
+        let mut argv = script(&file, "wait");
+        argv[2].insert_str(0, "trap '' TERM; ");
+        let mut interrupted = None;
+        let interrupt = async {
+            let child = wait_for_child_pid(&file).await;
+            tokio::time::pause();
+            interrupted = Some((child, tokio::time::Instant::now()));
+            AttemptResult::failed("interrupted")
+        };
+        command(&argv, "k", &[], None, interrupt).await;
+        let (child, at) = interrupted.unwrap();
+        assert!(at.elapsed() >= TERMINATION_TIMEOUT);
+        while is_alive(child) {
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+    }
+
+    #[tokio::test]
     async fn background_child_survives_normal_exit() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("pid");
-        let mut tail = OutputTail::default();
-        assert_eq!(
-            command(&script(&file, "exit 0"), "k", &[], None, &mut tail).await,
-            Outcome::SUCCESS
-        );
+        let result = command(&script(&file, "exit 0"), "k", &[], None, pending()).await;
+        assert_eq!(result.outcome, Outcome::SUCCESS);
         let child = wait_for_child_pid(&file).await;
         assert!(is_alive(child));
         nix::sys::signal::kill(child, nix::sys::signal::Signal::SIGKILL).unwrap();
@@ -254,7 +352,7 @@ mod tests {
         let key = File::open("/dev/null").unwrap();
         rustix::io::fcntl_setfd(&key, rustix::io::FdFlags::empty()).unwrap();
         let argv = script(&file, &format!("[ ! -e /dev/fd/{} ]", key.as_raw_fd()));
-        let outcome = command(&argv, "k", &[], None, &mut OutputTail::default()).await;
+        let outcome = command(&argv, "k", &[], None, pending()).await.outcome;
         let child = wait_for_child_pid(&file).await;
         // A controlling terminal belongs to a single session, so comparing sessions is enough.
         let session = nix::unistd::getsid(Some(child));
@@ -274,8 +372,9 @@ mod tests {
         }
         let script = "echo out > /dev/stdout && echo err > /dev/stderr";
         let argv = ["sh", "-c", script].map(String::from);
-        let mut tail = OutputTail::default();
-        let outcome = command(&argv, "k", &[], Some("nobody"), &mut tail).await;
+        let outcome = command(&argv, "k", &[], Some("nobody"), pending())
+            .await
+            .outcome;
         assert_eq!(outcome, Outcome::SUCCESS);
     }
 }

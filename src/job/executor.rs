@@ -8,6 +8,7 @@ use std::time::Duration;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use tokio::time::sleep;
+use tokio_util::sync::CancellationToken;
 
 use super::Slot;
 use super::call::ActionRunner;
@@ -74,6 +75,8 @@ pub(super) struct Executor {
     pub(super) has_queue: bool,
     pub(super) job: Arc<JobRow>,
     pub(super) time: LeaderTime,
+    /// Cancelled when the worker exits without waiting for its executions to finish.
+    pub(super) exiting: CancellationToken,
 }
 
 impl Executor {
@@ -199,7 +202,11 @@ impl Executor {
         let key = idempotency_key(&self.job, slot);
         let job = self.job_handle();
         let result = {
-            let running = self.runner.run(spec, &key, execution.attempt);
+            let interrupt = async {
+                self.exiting.cancelled().await;
+                AttemptResult::failed("the worker was shut down")
+            };
+            let running = self.runner.run(spec, &key, execution.attempt, interrupt);
             let running = AssertUnwindSafe(running).catch_unwind();
             let heartbeats = async {
                 loop {

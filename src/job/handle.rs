@@ -409,7 +409,8 @@ impl Jobs {
 
     /// Runs a worker like [`work`](Self::work) until `stop` resolves. The worker then stops
     /// claiming, and returns once all its executions have finished and been recorded, which
-    /// requires a quorum. To stop sooner, shut the network down or drop the future.
+    /// requires a quorum. To stop sooner, shut the network down, which sends commands SIGTERM and
+    /// gives them 10 s to exit, or drop the future, which kills them.
     ///
     /// # Errors
     ///

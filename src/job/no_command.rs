@@ -1,14 +1,17 @@
 //! Commands of jobs on systems that are no Unix: there are none.
 
-use super::outcome::OutputTail;
-use crate::engine::state_machine::task::Outcome;
+use std::time::Duration;
+
+use super::outcome::AttemptResult;
+
+pub(super) const TERMINATION_TIMEOUT: Duration = Duration::ZERO;
 
 pub(super) async fn command(
     _: &[String],
     _: &str,
     _: &[(&str, &str)],
     _: Option<&str>,
-    _: &mut OutputTail,
-) -> Outcome {
-    Outcome::failed("jobs run commands only on Unix systems: use an api")
+    _: impl Future<Output = AttemptResult>,
+) -> AttemptResult {
+    AttemptResult::failed("jobs run commands only on Unix systems: use an api")
 }

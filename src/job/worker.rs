@@ -12,12 +12,13 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::call::ActionRunner;
 use super::changes::wait_for_changes;
 use super::client::JobsClient;
+use super::command::TERMINATION_TIMEOUT;
 use super::dispatcher::run_dispatcher;
 use super::executor::{ExecutionClaim, Executor, StepOutcome, WorkerStep};
 use super::heartbeat::LeaderTime;
@@ -68,6 +69,8 @@ struct Worker {
     has_warned_of_commands: bool,
     /// Set during a graceful shutdown, when no new step starts.
     is_stopping: bool,
+    /// Interrupts the running executions.
+    exiting: CancellationToken,
     steps: JoinSet<CompletedStep>,
     running: JoinSet<JobId>,
     running_by_job: BTreeMap<JobId, u32>,
@@ -120,6 +123,9 @@ pub(super) async fn run_worker(
     let running = worker.run(stop).inspect(|_| stopped.cancel());
     let working = async { tokio::join!(running, dispatching).0 };
     let result = client.subscription.unless_down(working).await;
+    worker.exiting.cancel();
+    let terminated = async { while worker.running.join_next().await.is_some() {} };
+    let _ = timeout(TERMINATION_TIMEOUT, terminated).await;
     // Abort the remaining tasks and wait for them, so that no command outlives this call.
     worker.running.shutdown().await;
     worker.notifications.shutdown().await;
@@ -144,6 +150,7 @@ impl Worker {
             started_ms: time.ms_at(started_at),
             has_warned_of_commands: false,
             is_stopping: false,
+            exiting: CancellationToken::new(),
             steps: JoinSet::new(),
             running: JoinSet::new(),
             running_by_job: BTreeMap::new(),
@@ -408,6 +415,7 @@ impl Worker {
             has_queue: self.notifier.has_queue(),
             job,
             time: self.time,
+            exiting: self.exiting.clone(),
         }
     }
 

@@ -29,6 +29,7 @@ mod health;
 mod http_semantics;
 mod job_failures;
 mod job_files;
+mod job_termination;
 mod jobs;
 mod jobs_killed;
 mod kube_deletions;

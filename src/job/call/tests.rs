@@ -83,7 +83,9 @@ async fn run(runner: &ActionRunner, url: &str, extra_fields: &str) -> AttemptRes
     );
     let now = "2024-01-01T00:00:00Z".parse().unwrap();
     let spec = document::JobDocument::parse(&json, now, None).unwrap().spec;
-    runner.run(&spec, "7-a-now-9", 1).await
+    runner
+        .run(&spec, "7-a-now-9", 1, std::future::pending())
+        .await
 }
 
 #[tokio::test]
@@ -289,9 +291,8 @@ async fn missing_trust_store_fails_only_https() {
         Err("HTTPS calls are unavailable on this worker: there are no CA certificates".into())
     );
     let argv = ["true".to_string()];
-    let mut tail = OutputTail::default();
-    let result = command(&argv, "k", &[], None, &mut tail).await;
-    assert_eq!(result, Outcome::SUCCESS);
+    let result = command(&argv, "k", &[], None, std::future::pending()).await;
+    assert_eq!(result.outcome, Outcome::SUCCESS);
 }
 
 #[tokio::test]
@@ -326,7 +327,7 @@ async fn failed_call_reports_body_and_retry_decision() {
         );
         let now = "2024-01-01T00:00:00Z".parse().unwrap();
         let spec = document::JobDocument::parse(&json, now, None).unwrap().spec;
-        let result = runner.run(&spec, "k", 1).await;
+        let result = runner.run(&spec, "k", 1, std::future::pending()).await;
         assert_eq!(
             (result.reason().as_str(), result.retry),
             (reason, Some(retry))
@@ -343,6 +344,6 @@ async fn failed_command_reports_output_tail() {
     let now = "2024-01-01T00:00:00Z".parse().unwrap();
     let spec = document::JobDocument::parse(&json, now, None).unwrap().spec;
     let runner = ActionRunner::new(&JobRules::new().all_commands());
-    let result = runner.run(&spec, "k", 1).await;
+    let result = runner.run(&spec, "k", 1, std::future::pending()).await;
     assert_eq!(result.reason(), "exit code 4: starting disk full");
 }

@@ -151,7 +151,7 @@ async fn run_voter(
     };
     stop.cancel();
     let worker_stopped = async {
-        // Wait for the worker to kill its commands before this process exits.
+        // Wait for the worker to terminate its commands before this process exits.
         if !worker.is_terminated() {
             let _ = worker.await;
         }

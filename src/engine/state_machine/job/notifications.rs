@@ -21,8 +21,8 @@ use crate::id::{GroupId, Version};
 /// The feature level from which notifications are queued.
 pub(crate) const QUEUE_LEVEL: u32 = 3;
 
-/// A claim expires after this time, because its worker may have died. An attempt takes 30 s at
-/// most.
+/// A claim expires after this time, because its worker may have died. An attempt takes 30 s, and
+/// up to 11 s more to terminate a command.
 const CLAIM_TIMEOUT_MS: u64 = 45_000;
 
 /// The most destinations that a namespace paces at a time.

@@ -1,0 +1,47 @@
+//! A job's command gets SIGTERM, and time to clean up, whatever ends it.
+
+use serde_json::{Value, json};
+
+use crate::support::once::{Cluster, Lab};
+use crate::support::wait::until;
+
+/// Logs its start and its cleanup to `out`, and exits with 0 on SIGTERM.
+const HANGS: &str =
+    "trap 'sleep 0.2; echo end >> out; exit 0' TERM; sleep 300 & echo start >> out; wait";
+
+fn apply(lab: &Lab, mut job: Value) {
+    job["command"] = json!(["sh", "-c", HANGS]);
+    std::fs::write(lab.path("hangs.json"), job.to_string()).unwrap();
+    lab.once("jobs apply -f hangs.json").expect(0);
+}
+
+fn last_execution(lab: &Lab) -> Value {
+    lab.json("jobs get hangs")["last"].clone()
+}
+
+#[apply(test_case!)]
+fn command_cleans_up_after_a_timeout_and_still_fails() {
+    let node = super::web::Node::start(1, "--jobs default --allow-commands");
+    let lab = &node.lab;
+    apply(
+        lab,
+        json!({"schedule": "@every 1s", "type": "AT_MOST_ONCE", "timeout": "3s"}),
+    );
+    until("it fails", || last_execution(lab)["status"] == "FAILED");
+    assert_eq!(last_execution(lab)["error"], "timed out after 3s");
+    assert_eq!(lab.lines("out"), ["start", "end"]);
+}
+
+#[apply(test_case!)]
+fn command_cleans_up_before_a_draining_voter_exits() {
+    let mut cluster = Cluster::start_with("--allow-commands --drain 1ms");
+    apply(
+        &cluster.lab,
+        json!({"schedule": "@every 1s", "type": "AT_MOST_ONCE"}),
+    );
+    until("it runs", || cluster.lab.lines("out") == ["start"]);
+    let worker = Cluster::at(last_execution(&cluster.lab)["worker"].as_str().unwrap());
+    cluster.tell(worker);
+    assert_eq!(cluster.ended(worker, false), Some(0));
+    assert_eq!(cluster.lab.lines("out"), ["start", "end"]);
+}
