@@ -22,7 +22,7 @@ use crate::engine::protocol::{
 use crate::engine::state_machine::job::{
     Action, JobCommand, JobRefusal, JobReply, JobStep, QUEUE_LEVEL,
 };
-use crate::engine::state_machine::task::ClaimId;
+use crate::engine::state_machine::task::{ClaimId, HistoryRow};
 use crate::engine::state_machine::{Op, level};
 use crate::id::{GroupId, Version};
 use crate::subscription::Subscription;
@@ -175,6 +175,14 @@ impl JobsClient {
             }
         }
         Ok(())
+    }
+
+    /// Returns the namespace's audit history.
+    pub(super) async fn history(&self) -> Result<Vec<HistoryRow>, RequestError> {
+        match self.query(JobsQuery::History).await? {
+            JobsResponse::History(history) => Ok(history),
+            _ => Err(RequestError::Offline),
+        }
     }
 
     /// Refuses an `onFailure` that a connected voter's release could not use.

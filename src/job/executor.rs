@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
+use tokio::sync::watch;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
@@ -21,7 +22,9 @@ use super::outcome::AttemptResult;
 use super::tick::{self, ClaimResult, idempotency_key};
 use crate::engine::protocol::JobsQuery;
 use crate::engine::server::{HEARTBEAT_INTERVAL_MS, LIVENESS_TIMEOUT_MS};
-use crate::engine::state_machine::job::{ExecutionRow, FailureKind, JobRow, Retry, SkippedTicks};
+use crate::engine::state_machine::job::{
+    ExecutionRow, FailureKind, JobRow, Retry, SkippedTicks, requester, stopped_by,
+};
 use crate::engine::state_machine::task::{ClaimId, Outcome};
 use crate::metrics::{Counter, NodeMetrics};
 
@@ -86,16 +89,10 @@ impl Executor {
             WorkerStep::Skip(skipped) => self.skip(skipped).await,
             // The query makes the leader expire overdue attempts. The worker sees the result in the
             // change feed.
-            WorkerStep::CheckLiveness(max_delay) => match self
-                .client
-                .lookup(JobsQuery::Get { job: self.job.id })
-                .await
-            {
-                Ok(lookup) if lookup.observed.is_none() => StepOutcome::Job(None),
-                _ => StepOutcome::RetryAfter(
-                    max_delay.min(Duration::from_millis(LIVENESS_TIMEOUT_MS / 3)),
-                ),
-            },
+            WorkerStep::CheckLiveness(_) if self.is_deleted().await => StepOutcome::Job(None),
+            WorkerStep::CheckLiveness(max_delay) => StepOutcome::RetryAfter(
+                max_delay.min(Duration::from_millis(LIVENESS_TIMEOUT_MS / 3)),
+            ),
         }
     }
 
@@ -195,24 +192,40 @@ impl Executor {
         StepOutcome::Job(Some(row))
     }
 
-    /// Runs a claimed attempt while sending heartbeats, and records its outcome.
-    pub(super) async fn execute(&self, id: ClaimId, execution: &ExecutionRow) {
+    /// Runs a claimed attempt while sending heartbeats, and records its outcome. `rows` has the
+    /// job's latest row.
+    pub(super) async fn execute(
+        &self,
+        id: ClaimId,
+        execution: &ExecutionRow,
+        rows: watch::Receiver<Arc<JobRow>>,
+    ) {
         let spec = &self.job.spec;
         let slot = execution.slot;
         let key = idempotency_key(&self.job, slot);
         let job = self.job_handle();
         let result = {
+            let deleted = CancellationToken::new();
             let interrupt = async {
-                self.exiting.cancelled().await;
-                AttemptResult::failed("the worker was shut down")
+                tokio::select! {
+                    Some(stopped) = self.wait_for_stop(execution, rows.clone()) => stopped,
+                    () = deleted.cancelled() => {
+                        AttemptResult::failed("the job was deleted").without_retry()
+                    }
+                    () = self.exiting.cancelled() => {
+                        AttemptResult::failed("the worker was shut down")
+                    }
+                }
             };
             let running = self.runner.run(spec, &key, execution.attempt, interrupt);
             let running = AssertUnwindSafe(running).catch_unwind();
             let heartbeats = async {
                 loop {
                     sleep(Duration::from_millis(HEARTBEAT_INTERVAL_MS)).await;
-                    // Ignore the response: the action has started and continues regardless.
-                    let _ = job.renew(id, slot).await;
+                    // An attempt that has merely expired continues, because its outcome may count.
+                    if job.renew(id, slot).await == Ok(false) && self.is_deleted().await {
+                        deleted.cancel();
+                    }
                 }
             };
             tokio::select! {
@@ -225,11 +238,38 @@ impl Executor {
         self.log_result(execution, &result);
         // Retry until the leader responds or the node shuts down.
         let recorded = retry_while_offline(|| job.finish(id, slot, result.clone())).await;
+        if rows.borrow().delete_request().is_some() {
+            // The lookup makes the leader complete the deletion, in case its caller is gone.
+            self.is_deleted().await;
+        }
         let has_failed = matches!(result.outcome, Outcome::Failed(_));
         if recorded == Ok(true) && has_failed && self.is_last_attempt(execution, &result) {
             let incident = self.incident(FailureKind::Failed, slot, result.reason());
             self.notify_unless_queued(incident).await;
         }
+    }
+
+    /// Waits until an operator asks for the execution to be stopped, and returns its result.
+    async fn wait_for_stop(
+        &self,
+        execution: &ExecutionRow,
+        mut rows: watch::Receiver<Arc<JobRow>>,
+    ) -> Option<AttemptResult> {
+        let is_requested = |job: &Arc<JobRow>| job.stop_request(execution).is_some();
+        let request = rows
+            .wait_for(is_requested)
+            .await
+            .ok()?
+            .stop_request(execution)?;
+        // Without a leader, stop the action all the same and omit the name.
+        let history = self.client.history().await.unwrap_or_default();
+        let failure = stopped_by(requester(&history, request));
+        Some(AttemptResult::from(Outcome::Failed(failure)).without_retry())
+    }
+
+    async fn is_deleted(&self) -> bool {
+        let lookup = self.client.lookup(JobsQuery::Get { job: self.job.id });
+        lookup.await.is_ok_and(|lookup| lookup.observed.is_none())
     }
 
     fn incident(&self, kind: FailureKind, slot: Slot, reason: String) -> Incident {

@@ -11,12 +11,14 @@ use super::client::{CONFLICT_RETRIES_MAX, JobsClient};
 #[cfg(test)]
 use super::tick;
 use super::view::to_json;
-use super::{Execution, JobError, JobId, JobsError, Status, document, webhook, worker};
+use super::{
+    Execution, JobError, JobId, JobsError, Status, StopError, document, stop, webhook, worker,
+};
 use crate::engine::protocol::{JobsQuery, JobsResponse};
 use crate::engine::state_machine::WatchKey;
 use crate::engine::state_machine::job::{ALL_JOBS, JobStep};
 use crate::engine::state_machine::task::ACTOR_BYTES_MAX;
-use crate::executor::in_runtime;
+use crate::executor::{boxed_in_runtime, in_runtime};
 use crate::id::{GroupId, Version};
 use crate::node::Network;
 use crate::once::When;
@@ -318,7 +320,8 @@ impl Jobs {
         Ok(executions)
     }
 
-    /// Pauses a job, so that no tick starts until it is resumed. Running executions continue.
+    /// Pauses a job, so that no tick starts until it is resumed. Running executions continue
+    /// unless you [`stop`](Self::stop) them.
     ///
     /// # Errors
     ///
@@ -356,29 +359,47 @@ impl Jobs {
         self.commit_step(id, JobStep::RunNow).await
     }
 
-    /// Returns the audit log of the namespace: the last 256 times that a job was created, paused,
-    /// resumed, deleted or run manually.
+    /// Ends the job's executions that are running or waiting for a retry, on whichever worker, and
+    /// returns them once they have ended. Each fails with "stopped by" and this handle's
+    /// [identity](Self::identity), and is not retried. The schedule continues unless the job is
+    /// paused.
+    ///
+    /// A call is aborted. A command gets SIGTERM, and SIGKILL after 10 s.
+    ///
+    /// # Errors
+    ///
+    /// [`StopError::StillRunning`], [`StopError::RetryPending`], and those of
+    /// [`pause`](Self::pause). A repeated call also stops executions that have started since.
+    pub async fn stop(&self, id: JobId) -> Result<Vec<Execution>, StopError> {
+        let slots = boxed_in_runtime(stop::stop(self.client(), id)).await?;
+        let mut executions = self.executions(id, None, usize::MAX).await?;
+        executions.retain(|execution| slots.contains(&execution.slot));
+        Ok(executions)
+    }
+
+    /// Returns the audit log of the namespace: the last 256 times that a job was created, changed,
+    /// paused, resumed, stopped, deleted or run manually.
     ///
     /// # Errors
     ///
     /// [`JobsError::Offline`], [`JobsError::NetworkDown`].
     pub async fn history(&self) -> Result<Vec<HistoryEntry>, JobsError> {
-        match self.client().query(JobsQuery::History).await? {
-            JobsResponse::History(history) => {
-                Ok(history.into_iter().map(HistoryEntry::from_row).collect())
-            }
-            _ => Err(JobsError::Offline),
-        }
+        let history = stop::without_preparations(self.client().history().await?);
+        Ok(history.into_iter().map(HistoryEntry::from_row).collect())
     }
 
-    /// Deletes a job and its history. Running executions continue, but their outcomes are not
-    /// recorded.
+    /// Deletes a job and its history. It first [stops](Self::stop) running executions and waits up
+    /// to 20 s for them, so that a job that replaces this one cannot overlap with them.
     ///
     /// # Errors
     ///
     /// As for [`pause`](Self::pause), except [`JobsError::Missing`]: deleting a missing job
     /// succeeds.
     pub async fn delete(&self, id: JobId) -> Result<(), JobsError> {
+        match boxed_in_runtime(stop::prepare_deletion(self.client(), id)).await {
+            Err(JobsError::Missing) => return Ok(()),
+            prepared => prepared?,
+        }
         let claim_id = self.client().new_claim_id();
         let delete = |_: Option<&Status>, _| Ok(JobStep::Delete);
         self.client()

@@ -54,6 +54,7 @@ mod plan;
 mod response;
 mod schedule;
 mod status;
+mod stop;
 mod targets;
 #[cfg(test)]
 mod tests;
@@ -70,6 +71,7 @@ pub use explain::explain;
 pub use handle::{Applied, Jobs};
 pub use new_job::JobError;
 pub use status::{NextRun, Status};
+pub use stop::StopError;
 #[cfg(test)]
 pub(crate) use tick::ClaimResult;
 

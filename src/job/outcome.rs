@@ -34,6 +34,11 @@ impl AttemptResult {
         Outcome::failed(reason).into()
     }
 
+    pub(super) fn without_retry(mut self) -> Self {
+        self.retry = Some(Retry::Never);
+        self
+    }
+
     /// Attaches the end of `output`, normalized to one line of plain text.
     pub(super) fn with_output(mut self, output: &[u8]) -> Self {
         let from = output.len().saturating_sub(OUTPUT_BYTES_MAX);

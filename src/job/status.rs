@@ -15,8 +15,8 @@ use super::{duration, headers, webhook};
 use crate::engine::protocol::{JobDetails, JobWorkers, ObservedJob};
 use crate::engine::server::LIVENESS_TIMEOUT_MS;
 use crate::engine::state_machine::job::{
-    self, Action, ExecutionEnd, ExecutionPhase, ExecutionResult, JobId, JobSpec, NO_TIMEOUT_MS,
-    NotificationRow, Overlap, SkipReason, Slot, Tick,
+    self, Action, ExecutionEnd, ExecutionPhase, ExecutionResult, JobId, JobRow, JobSpec, Marker,
+    NO_TIMEOUT_MS, NotificationRow, Overlap, SkipReason, Slot, Tick,
 };
 use crate::engine::state_machine::task::{Outcome, Policy};
 use crate::id::Version;
@@ -103,6 +103,23 @@ impl Status {
 
     pub(super) fn has_on_failure(&self) -> bool {
         self.details.on_failure.is_some()
+    }
+
+    pub(super) fn row(&self) -> &JobRow {
+        &self.observed.job
+    }
+
+    /// Returns whether a worker could start an execution within `ms`.
+    pub(super) fn may_start_within(&self, ms: u64) -> bool {
+        let job = self.row();
+        let first_due = self
+            .schedule()
+            .and_then(|schedule| schedule.due(schedule.next(job.last_tick)?));
+        let is_due = |due: Timestamp| due.as_millisecond() - self.now.as_millisecond() <= ms as i64;
+        let is_scheduled = !job.is_paused && !job.is_exhausted;
+        let has_work =
+            job.pending_manual_run().is_some() || (is_scheduled && first_due.is_some_and(is_due));
+        has_work && self.no_worker_note.is_none()
     }
 
     /// Returns the job's ID, which is never reused.
@@ -360,11 +377,15 @@ impl Status {
             Some(ExecutionResult::Ended(Outcome::Succeeded { .. })) | None => (None, 0),
         };
         let duration_of = |end: &ExecutionEnd| Duration::from_millis(end.duration_ms);
+        // The attempt with which the leader dropped a stopped execution's retry never ran.
+        let attempts = execution
+            .attempt
+            .saturating_sub(Marker::Stop.is_on(execution.claim).into());
         Execution {
             job: job.id,
             slot: execution.slot,
             state,
-            retries: execution.attempt.saturating_sub(1),
+            retries: attempts.saturating_sub(1),
             worker: execution.worker.clone(),
             at: system_time(execution.at_ms),
             duration: execution.end.as_ref().map(duration_of),

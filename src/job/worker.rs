@@ -4,6 +4,7 @@
 //! All waiting jobs share one timer queue. A job with nothing scheduled is untracked until the
 //! change feed delivers it again.
 
+use std::cmp::max_by_key;
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::AssertUnwindSafe;
 use std::pin::Pin;
@@ -11,6 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
+use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
@@ -28,7 +30,8 @@ use super::schedule::Schedule;
 use super::{JobId, JobsError, Slot};
 use crate::engine::client::RequestError;
 use crate::engine::server::LIVENESS_TIMEOUT_MS;
-use crate::engine::state_machine::job::{JobRow, REPORT_INTERVAL_MS};
+use crate::engine::state_machine::job::{ExecutionRow, JobRow, REPORT_INTERVAL_MS};
+use crate::engine::state_machine::task::ClaimId;
 use crate::id::Version;
 
 /// The longest time that the loop sleeps, because the leader's clock may be adjusted at any time.
@@ -73,7 +76,7 @@ struct Worker {
     exiting: CancellationToken,
     steps: JoinSet<CompletedStep>,
     running: JoinSet<JobId>,
-    running_by_job: BTreeMap<JobId, u32>,
+    running_by_job: BTreeMap<JobId, RunningJob>,
     /// Direct notifications for ticks that this worker did not run. They do not count toward
     /// `RUNNING_MAX`, or a slow webhook would cause more missed ticks. The quiet period bounds
     /// their number.
@@ -90,6 +93,13 @@ struct TrackedJob {
     /// The pending claim, until its execution starts here. A retry reuses its ID, because a
     /// duplicate of the first request may still commit.
     claim: Option<ExecutionClaim>,
+}
+
+/// A job that has executions on this worker. It need not be tracked.
+struct RunningJob {
+    executions: u32,
+    /// The job's latest row, in which the executions look for a stop request.
+    rows: watch::Sender<Arc<JobRow>>,
 }
 
 /// The result of a step, which was planned from the job as of `base_version`.
@@ -231,9 +241,9 @@ impl Worker {
     }
 
     fn on_execution_finished(&mut self, id: JobId) {
-        if let Some(count) = self.running_by_job.get_mut(&id) {
-            *count -= 1;
-            if *count == 0 {
+        if let Some(running) = self.running_by_job.get_mut(&id) {
+            running.executions -= 1;
+            if running.executions == 0 {
                 self.running_by_job.remove(&id);
             }
         }
@@ -243,6 +253,11 @@ impl Worker {
     fn track(&mut self, job: Arc<JobRow>) {
         let id = job.id;
         self.report_abandoned(&job);
+        if let Some(running) = self.running_by_job.get(&id)
+            && running.rows.borrow().changed < job.changed
+        {
+            running.rows.send_replace(job.clone());
+        }
         let previous = self.tracked.get(&id);
         if previous.is_some_and(|tracked| tracked.job.changed >= job.changed) {
             return;
@@ -366,6 +381,7 @@ impl Worker {
             started_ms: self.started_ms,
             jitter_ms: jitter_ms(&self.client.identity, id),
         };
+        let running_here = self.running_by_job.get(&id).map_or(0, |job| job.executions);
         let step = match plan(&tracked.job, &tracked.schedule, clock) {
             Plan::Idle => return self.untrack(id),
             // An execution is active, and its worker may die before the next tick.
@@ -383,7 +399,7 @@ impl Worker {
             }
             Plan::CheckLiveness => WorkerStep::CheckLiveness(Duration::MAX),
             Plan::Skip(skipped) => WorkerStep::Skip(skipped),
-            Plan::Claim(..) if self.running_by_job.get(&id) >= Some(&RUNNING_PER_JOB_MAX) => {
+            Plan::Claim(..) if running_here >= RUNNING_PER_JOB_MAX => {
                 return self.set_due(id, Some(now_ms + POLL_INTERVAL_MS));
             }
             Plan::Claim(slot, attempt) => {
@@ -435,6 +451,29 @@ impl Worker {
         });
     }
 
+    fn spawn_execution(&mut self, claim: ClaimId, execution: ExecutionRow, job: &Arc<JobRow>) {
+        // The change feed may have delivered a stop request before the claim's response arrived.
+        let mut latest = job;
+        if let Some(tracked) = self.tracked.get_mut(&job.id) {
+            tracked.claim = None;
+            latest = max_by_key(job, &tracked.job, |row| row.changed);
+        }
+        let running = self
+            .running_by_job
+            .entry(job.id)
+            .or_insert_with(|| RunningJob {
+                executions: 0,
+                rows: watch::Sender::new(latest.clone()),
+            });
+        running.executions += 1;
+        let rows = running.rows.subscribe();
+        let executor = self.executor(job.clone());
+        self.running.spawn(async move {
+            executor.execute(claim, &execution, rows).await;
+            executor.job.id
+        });
+    }
+
     fn on_step_completed(&mut self, completed: CompletedStep) {
         let now_ms = self.time.now_ms();
         let mut changed_during_step = false;
@@ -468,15 +507,7 @@ impl Worker {
                 });
             }
             StepOutcome::Claimed { id, execution, job } => {
-                if let Some(tracked) = self.tracked.get_mut(&completed.id) {
-                    tracked.claim = None;
-                }
-                let executor = self.executor(job.clone());
-                *self.running_by_job.entry(job.id).or_default() += 1;
-                self.running.spawn(async move {
-                    executor.execute(id, &execution).await;
-                    executor.job.id
-                });
+                self.spawn_execution(id, execution, &job);
                 self.track(job);
                 self.set_due(completed.id, Some(0));
             }

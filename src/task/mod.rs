@@ -136,7 +136,7 @@ use std::time::SystemTime;
 
 use crate::engine::protocol::{Process, RequestBody, Response, TasksQuery, TasksResponse};
 use crate::engine::state_machine::task::{self, TaskCommand};
-use crate::engine::state_machine::{Op, WatchKey};
+use crate::engine::state_machine::{Op, WatchKey, job};
 use crate::id::{GroupId, Version};
 use crate::node::Network;
 use crate::once::When;
@@ -185,6 +185,8 @@ pub struct HistoryEntry {
     pub generation: Version,
     /// The namespace version at which the action was committed.
     pub version: Version,
+    /// Whether the action stopped a job's executions. Its `kind` is then `Changed`.
+    pub is_stop: bool,
 }
 
 impl HistoryEntry {
@@ -196,6 +198,7 @@ impl HistoryEntry {
             at: status::system_time(row.at_ms),
             generation: row.generation,
             version: row.version,
+            is_stop: job::Marker::Stop.is_on(row.id),
         }
     }
 }

@@ -45,3 +45,39 @@ fn command_cleans_up_before_a_draining_voter_exits() {
     assert_eq!(cluster.ended(worker, false), Some(0));
     assert_eq!(cluster.lab.lines("out"), ["start", "end"]);
 }
+
+#[apply(test_case!)]
+fn stop_returns_after_the_cleanup_and_records_the_operator() {
+    let cluster = Cluster::start();
+    let lab = &cluster.lab;
+    apply(
+        lab,
+        json!({"schedule": "@every 1s", "type": "AT_LEAST_ONCE"}),
+    );
+    until("it runs", || lab.lines("out") == ["start"]);
+    let stopped = lab.json("jobs stop hangs --json");
+    assert_eq!(lab.lines("out"), ["start", "end"]);
+    let audit = lab.json("history --json")[1].clone();
+    assert_eq!(audit["action"], "job stopped");
+    let reason = format!("stopped by {}", audit["by"].as_str().unwrap());
+    assert_eq!(
+        (&stopped[0]["status"], &stopped[0]["error"]),
+        (&json!("FAILED"), &json!(reason))
+    );
+    let again = lab.once("jobs stop hangs");
+    assert!(again.err.contains("no execution was running"), "{again:?}");
+    again.expect(0);
+}
+
+#[apply(test_case!)]
+fn job_that_is_applied_again_does_not_overlap_with_the_deleted_one() {
+    let cluster = Cluster::start();
+    let lab = &cluster.lab;
+    let job = json!({"schedule": "@every 1s", "type": "AT_LEAST_ONCE", "isRecurring": true});
+    for round in 0..2 {
+        apply(lab, job.clone());
+        until("it runs", || lab.lines("out").len() > 2 * round);
+        lab.once("jobs delete hangs").expect(0);
+        assert_eq!(lab.lines("out"), ["start", "end"].repeat(round + 1));
+    }
+}

@@ -4,7 +4,7 @@ use std::io;
 use std::path::Path;
 
 use nix::sys::signal::Signal;
-use raft_once::job::JobsError;
+use raft_once::job::{JobsError, StopError};
 use raft_once::lease::LeaseError;
 use raft_once::task::{ClaimId, Failure, Outcome, State, Status, TaskError};
 use raft_once::{
@@ -179,6 +179,15 @@ impl ExitCode for JobsError {
             Self::Offline | Self::Full | Self::ClockJumped | Self::Busy | Self::NetworkDown => {
                 UNAVAILABLE
             }
+        }
+    }
+}
+
+impl ExitCode for StopError {
+    fn exit_code(&self) -> u8 {
+        match self {
+            Self::Jobs(error) => error.exit_code(),
+            _ => RUNNING,
         }
     }
 }

@@ -13,7 +13,7 @@ use crate::id::{GroupId, Version};
 /// A query to the leader about the jobs of a namespace. Job commands are sent as commits instead.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub enum JobsQuery {
-    /// Gets a job, after ending the attempts of unresponsive workers.
+    /// Gets a job, after ending the attempts of unresponsive workers and completing a stop.
     Get { job: JobId },
     /// Lists jobs, starting at `from`.
     Page { from: JobId },

@@ -4,6 +4,8 @@
 mod change;
 mod cluster;
 mod crash;
+mod hanging;
+mod stop;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

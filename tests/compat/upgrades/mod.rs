@@ -6,6 +6,7 @@
 mod client;
 mod exclusive;
 mod finalize;
+mod jobs;
 mod load;
 mod locks;
 mod rolling;

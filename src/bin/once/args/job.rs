@@ -75,7 +75,12 @@ Examples:
     Resume(JobRef),
     /// Run a job once, now.
     RunNow(JobRef),
-    /// Delete a job and its history.
+    /// End a job's running executions, and wait until they have ended.
+    ///
+    /// A command gets SIGTERM, and SIGKILL after 10 s. A stopped execution is not retried. The
+    /// schedule continues unless you pause the job first.
+    Stop(JobRef),
+    /// Stop a job's executions, and delete it with its history.
     Delete(JobRef),
     /// Show the namespace's failure notification, or set it with -f.
     ///

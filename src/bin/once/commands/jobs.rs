@@ -213,8 +213,8 @@ async fn dispatch(
     documents: &[Document],
 ) -> ExitResult {
     let id_of = async |name: &str| resolve_id(jobs, common, name).await;
-    // Resume and run-now are not idempotent and cannot be retried, so a lookup first waits until
-    // the cluster responds.
+    // Resume, run-now and stop are not idempotent and cannot be retried, so a lookup first waits
+    // until the cluster responds.
     let existing_id = async |name: &str| find(jobs, common, name).await.map(|job| job.id());
     match command {
         JobsCommand::Create { .. } => create(jobs, common, &documents[0]).await,
@@ -249,6 +249,14 @@ async fn dispatch(
                 console::note(common.json, &note);
             }
             print_changed(common, &job)
+        }
+        JobsCommand::Stop(args) => {
+            let stopped = jobs.stop(existing_id(&args.name).await?).await?;
+            if stopped.is_empty() && !common.json {
+                console::note(false, "no execution was running");
+                return Ok(0);
+            }
+            print_history(common, &stopped)
         }
         JobsCommand::Delete(args) => {
             let id = id_of(&args.name).await?;

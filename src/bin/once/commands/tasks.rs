@@ -324,6 +324,7 @@ pub(crate) async fn history(store: &TaskStore, common: &CommonArgs) -> ExitResul
         HistoryAction::Paused => "job paused",
         HistoryAction::Resumed => "job resumed",
         HistoryAction::RunNow => "job asked to run",
+        HistoryAction::Changed if entry.is_stop => "job stopped",
         HistoryAction::Changed => "job changed",
     };
     if common.json {

@@ -12,7 +12,7 @@ use hyper::http::request::Parts;
 use hyper::{StatusCode, Uri};
 use raft_once::internal::job::new_job::NewJob;
 use raft_once::internal::job::view::{ExecutionView, JobView};
-use raft_once::job::{Applied, Execution, JobId, Jobs, JobsError, Status, explain};
+use raft_once::job::{Applied, Execution, JobId, Jobs, JobsError, Status, StopError, explain};
 use raft_once::{Permission, Version};
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, IntoResponses, ToSchema};
@@ -35,6 +35,7 @@ pub(super) fn routes() -> Router<Arc<Api>> {
         .route("/api/jobs/{id}/pause", post(pause))
         .route("/api/jobs/{id}/resume", post(resume))
         .route("/api/jobs/{id}/run-now", post(run_now))
+        .route("/api/jobs/{id}/stop", post(stop))
 }
 
 /// Opens the jobs of a namespace under the client's identity, after checking for admin permission.
@@ -302,7 +303,7 @@ pub(super) async fn apply(job: NamedJob, uri: Uri, headers: HeaderMap, body: Bod
     }
 }
 
-/// Delete a job and its history. Running executions continue.
+/// Stop a job's executions, and delete it with its history.
 #[utoipa::path(
     delete,
     path = "/api/jobs/{id}",
@@ -400,6 +401,35 @@ pub(super) async fn resume(job: NamedJob) -> ApiResult {
 )]
 pub(super) async fn run_now(job: NamedJob) -> ApiResult {
     ok(&job.jobs.run_now(job.id().await?).await?.view())
+}
+
+/// End a job's running executions, and wait until they have ended. They are not retried.
+#[utoipa::path(
+    post,
+    path = "/api/jobs/{id}/stop",
+    operation_id = "stopJob",
+    params(JobPath, NamespaceParam),
+    responses(
+        (status = 200, description = "The executions that have ended.", body = PastView),
+        (status = 409, description =
+            "An execution is still running or waiting for a retry, or the job has too many \
+             concurrent changes.", body = ErrorView),
+        NoJob,
+        CommonErrors,
+        Offline,
+    )
+)]
+pub(super) async fn stop(job: NamedJob) -> ApiResult {
+    let stopped = match job.jobs.stop(job.id().await?).await {
+        Ok(stopped) => stopped,
+        Err(StopError::Jobs(error)) => return Err(error.into()),
+        Err(error) => return Err(ApiError::new(StatusCode::CONFLICT, error.to_string())),
+    };
+    ok(&PastView {
+        executions: stopped.iter().map(Execution::view).collect(),
+        explained: Vec::new(),
+        next: None,
+    })
 }
 
 impl From<JobsError> for ApiError {

@@ -173,7 +173,8 @@ async fn static_file(content_type: &'static str, text: impl Into<String>) -> Res
         jobs::history,
         jobs::pause,
         jobs::resume,
-        jobs::run_now
+        jobs::run_now,
+        jobs::stop
     ),
     modifiers(&TokenScheme),
     security(("token" = []))

@@ -2,6 +2,8 @@
 //! backoff, expires unresponsive workers, and rejects commands that are certain to lose without
 //! logging them.
 
+mod stop;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -67,6 +69,7 @@ impl JobLeader<'_> {
         if let JobStep::Claim { slot, .. } = command.step {
             for is_confirmed in [false, true] {
                 self.expire_overdue(group, command.job, command.id).await?;
+                stop::complete(self, group, command.job).await?;
                 match self.backoff(group, &command, slot)? {
                     None => break,
                     Some(wait) if is_confirmed => {
@@ -401,6 +404,7 @@ impl JobLeader<'_> {
 
     async fn get(&self, group: GroupId, id: JobId) -> Result<JobsResponse, LeaderError> {
         self.expire_overdue(group, id, ClaimId::default()).await?;
+        stop::complete(self, group, id).await?;
         let rows = self.0.rows()?;
         let job = job::get(&rows, group, id)?;
         Ok(JobsResponse::Job {

@@ -8,6 +8,7 @@
 
 mod archive;
 mod audit;
+mod marker;
 mod notifications;
 mod on_failure;
 mod record;
@@ -27,6 +28,7 @@ use crate::codec::{Decode, Encode, Unused};
 use crate::id::{GroupId, Version};
 
 pub(crate) use archive::{OutputRow, archived_executions, outputs};
+pub(crate) use marker::{Marker, requester, stopped_by};
 pub(crate) use notifications::{
     NotifyCommand, NotifyStep, QUEUE_LEVEL, QueuedNotification, claim_wait_ms, notifications,
 };
@@ -257,7 +259,9 @@ impl fmt::Display for JobCommand {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.step {
             JobStep::Create(_) | JobStep::CreateWith(..) => f.write_str("create")?,
+            JobStep::Pause if Marker::Delete.is_on(self.id) => f.write_str("stop and delete")?,
             JobStep::Pause => f.write_str("pause")?,
+            JobStep::Change(_) if Marker::Stop.is_on(self.id) => f.write_str("stop")?,
             JobStep::Change(_) | JobStep::ChangeWith(..) => f.write_str("change")?,
             JobStep::SetOnFailure(_) => f.write_str("set what is done after failures of")?,
             JobStep::ClaimFailureReport { slot } => {

@@ -5,6 +5,7 @@ use std::fmt;
 use std::str::FromStr;
 use std::sync::Arc;
 
+use super::marker::{Marker, payload};
 use super::{JobSpec, Tick};
 use crate::codec::{self, Decode, Encode};
 use crate::engine::state_machine::task::{ClaimId, Failure, Outcome};
@@ -293,6 +294,30 @@ impl JobRow {
             )
         };
         self.executions.iter().filter(is_active)
+    }
+
+    /// Returns whether an attempt is running.
+    pub(crate) fn is_running(&self) -> bool {
+        self.executions
+            .iter()
+            .any(|execution| execution.end.is_none())
+    }
+
+    /// Returns the ID of the command that asks for this execution to be stopped. The row remembers
+    /// it until `OPERATIONS_MAX` later operator commands have replaced it.
+    pub(crate) fn stop_request(&self, execution: &ExecutionRow) -> Option<ClaimId> {
+        let version = execution.version.as_u64();
+        let covers = |id: &ClaimId| *id == execution.claim || version <= payload(*id);
+        let ids = self.operations.iter().copied().chain([execution.claim]);
+        let mut requests = ids.filter(|id| Marker::Stop.is_on(*id));
+        requests.find(covers).or_else(|| self.delete_request())
+    }
+
+    /// Returns the ID of the command that asks for the job's deletion, unless a later operator
+    /// command has overruled it.
+    pub(crate) fn delete_request(&self) -> Option<ClaimId> {
+        let latest = self.operations.last().copied();
+        latest.filter(|id| Marker::Delete.is_on(*id))
     }
 
     /// Returns whether `worker` can start another execution without the risk that an active one is

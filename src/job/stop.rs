@@ -1,0 +1,138 @@
+//! The operator's side of stopping executions, alone or before deleting their job.
+//!
+//! The operator only commits a request (`state_machine/job/marker.rs`) and waits. The worker
+//! records the end after its action has ended, so nothing that the execution excludes can start
+//! earlier, even if that worker runs an older release and ignores the request.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+
+use super::client::JobsClient;
+use super::{JobId, JobsError, Slot, Status};
+use crate::engine::protocol::JobsQuery;
+use crate::engine::server::LIVENESS_TIMEOUT_MS;
+use crate::engine::state_machine::job::{ExecutionRow, JobRow, JobStep, Marker};
+use crate::engine::state_machine::task::{HistoryAction, HistoryRow};
+
+/// Long enough for a command's grace period, and for the attempt of a dead worker to expire.
+const STOP_TIMEOUT: Duration = Duration::from_millis(LIVENESS_TIMEOUT_MS + 5_000);
+
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// A tick that is due this soon could be claimed between a lookup and the deletion that follows.
+const IMMINENT_MS: u64 = 5_000;
+
+/// The reason that [`Jobs::stop`](super::Jobs::stop) did not see all executions end.
+#[derive(Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum StopError {
+    /// The request failed, or its outcome is unknown.
+    #[error(transparent)]
+    Jobs(#[from] JobsError),
+    /// An execution was still running after 20 s. The request stays in effect.
+    #[error(
+        "worker {worker} has not stopped the job within 20 s: if it runs release 0.1.2 or older, \
+         end the command on its machine; otherwise try again"
+    )]
+    #[non_exhaustive]
+    StillRunning {
+        /// The worker that runs it.
+        worker: String,
+    },
+    /// Nothing is running, but an execution still waits for a retry.
+    #[error(
+        "a retry is still pending: if the job is paused, resume it, which drops the retry; \
+         otherwise upgrade all voters to release 0.1.3 or later"
+    )]
+    RetryPending,
+}
+
+debug_is_display!(StopError);
+
+/// Stops the job's active executions, and returns their slots once they have ended.
+pub(super) async fn stop(client: &JobsClient, id: JobId) -> Result<Vec<Slot>, StopError> {
+    let mut job = lookup(client, id).await?.row().clone();
+    let slots: Vec<Slot> = job.active_executions().map(|active| active.slot).collect();
+    // Commit the request even if nothing is active, because an abandoned execution may be alive.
+    request_stop(client, &job).await?;
+    let deadline = Instant::now() + STOP_TIMEOUT;
+    loop {
+        job = lookup(client, id).await?.row().clone();
+        let is_target = |active: &&ExecutionRow| slots.contains(&active.slot);
+        let Some(active) = job.active_executions().find(is_target) else {
+            return Ok(slots);
+        };
+        let is_late = Instant::now() >= deadline;
+        if active.end.is_none() && is_late {
+            let worker = active.worker.clone();
+            return Err(StopError::StillRunning { worker });
+        }
+        let is_retry_paused = job.is_paused && matches!(active.slot, Slot::Tick(_));
+        if job.stop_request(active).is_none() && !is_late {
+            // A retry was claimed before the request committed.
+            request_stop(client, &job).await?;
+        } else if active.end.is_some() && (is_late || is_retry_paused) {
+            return Err(StopError::RetryPending);
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+async fn request_stop(client: &JobsClient, job: &JobRow) -> Result<(), JobsError> {
+    let request = Marker::Stop.id(job.changed.as_u64());
+    let keep_spec = |current: Option<&Status>, _| {
+        let spec = &current.ok_or(JobsError::Missing)?.row().spec;
+        Ok(JobStep::Change(Arc::clone(spec)))
+    };
+    client.update(request, job.id, keep_spec).await.map(drop)
+}
+
+/// Stops a job's executions and keeps new ones from starting, so that a job that replaces it cannot
+/// overlap with them. The leader completes the deletion if the caller does not, as when a job
+/// deletes itself.
+pub(super) async fn prepare_deletion(client: &JobsClient, id: JobId) -> Result<(), JobsError> {
+    let status = lookup(client, id).await?;
+    if status.row().active_executions().next().is_none() && !status.may_start_within(IMMINENT_MS) {
+        return Ok(());
+    }
+    let request = Marker::Delete.id(status.version().as_u64());
+    client
+        .update(request, id, |_, _| Ok(JobStep::Pause))
+        .await?;
+    let deadline = Instant::now() + STOP_TIMEOUT;
+    while lookup(client, id).await?.row().is_running() {
+        if Instant::now() >= deadline {
+            tracing::warn!(
+                "job {id} is deleted while it is still running: if its worker runs release 0.1.2 \
+                 or older, end the command on that machine before you apply the job again"
+            );
+            break;
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+    Ok(())
+}
+
+/// Removes from an audit history the pause with which each completed deletion began, so that one
+/// action has one entry.
+pub(super) fn without_preparations(history: Vec<HistoryRow>) -> Vec<HistoryRow> {
+    let mut kept: Vec<HistoryRow> = Vec::new();
+    for entry in history {
+        if entry.kind == HistoryAction::Deleted {
+            kept.retain(|earlier| {
+                let is_preparation =
+                    earlier.kind == HistoryAction::Paused && Marker::Delete.is_on(earlier.id);
+                !is_preparation || earlier.task != entry.task
+            });
+        }
+        kept.push(entry);
+    }
+    kept
+}
+
+async fn lookup(client: &JobsClient, job: JobId) -> Result<Status, JobsError> {
+    let lookup = client.lookup(JobsQuery::Get { job }).await?;
+    client.status(lookup).ok_or(JobsError::Missing)
+}
