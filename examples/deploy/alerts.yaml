@@ -55,7 +55,11 @@ groups:
       or (raft_once_executions_by_job_total{outcome="missed"}
       unless raft_once_executions_by_job_total{outcome="missed"} offset 15m)
     annotations:
-      summary: "Job {{ $labels.id }} did not run: no voter was there, or it was still running."
+      summary: "Job {{ $labels.id }} did not run: no worker was free, or it was still running."
+  - alert: OnceJobBlocked
+    expr: max by (network) (raft_once_jobs_blocked) > 0
+    annotations:
+      summary: "Jobs of {{ $labels.network }} are blocked. Run `once jobs list --failed`."
   - alert: OnceNotificationFailed
     expr: >-
       increase(raft_once_job_notifications_total{outcome="failed"}[15m]) > 0

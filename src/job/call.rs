@@ -63,6 +63,9 @@ pub(crate) struct ActionRunner {
     trust_store_error: Option<String>,
     #[cfg(test)]
     stub: Option<ActionStub>,
+    /// Collects the bodies of notifications in tests, instead of sending them.
+    #[cfg(test)]
+    pub(super) outbox: Option<Arc<std::sync::Mutex<Vec<String>>>>,
 }
 
 /// Replaces the action in tests. Receives the idempotency key and the attempt number.
@@ -113,6 +116,8 @@ impl ActionRunner {
             trust_store_error: None,
             #[cfg(test)]
             stub: None,
+            #[cfg(test)]
+            outbox: None,
         }
     }
 
@@ -222,6 +227,11 @@ impl ActionRunner {
         action: &Action,
         report: &FailureReport,
     ) -> Result<(), DeliveryError> {
+        #[cfg(test)]
+        if let Some(outbox) = &self.outbox {
+            crate::sync::lock(outbox).push(report.json.clone());
+            return Ok(());
+        }
         match action {
             Action::Call(call) => {
                 let sent = timeout(NOTIFY_TIMEOUT, self.notify_webhook(call.clone(), report)).await;

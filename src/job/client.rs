@@ -20,7 +20,7 @@ use crate::engine::protocol::{
     JobDetails, JobWorkers, JobsQuery, JobsResponse, NotificationPage, ObservedJob, RequestBody,
 };
 use crate::engine::state_machine::job::{
-    Action, JobCommand, JobRefusal, JobReply, JobStep, QUEUE_LEVEL,
+    Action, JobCommand, JobRefusal, JobReply, JobStep, Marker, QUEUE_LEVEL,
 };
 use crate::engine::state_machine::task::{ClaimId, HistoryRow};
 use crate::engine::state_machine::{Op, level};
@@ -89,6 +89,11 @@ impl JobsClient {
         ClaimId(self.subscription.network().random_id())
     }
 
+    /// Returns a random claim ID with this marker.
+    pub(super) fn new_marked_id(&self, marker: Marker) -> ClaimId {
+        marker.id(u128::from_be_bytes(self.new_claim_id().0) as u64)
+    }
+
     /// Derives a deterministic claim ID from an idempotency key. Returns `None` until this node has
     /// connected.
     pub(super) fn claim_id_for_key(&self, key: &str) -> Option<ClaimId> {
@@ -116,6 +121,12 @@ impl JobsClient {
             }),
             _ => Err(RequestError::Offline),
         }
+    }
+
+    /// Returns whether the leader confirms that the job no longer exists.
+    pub(super) async fn is_deleted(&self, job: JobId) -> bool {
+        let lookup = self.lookup(JobsQuery::Get { job }).await;
+        lookup.is_ok_and(|lookup| lookup.observed.is_none())
     }
 
     /// Returns whether a connected voter supports only feature level 1 (release 0.1.0).

@@ -14,7 +14,7 @@ use tokio_util::sync::CancellationToken;
 use super::JobsError;
 use super::client::{StepResponse, retry_while_offline};
 use super::delivery::{self, DeliveryError, SEND_INTERVAL};
-use super::failure_report::Incident;
+use super::failure_report::{FailureReport, Incident};
 use super::notifier::Notifier;
 use crate::engine::protocol::NotificationPage;
 use crate::engine::state_machine::job::{
@@ -226,7 +226,8 @@ impl DestinationSender {
             reason: row.reason.clone(),
             worker: row.worker.clone(),
         };
-        let (result, busy_for) = match self.notifier.send(action, job, &incident).await {
+        let report = FailureReport::new(&self.notifier.client.namespace, job, &incident);
+        let (result, busy_for) = match self.notifier.send(action, &report).await {
             Ok(()) => (DeliveryResult::Delivered, SEND_INTERVAL),
             Err(error) => {
                 let is_retried = Instant::now() < due.retry_until;

@@ -20,7 +20,6 @@ use super::heartbeat::LeaderTime;
 use super::notifier::Notifier;
 use super::outcome::AttemptResult;
 use super::tick::{self, ClaimResult, idempotency_key};
-use crate::engine::protocol::JobsQuery;
 use crate::engine::server::{HEARTBEAT_INTERVAL_MS, LIVENESS_TIMEOUT_MS};
 use crate::engine::state_machine::job::{
     ExecutionRow, FailureKind, JobRow, Retry, SkippedTicks, requester, stopped_by,
@@ -34,7 +33,8 @@ const CLAIM_GRACE_MS: u64 = 10_000;
 /// A step that a worker performs on a job.
 pub(super) enum WorkerStep {
     Claim(ExecutionClaim),
-    Skip(SkippedTicks),
+    /// Records missed ticks under this command ID.
+    Skip(ClaimId, SkippedTicks),
     /// Has the leader check the liveness of the worker that runs the job. The job must be evaluated
     /// again within this duration.
     CheckLiveness(Duration),
@@ -86,10 +86,12 @@ impl Executor {
     pub(super) async fn run(&self, step: WorkerStep) -> StepOutcome {
         match step {
             WorkerStep::Claim(claim) => self.claim(claim).await,
-            WorkerStep::Skip(skipped) => self.skip(skipped).await,
+            WorkerStep::Skip(id, skipped) => self.skip(id, skipped).await,
             // The query makes the leader expire overdue attempts. The worker sees the result in the
             // change feed.
-            WorkerStep::CheckLiveness(_) if self.is_deleted().await => StepOutcome::Job(None),
+            WorkerStep::CheckLiveness(_) if self.client.is_deleted(self.job.id).await => {
+                StepOutcome::Job(None)
+            }
             WorkerStep::CheckLiveness(max_delay) => StepOutcome::RetryAfter(
                 max_delay.min(Duration::from_millis(LIVENESS_TIMEOUT_MS / 3)),
             ),
@@ -100,14 +102,13 @@ impl Executor {
         tick::WorkerJob::new(self.client.clone(), self.job.id)
     }
 
-    async fn skip(&self, skipped: SkippedTicks) -> StepOutcome {
+    async fn skip(&self, id: ClaimId, skipped: SkippedTicks) -> StepOutcome {
         let job = self.job_handle();
-        let id = self.client.new_claim_id();
         match retry_while_offline(|| job.skip(id, skipped)).await {
             Ok((row, is_recorded)) => {
                 let SkippedTicks { ticks, last, .. } = skipped;
                 if is_recorded {
-                    self.count_execution(|metrics| &metrics.job_executions_missed, "missed");
+                    self.count(|metrics| &metrics.job_executions_missed, "missed", ticks);
                     tracing::warn!(
                         job = self.job.spec.name(),
                         "Job {} ({}) missed {last}, not run; ticks missed: {ticks}",
@@ -178,7 +179,7 @@ impl Executor {
         {
             return StepOutcome::Down;
         }
-        self.count_execution(|metrics| &metrics.job_executions_missed, "missed");
+        self.count(|metrics| &metrics.job_executions_missed, "missed", 1);
         let id = self.job.id;
         let kind = job_type(&self.job);
         tracing::error!(
@@ -223,7 +224,9 @@ impl Executor {
                 loop {
                     sleep(Duration::from_millis(HEARTBEAT_INTERVAL_MS)).await;
                     // An attempt that has merely expired continues, because its outcome may count.
-                    if job.renew(id, slot).await == Ok(false) && self.is_deleted().await {
+                    if job.renew(id, slot).await == Ok(false)
+                        && self.client.is_deleted(self.job.id).await
+                    {
                         deleted.cancel();
                     }
                 }
@@ -240,7 +243,7 @@ impl Executor {
         let recorded = retry_while_offline(|| job.finish(id, slot, result.clone())).await;
         if rows.borrow().delete_request().is_some() {
             // The lookup makes the leader complete the deletion, in case its caller is gone.
-            self.is_deleted().await;
+            self.client.is_deleted(self.job.id).await;
         }
         let has_failed = matches!(result.outcome, Outcome::Failed(_));
         if recorded == Ok(true) && has_failed && self.is_last_attempt(execution, &result) {
@@ -265,11 +268,6 @@ impl Executor {
         let history = self.client.history().await.unwrap_or_default();
         let failure = stopped_by(requester(&history, request));
         Some(AttemptResult::from(Outcome::Failed(failure)).without_retry())
-    }
-
-    async fn is_deleted(&self) -> bool {
-        let lookup = self.client.lookup(JobsQuery::Get { job: self.job.id });
-        lookup.await.is_ok_and(|lookup| lookup.observed.is_none())
     }
 
     fn incident(&self, kind: FailureKind, slot: Slot, reason: String) -> Incident {
@@ -303,12 +301,12 @@ impl Executor {
         let name = self.job.spec.name();
         let outcome_word = match &result.outcome {
             Outcome::Succeeded { .. } => {
-                self.count_execution(|metrics| &metrics.job_executions_succeeded, "succeeded");
+                self.count(|metrics| &metrics.job_executions_succeeded, "succeeded", 1);
                 tracing::info!(job = name, "Job {id} ({kind}) succeeded");
                 "executed"
             }
             Outcome::Failed(_) => {
-                self.count_execution(|metrics| &metrics.job_executions_failed, "failed");
+                self.count(|metrics| &metrics.job_executions_failed, "failed", 1);
                 let attempt = execution.attempt;
                 let reason = result.reason();
                 let is_last = self.is_last_attempt(execution, result);
@@ -337,12 +335,12 @@ impl Executor {
         }
     }
 
-    fn count_execution(&self, total: impl Fn(&NodeMetrics) -> &Counter, outcome: &'static str) {
+    fn count(&self, total: impl Fn(&NodeMetrics) -> &Counter, outcome: &'static str, amount: u32) {
         let metrics = &self.client.subscription.network().client().metrics;
-        total(metrics).increment();
+        total(metrics).add(amount.into());
         let group = self.client.group();
         let job = self.job.id.as_u64();
-        metrics.by_job.increment(group, job, outcome);
+        metrics.by_job.add(group, job, outcome, amount.into());
     }
 }
 

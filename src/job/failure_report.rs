@@ -3,6 +3,7 @@
 use serde_json::json;
 
 use super::Slot;
+use super::miss::Miss;
 use super::tick::idempotency_key;
 use crate::engine::state_machine::job::{FailureKind, JobRow};
 
@@ -35,6 +36,30 @@ impl FailureReport {
             FailureKind::Missed => "missed",
             FailureKind::Abandoned => "abandoned",
         };
+        // The queue stores only the number of missed ticks.
+        let miss = job.execution(*slot).and_then(Miss::of);
+        let reason = miss.map_or_else(|| reason.clone(), Miss::summary);
+        Self::with_status(status, namespace, job, *slot, &reason, worker)
+    }
+
+    pub(super) fn blocked(
+        namespace: &str,
+        job: &JobRow,
+        slot: Slot,
+        reason: &str,
+        worker: &str,
+    ) -> Self {
+        Self::with_status("blocked", namespace, job, slot, reason, worker)
+    }
+
+    fn with_status(
+        status: &str,
+        namespace: &str,
+        job: &JobRow,
+        slot: Slot,
+        reason: &str,
+        worker: &str,
+    ) -> Self {
         let id = job.id.to_string();
         let name = job.spec.name().unwrap_or(&id);
         let when = match slot {
@@ -57,7 +82,7 @@ impl FailureReport {
             "worker": worker,
         });
         Self {
-            key: format!("{}-{status}", idempotency_key(job, *slot)),
+            key: format!("{}-{status}", idempotency_key(job, slot)),
             text,
             json: message.to_string(),
         }

@@ -25,6 +25,7 @@
 //! # }
 //! ```
 
+mod blocked;
 mod call;
 mod changes;
 mod client;
@@ -47,6 +48,7 @@ mod handle;
 mod headers;
 mod heartbeat;
 pub(crate) mod json;
+mod miss;
 pub(crate) mod new_job;
 mod notifier;
 mod outcome;
@@ -61,6 +63,7 @@ mod tests;
 mod tick;
 #[cfg_attr(feature = "cli", allow(missing_docs))]
 pub(crate) mod view;
+mod watchdog;
 mod webhook;
 mod worker;
 

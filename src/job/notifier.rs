@@ -86,11 +86,9 @@ impl Notifier {
     pub(super) async fn send(
         &self,
         action: &Action,
-        job: &JobRow,
-        incident: &Incident,
+        report: &FailureReport,
     ) -> Result<(), DeliveryError> {
-        let report = FailureReport::new(&self.client.namespace, job, incident);
-        self.runner.notify(action, &report).await?;
+        self.runner.notify(action, report).await?;
         self.metrics().job_notifications_delivered.increment();
         Ok(())
     }
@@ -108,7 +106,7 @@ impl Notifier {
         }
     }
 
-    fn metrics(&self) -> &NodeMetrics {
+    pub(super) fn metrics(&self) -> &NodeMetrics {
         &self.client.subscription.network().client().metrics
     }
 
@@ -120,9 +118,10 @@ impl Notifier {
         if self.is_queued(job.id, incident.kind).await || !self.claim(job.id, incident).await {
             return;
         }
+        let report = FailureReport::new(&self.client.namespace, job, incident);
         let deadline = Instant::now() + DIRECT_RETRY_TIMEOUT;
         for attempt in 1.. {
-            let Err(error) = self.send(&action, job, incident).await else {
+            let Err(error) = self.send(&action, &report).await else {
                 return;
             };
             let delay = delivery::backoff(attempt).max(error.retry_after);

@@ -11,7 +11,7 @@ pub(super) const DEFAULT_START_WITHIN_MS: u64 = 60_000;
 
 /// Ticks that are at most this late all run in order, so a short stall or a leader change loses
 /// none. Later ticks are coalesced: only the most recent one runs.
-const CATCH_UP_WINDOW_MS: u64 = 5_000;
+pub(super) const CATCH_UP_WINDOW_MS: u64 = 5_000;
 
 /// A tick that was due at most this long before the worker started does not count as missed.
 const STARTUP_GRACE_MS: u64 = 500;
@@ -46,8 +46,7 @@ pub(super) enum Plan {
 /// Returns the next step for a job. An active execution of an exclusive job comes first, then a
 /// requested manual run, then the schedule.
 pub(super) fn plan(job: &JobRow, schedule: &Schedule, clock: LeaderClock) -> Plan {
-    let active = job.active_executions().next();
-    if let Some(active) = active.filter(|_| job.spec.is_exclusive()) {
+    if let Some(active) = job.exclusive_run() {
         let is_paused = job.is_paused && matches!(active.slot, Slot::Tick(_));
         return match job.phase(active) {
             ExecutionPhase::Waiting if is_paused => Plan::Idle,
@@ -58,7 +57,10 @@ pub(super) fn plan(job: &JobRow, schedule: &Schedule, clock: LeaderClock) -> Pla
     if let Some(request) = job.pending_manual_run() {
         return Plan::Claim(Slot::Now(request), 1);
     }
-    match (job.is_paused || job.is_exhausted, active) {
+    match (
+        job.is_paused || job.is_exhausted,
+        job.active_executions().next(),
+    ) {
         (false, _) => plan_ticks(job, schedule, clock),
         (true, None) => Plan::Idle,
         (true, Some(_)) => Plan::CheckLiveness,
@@ -131,8 +133,7 @@ struct Ticks<'a> {
 
 impl Ticks<'_> {
     fn due(&self, tick: Tick) -> Option<DueTick> {
-        let due_ms = self.schedule.due(tick)?.as_millisecond();
-        let due_ms = u64::try_from(due_ms).ok()?;
+        let due_ms = self.schedule.due_ms(tick)?;
         Some(DueTick { tick, due_ms })
     }
 
@@ -169,7 +170,11 @@ impl Ticks<'_> {
 
     /// Returns the reason that a tick had not started by `by_ms`.
     fn skip_reason(&self, by_ms: u64) -> SkipReason {
-        let has_begun = self.job.last_run().is_some_and(|run| run.at_ms <= by_ms);
+        // `at_ms` is the start of the last attempt, and earlier ones held up ticks too.
+        let has_begun = self
+            .job
+            .last_run()
+            .is_some_and(|run| run.attempt > 1 || run.at_ms <= by_ms);
         let was_busy = has_begun && last_end_ms(self.job) > Some(by_ms);
         if self.job.spec.is_exclusive() && was_busy {
             SkipReason::Overlap

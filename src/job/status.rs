@@ -8,15 +8,16 @@ use serde_json::Value;
 
 use super::document::{self, AT_LEAST_ONCE, AT_MOST_ONCE, JobDocument};
 use super::execution::{Execution, State};
+use super::miss::Miss;
 use super::new_job::JobError;
 use super::schedule::{Schedule, timestamp};
-use super::view::{JobView, RunView, describe_skip, format_time, to_json};
-use super::{duration, headers, webhook};
+use super::view::{JobView, RunView, format_time, to_json};
+use super::{blocked, duration, headers, webhook};
 use crate::engine::protocol::{JobDetails, JobWorkers, ObservedJob};
 use crate::engine::server::LIVENESS_TIMEOUT_MS;
 use crate::engine::state_machine::job::{
     self, Action, ExecutionEnd, ExecutionPhase, ExecutionResult, JobId, JobRow, JobSpec, Marker,
-    NO_TIMEOUT_MS, NotificationRow, Overlap, SkipReason, Slot, Tick,
+    NO_TIMEOUT_MS, NotificationRow, Overlap, Slot, Tick,
 };
 use crate::engine::state_machine::task::{Outcome, Policy};
 use crate::id::Version;
@@ -47,6 +48,8 @@ pub struct Status {
     notification_error: Option<String>,
     /// The explanation if no worker can run the job.
     no_worker_note: Option<String>,
+    /// Whether a worker that can run the job is known to be up.
+    has_worker: bool,
     now: Timestamp,
 }
 
@@ -67,6 +70,7 @@ impl Status {
             observed,
             details: JobDetails::default(),
             notification_error: None,
+            has_worker: workers.is_complete && no_worker_note.is_none(),
             no_worker_note,
             now: timestamp(workers.now_ms),
         }
@@ -112,13 +116,11 @@ impl Status {
     /// Returns whether a worker could start an execution within `ms`.
     pub(super) fn may_start_within(&self, ms: u64) -> bool {
         let job = self.row();
-        let first_due = self
+        let first_due_ms = self
             .schedule()
-            .and_then(|schedule| schedule.due(schedule.next(job.last_tick)?));
-        let is_due = |due: Timestamp| due.as_millisecond() - self.now.as_millisecond() <= ms as i64;
-        let is_scheduled = !job.is_paused && !job.is_exhausted;
-        let has_work =
-            job.pending_manual_run().is_some() || (is_scheduled && first_due.is_some_and(is_due));
+            .and_then(|schedule| schedule.due_ms(blocked::first_unclaimed(job, &schedule)?));
+        let is_due = first_due_ms.is_some_and(|due_ms| due_ms <= self.now_ms() + ms);
+        let has_work = is_due || job.pending_manual_run().is_some();
         has_work && self.no_worker_note.is_none()
     }
 
@@ -196,8 +198,8 @@ impl Status {
         runs.collect()
     }
 
-    /// Explains why a scheduled job is not running: it has no worker, a clock was ahead, or its
-    /// only tick passed while it was paused.
+    /// Explains why a scheduled job is not running: it has no worker, it is
+    /// [blocked](Self::is_blocked), a clock was ahead, or its only tick passed while it was paused.
     pub fn note(&self) -> Option<String> {
         let job = &self.observed.job;
         if job.is_paused || job.is_exhausted {
@@ -221,7 +223,48 @@ impl Status {
                 "its only time has passed: run it with `once jobs run-now {id}`, or delete it"
             ));
         }
-        self.no_worker_note.clone()
+        self.no_worker_note
+            .clone()
+            .or_else(|| self.blocked_note(&schedule))
+    }
+
+    /// Returns whether three ticks could not start, or one has waited for an hour, because an
+    /// execution has not ended or every worker is full. [`note`](Self::note) says which.
+    pub fn is_blocked(&self) -> bool {
+        self.schedule()
+            .is_some_and(|schedule| self.blocked_note(&schedule).is_some())
+    }
+
+    /// Returns whether the next tick has to wait for an execution that is running or being retried.
+    pub fn is_busy(&self) -> bool {
+        self.row().exclusive_run().is_some()
+    }
+
+    fn blocked_note(&self, schedule: &Schedule) -> Option<String> {
+        let job = self.row();
+        let now_ms = self.now_ms();
+        let name = self.name().map_or_else(|| job.id.to_string(), String::from);
+        if let Some((run, at_ms)) = blocked::blocking_run(job, schedule) {
+            let reason = blocked::describe_run(run);
+            return (at_ms <= now_ms)
+                .then(|| format!("blocked because {reason}: end it with `once jobs stop {name}`"));
+        }
+        if !self.has_worker || !blocked::is_starved(job, schedule, now_ms) {
+            return None;
+        }
+        let remedy = if job.is_running() {
+            format!("end its runs with `once jobs stop {name}`")
+        } else {
+            "stop the jobs that hang, or add a worker".into()
+        };
+        Some(format!(
+            "blocked because {}: {remedy}",
+            blocked::WORKERS_FULL
+        ))
+    }
+
+    fn now_ms(&self) -> u64 {
+        self.now.as_millisecond().try_into().unwrap_or(0)
     }
 
     /// Returns whether ticks far in the future have already run, which means that a clock was
@@ -369,10 +412,9 @@ impl Status {
             Some(ExecutionResult::Expired | ExecutionResult::Abandoned) => {
                 (Some(UNRESPONSIVE.into()), 0)
             }
-            Some(ExecutionResult::Skipped { ticks, reason }) => {
-                (Some(describe_skip(*ticks, *reason)), *ticks)
+            Some(ExecutionResult::Skipped { .. } | ExecutionResult::Missed) => {
+                Miss::of(execution).map_or((None, 0), |miss| (Some(miss.describe()), miss.ticks))
             }
-            Some(ExecutionResult::Missed) => (Some(describe_skip(1, SkipReason::Late)), 1),
             None if state == State::Abandoned => (Some(UNRESPONSIVE.into()), 0),
             Some(ExecutionResult::Ended(Outcome::Succeeded { .. })) | None => (None, 0),
         };
@@ -464,6 +506,7 @@ impl Status {
                 (false, false) => "SCHEDULED",
             },
             note: self.note(),
+            is_blocked: self.is_blocked(),
             notification_error: self.notification_error.clone(),
             explained: Vec::new(),
             next: next.and_then(|next| {

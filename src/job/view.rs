@@ -11,8 +11,6 @@ use serde_json::Value;
 use utoipa::ToSchema;
 
 use super::new_job::{HeaderValue, OnFailure};
-use super::plan::SKIPPED_COUNT_MAX;
-use crate::engine::state_machine::job::SkipReason;
 
 /// A job's definition and current state.
 #[derive(Debug, Serialize, ToSchema)]
@@ -67,6 +65,8 @@ pub struct JobView {
     pub state: &'static str,
     /// Why the job is not running although it is scheduled.
     pub(super) note: Option<String>,
+    /// Whether ticks cannot start because an execution does not end or every worker is full.
+    pub(super) is_blocked: bool,
     /// Why a failure notification has not been delivered.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) notification_error: Option<String>,
@@ -138,16 +138,4 @@ pub(super) fn format_time(at: SystemTime) -> Option<String> {
     let since = at.duration_since(UNIX_EPOCH).unwrap_or_default();
     let second = i64::try_from(since.as_secs()).ok()?;
     Some(Timestamp::from_second(second).ok()?.to_string())
-}
-
-pub(super) fn describe_skip(ticks: u32, reason: SkipReason) -> String {
-    let reason = match reason {
-        SkipReason::Late => "no worker was there in time",
-        SkipReason::Overlap => "the job was still running",
-    };
-    match ticks {
-        1 => reason.into(),
-        SKIPPED_COUNT_MAX => format!("{reason} for this tick and {ticks} or more before it"),
-        _ => format!("{reason} for this tick and {} before it", ticks - 1),
-    }
 }

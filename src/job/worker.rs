@@ -27,10 +27,13 @@ use super::heartbeat::LeaderTime;
 use super::notifier::{Notifier, abandoned_incidents};
 use super::plan::{DEFAULT_START_WITHIN_MS, LeaderClock, Plan, plan, start_by_ms};
 use super::schedule::Schedule;
+use super::watchdog::{Blockage, Watchdog};
 use super::{JobId, JobsError, Slot};
 use crate::engine::client::RequestError;
 use crate::engine::server::LIVENESS_TIMEOUT_MS;
-use crate::engine::state_machine::job::{ExecutionRow, JobRow, REPORT_INTERVAL_MS};
+use crate::engine::state_machine::job::{
+    ExecutionRow, JobRow, Marker, REPORT_INTERVAL_MS, SkipReason,
+};
 use crate::engine::state_machine::task::ClaimId;
 use crate::id::Version;
 
@@ -43,6 +46,9 @@ pub(super) const JITTER_MS_MAX: u64 = 200;
 
 /// Maximum concurrent steps and executions per worker.
 const RUNNING_MAX: usize = 1_024;
+
+/// Maximum concurrent steps of a worker that is full. It still records missed ticks.
+const STEPS_WHILE_FULL_MAX: usize = 64;
 
 /// Maximum concurrent executions of one job per worker. It stops a hanging target from starving
 /// other jobs, and lets the job's row hold all its running executions.
@@ -59,6 +65,7 @@ struct Worker {
     client: JobsClient,
     runner: ActionRunner,
     notifier: Arc<Notifier>,
+    watchdog: Watchdog,
     tracked: BTreeMap<JobId, TrackedJob>,
     time: LeaderTime,
     /// The timer queue: when to evaluate each job, by the leader's clock. A time of 0 means that
@@ -93,6 +100,7 @@ struct TrackedJob {
     /// The pending claim, until its execution starts here. A retry reuses its ID, because a
     /// duplicate of the first request may still commit.
     claim: Option<ExecutionClaim>,
+    blockage: Blockage,
 }
 
 /// A job that has executions on this worker. It need not be tracked.
@@ -149,8 +157,10 @@ impl Worker {
         time: LeaderTime,
         started_at: Instant,
     ) -> Self {
+        let notifier = Arc::new(Notifier::new(client.clone(), runner.clone()));
         Self {
-            notifier: Arc::new(Notifier::new(client.clone(), runner.clone())),
+            watchdog: Watchdog::new(notifier.clone()),
+            notifier,
             client,
             runner,
             tracked: BTreeMap::new(),
@@ -182,6 +192,7 @@ impl Worker {
                 () = &mut stop, if !self.is_stopping => self.is_stopping = true,
                 time = &mut heartbeat => {
                     self.time = time.map_err(RequestError::Denied)?;
+                    self.check_blocked();
                     heartbeat = Box::pin(LeaderTime::next_heartbeat(&client));
                 }
                 changed = &mut changes => {
@@ -233,11 +244,24 @@ impl Worker {
     }
 
     fn can_start(&self) -> bool {
-        let has_capacity = self.steps.len() + self.running.len() < RUNNING_MAX;
+        let steps_max = match RUNNING_MAX.saturating_sub(self.running.len()) {
+            0 => STEPS_WHILE_FULL_MAX,
+            free => free,
+        };
+        let has_capacity = self.steps.len() < steps_max;
         has_capacity
             && self
                 .time
                 .is_valid(self.client.subscription.network().clock())
+    }
+
+    fn check_blocked(&mut self) {
+        let now_ms = self.time.now_ms();
+        let mut blocked_jobs = 0;
+        for tracked in self.tracked.values_mut() {
+            blocked_jobs += usize::from(tracked.check_blocked(&mut self.watchdog, now_ms));
+        }
+        self.watchdog.set_blocked_jobs(blocked_jobs);
     }
 
     fn on_execution_finished(&mut self, id: JobId) {
@@ -280,20 +304,29 @@ impl Worker {
                 return self.untrack(id);
             }
         };
-        let tracked = match self.tracked.remove(&id) {
-            Some(old) => TrackedJob {
-                job,
-                schedule,
-                ..old
-            },
+        let mut tracked = match self.tracked.remove(&id) {
+            Some(mut old) => {
+                let last_start = |row: &JobRow| row.last_run().map(|run| run.version);
+                if last_start(&job) > last_start(&old.job) {
+                    old.blockage.full_since = None;
+                }
+                TrackedJob {
+                    job,
+                    schedule,
+                    ..old
+                }
+            }
             None => TrackedJob {
                 job,
                 schedule,
                 due_ms: None,
                 is_busy: false,
                 claim: None,
+                blockage: Blockage::default(),
             },
         };
+        // A retry may replace this row before the next periodic check.
+        tracked.check_blocked(&mut self.watchdog, self.time.now_ms());
         self.tracked.insert(id, tracked);
         self.set_due(id, Some(0));
     }
@@ -382,7 +415,21 @@ impl Worker {
             jitter_ms: jitter_ms(&self.client.identity, id),
         };
         let running_here = self.running_by_job.get(&id).map_or(0, |job| job.executions);
-        let step = match plan(&tracked.job, &tracked.schedule, clock) {
+        let is_full = running_here >= RUNNING_PER_JOB_MAX || self.running.len() >= RUNNING_MAX;
+        let plan = plan(&tracked.job, &tracked.schedule, clock);
+        match plan {
+            Plan::Claim(Slot::Tick(tick), 1)
+                if is_full || !tracked.job.has_room_for(&self.client.identity) =>
+            {
+                tracked.blockage.full_since.get_or_insert(tick);
+            }
+            // No tick is waiting. A shorter wait may be only this worker's jitter.
+            Plan::WaitUntil(at_ms) if at_ms > now_ms + POLL_INTERVAL_MS => {
+                tracked.blockage.full_since = None;
+            }
+            _ => {}
+        }
+        let step = match plan {
             Plan::Idle => return self.untrack(id),
             // An execution is active, and its worker may die before the next tick.
             Plan::WaitUntil(at_ms) if tracked.job.active_executions().next().is_some() => {
@@ -398,8 +445,13 @@ impl Worker {
                 return self.set_due(id, Some(now_ms + LIVENESS_TIMEOUT_MS));
             }
             Plan::CheckLiveness => WorkerStep::CheckLiveness(Duration::MAX),
-            Plan::Skip(skipped) => WorkerStep::Skip(skipped),
-            Plan::Claim(..) if running_here >= RUNNING_PER_JOB_MAX => {
+            Plan::Skip(skipped)
+                if skipped.reason == SkipReason::Late && tracked.blockage.full_since.is_some() =>
+            {
+                WorkerStep::Skip(self.client.new_marked_id(Marker::Full), skipped)
+            }
+            Plan::Skip(skipped) => WorkerStep::Skip(self.client.new_claim_id(), skipped),
+            Plan::Claim(..) if is_full => {
                 return self.set_due(id, Some(now_ms + POLL_INTERVAL_MS));
             }
             Plan::Claim(slot, attempt) => {
@@ -525,17 +577,21 @@ impl Worker {
 }
 
 impl TrackedJob {
+    fn check_blocked(&mut self, watchdog: &mut Watchdog, now_ms: u64) -> bool {
+        watchdog.check(&self.job, &self.schedule, &mut self.blockage, now_ms)
+    }
+
     /// Returns the start deadline, in Unix milliseconds, of an attempt that is claimed now.
     fn start_by_ms(&self, slot: Slot, attempt: u32, now_ms: u64) -> u64 {
         if attempt > 1 {
             // Retries have no deadline, because the first attempt started in time.
             return u64::MAX;
         }
-        let due = match slot {
-            Slot::Tick(tick) => self.schedule.due(tick),
+        let due_ms = match slot {
+            Slot::Tick(tick) => self.schedule.due_ms(tick),
             Slot::Now(_) => None,
         };
-        match due.and_then(|due| due.as_millisecond().try_into().ok()) {
+        match due_ms {
             Some(due_ms) => start_by_ms(&self.job, due_ms),
             None => now_ms.saturating_add(DEFAULT_START_WITHIN_MS),
         }

@@ -40,8 +40,8 @@ impl JobMetrics {
         }
     }
 
-    /// Counts one execution with the current recorder.
-    pub(crate) fn increment(&self, group: GroupId, job: u64, outcome: &'static str) {
+    /// Counts executions with the current recorder.
+    pub(crate) fn add(&self, group: GroupId, job: u64, outcome: &'static str, amount: u64) {
         let mut labels = self.node_labels.to_vec();
         let (group, job): (SharedString, SharedString) = if self.has_own_series(group, job) {
             (group.to_string().into(), job.to_string().into())
@@ -55,7 +55,7 @@ impl JobMetrics {
         ]);
         let key = Key::from_parts(NAME, labels);
         ::metrics::with_recorder(|recorder| {
-            recorder.register_counter(&key, &METADATA).increment(1);
+            recorder.register_counter(&key, &METADATA).increment(amount);
         });
     }
 

@@ -143,6 +143,8 @@ define_metrics! {
     job_notifications_retried: Counter, "raft_once_job_notifications_total" ["outcome" = "retried"];
     /// Failure notifications that this node abandoned.
     job_notifications_failed: Counter, "raft_once_job_notifications_total" ["outcome" = "failed"];
+    /// Jobs that this node's workers find blocked by a run that does not end or by full workers.
+    jobs_blocked: Gauge, "raft_once_jobs_blocked";
     /// Committed commands that this voter has applied, including those reapplied after a restart.
     commands_applied: Counter, "raft_once_commands_applied_total";
     /// Cells and map entries that were decided by commands applied on this voter.

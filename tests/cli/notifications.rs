@@ -159,6 +159,27 @@ fn skipped_tick_does_not_suppress_the_failures_after_it() {
 }
 
 #[apply(test_case!)]
+fn hanging_run_is_reported_while_it_blocks_its_job() {
+    let webhook = Webhook::scripted(&["500 Internal Server Error"]);
+    let node = Node::start(1, WORKER);
+    let job = json!({"schedule": "@every 1s", "type": "AT_LEAST_ONCE", "isRecurring": true,
+        "command": ["sleep", "300"], "onFailure": {"api": webhook.url()}});
+    apply(&node.lab, "sync", &job);
+    let retry = webhook.accepted(1).remove(0);
+    assert_eq!(retry.body["status"], "BLOCKED");
+    assert_eq!(retry.key, webhook.received()[0].key);
+    let listed = node.lab.once("jobs list --failed");
+    assert!(
+        listed.out.contains(" blocked ") && listed.err.contains("once jobs stop sync"),
+        "{listed:?}"
+    );
+    let overview = node.ask("GET", "/api/overview").expect(200)["jobs"].clone();
+    assert_eq!(overview["stuck"][0]["job"]["isBlocked"], true);
+    assert_eq!(overview["next"], Value::Null);
+    node.lab.once("jobs delete sync").expect(0);
+}
+
+#[apply(test_case!)]
 fn notification_outlives_the_worker_that_could_not_deliver_it() {
     let is_up = Arc::new(AtomicBool::new(false));
     let webhook = Webhook::start({

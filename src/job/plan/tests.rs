@@ -352,3 +352,19 @@ fn worker_of_non_recurring_job_is_monitored() {
     let job = fixture.job();
     assert_eq!(job.phase(&job.executions[0]), ExecutionPhase::Succeeded);
 }
+
+#[test]
+fn tick_blocks_its_job_after_waiting_for_an_hour() {
+    use crate::job::blocked::{blocking_run, is_starved};
+    let mut fixture = Fixture::recurring("0 0 12 * * *", "AT_LEAST_ONCE");
+    let starved_at = |now_ms| is_starved(&fixture.job(), &fixture.schedule, now_ms);
+    assert!(!starved_at(NOON_MS + HOUR - 1) && starved_at(NOON_MS + HOUR));
+    // A worker that was up would have recorded the first of two due ticks as missed.
+    assert!(!starved_at(NOON_MS + DAY));
+    fixture.claim(1, NOON_MS);
+    let blocked_at_ms =
+        |fixture: &Fixture| blocking_run(&fixture.job(), &fixture.schedule).map(|(_, at_ms)| at_ms);
+    assert_eq!(blocked_at_ms(&fixture), Some(NOON_MS + DAY + HOUR));
+    assert!(fixture.apply(9, NOON_MS, JobStep::Pause));
+    assert_eq!(blocked_at_ms(&fixture), None);
+}

@@ -109,6 +109,11 @@ impl Schedule {
         self.clock.due(tick)
     }
 
+    /// Returns when a tick is due, in Unix milliseconds.
+    pub(crate) fn due_ms(&self, tick: Tick) -> Option<u64> {
+        self.due(tick)?.as_millisecond().try_into().ok()
+    }
+
     /// Returns `now` as a tick, whether or not the schedule contains it. All later ticks are in the
     /// future.
     pub(crate) fn tick_at(&self, now: Timestamp) -> Option<Tick> {

@@ -19,16 +19,21 @@ pub(super) const SECOND: Duration = Duration::from_secs(1);
 pub(super) struct HangingWorkers {
     /// The idempotency key of each attempt that has started. Its action holds a second reference.
     attempts: Arc<Mutex<Vec<Arc<String>>>>,
+    notifications: Arc<Mutex<Vec<String>>>,
     workers: JoinSet<()>,
 }
 
 impl HangingWorkers {
     /// Starts a worker on each voter. Dropping the result kills them.
     pub(super) fn start(cluster: &JobCluster) -> Self {
+        Self::start_on(cluster, 0..3)
+    }
+
+    pub(super) fn start_on(cluster: &JobCluster, nodes: std::ops::Range<usize>) -> Self {
         let mut this = Self::default();
-        for node in 0..3 {
+        for node in nodes {
             let attempts = this.attempts.clone();
-            let runner = ActionRunner::stub(Arc::new(move |key, _| {
+            let mut runner = ActionRunner::stub(Arc::new(move |key, _| {
                 let key = Arc::new(key);
                 attempts.lock().unwrap().push(key.clone());
                 Box::pin(async move {
@@ -36,6 +41,7 @@ impl HangingWorkers {
                     std::future::pending().await
                 })
             }));
+            runner.outbox = Some(this.notifications.clone());
             let jobs = jobs(cluster.node(node));
             this.workers.spawn(async move {
                 let never = std::future::pending();
@@ -43,6 +49,16 @@ impl HangingWorkers {
             });
         }
         this
+    }
+
+    /// Returns the `error` of each notification with this status.
+    pub(super) fn notifications(&self, status: &str) -> Vec<String> {
+        let bodies = self.notifications.lock().unwrap();
+        let bodies = bodies.iter().map(|body| body.parse::<Value>().unwrap());
+        let matching = bodies.filter(|body| body["status"] == status);
+        matching
+            .map(|body| body["error"].as_str().unwrap().into())
+            .collect()
     }
 
     pub(super) fn started(&self) -> usize {
@@ -58,10 +74,13 @@ impl HangingWorkers {
     }
 }
 
-/// Applies the recurring job `job`, whose timeout is out of reach.
+/// Applies the recurring job `job`. By default, its timeout is out of reach.
 pub(super) async fn apply(jobs: &Jobs, mut document: Value) -> JobId {
     document["api"] = "https://example.com/".into();
-    document["timeout"] = "30d".into();
+    document["onFailure"] = json!({"api": "https://example.com/hook"});
+    if document["timeout"].is_null() {
+        document["timeout"] = "30d".into();
+    }
     document["isRecurring"] = true.into();
     let (status, _) = jobs.apply("job", &document.to_string()).await.unwrap();
     status.id()

@@ -1,6 +1,7 @@
 //! End-to-end tests of workers against a local server that records its calls. They run in real
 //! time, with jobs due every second.
 
+mod blocked;
 mod change;
 mod cluster;
 mod crash;

@@ -312,6 +312,43 @@ async fn idempotency_keys_are_unique_per_cluster() {
     assert_ne!(keys[0], keys[1]);
 }
 
+#[tokio::test]
+async fn full_worker_claims_nothing_and_reports_a_tick_that_waits_for_an_hour() {
+    let network = Network::new("demo").await.unwrap();
+    let jobs = Jobs::new(&network, "tests");
+    let job = EACH_DAY.replace("AT_MOST_ONCE", "AT_LEAST_ONCE");
+    let id = jobs.create(&job).await.unwrap().id();
+    jobs.set_on_failure(Some(r#"{"api": "http://x/"}"#))
+        .await
+        .unwrap();
+    let mut worker = worker(&jobs).await;
+    let outbox = Arc::<Mutex<Vec<String>>>::default();
+    worker.runner.outbox = Some(outbox.clone());
+    let notifier = Notifier::new(jobs.client().clone(), worker.runner.clone());
+    worker.watchdog = Watchdog::new(notifier.into());
+    for _ in 0..RUNNING_MAX {
+        worker.running.spawn(std::future::pending());
+    }
+    assert!(worker.can_start());
+    let TrackedJob { job, schedule, .. } = &worker.tracked[&id];
+    let due_ms = schedule
+        .due_ms(schedule.next(job.last_tick).unwrap())
+        .unwrap();
+    worker.evaluate(id, 0, due_ms + JITTER_MS_MAX);
+    assert!(worker.steps.is_empty());
+    let tracked = worker.tracked.get_mut(&id).unwrap();
+    assert!(!tracked.check_blocked(&mut worker.watchdog, due_ms + 3_599_999));
+    assert!(tracked.check_blocked(&mut worker.watchdog, due_ms + 3_600_000));
+    let sent = async {
+        while outbox.lock().unwrap().is_empty() {
+            sleep(Duration::from_millis(5)).await;
+        }
+    };
+    timeout(Duration::from_secs(60), sent).await.unwrap();
+    assert!(outbox.lock().unwrap()[0].contains("blocked: `every worker is full`"));
+    network.shutdown().await;
+}
+
 /// Captured log output.
 #[derive(Clone, Default)]
 struct Lines(Arc<Mutex<Vec<u8>>>);

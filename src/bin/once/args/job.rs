@@ -54,7 +54,7 @@ Examples:
     },
     /// List the jobs in the namespace, ordered by their next run.
     List {
-        /// Only jobs that are stuck, whose last run failed, or whose failure notification failed.
+        /// Only jobs that are stuck or blocked, or whose last run or failure notification failed.
         #[arg(long)]
         failed: bool,
     },

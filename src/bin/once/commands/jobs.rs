@@ -336,11 +336,16 @@ fn print_list(common: &CommonArgs, mut statuses: Vec<Status>) -> ExitResult {
             _ => text(&view["api"]),
         };
         let schedule = format!("{} {}", text(&view["schedule"]), text(&view["timezone"]));
+        let next = if job.is_blocked() {
+            "blocked".into()
+        } else {
+            text(&view["next"]["local"])
+        };
         [
             text(&view["id"]),
             text(&view["name"]),
             text(&view["state"]),
-            text(&view["next"]["local"]),
+            next,
             text(&view["last"]["status"]),
             schedule,
             action,

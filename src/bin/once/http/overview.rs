@@ -41,7 +41,7 @@ struct JobsOverview {
     found: usize,
     /// The first matching jobs, ordered by their next run.
     first: Vec<JobView>,
-    /// The job that runs next, regardless of `find`.
+    /// The job that runs next among those that can start, regardless of `find`.
     next: Option<JobView>,
     /// The number of unhealthy jobs by kind: `STUCK`, `UNREPORTED`, or the status of the last run.
     trouble: BTreeMap<&'static str, usize>,
@@ -180,7 +180,8 @@ fn summarize_jobs(mut jobs: Vec<JobSummary>, find: &str, limit: usize) -> JobsOv
     let words: Vec<&str> = words.split_whitespace().collect();
     let is_match = |job: &&JobSummary| words.is_empty() || has_words(&view(job), &words);
     let matching: Vec<_> = jobs.iter().filter(is_match).collect();
-    let will_run = |job: &&JobSummary| job.next.is_some() && job.note.is_none();
+    let will_run =
+        |job: &&JobSummary| job.next.is_some() && job.note.is_none() && !job.status.is_busy();
     let is_unreported = |job: &&JobSummary| job.status.notification_error().is_some();
     JobsOverview {
         unreported: jobs

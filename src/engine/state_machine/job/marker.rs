@@ -14,6 +14,9 @@ pub(crate) enum Marker {
     Stop,
     /// On a `Pause`: stops all executions, and deletes the job when none is running.
     Delete,
+    /// On a `Skip`: the ticks were late because every worker was full.
+    #[cfg(feature = "jobs")]
+    Full,
 }
 
 impl Marker {
@@ -21,6 +24,8 @@ impl Marker {
         match self {
             Self::Stop => b"job:stop",
             Self::Delete => b"job:drop",
+            #[cfg(feature = "jobs")]
+            Self::Full => b"job:full",
         }
     }
 

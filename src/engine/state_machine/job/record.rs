@@ -296,6 +296,14 @@ impl JobRow {
         self.executions.iter().filter(is_active)
     }
 
+    /// Returns the active execution of a job without overlap, until whose end no other can start.
+    #[cfg(feature = "jobs")]
+    pub(crate) fn exclusive_run(&self) -> Option<&ExecutionRow> {
+        self.active_executions()
+            .next()
+            .filter(|_| self.spec.is_exclusive())
+    }
+
     /// Returns whether an attempt is running.
     pub(crate) fn is_running(&self) -> bool {
         self.executions

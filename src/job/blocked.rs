@@ -1,0 +1,100 @@
+//! Decides when a job counts as blocked. Its status and the workers' alerts both derive that from
+//! the job's row and the leader's time, so nothing is stored.
+
+use super::plan::CATCH_UP_WINDOW_MS;
+use super::schedule::{Schedule, timestamp};
+use crate::engine::state_machine::job::{ExecutionRow, JobRow, Marker, Tick};
+
+/// A job is blocked once this many ticks could not start, or one has waited for `WAIT_MS_MAX`.
+const TICKS_MAX: usize = 3;
+const WAIT_MS_MAX: u64 = 60 * 60 * 1_000;
+
+pub(super) const WORKERS_FULL: &str = "every worker is full";
+
+/// Returns when the job becomes blocked if neither `first` nor a later tick starts.
+pub(super) fn blocked_at_ms(job: &JobRow, schedule: &Schedule, first: Tick) -> Option<u64> {
+    let first_ms = schedule.due_ms(first)?;
+    let mut later = schedule.upcoming(first);
+    let last = job.spec.is_recurring.then(|| later.nth(TICKS_MAX - 2));
+    let last_ms = last.flatten().and_then(|(tick, _)| schedule.due_ms(tick));
+    // Within the catch-up window, all ticks still run.
+    let earliest_ms = first_ms + CATCH_UP_WINDOW_MS;
+    Some(
+        last_ms
+            .unwrap_or(u64::MAX)
+            .clamp(earliest_ms, first_ms + WAIT_MS_MAX),
+    )
+}
+
+/// Returns the execution for which the job's ticks have to wait, and when it blocks the job.
+pub(super) fn blocking_run<'a>(
+    job: &'a JobRow,
+    schedule: &Schedule,
+) -> Option<(&'a ExecutionRow, u64)> {
+    let run = job.exclusive_run()?;
+    let mut first = first_unclaimed(job, schedule)?;
+    // Ticks that were already late are not this run's doing. The row does not tell when a retried
+    // execution began.
+    if run.attempt == 1
+        && let Some(after_start) = first_after(schedule, run)
+    {
+        first = first.max(after_start);
+    }
+    Some((run, blocked_at_ms(job, schedule, first)?))
+}
+
+pub(super) fn describe_run(run: &ExecutionRow) -> String {
+    match run.end {
+        None => format!("its run on worker {} has not ended", run.worker),
+        Some(_) => "its last run is still being retried".into(),
+    }
+}
+
+/// Returns whether the job is blocked because its live workers are full. `job` must include its
+/// history.
+pub(super) fn is_starved(job: &JobRow, schedule: &Schedule, now_ms: u64) -> bool {
+    let is_due = |tick: &Tick| {
+        schedule
+            .due_ms(*tick)
+            .is_some_and(|due_ms| due_ms <= now_ms)
+    };
+    let waiting = first_unclaimed(job, schedule).filter(is_due);
+    let Some(waiting) = waiting.filter(|_| job.exclusive_run().is_none()) else {
+        return false;
+    };
+    if !job
+        .executions
+        .last()
+        .is_some_and(|last| Marker::Full.is_on(last.claim))
+    {
+        // Several due ticks mean that a worker has only just started, because even a full one
+        // records all but the last as missed.
+        let next = schedule.next(waiting).filter(|_| job.spec.is_recurring);
+        return !next.as_ref().is_some_and(is_due) && is_overdue(schedule, waiting, now_ms);
+    }
+    let first = match job.last_run() {
+        Some(run) => first_after(schedule, run),
+        None => schedule.next(job.spec.after),
+    };
+    let at_ms = first.and_then(|first| blocked_at_ms(job, schedule, first));
+    at_ms.is_some_and(|at_ms| at_ms <= now_ms)
+}
+
+/// Returns whether a tick has waited so long that it blocks its job by itself.
+pub(super) fn is_overdue(schedule: &Schedule, tick: Tick, now_ms: u64) -> bool {
+    schedule
+        .due_ms(tick)
+        .is_some_and(|due_ms| due_ms + WAIT_MS_MAX <= now_ms)
+}
+
+/// Returns the next tick that a worker has to claim, which may be due already.
+pub(super) fn first_unclaimed(job: &JobRow, schedule: &Schedule) -> Option<Tick> {
+    if job.is_paused || job.is_exhausted {
+        return None;
+    }
+    schedule.next(job.last_tick)
+}
+
+fn first_after(schedule: &Schedule, run: &ExecutionRow) -> Option<Tick> {
+    schedule.next(schedule.tick_at(timestamp(run.at_ms))?)
+}
