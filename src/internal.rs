@@ -152,7 +152,7 @@ pub mod job {
     }
 
     pub mod explain {
-        pub use crate::job::explain::display_name;
+        pub use crate::job::explain::{UPCOMING_RUNS_SHOWN, display_name};
     }
 
     pub mod json {

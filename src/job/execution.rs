@@ -58,8 +58,10 @@ pub struct Execution {
     pub at: SystemTime,
     /// How long it took, once it has ended.
     pub duration: Option<Duration>,
-    /// Why it failed.
+    /// Why it failed, on one line.
     pub error: Option<String>,
+    /// The lines of `error` if the output had several, such as a traceback. Otherwise empty.
+    pub error_lines: Vec<String>,
     /// The end of the response body or command output, if it succeeded.
     pub output: Option<String>,
     /// For a missed tick, the number of consecutive missed ticks including this one. Saturates at
@@ -83,6 +85,7 @@ impl Execution {
             retry_count: self.retries,
             execution_time: format_time(self.at),
             error: self.error.clone(),
+            error_lines: self.error_lines.clone(),
             output: self.output.clone(),
             worker: self.worker.clone(),
             tick: self.slot.to_string(),

@@ -5,7 +5,7 @@ use jiff::Timestamp;
 use super::view::format_time;
 use super::{NextRun, Status};
 
-const UPCOMING_RUNS_SHOWN: usize = 5;
+pub const UPCOMING_RUNS_SHOWN: usize = 5;
 
 pub fn display_name(job: &Status) -> String {
     match job.name() {

@@ -4,6 +4,7 @@ use serde_json::json;
 
 use super::Slot;
 use super::miss::Miss;
+use super::outcome::one_line;
 use super::tick::idempotency_key;
 use crate::engine::state_machine::job::{FailureKind, JobRow};
 
@@ -38,7 +39,7 @@ impl FailureReport {
         };
         // The queue stores only the number of missed ticks.
         let miss = job.execution(*slot).and_then(Miss::of);
-        let reason = miss.map_or_else(|| reason.clone(), Miss::summary);
+        let reason = miss.map_or_else(|| one_line(reason), Miss::summary);
         Self::with_status(status, namespace, job, *slot, &reason, worker)
     }
 

@@ -7,6 +7,9 @@ use crate::engine::state_machine::task::Outcome;
 /// `ERROR_BYTES_MAX`.
 pub(super) const OUTPUT_BYTES_MAX: usize = 4 * 1024;
 
+/// Deeper indentation would take too much of the stored output.
+const INDENT_MAX: usize = 4;
+
 /// Marks the start of truncated output.
 const TRUNCATION_MARKER: &str = "[..] ";
 
@@ -15,7 +18,7 @@ pub(crate) struct AttemptResult {
     pub(super) outcome: Outcome,
     /// Overrides the job's retry policy, for example with the target's `Retry-After`.
     pub(super) retry: Option<Retry>,
-    /// The end of the response body or command output, as a single line.
+    /// The end of the response body or command output, without blank lines.
     pub(super) output: String,
 }
 
@@ -39,12 +42,17 @@ impl AttemptResult {
         self
     }
 
-    /// Attaches the end of `output`, normalized to one line of plain text.
+    /// Attaches the end of `output`, normalized to lines of plain text.
     pub(super) fn with_output(mut self, output: &[u8]) -> Self {
         let from = output.len().saturating_sub(OUTPUT_BYTES_MAX);
         let text = String::from_utf8_lossy(&output[from..]);
-        let text = text.replace(|c: char| c.is_control(), " ");
-        self.output = text.split_whitespace().collect::<Vec<_>>().join(" ");
+        let lines = text.split(['\n', '\r']).filter_map(|line| {
+            let line = line.replace(|c: char| c.is_control(), " ");
+            let indent = line.len() - line.trim_start_matches(' ').len();
+            let words = one_line(&line);
+            (!words.is_empty()).then(|| " ".repeat(indent.min(INDENT_MAX)) + &words)
+        });
+        self.output = lines.collect::<Vec<_>>().join("\n").trim_start().into();
         self
     }
 
@@ -54,7 +62,7 @@ impl AttemptResult {
             return self.outcome.clone();
         };
         let bytes_left = ERROR_BYTES_MAX.saturating_sub(failure.to_string().len() + ": ".len());
-        let output = self.output_suffix(bytes_left);
+        let output = suffix(&self.output, bytes_left);
         let outcome = match output.trim() {
             "" => self.outcome.clone(),
             output => Outcome::failed(format!("{failure}: {output}")),
@@ -65,32 +73,35 @@ impl AttemptResult {
     /// Returns the output for the history: its end after a success, and nothing after a failure.
     pub(super) fn recorded_output(&self) -> String {
         if self.outcome.is_success() {
-            self.output_suffix(ERROR_BYTES_MAX)
+            suffix(&one_line(&self.output), ERROR_BYTES_MAX)
         } else {
             String::new()
         }
     }
 
-    fn output_suffix(&self, bytes_max: usize) -> String {
-        if self.output.len() <= bytes_max {
-            return self.output.clone();
-        }
-        let suffix_len = bytes_max.saturating_sub(TRUNCATION_MARKER.len());
-        let from = self
-            .output
-            .ceil_char_boundary(self.output.len() - suffix_len);
-        format!("{TRUNCATION_MARKER}{}", &self.output[from..])
-    }
-
-    /// Returns the failure reason followed by all captured output, or an empty string after a
-    /// success.
+    /// Returns the failure reason followed by all captured output on one line, or an empty string
+    /// after a success.
     pub(super) fn reason(&self) -> String {
         match (&self.outcome, self.output.as_str()) {
             (Outcome::Succeeded { .. }, _) => String::new(),
             (Outcome::Failed(failure), "") => failure.to_string(),
-            (Outcome::Failed(failure), output) => format!("{failure}: {output}"),
+            (Outcome::Failed(failure), output) => format!("{failure}: {}", one_line(output)),
         }
     }
+}
+
+/// Joins the words of `text` with single spaces, for logs, tables and scripts.
+pub(super) fn one_line(text: &str) -> String {
+    text.split_whitespace().collect::<Vec<_>>().join(" ")
+}
+
+fn suffix(output: &str, bytes_max: usize) -> String {
+    if output.len() <= bytes_max {
+        return output.into();
+    }
+    let suffix_len = bytes_max.saturating_sub(TRUNCATION_MARKER.len());
+    let from = output.ceil_char_boundary(output.len() - suffix_len);
+    format!("{TRUNCATION_MARKER}{}", &output[from..])
 }
 
 /// A bounded buffer that retains the end of a stream of output.
@@ -129,8 +140,9 @@ mod tests {
         let short = failure_with("cannot\n  open \u{7}x\n");
         assert_eq!(
             short.recorded_outcome(),
-            Outcome::failed("exit code 3: cannot open x")
+            Outcome::failed("exit code 3: cannot\n  open x")
         );
+        assert_eq!(short.reason(), "exit code 3: cannot open x");
         let long = failure_with(&format!("{} the end", "é".repeat(3_000)));
         let Outcome::Failed(Failure::Error(reason)) = long.recorded_outcome() else {
             panic!("{long:?}")

@@ -10,6 +10,7 @@ use super::document::{self, AT_LEAST_ONCE, AT_MOST_ONCE, JobDocument};
 use super::execution::{Execution, State};
 use super::miss::Miss;
 use super::new_job::JobError;
+use super::outcome::one_line;
 use super::schedule::{Schedule, timestamp};
 use super::view::{JobView, RunView, format_time, to_json};
 use super::{blocked, duration, headers, webhook};
@@ -418,6 +419,13 @@ impl Status {
             None if state == State::Abandoned => (Some(UNRESPONSIVE.into()), 0),
             Some(ExecutionResult::Ended(Outcome::Succeeded { .. })) | None => (None, 0),
         };
+        let (error, error_lines) = match error {
+            Some(text) if text.contains('\n') => (
+                Some(one_line(&text)),
+                text.lines().map(String::from).collect(),
+            ),
+            error => (error, Vec::new()),
+        };
         let duration_of = |end: &ExecutionEnd| Duration::from_millis(end.duration_ms);
         // The attempt with which the leader dropped a stopped execution's retry never ran.
         let attempts = execution
@@ -432,6 +440,7 @@ impl Status {
             at: system_time(execution.at_ms),
             duration: execution.end.as_ref().map(duration_of),
             error,
+            error_lines,
             output: self.output(execution.version),
             missed,
             version: execution.version,

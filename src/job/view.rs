@@ -108,6 +108,9 @@ pub struct ExecutionView {
     pub(super) execution_time: Option<String>,
     /// The failure reason, with the end of the response body or command output.
     pub(super) error: Option<String>,
+    /// The lines of `error`, if the output had several.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(super) error_lines: Vec<String>,
     /// The end of the response body or command output, after a success.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) output: Option<String>,

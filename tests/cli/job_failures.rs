@@ -122,6 +122,25 @@ fn output_of_a_success_is_shown() {
 }
 
 #[apply(test_case!)]
+fn error_stays_on_one_line_for_scripts_and_a_single_run_is_labeled() {
+    let voter = Voter::start(":", "--jobs default --allow-commands");
+    apply(
+        &voter.lab,
+        "trace",
+        "echo in main; echo; echo '  boom'; exit 1",
+        "",
+    );
+    let last = run(&voter.lab, "trace");
+    assert_eq!(last["error"], "exit code 1: in main boom");
+    assert_eq!(
+        last["errorLines"],
+        serde_json::json!(["exit code 1: in main", "  boom"])
+    );
+    let listed = voter.lab.once("jobs list").expect(0);
+    assert!(listed.contains("@yearly UTC (once)"), "{listed}");
+}
+
+#[apply(test_case!)]
 fn backup_keeps_outputs_and_who_is_told() {
     let mut voter = Voter::start(":", "--jobs default --allow-commands");
     let lab = &voter.lab;

@@ -438,3 +438,58 @@ fn tables_have_headings_times_have_zones_and_an_undelivered_notification_is_show
     browser.click(&format!("{unreported} [data-act='seen']"));
     browser.until_is_gone(&unreported);
 }
+
+#[apply(test_case!)]
+#[requires(CHROMEDRIVER)]
+fn blocked_job_has_no_countdown_and_its_button_stops_the_run() {
+    let node = Node::start(1, "--jobs default --allow-commands");
+    let job = json!({"schedule": "@every 1s", "type": "AT_LEAST_ONCE", "isRecurring": true,
+        "command": ["sh", "-c", "if mkdir ran; then sleep 300; fi"]});
+    let id = node.create(&job).expect(201)["id"].as_u64().unwrap();
+    let browser = Browser::start(&node, &format!("#{TOKEN}"));
+    browser.until_shows("#summary", "1 job stuck");
+    browser.until_shows("#jobs li[data-job] .next strong", "blocked");
+    assert_eq!(browser.text("#next"), "");
+    browser.element(&button(id, "stop"));
+    browser.click("#trouble [data-act='stop']");
+    until("the run is stopped", || {
+        let history = node.ask("GET", &format!("/api/jobs/{id}/history"));
+        history.body.contains("stopped by a")
+    });
+}
+
+#[apply(test_case!)]
+#[requires(CHROMEDRIVER)]
+fn traceback_keeps_its_lines_times_use_one_zone_and_jobs_are_on_the_first_screen_of_a_phone() {
+    let node = Node::start(1, "--jobs default --allow-commands");
+    let script = "echo Traceback:; echo '  in <b>main</b>'; echo KeyError; exit 1";
+    let job = json!({"schedule": "0 0 12 1 6 *", "timezone": "Asia/Tokyo", "type": "AT_MOST_ONCE",
+        "command": ["sh", "-c", script]});
+    let ids = [(); 7].map(|()| node.create(&job).expect(201)["id"].as_u64().unwrap());
+    for id in ids {
+        node.ask("POST", &format!("/api/jobs/{id}/run-now"))
+            .expect(200);
+    }
+    let browser = Browser::start(&node, "");
+    let phone = json!({"width": 400, "height": 800, "deviceScaleFactor": 1, "mobile": false});
+    browser.chromium("Emulation.setDeviceMetricsOverride", phone);
+    browser.chromium(
+        "Emulation.setTimezoneOverride",
+        json!({"timezoneId": "Asia/Dubai"}),
+    );
+    browser.act(
+        "url",
+        json!({"url": format!("http://{}/?#{TOKEN}", node.addr)}),
+    );
+    browser.until_shows("#summary", "7 jobs failed");
+    let lines = "Traceback:\n  in <b>main</b>\nKeyError";
+    browser.until_shows("#trouble .error", lines);
+    let first_job =
+        "return document.querySelector('#jobs li[data-job]').getBoundingClientRect().bottom";
+    assert!(browser.script(first_job).as_f64().unwrap() < 800.0);
+    browser.until_shows("#jobs li[data-job] .next", "once: 0 0 12 1 6 *");
+    browser.click(&button(ids[0], "history"));
+    browser.until_shows(".history .error", lines);
+    browser.until_shows(".history .upcoming", "07:00:00");
+    assert!(!browser.text(".history").contains("12:00:00 Asia/Tokyo"));
+}

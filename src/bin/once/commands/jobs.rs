@@ -335,7 +335,12 @@ fn print_list(common: &CommonArgs, mut statuses: Vec<Status>) -> ExitResult {
             Value::Array(argv) => argv.iter().map(text).collect::<Vec<_>>().join(" "),
             _ => text(&view["api"]),
         };
-        let schedule = format!("{} {}", text(&view["schedule"]), text(&view["timezone"]));
+        let frequency = if job.is_recurring() { "" } else { " (once)" };
+        let schedule = format!(
+            "{} {}{frequency}",
+            text(&view["schedule"]),
+            text(&view["timezone"])
+        );
         let next = if job.is_blocked() {
             "blocked".into()
         } else {

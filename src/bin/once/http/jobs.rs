@@ -10,6 +10,7 @@ use axum::routing::{get, post};
 use hyper::header::{CONTENT_TYPE, HeaderMap, LOCATION};
 use hyper::http::request::Parts;
 use hyper::{StatusCode, Uri};
+use raft_once::internal::job::explain::UPCOMING_RUNS_SHOWN;
 use raft_once::internal::job::new_job::NewJob;
 use raft_once::internal::job::view::{ExecutionView, JobView};
 use raft_once::job::{Applied, Execution, JobId, Jobs, JobsError, Status, StopError, explain};
@@ -23,6 +24,7 @@ use super::permissions::Permissions;
 use super::query::{NamespaceParam, Query};
 use super::response::{self, ApiError, CommonErrors, ErrorView, Offline};
 use crate::files::text::{DOCUMENT_BYTES_MAX, decode};
+use crate::output::console::format_time;
 
 /// The header that makes job creation idempotent.
 const IDEMPOTENCY_KEY: &str = "idempotency-key";
@@ -327,6 +329,9 @@ pub(super) struct PastView {
     /// The upcoming runs, as `once jobs apply` prints them. Present only on the first page.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     explained: Vec<String>,
+    /// The times of those runs, in UTC. If there are any, the first of `explained` lists them.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    upcoming: Vec<String>,
     /// The value of `before` for the next page.
     next: Option<u64>,
 }
@@ -360,7 +365,11 @@ pub(super) async fn history(State(api): State<Arc<Api>>, mut parts: Parts) -> Ap
     let last = executions
         .last()
         .filter(|_| executions.len() == query.limit);
+    let upcoming = status
+        .iter()
+        .flat_map(|status| status.next_runs(UPCOMING_RUNS_SHOWN));
     ok(&PastView {
+        upcoming: upcoming.map(|run| format_time(run.at)).collect(),
         next: last.map(|last| last.version.as_u64()),
         explained: status.map_or_else(Vec::new, |status| explain(&status)),
         executions: executions.iter().map(Execution::view).collect(),
@@ -428,6 +437,7 @@ pub(super) async fn stop(job: NamedJob) -> ApiResult {
     ok(&PastView {
         executions: stopped.iter().map(Execution::view).collect(),
         explained: Vec::new(),
+        upcoming: Vec::new(),
         next: None,
     })
 }

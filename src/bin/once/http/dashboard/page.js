@@ -24,6 +24,9 @@ const SEARCH_JOBS_MIN = 15;
 const SEARCH_DEBOUNCE_MS = 200;
 const HISTORY_PAGE_SIZE = 20;
 const COLLAPSED_ROWS = { trouble: 6, jobs: 50, tasks: 10 };
+// On a phone, more alerts would push the jobs off the first screen. The width is that of page.css.
+const PHONE = matchMedia("(max-width: 800px)");
+const PHONE_COLLAPSED_ROWS = { ...COLLAPSED_ROWS, trouble: 1 };
 // How many jobs and tasks to request: one more than a collapsed list shows, or the API's maximum.
 const OVERVIEW_LIMIT = 51;
 const OVERVIEW_LIMIT_MAX = 1000;
@@ -117,7 +120,7 @@ async function loadHistory() {
   try {
     const data = await request(withNamespace(path));
     if (before === opened.before.at(-1)) Object.assign(opened, { data, error: null });
-    if (data.explained) opened.explained = data.explained;
+    if (before === undefined) Object.assign(opened, { explained: data.explained, upcoming: data.upcoming });
   } catch (error) {
     opened.error = error;
   }
@@ -158,8 +161,9 @@ const HEADINGS = {
 
 // Renders the first rows of `total`, then a button that expands the list or a count of omitted rows.
 function showRows(listId, list, total, row) {
-  const isOpen = page.all.has(listId) || total <= COLLAPSED_ROWS[listId] + 1;
-  const shown = isOpen ? list : list.slice(0, COLLAPSED_ROWS[listId]);
+  const collapsedRows = (PHONE.matches ? PHONE_COLLAPSED_ROWS : COLLAPSED_ROWS)[listId];
+  const isOpen = page.all.has(listId) || total <= collapsedRows + 1;
+  const shown = isOpen ? list : list.slice(0, collapsedRows);
   const extent = total > OVERVIEW_LIMIT_MAX ? `the first ${number(OVERVIEW_LIMIT_MAX)} of` : "all";
   const all = button("more", `Show ${extent} ${number(total)}`, { "data-what": listId });
   const rest = total - shown.length;
@@ -270,21 +274,22 @@ function showTasks({ first: list, total }) {
 // ---- Actions
 
 const SUCCESS_MESSAGES = {
-  "run-now": "It runs as soon as a worker takes it.",
-  pause: "It is paused.",
-  resume: "It is scheduled again.",
+  "run-now": () => "It runs as soon as a worker takes it.",
+  pause: () => "It is paused.",
+  resume: () => "It is scheduled again.",
+  stop: ({ executions }) => (executions.length ? `${count(executions.length, "run")} ended.` : "Nothing was running."),
 };
 
 async function runJobAction(verb, id, section) {
-  if (verb === "run-now") page.started.add(id);
+  if (["run-now", "stop"].includes(verb)) page.started.add(id);
   const showFeedback = (text, isError = false) => {
     page.feedback = { id, place: section, text, isError, until: isError ? Infinity : Date.now() + FEEDBACK_TIMEOUT_MS };
     show();
   };
-  showFeedback("Asking the voter ..");
+  showFeedback(verb === "stop" ? "Waiting for the run to end .." : "Asking the voter ..");
   try {
-    await request(withNamespace(`api/jobs/${id}/${verb}`), "POST");
-    showFeedback(SUCCESS_MESSAGES[verb]);
+    const response = await request(withNamespace(`api/jobs/${id}/${verb}`), "POST");
+    showFeedback(SUCCESS_MESSAGES[verb](response));
   } catch (error) {
     showFeedback(error.message, true);
   }

@@ -30,6 +30,20 @@ export const runButton = (job, section, { started }) =>
     "data-job": job.id, "data-place": section, "aria-disabled": String(started.has(job.id)),
   });
 
+const isActive = (run) => ["RUNNING", "RETRYING"].includes(run.status);
+
+// A blocked job's runs may be older than its recent ones. Like "Run now", the button is disabled after
+// a click, because a second one would stop the next tick.
+export const stopButton = (job, section, { started }) =>
+  (job.isBlocked || recentRuns(job).some(isActive)) && button("stop", "Stop", {
+    key: "stop", "data-job": job.id, "data-place": section, "aria-disabled": String(started.has(job.id)),
+    title: "End the running executions. They are not retried",
+  });
+
+// Keeps the line breaks of a traceback. Each line is an element, because text has its controls escaped.
+export const errorLines = (lines) =>
+  h("code", { key: "error", class: "error lines" }, lines.map((line) => h("span", null, line)));
+
 // Marks are cached, because many are rendered every second but they change only with a new response.
 const markCache = new WeakMap();
 function mark(execution) {
@@ -60,17 +74,23 @@ function marks(job) {
 
 function nextRun(job) {
   const last = recentRuns(job).at(-1);
+  if (job.isBlocked) return h("strong", { class: "bad" }, "blocked");
   if (last?.status === "RUNNING" && now() - Date.parse(last.executionTime) > RUNNING_MIN_MS) {
     return h("strong", { class: "wait" }, `running for ${elapsed(last.executionTime)}`);
   }
   if (job.state === "PAUSED") return h("strong", { class: "wait" }, "paused");
   if (job.state === "OVER" || !job.next) return h("span", { class: "soft" }, "no more runs");
-  return h("strong", { title: `${job.next.local ?? job.next.at} ${job.timezone}` }, countdown(job.next.at));
+  if (job.note) return h("strong", { class: "wait" }, "cannot start");
+  if (last?.status === "RETRYING") return h("strong", { class: "wait" }, "waiting to retry");
+  if (last?.status === "RUNNING" && job.overlap !== "allow") return h("strong", { class: "wait" }, "running");
+  return h("strong", { title: exactTime(job.next.at) }, countdown(job.next.at));
 }
+
+const scheduleOf = (job) => `${job.isRecurring ? "" : "once: "}${job.schedule} ${job.timezone}`;
 
 export function jobRow(job, page) {
   const detail = job.description || action(job);
-  const schedule = `${job.schedule} ${job.timezone}`;
+  const schedule = scheduleOf(job);
   const jobAttributes = { "data-job": job.id };
   return h("li", { key: job.id, class: "row job", ...jobAttributes },
     h("div", { class: "name" },
@@ -82,8 +102,9 @@ export function jobRow(job, page) {
       historyButton(job, "jobs", page),
       runButton(job, "jobs", page),
       job.state === "PAUSED" && button("resume", "Resume", { key: "pause", ...jobAttributes }),
-      job.state === "SCHEDULED" && button("pause", "Pause", { key: "pause", ...jobAttributes })),
-    job.state === "SCHEDULED" && job.note && h("p", { key: "note", class: "wide wait" }, inlineCode(job.note)),
+      job.state === "SCHEDULED" && button("pause", "Pause", { key: "pause", ...jobAttributes }),
+      stopButton(job, "jobs", page)),
+    job.state === "SCHEDULED" && job.note && h("p", { key: "note", class: "wide wait" }, inlineCode(capitalize(job.note))),
     job.notificationError && h("p", { key: "unreported", class: "wide bad" }, capitalize(job.notificationError)),
     actionFeedback(job, "jobs", page),
     history(job, "jobs", page));
@@ -109,14 +130,16 @@ export function history(job, section, page) {
   if (!isOpen(job, section, page)) return null;
   const { opened } = page;
   const { executions, next: olderCursor } = opened.data ?? { executions: [], next: null };
+  // The voter's first sentence gives the upcoming runs in the job's time zone instead of the browser's.
+  const notes = (opened.explained ?? []).slice(opened.upcoming ? 1 : 0);
   const hasPages = opened.before.length > 0 || olderCursor !== null;
   return h("div", { key: "history", class: "wide history", "data-history": job.id },
     h("dl", null,
       job.description && [h("dt", null, "About"), h("dd", null, job.description)],
       h("dt", null, "Does"), h("dd", null, h("code", null, action(job))),
-      h("dt", null, "Runs"), h("dd", null, `${job.schedule} ${job.timezone}, ${policy(job)}`),
-      opened.explained?.length &&
-        [h("dt", null, "That is"), h("dd", null, opened.explained.map((text) => h("p", null, inlineCode(text))))],
+      h("dt", null, "Runs"), h("dd", null, `${scheduleOf(job)}, ${policy(job)}`),
+      opened.upcoming && [h("dt", null, "Due"), h("dd", { class: "upcoming" }, opened.upcoming.map(exactTime).join(", "))],
+      notes.length > 0 && [h("dt", null, "Notes"), h("dd", null, notes.map((text) => h("p", null, inlineCode(text))))],
       h("dt", null, "Id"), h("dd", null, String(job.id))),
     opened.error && h("p", { key: "error", class: "bad" }, inlineCode(opened.error.message)),
     !opened.data && !opened.error && h("p", { key: "wait", class: "soft" }, "Asking for the history .."),
@@ -139,5 +162,5 @@ const executionRow = (run) => h("li", { key: run.version },
     run.worker && `on ${run.worker}`,
     run.retryCount > 0 && count(run.retryCount, "retry").replace("retrys", "retries"),
   ].filter(Boolean).join(", ")),
-  run.error && h("span", { class: "error" }, run.error),
+  run.errorLines ? errorLines(run.errorLines) : run.error && h("span", { class: "error" }, run.error),
   run.output && h("span", { class: "output" }, run.output));

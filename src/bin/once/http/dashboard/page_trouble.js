@@ -1,7 +1,9 @@
 // Derives alerts from the API's responses, each with its cause and remedy.
 
 import { h } from "./page_dom.js";
-import { button, history, historyButton, nameOf, recentRuns, runButton, actionFeedback } from "./page_jobs.js";
+import {
+  actionFeedback, button, errorLines, history, historyButton, nameOf, recentRuns, runButton, stopButton,
+} from "./page_jobs.js";
 import { capitalize, inlineCode, count, now, shellQuote, sentence, countdown, dateTimePhrase } from "./page_words.js";
 
 // With more kinds of alerts than this, the summary omits their states.
@@ -93,7 +95,7 @@ function clusterAlerts(status) {
 }
 
 const stuckJobsAlert = ({ note, count: amount, job }) => ({
-  key: `note ${note}`, error: note,
+  key: `note ${note}`, error: note, blockedJob: amount === 1 && job.isBlocked && job,
   title: amount > 1
     ? [h("strong", null, count(amount, "job")), " do not run"]
     : [h("strong", null, nameOf(job)), " does not run"],
@@ -113,7 +115,7 @@ function jobAlert(job) {
   const [state, verb] = STATUS_LABELS[isRetried ? "RETRYING" : ended.status];
   const suffix = isRetried ? " and is tried again" : job.failures > 1 ? `, ${job.failures} times in a row` : "";
   return {
-    key: `job ${job.id}`, noun: "job", state, job, isRetried, error: ended.error,
+    key: `job ${job.id}`, noun: "job", state, job, isRetried, error: ended.error, lines: ended.errorLines,
     since: !isRetried && ended.executionTime,
     title: [h("strong", null, nameOf(job)), ` ${verb} ${dateTimePhrase(ended.executionTime)}${suffix}`],
     hint: [retryHint(job, ended), !isRetried && nextRunHint(job)].filter(Boolean).join(" "),
@@ -141,6 +143,7 @@ function retryHint(job, { status, retryCount }) {
 function nextRunHint(job) {
   if (job.state === "PAUSED") return "It is paused.";
   if (!job.next) return "It will not run again by itself.";
+  if (job.note) return "";
   // The job's own row shows the countdown of the last minute.
   return Date.parse(job.next.at) - now() > 60_000 ? `Next run: ${countdown(job.next.at)}.` : "";
 }
@@ -153,7 +156,7 @@ function taskAlert({ metadata: { name }, status }, namespace) {
   return {
     key: `task ${name}`, noun: "task", state: status.state, since: status.endedAt ?? status.executedAt,
     title: [h("strong", null, name), ` ${verb} ${dateTimePhrase(status.endedAt ?? status.executedAt)} on ${host}`],
-    error: taskError(status),
+    error: taskError(status), lines: status.error?.includes("\n") && status.error.trimEnd().split("\n"),
     hint: isAbandoned ? "Nobody knows how it ended." : "",
     advice: [
       isAbandoned
@@ -169,22 +172,27 @@ export const taskError = ({ error, exitCode }) => error ?? (exitCode ? `exit cod
 
 // A longer error gets its own block of at most three lines.
 const LONG_ERROR_CHARS = 100;
+// An alert shows only the end of a traceback, which names the error.
+const ERROR_LINES_MAX = 4;
 
-export function alertRow({ key, title, error, hint, advice, job, isRetried, dismissKey }, page) {
+export function alertRow({ key, title, error, lines, hint, advice, job, blockedJob, isRetried, dismissKey }, page) {
   const isOpen = page.advice.has(key);
   const errorClass = error?.length > LONG_ERROR_CHARS ? "error long" : "error";
   const head = typeof title === "string" ? h("strong", null, title) : title;
   return h("li", { key, class: isRetried ? "retried" : null, "data-trouble": key },
     h("div", { class: "what" },
       h("p", { class: "head" }, head),
-      error && h("span", { key: "error", class: errorClass, title: error }, inlineCode(sentence(error)), " "),
+      lines ? errorLines(lines.slice(-ERROR_LINES_MAX))
+        : error && h("span", { key: "error", class: errorClass, title: error }, inlineCode(sentence(error)), " "),
       hint && h("span", { key: "hint", class: "soft" }, hint)),
     h("div", { class: "buttons" },
       job && [historyButton(job, "trouble", page), runButton(job, "trouble", page)],
+      blockedJob && stopButton(blockedJob, "blocked", page),
       dismissKey && button("seen", "Dismiss", { "data-key": dismissKey, title: "Hide this failure in this browser" }),
       advice && button("advice", "What to do", { "data-key": key, "aria-expanded": String(isOpen) })),
     advice && isOpen && h("ol", { key: "advice", class: "wide advice" },
       advice.map((step) => h("li", null, inlineCode(step)))),
+    blockedJob && actionFeedback(blockedJob, "blocked", page),
     job && actionFeedback(job, "trouble", page),
     job && history(job, "trouble", page));
 }
