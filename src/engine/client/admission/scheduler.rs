@@ -187,7 +187,7 @@ impl<T> Scheduler<T> {
             state.last_response_at = Some(now);
         }
         match lane {
-            Lane::Commit if has_response => self.window.on_response(now - admitted_at, is_limiting),
+            Lane::Commit if has_response => self.window.on_response(admitted_at, now, is_limiting),
             Lane::Commit => self.window.on_failure(now - admitted_at),
             Lane::Remote | Lane::Local | Lane::Stale => {}
         }

@@ -10,6 +10,10 @@
 //! lowers the latency to a quarter of the limit, so the next limit is at most 2.5 / 4 of the last.
 //! If the window settled instead, the baseline would include the queue and the limit would creep
 //! upward.
+//!
+//! On a busy machine, scheduling makes most responses several times slower than the fastest,
+//! however few are in flight. A smaller window would then lower only the throughput. A response is
+//! therefore not late either if it takes less than twice the *typical* latency of a light load.
 
 use std::time::Duration;
 
@@ -18,7 +22,7 @@ use tokio::time::Instant;
 const INITIAL: f32 = 128.0;
 
 /// Every node keeps this much, so a busy node cannot starve the others.
-const MIN: f32 = 32.0;
+const MIN: f32 = 16.0;
 const MAX: f32 = 8_192.0;
 
 /// Far below the timeouts of requests and leases, and above a busy machine's scheduling delays.
@@ -26,6 +30,12 @@ const LATENCY_TARGET: Duration = Duration::from_millis(250);
 
 /// A write can take twice the baseline without any overload, by just missing an fsync.
 const BASELINE_FACTOR: f32 = 2.5;
+
+/// So many commands in flight are a light load.
+const LIGHT_LOAD_MAX: usize = 2 * MIN as usize;
+
+/// The typical latency includes other nodes' queues, so it can raise the limit only this far.
+const TYPICAL_LIMIT_MAX: Duration = Duration::from_millis(750);
 
 /// The baseline covers the last one to two periods that had a response.
 const PERIOD: Duration = Duration::from_secs(5);
@@ -40,6 +50,9 @@ pub(super) struct Window {
     peak: usize,
     lowest_latency: Option<Duration>,
     previous_lowest_latency: Option<Duration>,
+    /// A moving average, which decays while the load is not light.
+    typical_latency: Duration,
+    last_heavy_load_at: Option<Instant>,
 }
 
 impl Window {
@@ -51,6 +64,8 @@ impl Window {
             peak: 0,
             lowest_latency: None,
             previous_lowest_latency: None,
+            typical_latency: Duration::ZERO,
+            last_heavy_load_at: None,
         }
     }
 
@@ -68,15 +83,23 @@ impl Window {
             if used < MIN as usize {
                 (self.size, self.is_starting) = (INITIAL, true);
             }
+            self.typical_latency -= self.typical_latency / 8;
             self.previous_lowest_latency =
                 (self.lowest_latency.take()).or(self.previous_lowest_latency);
             (self.period_started_at, self.peak) = (now, 0);
         }
         self.peak = self.peak.max(in_flight);
+        if in_flight > LIGHT_LOAD_MAX {
+            self.last_heavy_load_at = Some(now);
+        }
     }
 
     /// Records a response. `is_limiting` says whether calls are waiting for this window.
-    pub(super) fn on_response(&mut self, latency: Duration, is_limiting: bool) {
+    pub(super) fn on_response(&mut self, sent_at: Instant, now: Instant, is_limiting: bool) {
+        let latency = now - sent_at;
+        if self.last_heavy_load_at.is_none_or(|at| at < sent_at) {
+            self.typical_latency = (15 * self.typical_latency + latency) / 16;
+        }
         self.lowest_latency = Some(self.lowest_latency.map_or(latency, |it| it.min(latency)));
         let limit = self.latency_limit();
         if latency > limit {
@@ -102,7 +125,8 @@ impl Window {
     fn latency_limit(&self) -> Duration {
         let recent = [self.lowest_latency, self.previous_lowest_latency];
         let baseline = recent.into_iter().flatten().min().unwrap_or_default();
-        baseline.mul_f32(BASELINE_FACTOR).max(LATENCY_TARGET)
+        let typical_limit = (2 * self.typical_latency).clamp(LATENCY_TARGET, TYPICAL_LIMIT_MAX);
+        baseline.mul_f32(BASELINE_FACTOR).max(typical_limit)
     }
 }
 
@@ -126,7 +150,7 @@ mod tests {
             }
             let (sent_at, answered_at) = in_flight.pop_front().unwrap();
             now = now.max(answered_at);
-            window.on_response(now - sent_at, true);
+            window.on_response(sent_at, now, true);
             if now - start >= Duration::from_secs(30) {
                 (responses, highest) = (responses + 1, highest.max(now - sent_at));
             }
@@ -153,11 +177,21 @@ mod tests {
     }
 
     #[test]
+    fn delays_of_a_busy_machine_do_not_shrink_the_window() {
+        let round_trip = |at: Duration| {
+            let is_lucky = at.as_millis() % 4_000 < 400;
+            Duration::from_millis(if is_lucky { 20 } else { 400 })
+        };
+        let (rate, _) = saturate(5_000, round_trip);
+        assert!(rate >= 3_500, "{rate}");
+    }
+
+    #[test]
     fn window_of_an_earlier_burst_is_not_reused() {
-        let mut window = Window::new();
-        (0..10_000).for_each(|_| window.on_response(Duration::ZERO, true));
+        let (mut window, now) = (Window::new(), Instant::now());
+        (0..10_000).for_each(|_| window.on_response(now, now, true));
         assert_eq!(window.size(), MAX as usize);
-        window.on_admitted(1, Instant::now() + PERIOD);
+        window.on_admitted(1, now + PERIOD);
         assert_eq!(window.size(), INITIAL as usize);
     }
 }
