@@ -103,6 +103,8 @@ pub(super) struct Waiters {
     /// Has one receiver for each waiting call, and exists while the polling task runs. Its value is
     /// why the voters reject this node, if they do.
     pub(super) refusal: Mutex<Option<watch::Sender<Option<String>>>>,
+    /// Each call that is in a backoff holds a clone.
+    pub(super) sleepers: Arc<()>,
     /// The reason that was logged, until the recovery is.
     pub(super) logged_reason: Mutex<Option<String>>,
 }

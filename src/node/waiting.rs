@@ -1,5 +1,5 @@
 //! Calls that wait for a quorum. However many there are, one task per node polls for the reason and
-//! logs it, so an outage costs a waiting call no timer.
+//! logs it, and they retry at a bounded rate until the node can write again.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -15,6 +15,11 @@ use crate::executor::timeout;
 use crate::sync::lock;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Without a quorum, a backoff is longer by this much for each other call that is in one, up to the
+/// maximum. That limits all their retries together to about a hundred a second.
+const OUTAGE_DELAY_PER_CALL: Duration = Duration::from_millis(10);
+const OUTAGE_DELAY_MAX: Duration = Duration::from_secs(120);
 
 /// Counts the caller as waiting until the receiver is dropped, and starts the task if necessary.
 pub(super) fn join_waiters(network: &Network) -> watch::Receiver<Option<String>> {
@@ -47,10 +52,15 @@ pub(super) async fn wait_for_refusal(network: &Network) -> String {
 }
 
 pub(super) async fn back_off(network: &Network, backoff: &mut Backoff) {
+    let mut delay = backoff.next(&network.node.links);
     let mut can_write = network.client().can_write();
-    can_write.mark_unchanged();
+    let sleeper = network.node.waiters.sleepers.clone();
+    if !*can_write.borrow_and_update() {
+        let others = Arc::strong_count(&sleeper).saturating_sub(2) as f64;
+        delay += OUTAGE_DELAY_PER_CALL.mul_f64(others).min(OUTAGE_DELAY_MAX);
+    }
     let recovered = async { while can_write.changed().await.is_ok() && !*can_write.borrow() {} };
-    let _ = timeout(backoff.next(&network.node.links), recovered).await;
+    let _ = timeout(delay, recovered).await;
 }
 
 /// Waits until the node can write. Returns `false` if it stops first.

@@ -30,8 +30,8 @@ use std::pin::pin;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use futures::StreamExt;
 use futures::stream::FuturesUnordered;
+use futures::{FutureExt, StreamExt};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
@@ -77,6 +77,9 @@ use crate::sync::lock;
 
 /// The backoff between rounds over all voters. A new connection cuts it short.
 const ROUND_BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_millis(160));
+
+/// How much longer that backoff is for a node that has no quorum and many requests.
+const OUTAGE_BACKOFF_FACTOR: u32 = 8;
 
 /// The timeout of a request's first attempt. It doubles after each attempt that runs into it, so
 /// that a slow cluster completes the request eventually.
@@ -371,6 +374,11 @@ impl Client {
         // two concurrent changes would keep each other retrying in a busy loop.
         if matches!(body, RequestBody::Members(MembersRequest::Set(_))) {
             sleep(backoff).await;
+        } else if !*self.can_write.borrow() && self.admission.has_backlog() {
+            // A whole window of requests is retrying through an outage.
+            let mut can_write = self.can_write();
+            let recovered = can_write.wait_for(|can_write| *can_write).map(drop);
+            let _ = timeout(OUTAGE_BACKOFF_FACTOR * backoff, recovered).await;
         } else {
             let _ = timeout(backoff, self.links.changes().changed()).await;
         }

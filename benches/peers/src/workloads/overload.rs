@@ -45,7 +45,7 @@ pub async fn measure(run: &mut Run) -> Result<Vec<Section>> {
         "Offered",
         "Succeeded",
         "Of the capacity",
-        "Normal latency after",
+        "Normal latency, from the last arrival",
         "Client's memory",
         "Largest server's",
     ]);
@@ -99,7 +99,7 @@ async fn overload(
     let busy = BusyLoops::start(&run.folder("busy"))?;
     let _confinement = Confinement::new(&[servers, &busy.ids()].concat())?;
     let mut closed_loop = async |clients| {
-        let (call, within) = (call.clone(), 2 * run.plan.within);
+        let (call, within) = (call.clone(), 3 * run.plan.within);
         let load = run.load(run.plan.turn_operations, within, clients);
         load::run(load, move |_, number| call(number)).await
     };

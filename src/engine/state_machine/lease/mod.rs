@@ -205,7 +205,7 @@ pub(crate) fn is_slow<R: Rows>(
         // It may purge the tombstones.
         LeaseStep::Acquire(_) => Ok(table::totals(rows, group)?.names >= table::NAMES_MAX),
         LeaseStep::Release { .. } => Ok(false),
-        LeaseStep::End => table::holds_several_pages(rows, group, command.session),
+        LeaseStep::End => table::holds_more_than(rows, group, command.session, 1_000),
     }
 }
 

@@ -224,13 +224,18 @@ pub(super) fn held_by<R: Rows>(
     }
 }
 
-pub(super) fn holds_several_pages<R: Rows>(
+pub(super) fn holds_more_than<R: Rows>(
     rows: &R,
     group: GroupId,
     session: SessionId,
+    leases: usize,
 ) -> Result<bool, R::Error> {
-    let (_, next) = rows::page(rows, &session_lease_keys(group, session))?;
-    Ok(next.is_some())
+    let mut count = 0;
+    rows.scan(&session_lease_keys(group, session), &mut |_, _| {
+        count += 1;
+        count <= leases
+    })?;
+    Ok(count > leases)
 }
 
 /// Frees all leases of a session. Returns whether there were any.
