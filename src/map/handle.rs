@@ -556,8 +556,8 @@ where
         let invalid_key = |error| InitError::Claim(ClaimError::Decode(DecodeError::of_key(&error)));
         let slot = encode_key(&key).map_err(invalid_key)?;
         // A decided slot needs neither the lock nor a quorum.
-        let (value, priority) = self.first_read(self.get(&key)).await;
-        if let Some(value) = value.map_err(InitError::from_read_error)? {
+        let (stored, priority) = self.first_read(self.get(&key)).await;
+        if let Some(value) = stored.map_err(InitError::from_read_error)? {
             return Ok(value);
         }
         // Do not run an initializer whose value the cluster could not store.
@@ -609,8 +609,8 @@ where
         // One read is cheaper than a subscription. If it fails, the slow path below reports the
         // error.
         let read = self.read_record(&key, self.monotonic());
-        let (record, priority) = self.first_read(read).await;
-        if let Ok(Some(record)) = record {
+        let (stored, priority) = self.first_read(read).await;
+        if let Ok(Some(record)) = stored {
             return decode(&record).map_err(ExclusiveError::Decode);
         }
         let subscription = self.subscribe(slot.clone());

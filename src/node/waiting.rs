@@ -42,7 +42,7 @@ pub(super) async fn wait_for_refusal(network: &Network) -> String {
         tokio::select! {
             biased;
             Some(reason) = refused.map(|reason| reason.ok()?.clone()) => return reason,
-            can_write = network.node.wait_until_writable() => if !can_write {
+            is_running = network.node.wait_until_writable() => if !is_running {
                 break;
             },
         }

@@ -113,15 +113,15 @@ where
     let expiring = writer.expiring().cloned();
     network.spawn_graceful(async move {
         let committing = commit(&owned_subscription, expiring.as_ref(), op);
-        let result = Priority::Begun.scope(committing).await;
+        let committed = Priority::Begun.scope(committing).await;
         // An entry that expires sooner would be blocked by its own lease.
         let outlasts_lease = expiring.is_none_or(|slots| slots.ttl() >= RELEASE_DELAY);
-        if result.is_ok() && outlasts_lease {
+        if committed.is_ok() && outlasts_lease {
             pool.finish(lease);
         } else {
             drop(lease);
         }
-        let _ = tx.send(result);
+        let _ = tx.send(committed);
         drop(handover);
     });
     match rx.await {
@@ -237,7 +237,7 @@ async fn commit(
             match (cached, result.map(|reply| reply.record)) {
                 (Some(record), _) | (None, Ok(Some(record))) => return Ok(record),
                 (None, Ok(None) | Err(RequestError::Offline)) => {
-                    network.back_off(&mut backoff).await
+                    network.back_off(&mut backoff).await;
                 }
                 (None, Err(error)) => return Err(CommitError::Request(error)),
             }

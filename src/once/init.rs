@@ -31,7 +31,8 @@ where
     let subscription = writer.subscription;
     let view = subscription.view();
     let read_failed = |error: RequestError| InitError::from_read_error(error.into());
-    let read = |priority: Priority| priority.scope(writer.read_decision(AsOf::Now));
+    let read =
+        |priority_of_read| Priority::scope(priority_of_read, writer.read_decision(AsOf::Now));
     // Try the lock before the first await, so that the first caller initializes first, as with
     // tokio.
     let uncontended = view.initializing.try_lock();

@@ -105,7 +105,8 @@ where
     let deadline = options
         .timeout
         .and_then(|timeout| Instant::now().checked_add(timeout));
-    let has_timed_out = || deadline.is_some_and(|deadline| deadline <= Instant::now());
+    let time_left = || deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()));
+    let has_timed_out = || time_left() == Some(Duration::ZERO);
     // Reuse one claim ID until an action starts, because a claim may commit although its response
     // is lost.
     let mut guard = ClaimGuard::new(client);
@@ -120,7 +121,7 @@ where
             Err(_) if has_succeeded_stale(client, &mut stale_read_at).await => return Ok(()),
             Err(_) => Priority::of_waiting_call(),
         };
-        let remaining = deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()));
+        let remaining = time_left();
         options.timeout = remaining;
         let result = run(client, &mut options, priority, &mut guard, &mut action).await;
         match &result {
@@ -135,9 +136,8 @@ where
             break result;
         }
         waiter.get_or_insert_with(|| network.join_waiters());
-        let remaining = deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()));
-        let backoff = network.back_off(&mut backoff);
-        let _ = timeout(remaining.unwrap_or(Duration::MAX), backoff).await;
+        let backoff_max = time_left().unwrap_or(Duration::MAX);
+        let _ = timeout(backoff_max, network.back_off(&mut backoff)).await;
     };
     match result.map_err(|error| guard.hand_over_if_in_doubt(error))? {
         // The node can no longer record the success, so other replicas would see an abandoned task.
@@ -196,9 +196,8 @@ async fn has_succeeded_stale(client: &TaskClient, read_at: &mut Option<Instant>)
     let observed = observed.filter(|observed| !observed.task.is_expired(now_ms));
     let has_succeeded = observed.is_some_and(|it| client.status_of(&it).state == State::Succeeded);
     if has_succeeded {
-        let name = &client.name;
         tracing::info!(
-            name,
+            name = client.name,
             "no majority is reachable, but the task had already succeeded"
         );
     }

@@ -39,17 +39,17 @@ pub(crate) async fn has_level(
 ) -> Result<bool, RequestError> {
     boxed_in_runtime(async {
         while Instant::now() < deadline {
-            let response = client.request(RequestBody::Members(MembersRequest::Levels), deadline);
+            let request = client.request(RequestBody::Members(MembersRequest::Levels), deadline);
             let mut reported = client.level.reported.subscribe();
             // The first response serves all the calls of a burst.
             let response = tokio::select! {
                 biased;
                 _ = reported.wait_for(|reported| *reported >= level) => return Ok(true),
-                response = response => response,
+                response = request => response,
             };
             let is_known = match response.and_then(Levels::from_response) {
                 Ok(levels) => {
-                    let raise = |reported: &mut u32| *reported = levels.network.max(*reported);
+                    let raise = |highest: &mut u32| *highest = levels.network.max(*highest);
                     client.level.reported.send_modify(raise);
                     true
                 }

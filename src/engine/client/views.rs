@@ -205,7 +205,7 @@ impl Views {
                 }
                 // Check again after the short delay, because the load may have ended.
                 let recheck_at = Instant::now() + SUBSCRIBE_DELAY;
-                let due = table.oldest_opening().map(|at| at + delay);
+                let due = table.oldest_opening().map(|opened_at| opened_at + delay);
                 table.wake_at = due.map(|due| due.min(recheck_at));
                 table.wake_at
             };
