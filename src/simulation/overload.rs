@@ -71,16 +71,18 @@ impl Overload {
     pub(super) fn from_seed(seed: u64) -> Self {
         let mut rng = StdRng::seed_from_u64(seed ^ 0x10AD);
         let kinds = CallKind::ALL.len() as u64;
+        let kind = CallKind::ALL[(seed % kinds) as usize];
         let sources = [Source::Observer, Source::Follower, Source::Leader];
         let arrivals = [
             Arrivals::Burst,
-            Arrivals::Flood(Duration::from_secs(2)),
+            // These voters are so slow that a request may take most of a second.
+            Arrivals::Flood(Duration::from_secs(kind.requests().max(2).into())),
             Arrivals::Burst,
             Arrivals::Flood(Duration::from_millis(rng.random_range(1..200))),
         ];
         Self {
             service_rate: rng.random_range(200..300),
-            kind: CallKind::ALL[(seed % kinds) as usize],
+            kind,
             source: sources[((seed + seed / kinds) % 3) as usize],
             arrivals: arrivals[(seed % 4) as usize],
         }

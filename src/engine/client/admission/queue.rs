@@ -13,7 +13,7 @@ use tokio::time::Instant;
 
 /// A request is skipped once it has waited for the patience divided by this. The remainder is for
 /// the rest of its call.
-const PATIENCE_DIVISOR: u32 = 3;
+const PATIENCE_DIVISOR: u32 = 5;
 
 /// How long after a caller has left the queue becomes FIFO again.
 const PATIENCE_TTL: Duration = Duration::from_secs(1);
@@ -120,8 +120,8 @@ mod tests {
     fn callers_that_are_about_to_leave_come_last_until_none_leaves() {
         let (mut queue, positions, now) = filled();
         queue.remove(positions[0], now);
-        let order: Vec<_> = (0..12).map(|_| pop(&mut queue, now)).collect();
-        assert_eq!(order, [20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 19, 18]);
+        let order: Vec<_> = (0..8).map(|_| pop(&mut queue, now)).collect();
+        assert_eq!(order, [24, 25, 26, 27, 28, 29, 23, 22]);
         assert_eq!(pop(&mut queue, now + PATIENCE_TTL), 1);
     }
 }

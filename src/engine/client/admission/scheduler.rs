@@ -209,8 +209,8 @@ impl<T> Scheduler<T> {
         let state = &mut self.lanes[lane as usize];
         state.in_flight += 1;
         state.in_background += usize::from(driver == Driver::Background);
-        let commands = self.lanes[Lane::Commit as usize].in_flight;
-        self.window.on_admitted(commands, now);
+        let in_flight = self.lanes.iter().map(|each| each.in_flight).sum();
+        self.window.on_admitted(in_flight, now);
     }
 
     /// Returns the queue of `lane` whose request may start now.

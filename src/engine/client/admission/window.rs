@@ -31,8 +31,8 @@ const LATENCY_TARGET: Duration = Duration::from_millis(250);
 /// A write can take twice the baseline without any overload, by just missing an fsync.
 const BASELINE_FACTOR: f32 = 2.5;
 
-/// So many commands in flight are a light load.
-const LIGHT_LOAD_MAX: usize = 2 * MIN as usize;
+/// So many requests in flight are a light load. The smallest window permits them, in three lanes.
+const LIGHT_LOAD_MAX: usize = 3 * MIN as usize;
 
 /// The typical latency includes other nodes' queues, so it can raise the limit only this far.
 const TYPICAL_LIMIT_MAX: Duration = Duration::from_millis(750);
@@ -46,7 +46,7 @@ pub(super) struct Window {
     /// burst on a long link needs few round trips.
     is_starting: bool,
     period_started_at: Instant,
-    /// The most commands in flight in this period.
+    /// The most requests in flight in this period.
     peak: usize,
     lowest_latency: Option<Duration>,
     previous_lowest_latency: Option<Duration>,
@@ -73,7 +73,7 @@ impl Window {
         self.size as usize
     }
 
-    /// Records that a request was admitted, after which `in_flight` commands are unanswered.
+    /// Records that a request was admitted, after which `in_flight` are unanswered.
     pub(super) fn on_admitted(&mut self, in_flight: usize, now: Instant) {
         let elapsed = now - self.period_started_at;
         if elapsed >= PERIOD {
