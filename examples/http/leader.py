@@ -15,15 +15,16 @@ URLS = os.environ["ONCE_URLS"].split(",")  # of all voters, the nearest first
 TICKET = open(os.environ["ONCE_TICKET_FILE"], encoding="utf-8-sig").read().strip()
 NAMESPACE = os.environ.get("ONCE_NAMESPACE") or None  # by default the voter's
 TTL = int(os.environ.get("TTL", 15))  # seconds until another process takes over from a dead one
+WAIT = min(TTL / 3, 30)  # a frozen voter is noticed only after this, so it must be below the TTL
 ADDRESS = sys.argv[1]  # others read it in the lease
 ID = uuid.uuid4().hex  # new at each start, so that no two processes have the same
 
 
-def ask(method, path="", *, params, data=None, wait=0):
-    """The answer of the first voter that has one, or None."""
-    for url in URLS:
+def send(method, path="", *, params, data=None, wait=0):
+    """Returns the response of the first voter that has one, or None."""
+    for url in list(URLS):
         try:
-            answer = requests.request(
+            response = requests.request(
                 method,
                 f"{url}/api/leases/leader{path}",
                 headers={"Authorization": f"Bearer {TICKET}"},
@@ -31,14 +32,15 @@ def ask(method, path="", *, params, data=None, wait=0):
                 params={**params, "namespace": NAMESPACE},
                 data=data,
             )
+            status = response.status_code
         except requests.RequestException:
-            continue  # this voter is down
-        status = answer.status_code
-        if status == 429 or (status >= 500 and status != 507):
-            continue  # another voter may respond; a proxy reports a dead one as 502 or 504
-        if not answer.ok:
-            sys.exit(f"HTTP {status}: {answer.text}")  # the ticket is wrong, for example
-        return answer.json()
+            status = 503  # this voter is down or frozen
+        if status == 429 or (status >= 500 and status != 507):  # a proxy sends 502 or 504
+            URLS.append(URLS.pop(0))  # from now on, try this voter last
+            continue
+        if not response.ok:
+            sys.exit(f"HTTP {status}: {response.text}")  # the ticket is wrong, for example
+        return response.json()
     return None
 
 
@@ -52,16 +54,16 @@ signal.signal(signal.SIGTERM, lambda *_: sys.exit())
 token = None  # of the last lease that this process held
 try:
     while True:
-        asked = time.monotonic()
-        lease = ask("PUT", params={"id": ID, "ttl": f"{TTL}s"}, data=ADDRESS)
+        sent_at = time.monotonic()
+        lease = send("PUT", params={"id": ID, "ttl": f"{TTL}s"}, data=ADDRESS)
         if lease is None:
-            time.sleep(0.5)  # no majority answers, so nobody may work
+            time.sleep(0.5)  # there is no quorum, so no process may work
         elif lease["mine"]:
             token = lease["token"]
-            while time.monotonic() < asked + TTL / 3:
+            while time.monotonic() < sent_at + TTL / 3:
                 work(token)
         else:
-            ask("GET", wait=30, params={"wait": "30s", "token": lease["token"]})
+            send("GET", wait=WAIT, params={"wait": f"{round(WAIT * 1000)}ms", "token": lease["token"]})
 finally:
     if token:  # with the token, a delayed release cannot free a later lease
-        ask("POST", "/release", params={"id": ID, "token": token})
+        send("POST", "/release", params={"id": ID, "token": token})

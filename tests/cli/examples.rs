@@ -1,9 +1,11 @@
 //! `examples/http` with three voters, one of which is killed.
 
+use std::io::{BufRead, BufReader, Write};
+use std::net::TcpListener;
 use std::path::PathBuf;
 use std::process::Child;
 
-use super::web::{Node, addr_of};
+use super::web::{Node, addr_of, ask};
 use crate::support::once::Cluster;
 use crate::support::once::kill;
 use crate::support::wait::until;
@@ -90,6 +92,57 @@ fn leader_in_python_skips_proxies_of_dead_voters_and_uses_its_namespace() {
     });
     kill(leader);
     assert!(proxies.iter().all(|proxy| !proxy.received().is_empty()));
+}
+
+/// A frozen voter is noticed only when a request times out, so no wait may outlast the TTL.
+#[apply(test_case!)]
+#[requires(PYTHON_REQUESTS)]
+fn standby_in_python_waits_less_than_a_ttl_and_then_avoids_a_frozen_voter() {
+    let node = Node::start(1, "");
+    let lease = "/api/leases/leader";
+    ask(
+        node.addr,
+        "PUT",
+        &format!("{lease}?id=a&ttl=1h"),
+        &[],
+        Some("a"),
+    )
+    .expect(200);
+    // This voter reports the holder, and then freezes.
+    let frozen = TcpListener::bind("127.0.0.1:0").unwrap();
+    let urls = format!(
+        "http://{},http://{}",
+        frozen.local_addr().unwrap(),
+        node.addr
+    );
+    let mut command = node.lab.command("python3");
+    command.arg(example("leader.py")).arg("web-1");
+    let log = std::fs::File::create(node.lab.path("out")).unwrap();
+    let standby = command.env("ONCE_URLS", urls).env("TTL", "6").stdout(log);
+    let standby = standby.spawn().unwrap();
+    let receive = || {
+        let (stream, _) = frozen.accept().unwrap();
+        let mut line = String::new();
+        BufReader::new(&stream).read_line(&mut line).unwrap();
+        (stream, line)
+    };
+    let (mut first, _) = receive();
+    let holder = r#"{"mine":false,"token":1}"#;
+    let length = holder.len();
+    write!(
+        first,
+        "HTTP/1.1 200 OK\r\nContent-Length: {length}\r\n\r\n{holder}"
+    )
+    .unwrap();
+    let (_unanswered, poll) = receive();
+    node.ask("POST", &format!("{lease}/release?id=a"))
+        .expect(200);
+    until("it leads", || !node.lab.lines("out").is_empty());
+    frozen.set_nonblocking(true).unwrap();
+    let has_returned = frozen.accept().is_ok();
+    kill(standby);
+    assert!(poll.contains("wait=2000ms"), "{poll}");
+    assert!(!has_returned);
 }
 
 #[apply(test_case!)]
