@@ -141,7 +141,7 @@ pub mod id {
 }
 
 pub mod job {
-    pub use crate::job::command::OUTER_CLUSTER;
+    pub use crate::job::command::{BEFORE_SPAWN, OUTER_CLUSTER};
 
     pub mod crypto {
         pub use crate::job::crypto::provider;
@@ -279,7 +279,7 @@ pub mod task {
 }
 
 pub mod transport {
-    pub use crate::engine::transport::{AdmissionSlots, RelayUrl};
+    pub use crate::engine::transport::RelayUrl;
 
     #[cfg(feature = "testing")]
     pub mod sim {

@@ -14,6 +14,7 @@ use reqwest::redirect::Policy as Redirects;
 use reqwest::{Client, Method, RequestBuilder, Response, StatusCode};
 use rustls::{ClientConfig, RootCertStore};
 use rustls_platform_verifier::BuilderVerifierExt;
+use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use url::Url;
 
@@ -58,6 +59,7 @@ pub(crate) struct ActionRunner {
     client: Result<Client, String>,
     notification_client: Result<Client, String>,
     rules: JobRules,
+    notification_permits: Arc<Semaphore>,
     targets: TargetFilter,
     /// The error from loading the system's trust roots. If set, HTTPS calls fail with it.
     trust_store_error: Option<String>,
@@ -112,6 +114,9 @@ impl ActionRunner {
             client: build_client(None),
             notification_client: build_client(Some(NOTIFY_CONNECT_TIMEOUT)),
             rules: rules.clone(),
+            notification_permits: Arc::new(Semaphore::new(
+                rules.concurrency_max.unwrap_or(Semaphore::MAX_PERMITS),
+            )),
             targets,
             trust_store_error: None,
             #[cfg(test)]
@@ -232,6 +237,7 @@ impl ActionRunner {
             crate::sync::lock(outbox).push(report.json.clone());
             return Ok(());
         }
+        let _permit = self.notification_permits.acquire().await;
         match action {
             Action::Call(call) => {
                 let sent = timeout(NOTIFY_TIMEOUT, self.notify_webhook(call.clone(), report)).await;

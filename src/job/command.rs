@@ -6,6 +6,7 @@ use std::io::{self, Read};
 use std::os::unix::fs::fchown;
 use std::os::unix::process::ExitStatusExt;
 use std::process::{ExitStatus, Stdio};
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use nix::sys::signal::{Signal, killpg};
@@ -25,6 +26,12 @@ const VOTER_ENV_PREFIX: &str = "ONCE_";
 /// The environment variable that marks a command as running on behalf of a cluster, so that a
 /// nested `once` warns if it has no ticket.
 pub const OUTER_CLUSTER: &str = "ONCE_OUTER_CLUSTER";
+
+/// Called with each command before it starts. `once serve` uses it to undo its changes to the
+/// settings that a process inherits.
+pub static BEFORE_SPAWN: OnceLock<CommandHook> = OnceLock::new();
+
+type CommandHook = Box<dyn Fn(&mut Command) + Send + Sync>;
 
 /// The first descriptor after the standard streams.
 const FIRST_NON_STDIO_FD: i32 = 3;
@@ -124,6 +131,9 @@ fn build_command(program: &str, arguments: &[String], key: &str, env: &[(&str, &
         .envs(env.iter().copied())
         .stdin(Stdio::null())
         .kill_on_drop(true);
+    if let Some(hook) = BEFORE_SPAWN.get() {
+        hook(&mut command);
+    }
     command
 }
 

@@ -243,8 +243,13 @@ impl Worker {
         }
     }
 
+    fn running_max(&self) -> usize {
+        let rules = self.client.subscription.network().job_rules();
+        rules.concurrency_max.unwrap_or(usize::MAX).min(RUNNING_MAX)
+    }
+
     fn can_start(&self) -> bool {
-        let steps_max = match RUNNING_MAX.saturating_sub(self.running.len()) {
+        let steps_max = match self.running_max().saturating_sub(self.running.len()) {
             0 => STEPS_WHILE_FULL_MAX,
             free => free,
         };
@@ -406,6 +411,7 @@ impl Worker {
     /// Plans a job, and either spawns its next step or sets its timer. `due_ms` is 0 if the job has
     /// just changed.
     fn evaluate(&mut self, id: JobId, due_ms: u64, now_ms: u64) {
+        let running_max = self.running_max();
         let Some(tracked) = self.tracked.get_mut(&id).filter(|tracked| !tracked.is_busy) else {
             return;
         };
@@ -415,7 +421,7 @@ impl Worker {
             jitter_ms: jitter_ms(&self.client.identity, id),
         };
         let running_here = self.running_by_job.get(&id).map_or(0, |job| job.executions);
-        let is_full = running_here >= RUNNING_PER_JOB_MAX || self.running.len() >= RUNNING_MAX;
+        let is_full = running_here >= RUNNING_PER_JOB_MAX || self.running.len() >= running_max;
         let plan = plan(&tracked.job, &tracked.schedule, clock);
         match plan {
             Plan::Claim(Slot::Tick(tick), 1)

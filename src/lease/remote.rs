@@ -110,10 +110,7 @@ impl RemoteHolder {
     /// Fails like [`Leases::try_acquire`], and with [`LeaseError::Invalid`] if this node joined
     /// with a ticket.
     pub async fn hold(&self, name: &str) -> Result<RemoteLease, LeaseError> {
-        self.check_secret()?;
-        check_lease_name(name).map_err(invalid)?;
-        check_ttl(ttl_ms(&self.leases)).map_err(invalid)?;
-        check_holder(&self.leases.shared.options.identity).map_err(invalid)?;
+        self.check_arguments(name)?;
         let deadline = Instant::now() + self.leases.subscription().network().write_timeout();
         // Start with a cheap stale read. Trust it only to find this client's own lease, which the
         // leader confirms on renewal.
@@ -152,6 +149,20 @@ impl RemoteHolder {
             }
         }
         Err(LeaseError::Offline)
+    }
+
+    /// Renews a lease that this client holds according to this node's state. Returns `None`
+    /// otherwise. Unlike [`hold`](Self::hold), it never commits, so it need not queue with writes.
+    #[cfg(feature = "cli")]
+    #[doc(hidden)]
+    pub async fn renew_if_held(&self, name: &str) -> Result<Option<RemoteLease>, LeaseError> {
+        self.check_arguments(name)?;
+        let (_, current) = self.read_holder(AsOf::AtLeast(Version::ZERO), name).await?;
+        let Some((holder, held)) = current.filter(|(_, held)| self.is_current_holder(held)) else {
+            return Ok(None);
+        };
+        let is_alive = self.renew(held.session).await?;
+        Ok(is_alive.then(|| RemoteLease::held_by_caller(holder)))
     }
 
     /// Releases whichever lease of this name the client holds, and returns the lease's state.
@@ -208,6 +219,13 @@ impl RemoteHolder {
             holder: None,
             is_mine: false,
         })
+    }
+
+    fn check_arguments(&self, name: &str) -> Result<(), LeaseError> {
+        self.check_secret()?;
+        check_lease_name(name).map_err(invalid)?;
+        check_ttl(ttl_ms(&self.leases)).map_err(invalid)?;
+        check_holder(&self.leases.shared.options.identity).map_err(invalid)
     }
 
     /// Fails early on a ticket, because the voters' rejection would carry no readable reason.

@@ -19,6 +19,9 @@ pub struct JobRules {
     commands: AllowedCommands,
     #[doc(hidden)]
     pub user: Option<String>,
+    /// Lowers the limits on concurrent executions and notifications, if file descriptors are scarce.
+    #[doc(hidden)]
+    pub concurrency_max: Option<usize>,
     pub(crate) local_calls: bool,
     pub(crate) secrets: Option<PathBuf>,
     pub(crate) failure_url: Option<String>,

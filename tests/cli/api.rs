@@ -242,8 +242,8 @@ fn the_description_holds_for_the_running_server() {
         offline.check(method, path, answer).expect(503);
     }
 
-    // All that is described was seen, but for what takes 10,000 jobs or others who act at the same
-    // time.
+    // All that is described was seen, except what takes an overload, 10,000 jobs or a concurrent
+    // change.
     let each = [&contract, &offline].into_iter();
     let seen: BTreeSet<_> = each.flat_map(|one| one.seen.clone()).collect();
     for (path, method) in contract.operations() {
@@ -251,7 +251,7 @@ fn the_description_holds_for_the_running_server() {
         let name = operation["operationId"].as_str().unwrap();
         for status in operation["responses"].as_object().unwrap().keys() {
             let status: u16 = status.parse().unwrap();
-            let is_rare = status == 507
+            let is_rare = [429, 507].contains(&status)
                 || status == 409 && name != "runJob"
                 || status == 503 && name == "status";
             assert!(

@@ -2,7 +2,7 @@
 //! authentication is tested without root. `tests/system/kubernetes` runs the real server.
 
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 use axum::body::Body;
 use hyper::{Request, Response};
@@ -11,7 +11,7 @@ use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
 use rustls::{ClientConfig, RootCertStore, ServerConfig};
-use serde_json::json;
+use serde_json::{Value, json};
 use tokio::net::TcpListener;
 use tokio::runtime::Runtime;
 
@@ -87,6 +87,7 @@ pub struct ApiServer {
     addr: SocketAddr,
     pki: Pki,
     front_proxy: Pki,
+    config_map: Arc<Mutex<Value>>,
     /// The `caBundle` of the APIService.
     pub voters_authority: String,
     pub runtime: Runtime,
@@ -104,11 +105,13 @@ impl ApiServer {
             "requestheader-client-ca-file": front_proxy.pem,
             "requestheader-username-headers": "[\"X-Remote-User\"]",
         }});
-        runtime.spawn(serve(listener, serving, config_map.to_string()));
+        let config_map = Arc::new(Mutex::new(config_map));
+        runtime.spawn(serve(listener, serving, config_map.clone()));
         Self {
             addr,
             pki,
             front_proxy,
+            config_map,
             voters_authority: String::new(),
             runtime,
         }
@@ -125,6 +128,12 @@ impl ApiServer {
         ]
     }
 
+    /// Replaces the common name that the front proxy may have.
+    pub fn allow_only(&self, name: &str) {
+        let names = json!([name]).to_string();
+        self.config_map.lock().unwrap()["data"]["requestheader-allowed-names"] = names.into();
+    }
+
     pub fn authority(&self) -> String {
         self.voters_authority.clone()
     }
@@ -135,7 +144,7 @@ impl ApiServer {
 }
 
 /// Responds to every request with `body`, which also passes for an empty list of namespaces.
-async fn serve(listener: TcpListener, identity: Identity, body: String) {
+async fn serve(listener: TcpListener, identity: Identity, body: Arc<Mutex<Value>>) {
     let config = ServerConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()
         .unwrap()
@@ -150,7 +159,7 @@ async fn serve(listener: TcpListener, identity: Identity, body: String) {
                 return;
             };
             let service = hyper::service::service_fn(|_: Request<hyper::body::Incoming>| {
-                let response = Response::new(Body::from(body.clone()));
+                let response = Response::new(Body::from(body.lock().unwrap().to_string()));
                 std::future::ready(Ok::<_, std::convert::Infallible>(response))
             });
             let http = hyper::server::conn::http1::Builder::new();

@@ -107,3 +107,33 @@ fn only_the_front_proxy_names_users() {
     let created: Value = lab.json("get x -o json");
     assert_eq!(created["status"]["createdBy"], "a");
 }
+
+#[apply(test_case!)]
+fn forwarded_user_does_not_carry_over_to_the_next_request() {
+    let kubernetes = Kubernetes::start();
+    let (server, addr) = (&kubernetes.server, kubernetes.addr(0));
+    let proxy = server.front_proxy().certify("front-proxy-client", &[]);
+    let client = client(&server.authority(), Some(&proxy), addr);
+    // Returns the status, and whether the connection stays open.
+    let get = |user: &str| {
+        let request = client.get(format!("https://{SERVICE}/apis"));
+        server.runtime.block_on(async {
+            let response = request.header("x-remote-user", user).send().await.unwrap();
+            let is_open = !response.headers().contains_key("connection");
+            let status = response.status().as_u16();
+            // The client reuses only a connection whose response it has read.
+            response.bytes().await.unwrap();
+            (status, is_open)
+        })
+    };
+    assert_eq!([get("maria"), get("")], [(200, true), (401, true)]);
+
+    server.allow_only("another-proxy");
+    // A refused certificate makes the voter read the settings sooner.
+    let unknown = server.front_proxy().certify("unknown", &[]);
+    let refusal = until("the open connection is no longer trusted", || {
+        let _ = kubernetes.ask(0, Some(&unknown), "/apis", &[]);
+        Some(get("maria")).filter(|(status, _)| *status != 200)
+    });
+    assert_eq!(refusal, (401, false));
+}

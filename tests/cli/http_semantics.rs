@@ -185,7 +185,7 @@ fn without_a_quorum_known_values_are_served_first_and_unknown_ones_are_unavailab
         get("/api/cells/empty").status == 503
     });
 
-    // The voter handles 64 at a time, so the last ones wait for several timeouts.
+    // More than the voter handles at a time, so a read that queued behind them would come last.
     let stuck = (0..200).map(|number| {
         send(
             addr,

@@ -278,6 +278,8 @@ Manifest: bin/once/resource/manifest.rs MANIFEST_BYTES_MAX
 Map name: bin/once/http/parameters.rs NAME_LENGTH_MAX
 HTTP wait: bin/once/http/parameters.rs WAIT_S_MAX
 Waiting HTTP: bin/once/http/permits.rs LONG_POLLS_MAX
+HTTP connections: bin/once/process/open_files.rs API_CONNECTIONS_MAX
+HTTP bodies: bin/once/http/body.rs BUFFERED_BYTES_MAX
 Items per: bin/once/http/query.rs LIMIT_MAX
 Kubernetes watches: bin/once/http/kube/watch_limit.rs WATCHES_MAX";
 

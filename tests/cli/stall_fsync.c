@@ -1,4 +1,5 @@
-// For LD_PRELOAD: an fsync of the Raft log waits while the file `stall-PID` exists.
+// For LD_PRELOAD: an fsync of the Raft log waits while the file `stall-PID` exists, and takes
+// 200 ms while `slow-PID` does.
 #include <stdio.h>
 #include <string.h>
 #include <sys/syscall.h>
@@ -10,6 +11,8 @@ int fdatasync(int fd) {
     snprintf(marker, sizeof marker, "stall-%d", getpid());
     if (readlink(link, path, sizeof path - 1) > 0 && strstr(path, "/log/")) {
         while (access(marker, F_OK) == 0) usleep(10000);
+        snprintf(marker, sizeof marker, "slow-%d", getpid());
+        if (access(marker, F_OK) == 0) usleep(200000);
     }
     return syscall(SYS_fdatasync, fd);
 }

@@ -108,7 +108,7 @@ impl Answer {
         }
     }
 
-    pub fn read(mut stream: TcpStream) -> Self {
+    pub fn read(mut stream: impl Read) -> Self {
         let (mut bytes, mut piece) = (Vec::new(), [0; 4096]);
         // Some leave the connection open.
         while !Self::of(&bytes).is_whole() {

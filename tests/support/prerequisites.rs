@@ -12,6 +12,8 @@ const ACCEPTED_IN_CI: &[(&str, &str)] = &[
     ("macos", "PRELOAD"),
     ("macos", "CHROMEDRIVER"),
     ("macos", "KUBECTL"),
+    ("macos", "NGINX"),
+    ("macos", "WRK"),
     ("macos", "PYTHON_REQUESTS"),
     ("macos", "OPENAPI_TOOLS"),
     ("macos", "PROMTOOL"),
@@ -64,6 +66,10 @@ prerequisites! {
         "ulimit -c 0; for s in HUP INT QUIT; do ! sh -c \"kill -$s \\$\\$\" || exit 1; done";
     PRELOAD: "glibc and `cc`, to stall fsync with LD_PRELOAD", "getconf GNU_LIBC_VERSION && cc --version";
     CURL: "curl", "curl --version";
+    NGINX: "nginx (Debian: nginx-light)", "nginx -v";
+    NODE: "Node.js 18 or later (Debian: nodejs)", "node -e fetch";
+    WRK: "wrk", "command -v wrk";
+    PYTHON: "python3", "python3 --version";
     OPENSSL: "openssl", "openssl version";
     KUBECTL: "kubectl (Debian: kubernetes-client)", "kubectl version --client";
     CHROMEDRIVER: "chromedriver (Debian: chromium-driver)", "chromedriver --version";

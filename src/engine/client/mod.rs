@@ -564,6 +564,12 @@ impl Client {
         }
     }
 
+    /// Returns how many commands this node may currently have in flight.
+    #[cfg(feature = "cli")]
+    pub fn window(&self) -> usize {
+        self.metrics.admission_window.get() as usize
+    }
+
     /// Returns this node's server, if it is a voter.
     #[cfg(feature = "cli")]
     pub fn local_server(&self) -> Option<&Arc<Server>> {

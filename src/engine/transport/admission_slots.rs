@@ -12,7 +12,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::sync::lock;
 
-pub struct AdmissionSlots {
+pub(crate) struct AdmissionSlots {
     max: usize,
     occupied: Mutex<OccupiedSlots>,
 }
@@ -25,7 +25,7 @@ struct OccupiedSlots {
 }
 
 impl AdmissionSlots {
-    pub fn new(max: usize) -> Arc<Self> {
+    pub(crate) fn new(max: usize) -> Arc<Self> {
         Arc::new(Self {
             max,
             occupied: Mutex::default(),
@@ -53,7 +53,7 @@ impl AdmissionSlots {
     }
 
     /// Acquires a slot, evicting the oldest holder if all are occupied.
-    pub fn acquire(self: &Arc<Self>) -> AdmissionSlot {
+    pub(crate) fn acquire(self: &Arc<Self>) -> AdmissionSlot {
         let evicted = CancellationToken::new();
         let mut occupied = self.occupied();
         if occupied.by_id.len() >= self.max
@@ -73,7 +73,7 @@ impl AdmissionSlots {
 }
 
 /// An occupied slot, which is released on drop.
-pub struct AdmissionSlot {
+pub(crate) struct AdmissionSlot {
     slots: Arc<AdmissionSlots>,
     id: u64,
     evicted: CancellationToken,
@@ -81,7 +81,7 @@ pub struct AdmissionSlot {
 
 impl AdmissionSlot {
     /// Returns the output of `work`, or `None` if the slot is evicted first.
-    pub async fn run_until_evicted<O>(&self, work: impl Future<Output = O>) -> Option<O> {
+    pub(crate) async fn run_until_evicted<O>(&self, work: impl Future<Output = O>) -> Option<O> {
         self.evicted.run_until_cancelled(work).await
     }
 }

@@ -36,7 +36,7 @@ mod testing;
 #[cfg(test)]
 pub(crate) mod tests;
 
-pub use admission_slots::AdmissionSlots;
+pub(crate) use admission_slots::AdmissionSlots;
 pub(crate) use budget::{Budget, BytePool, Charge};
 pub(crate) use error::{Closed, TransportError};
 #[cfg(any(test, feature = "testing"))]

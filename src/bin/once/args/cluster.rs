@@ -128,6 +128,23 @@ pub(crate) struct ServeArgs {
         requires = "http"
     )]
     pub(crate) http_token_file: Option<PathBuf>,
+    /// Serve HTTPS with the certificate chain in this PEM file, instead of a self-signed
+    /// certificate. The voter reloads the chain and the key when they change.
+    #[arg(
+        long,
+        value_name = "FILE",
+        env = "ONCE_HTTP_CERT_FILE",
+        requires_all = ["http", "http_key_file"]
+    )]
+    pub(crate) http_cert_file: Option<PathBuf>,
+    /// The PEM file with the private key of --http-cert-file.
+    #[arg(
+        long,
+        value_name = "FILE",
+        env = "ONCE_HTTP_KEY_FILE",
+        requires = "http_cert_file"
+    )]
+    pub(crate) http_key_file: Option<PathBuf>,
     /// Accept `kubectl` requests for tasks forwarded by the Kubernetes API server. The value is a
     /// service account directory with the files `token` and `ca.crt`; in a pod it is
     /// /var/run/secrets/kubernetes.io/serviceaccount.

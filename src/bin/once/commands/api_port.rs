@@ -16,7 +16,9 @@ use crate::args::cluster::{KubeconfigArgs, PageArgs};
 use crate::error::{CliError, ExitResult, FAILED};
 use crate::files::owner::OwnedDir;
 use crate::files::{secret_file, trusted_dir};
-use crate::http::{self, Aggregator, Api, Authority, Certificate, Port, Token};
+use crate::http::{
+    self, Aggregator, Api, Authority, Certificate, HttpMetrics, OperatorCertificate, Port, Token,
+};
 use crate::local::state_dir;
 use crate::output::console;
 
@@ -47,6 +49,7 @@ pub(crate) struct ApiPort {
     dashboard_url_file: PathBuf,
     /// Set if this voter is registered as an aggregated API server in a Kubernetes cluster.
     aggregator: Option<Arc<Aggregator>>,
+    operator_certificate: Option<Arc<OperatorCertificate>>,
 }
 
 impl ApiPort {
@@ -65,6 +68,7 @@ impl ApiPort {
         data_dir: &Path,
         token_file: Option<&Path>,
         aggregation: Option<(Aggregator, Authority)>,
+        operator_certificate: Option<Arc<OperatorCertificate>>,
     ) -> Result<Self, CliError> {
         // The voter may not have created the directory yet, so create it here with the same permissions.
         trusted_dir::create_dir_all(data_dir)
@@ -78,10 +82,15 @@ impl ApiPort {
         };
         let certificate = Certificate::load_or_generate(&data_dir.join(CERTIFICATE_FILE))?;
         let (aggregator, authority) = aggregation.unzip();
-        let port = port.with_tls(certificate.with_authority(authority));
+        let port = port.with_tls(
+            certificate
+                .with_authority(authority)
+                .with_operator(operator_certificate.clone()),
+        );
         Ok(Self {
             port: port.map_err(|error| CliError::new(FAILED, error))?,
             aggregator: aggregator.map(Arc::new),
+            operator_certificate,
             token,
             token_file,
             dashboard_url_file: data_dir.join(DASHBOARD_URL_FILE),
@@ -107,15 +116,20 @@ impl ApiPort {
     }
 
     /// Serves the API forever.
-    pub(crate) async fn serve(&self, api: Api) {
+    pub(crate) async fn serve(&self, api: Api, metrics: Arc<HttpMetrics>) {
         let api = api.with_aggregator(self.aggregator());
-        let serve_api = http::serve_api(api, &self.port, self.token);
+        let serve_api = http::serve_api(api, &self.port, self.token, metrics);
         let run_aggregator = async {
             if let Some(aggregator) = &self.aggregator {
                 aggregator.run(&self.port).await;
             }
         };
-        tokio::join!(serve_api, run_aggregator);
+        let reload_certificate = async {
+            if let Some(certificate) = &self.operator_certificate {
+                certificate.keep_current().await;
+            }
+        };
+        tokio::join!(serve_api, run_aggregator, reload_certificate);
     }
 }
 

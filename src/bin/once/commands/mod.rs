@@ -9,6 +9,7 @@ pub(crate) mod credentials;
 pub(crate) mod jobs;
 pub(crate) mod lock;
 pub(crate) mod members;
+mod ports;
 pub(crate) mod repair;
 pub(crate) mod run;
 pub(crate) mod serve;

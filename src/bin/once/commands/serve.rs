@@ -1,14 +1,11 @@
 //! `once serve`: runs a voter with its job worker and HTTP ports, and shuts it down gracefully.
 
 use std::io;
-use std::net::SocketAddr;
-use std::path::Path;
 use std::pin::pin;
 use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::{FusedFuture, select_all};
-use metrics_exporter_prometheus::PrometheusHandle;
 use nix::sys::signal::Signal;
 use nix::unistd::{User, geteuid};
 use raft_once::job::Jobs;
@@ -19,18 +16,19 @@ use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::api_port::{ApiPort, data_dir};
-use super::api_service::authority;
 use super::credentials::{
     cluster_builder, ensure_generated_secret, read_local_ticket, write_local_ticket,
 };
+use super::ports::Ports;
 use crate::args::CommonArgs;
 use crate::args::cluster::ServeArgs;
 use crate::error::{CliError, ExitResult, UNAVAILABLE};
 use crate::files::trusted_dir;
-use crate::http::{self, Aggregator, Api, Authority, Port};
+use crate::http::Api;
 use crate::local::{create_state_dir, own_voter, state_dir};
 use crate::output::console;
 use crate::process::child::{is_ignored, proc_status_mask, reset_signal_handler};
+use crate::process::open_files::FileBudget;
 
 /// Bounds the shutdown, which a hung disk would otherwise block forever.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(20);
@@ -67,8 +65,11 @@ pub(crate) async fn serve(args: &ServeArgs, common: &CommonArgs) -> ExitResult {
         create_state_dir(&state_dir()?)?;
     }
     let has_generated_secret = ensure_generated_secret(&args.cluster)?;
-    let builder = voter_builder(args, common)?.name(name).data_dir(&data_dir);
-    let mut ports = Ports::bind(args).await?;
+    let budget = FileBudget::claim(args.http.is_some(), args.jobs.is_some());
+    let builder = voter_builder(args, common, &budget)?
+        .name(name)
+        .data_dir(&data_dir);
+    let mut ports = Ports::bind(args, name, &budget)?;
     if !ApiPort::would_change(&data_dir, args.http_token_file.as_deref()) {
         ports.open_api(args, &data_dir)?;
     }
@@ -98,9 +99,10 @@ pub(crate) async fn serve(args: &ServeArgs, common: &CommonArgs) -> ExitResult {
     let _running = is_own_voter.then(own_voter::mark_running);
     let cluster = &args.cluster.cluster;
     let addr = network.local_addr();
-    let port_summary = ports.announce()?;
+    let port_summary = ports.start(&network).await?;
     let text = format!("voter {name} of {cluster} serves at {addr}{port_summary}");
     console::note(common.json, &text);
+    budget.warn_if_scarce();
     let identity = common.who.as_deref().unwrap_or(name);
     run_voter(args, common, &network, &ports, signals, identity).await
 }
@@ -129,9 +131,19 @@ async fn run_voter(
     };
     let mut worker = pin!(worker.fuse());
     let namespace = args.jobs.as_deref().unwrap_or(common.namespace());
+    let notify_when_ready = async {
+        if network.ready().await {
+            notify_systemd_ready();
+        }
+    };
+    let serving = async {
+        let api = Api::new(network, namespace, identity);
+        tokio::join!(ports.serve_api(api), notify_when_ready);
+        std::future::pending::<()>().await;
+    };
     let result = tokio::select! {
         worker_result = &mut worker => worker_result.map(|()| 0).map_err(CliError::from),
-        () = ports.serve(network, Api::new(network, namespace, identity)) => Ok(0),
+        () = serving => Ok(0),
         () = network.stopped() => Ok(0),
         () = drain(args, common, signals, &stop) => Ok(0),
     };
@@ -212,8 +224,15 @@ impl StopSignals {
 }
 
 /// Configures a voter from the command line.
-fn voter_builder(args: &ServeArgs, common: &CommonArgs) -> Result<NetworkBuilder, CliError> {
-    let mut builder = cluster_builder(&args.cluster)?.job_rules(job_rules(args, common)?);
+fn voter_builder(
+    args: &ServeArgs,
+    common: &CommonArgs,
+    budget: &FileBudget,
+) -> Result<NetworkBuilder, CliError> {
+    let mut builder = cluster_builder(&args.cluster)?;
+    let mut rules = job_rules(args, common)?;
+    rules.concurrency_max = Some(budget.executions);
+    builder = builder.job_rules(rules);
     if let Some(addr) = args.bind {
         builder = builder.bind(addr);
     }
@@ -231,79 +250,6 @@ fn voter_builder(args: &ServeArgs, common: &CommonArgs) -> Result<NetworkBuilder
         builder = builder.limits(limits.subscriptions_max(subscriptions));
     }
     Ok(builder)
-}
-
-/// The HTTP listeners of a voter.
-struct Ports {
-    health: Option<Port>,
-    /// Set only with a health port, because samples that are never scraped would accumulate.
-    metrics: Option<PrometheusHandle>,
-    /// The API's listener, until `open_api` has given it a token and a certificate.
-    bound_api: Option<Port>,
-    aggregation: Option<(Aggregator, Authority)>,
-    api: Option<ApiPort>,
-}
-
-impl Ports {
-    /// Binds the ports. Must be called before the voter starts.
-    async fn bind(args: &ServeArgs) -> Result<Self, CliError> {
-        let health = bind("health checks", args.health).await?;
-        let metrics = health
-            .as_ref()
-            .and_then(|_| http::install_metrics_recorder());
-        let bound_api = bind("the API", args.http).await?;
-        let aggregation = args.service_account.as_deref().map(|dir| {
-            let aggregator = Aggregator::new(dir, &args.front_proxy_names)?;
-            Ok::<_, CliError>((aggregator, authority(&args.cluster)?))
-        });
-        Ok(Self {
-            health,
-            metrics,
-            bound_api,
-            aggregation: aggregation.transpose()?,
-            api: None,
-        })
-    }
-
-    /// Loads or generates the API's token and certificate, unless an earlier call has.
-    fn open_api(&mut self, args: &ServeArgs, data_dir: &Path) -> Result<(), CliError> {
-        if let Some(port) = self.bound_api.take() {
-            let (token_file, aggregation) =
-                (args.http_token_file.as_deref(), self.aggregation.take());
-            self.api = Some(ApiPort::open(port, data_dir, token_file, aggregation)?);
-        }
-        Ok(())
-    }
-
-    /// Saves the dashboard URL, and returns the ports' part of the startup message.
-    fn announce(&self) -> Result<String, CliError> {
-        let health_addr = self.health.as_ref().and_then(Port::addr);
-        let health_text = health_addr.map_or(String::new(), |addr| format!(", probes at {addr}"));
-        let api = self.api.as_ref().map(ApiPort::announce).transpose()?;
-        Ok(health_text + &api.unwrap_or_default())
-    }
-
-    /// Serves both ports forever, and notifies systemd when the voter is ready.
-    async fn serve(&self, network: &Network, api: Api) {
-        let serve_health = async {
-            if let Some(port) = &self.health {
-                let aggregator = self.api.as_ref().and_then(ApiPort::aggregator);
-                http::serve_health_checks(port, network, &self.metrics, aggregator).await;
-            }
-        };
-        let serve_api = async {
-            if let Some(port) = &self.api {
-                port.serve(api).await;
-            }
-        };
-        let notify_when_ready = async {
-            if network.ready().await {
-                notify_systemd_ready();
-            }
-        };
-        tokio::join!(serve_health, serve_api, notify_when_ready);
-        std::future::pending::<()>().await;
-    }
 }
 
 /// Sends the readiness notification if systemd started this process.
@@ -374,17 +320,4 @@ fn can_run_as(user: &str) -> bool {
         || User::from_name(user).is_ok_and(|user| user.is_some_and(|user| user.uid == euid));
     let is_capable = || proc_status_mask("CapEff:").is_some_and(|mask| mask & CAP_SETUID != 0);
     euid.is_root() || is_same_user() || is_capable()
-}
-
-async fn bind(purpose: &str, addr: Option<SocketAddr>) -> Result<Option<Port>, CliError> {
-    let Some(addr) = addr else {
-        return Ok(None);
-    };
-    let bound = Port::bind(addr).await;
-    bound.map(Some).map_err(|error| {
-        CliError::new(
-            UNAVAILABLE,
-            format!("cannot serve {purpose} at {addr}: {error}"),
-        )
-    })
 }

@@ -5,13 +5,13 @@ use std::path::Path;
 use std::sync::Mutex;
 use std::time::Duration;
 
-use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use raft_once::internal::sync::lock;
 use serde_json::Value;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::Port;
 use super::front_proxy::FrontProxy;
+use super::port::Port;
+use super::tls::Tls;
 use crate::error::CliError;
 use crate::http::kube_client::{ApiServer, ApiServerError};
 
@@ -24,10 +24,6 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// The minimum time between two log lines for the same refusal.
 const REFUSAL_LOG_INTERVAL: Duration = Duration::from_secs(60);
 
-/// The limit on open files to request. Each watch is a connection, and container runtimes may
-/// default to 1,024.
-const OPEN_FILES_LIMIT: u64 = 8_192;
-
 pub(crate) struct Aggregator {
     pub(super) api_server: ApiServer,
     /// The operator's replacement for `requestheader-allowed-names`.
@@ -37,19 +33,10 @@ pub(crate) struct Aggregator {
 }
 
 impl Aggregator {
-    /// Creates the aggregator, and raises this process's limit on open files.
     pub(crate) fn new(
         service_account_dir: &Path,
         front_proxy_names: &[String],
     ) -> Result<Self, CliError> {
-        if let Ok((soft, hard)) = getrlimit(Resource::RLIMIT_NOFILE) {
-            // If this fails, the voter accepts fewer watches.
-            let _ = setrlimit(
-                Resource::RLIMIT_NOFILE,
-                OPEN_FILES_LIMIT.clamp(soft, hard),
-                hard,
-            );
-        }
         Ok(Self {
             api_server: ApiServer::new(service_account_dir)?,
             front_proxy_names: front_proxy_names.into(),
@@ -63,14 +50,15 @@ impl Aggregator {
         Some(format!("cannot serve the Kubernetes API server: {failure}"))
     }
 
-    /// Keeps `port`'s front proxy settings up to date. Never returns.
+    /// Keeps the front proxy settings of a port with TLS up to date forever.
     pub(crate) async fn run(&self, port: &Port) {
-        let refusals = port.refused_certificates();
+        let Some(tls) = &port.tls else { return };
+        let refusals = &tls.refusals;
         let mut settings = Value::Null;
         let mut last_error = None;
         let mut last_refusal: Option<(String, Instant)> = None;
         loop {
-            let error = self.refresh(port, &mut settings).await.err();
+            let error = self.refresh(tls, &mut settings).await.err();
             if let Some(error) = error.as_ref().filter(|_| error != last_error) {
                 tracing::warn!(
                     error,
@@ -95,8 +83,8 @@ impl Aggregator {
 
     /// Reloads the settings and checks the permissions. A ready voter stays ready during an outage
     /// of the API server, which would otherwise find no endpoint when it returns.
-    async fn refresh(&self, port: &Port, settings: &mut Value) -> Result<(), String> {
-        let trust_result = self.trust_front_proxy(port, settings).await;
+    async fn refresh(&self, tls: &Tls, settings: &mut Value) -> Result<(), String> {
+        let trust_result = self.trust_front_proxy(tls, settings).await;
         let access = self.api_server.check_namespace_access().await;
         let is_denied = matches!(access, Err(ApiServerError::Forbidden(_)));
         let access = access.map_err(|error| format!("cannot list namespaces: {error}"));
@@ -108,12 +96,12 @@ impl Aggregator {
         result
     }
 
-    /// Reads the front proxy settings, and installs them on `port` if they differ from `settings`.
-    async fn trust_front_proxy(&self, port: &Port, settings: &mut Value) -> Result<(), String> {
+    /// Reads the front proxy settings, and installs them in `tls` if they differ from `settings`.
+    async fn trust_front_proxy(&self, tls: &Tls, settings: &mut Value) -> Result<(), String> {
         let current = self.api_server.front_proxy().await;
         let current = current.map_err(|error| error.to_string())?;
         if current != *settings || settings.is_null() {
-            port.trust(FrontProxy::from_config_map(
+            tls.trust(FrontProxy::from_config_map(
                 &current,
                 &self.front_proxy_names,
             )?)?;

@@ -10,12 +10,10 @@ use raft_once::task::{Status, Tasks};
 use raft_once::{Network, Permission};
 use serde::Serialize;
 use serde_json::Value;
-use tokio::sync::Semaphore;
 use utoipa::ToSchema;
 
 use super::aggregator::Aggregator;
 use super::permissions::Permissions;
-use super::permits::LONG_POLLS_MAX;
 use super::query::{NamespaceParam, Query};
 use super::response::{self, ApiError, CommonErrors, Offline};
 use crate::output::node_status::StatusView;
@@ -33,8 +31,6 @@ pub(crate) struct Api {
     pub(super) identity: String,
     /// Set if this voter serves the API server of a Kubernetes cluster.
     pub(super) aggregator: Option<Arc<Aggregator>>,
-    /// Limits concurrent long-poll requests.
-    pub(super) long_polls: Arc<Semaphore>,
 }
 
 pub(super) type ApiResult = Result<Response, ApiError>;
@@ -46,7 +42,6 @@ impl Api {
             namespace: namespace.into(),
             identity: identity.into(),
             aggregator: None,
-            long_polls: Arc::new(Semaphore::new(LONG_POLLS_MAX)),
         }
     }
 

@@ -24,7 +24,7 @@ use super::api::{Api, ApiResult};
 use super::body;
 use super::parameters::{Parameters, check_name};
 use super::permissions::Permissions;
-use super::permits::RequestPermit;
+use super::permits::{Class, RequestPermit};
 use super::response::{ApiError, CommonErrors, ErrorView, Offline};
 use crate::cell_value::{self, BYTES_MAX, CELL_TYPE, MAP_TYPE};
 
@@ -94,13 +94,13 @@ impl NamedSlot {
         let network = &api.network;
         let mut record = self.read_local(network).await?;
         if record.is_none() {
-            permit.requeue_for_quorum().await;
+            permit.requeue(Class::Read).await?;
             record = self.query(network, AsOf::Now).await?;
         }
         if let (None, Some(wait)) = (&record, wait) {
             let subscription = Subscription::new(network, self.key.clone());
             let decided = subscription.unless_down(subscription.view().wait_for_record());
-            let result = permit.long_poll(&api.long_polls, wait, decided).await?;
+            let result = permit.long_poll(wait, decided).await?;
             record = result.transpose().map_err(|_| offline_error())?.cloned();
             if record.is_none() {
                 // The quorum may have been lost during the wait, and only a quorum can confirm that
@@ -175,7 +175,7 @@ pub(super) fn parse_key_path(
 /// Reads the body of a write, and encodes it as it is stored.
 pub(super) async fn read_encoded_value(body: Body) -> Result<Vec<u8>, ApiError> {
     let too_large = || ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, cell_value::TOO_LARGE);
-    let value = body::read(body, BYTES_MAX).await?.ok_or_else(too_large)?;
+    let value = body::read(body, BYTES_MAX).await.ok_or_else(too_large)?;
     cell_value::check(&value).map_err(|message| ApiError::bad_request("", message))?;
     Ok(cell_value::encode(&value))
 }
@@ -262,12 +262,6 @@ pub(super) struct ValueBytes(String);
 #[allow(dead_code, reason = "only describes the API for OpenAPI")]
 struct NoValue(ErrorView);
 
-/// Too many requests are already waiting at this voter.
-#[derive(IntoResponses)]
-#[response(status = 429, headers(("Retry-After" = u32, description = "In seconds.")))]
-#[allow(dead_code, reason = "only describes the API for OpenAPI")]
-pub(super) struct TooManyWaiters(ErrorView);
-
 /// The value is too large.
 #[derive(IntoResponses)]
 #[response(status = 413)]
@@ -287,7 +281,7 @@ pub(super) struct TooLong(ErrorView);
         (status = 200, description = "The value, which never changes.",
             content((inline(ValueBytes) = "application/octet-stream"), (String = "text/plain; charset=utf-8")),
             headers(("Once-Version" = u64, description = "The log version of the write. Later writes have greater versions."))),
-        NoValue, TooManyWaiters, CommonErrors, Offline,
+        NoValue, CommonErrors, Offline,
     )
 )]
 pub(super) async fn read_cell(
@@ -350,7 +344,7 @@ pub(super) async fn write_cell(
         (status = 200, description = "The value, which never changes.",
             content((inline(ValueBytes) = "application/octet-stream"), (String = "text/plain; charset=utf-8")),
             headers(("Once-Version" = u64, description = "The log version of the write. Later writes have greater versions."))),
-        NoValue, TooManyWaiters, CommonErrors, Offline,
+        NoValue, CommonErrors, Offline,
     )
 )]
 pub(super) async fn read_key(

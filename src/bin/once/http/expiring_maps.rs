@@ -17,7 +17,7 @@ use raft_once::{GroupId, Permission};
 use utoipa::IntoResponses;
 
 use super::api::{Api, ApiResult};
-use super::cells::{self, KeyPath, TooLong, TooManyWaiters, ValueBytes, offline_error};
+use super::cells::{self, KeyPath, TooLong, ValueBytes, offline_error};
 use super::parameters::Parameters;
 use super::permissions::Permissions;
 use super::permits::RequestPermit;
@@ -76,7 +76,7 @@ struct NeedsUpgrade(ErrorView);
         (status = 200, description = "The value, which does not change until it expires.",
             content((inline(ValueBytes) = "application/octet-stream"), (String = "text/plain; charset=utf-8")),
             headers(("Once-Version" = u64, description = "The log version of the write. Later writes have greater versions."))),
-        NoEntry, NeedsUpgrade, TooManyWaiters, CommonErrors, Offline,
+        NoEntry, NeedsUpgrade, CommonErrors, Offline,
     )
 )]
 pub(super) async fn read_entry(
@@ -91,10 +91,7 @@ pub(super) async fn read_entry(
     check_supported(&entry).await?;
     let mut record = entry.read().await.map_err(|_| offline_error())?;
     if let (None, Some(wait)) = (&record, wait) {
-        let result = match permit
-            .long_poll(&api.long_polls, wait, entry.wait())
-            .await?
-        {
+        let result = match permit.long_poll(wait, entry.wait()).await? {
             Some(written) => written.map(Some),
             // The quorum may have been lost during the wait, and only a quorum can confirm that the
             // key is vacant.

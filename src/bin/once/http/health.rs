@@ -1,6 +1,10 @@
 //! Liveness and readiness probes, node status, and Prometheus metrics.
+//!
+//! They have their own thread and connections, so that the API's clients cannot delay a probe.
 
+use std::io;
 use std::sync::Arc;
+use std::thread;
 use std::time::Duration;
 
 use axum::Router;
@@ -12,15 +16,22 @@ use hyper::StatusCode;
 use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle};
 use raft_once::internal::server::QUORUM_TIMEOUT;
 use raft_once::{Network, NetworkStatus};
+use tokio::runtime::Builder;
+use tokio::sync::oneshot;
 
 use super::aggregator::Aggregator;
+use super::metrics::HttpMetrics;
+use super::phase::Timeouts;
 use super::response::{json, text};
-use super::{Port, Timeouts, auth};
+use super::{Port, auth};
 use crate::output::node_status::StatusView;
 
 const TIMEOUTS: Timeouts = Timeouts {
     head: Duration::from_millis(500),
-    total: QUORUM_TIMEOUT.saturating_add(Duration::from_millis(500)),
+    request: QUORUM_TIMEOUT.saturating_add(Duration::from_millis(500)),
+    // Probes are seconds apart, and hand-written ones read until the connection closes.
+    idle: Duration::ZERO,
+    grace: Duration::from_millis(200),
 };
 
 /// How long a ready voter may take to apply committed entries, in addition to its leader's latency.
@@ -44,8 +55,35 @@ pub(crate) fn install_metrics_recorder() -> Option<PrometheusHandle> {
     builder.ok()?.install_recorder().ok()
 }
 
-/// Serves the health checks and metrics forever.
-pub(crate) async fn serve_health_checks(
+/// Starts a thread that serves the health checks and metrics until the process exits.
+pub(crate) async fn start_health_checks(
+    port: Port,
+    network: &Network,
+    metrics: Option<PrometheusHandle>,
+    aggregator: Option<Arc<Aggregator>>,
+) -> io::Result<()> {
+    let (network, (started_tx, started)) = (network.clone(), oneshot::channel());
+    let run = move || {
+        let setup = Builder::new_current_thread()
+            .enable_all()
+            .build()
+            .and_then(|runtime| {
+                let own_port = runtime.block_on(async { port.reregister() })?;
+                Ok((runtime, own_port))
+            });
+        match setup {
+            Ok((runtime, own_port)) => {
+                let _ = started_tx.send(Ok(()));
+                runtime.block_on(serve(&own_port, &network, &metrics, aggregator));
+            }
+            Err(error) => drop(started_tx.send(Err(error))),
+        }
+    };
+    thread::Builder::new().name("health".into()).spawn(run)?;
+    started.await.map_err(io::Error::other)?
+}
+
+async fn serve(
     port: &Port,
     network: &Network,
     metrics: &Option<PrometheusHandle>,
@@ -82,7 +120,7 @@ pub(crate) async fn serve_health_checks(
         }
     };
     tokio::select! {
-        () = port.serve(TIMEOUTS, routes) => {}
+        never = port.serve(TIMEOUTS, routes, HttpMetrics::disabled()) => match never {},
         () = upkeep => {}
     }
 }

@@ -201,7 +201,7 @@ async fn read_document(headers: &HeaderMap, body: Body) -> Result<String, ApiErr
         return Err(ApiError::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, message));
     }
     let too_large = || ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, "the job exceeds 64 KiB");
-    let bytes = body::read(body, DOCUMENT_BYTES_MAX).await?;
+    let bytes = body::read(body, DOCUMENT_BYTES_MAX).await;
     let bytes = bytes.ok_or_else(too_large)?;
     decode(&bytes).ok_or_else(|| ApiError::bad_request("", "the job is not valid UTF-8"))
 }

@@ -17,10 +17,9 @@ use utoipa::{IntoParams, IntoResponses, ToSchema};
 
 use super::api::{Api, ApiResult, ok};
 use super::body;
-use super::cells::TooManyWaiters;
 use super::parameters::Parameters;
 use super::permissions::Permissions;
-use super::permits::RequestPermit;
+use super::permits::{Class, RequestPermit};
 use super::query::NamespaceParam;
 use super::response::{self, ApiError, CommonErrors, ErrorView, Offline};
 
@@ -152,7 +151,7 @@ impl NamedLease {
             "Wait while the lease has this fencing token. By default, wait while the lease is \
              free."),
     ),
-    responses((status = 200, description = "The current holder.", body = LeaseHolderView), TooManyWaiters, CommonErrors, Offline)
+    responses((status = 200, description = "The current holder.", body = LeaseHolderView), CommonErrors, Offline)
 )]
 pub(super) async fn show(
     State(api): State<Arc<Api>>,
@@ -167,10 +166,7 @@ pub(super) async fn show(
     let mut holder = None;
     if let Some(wait) = lease.params.wait()? {
         let next_holder = lease.leases.next_holder(&lease.name, current_token);
-        holder = permit
-            .long_poll(&api.long_polls, wait, next_holder)
-            .await?
-            .transpose()?;
+        holder = permit.long_poll(wait, next_holder).await?.transpose()?;
     }
     let holder = match holder {
         Some(holder) => holder,
@@ -210,6 +206,7 @@ pub(super) async fn show(
 pub(super) async fn hold(
     State(api): State<Arc<Api>>,
     Extension(permissions): Extension<Permissions>,
+    Extension(permit): Extension<RequestPermit>,
     path: Result<Path<String>, PathRejection>,
     uri: Uri,
     body: Body,
@@ -218,7 +215,7 @@ pub(super) async fn hold(
     let lease = NamedLease::new(&api, &permissions, Permission::Run, path, params)?;
     let id = lease.id()?;
     let is_strict = lease.params.flag("strict")?;
-    let body = body::read(body, BODY_BYTES_MAX).await?;
+    let body = body::read(body, BODY_BYTES_MAX).await;
     let holder = body.and_then(|body| String::from_utf8(body).ok());
     let holder = holder.filter(|holder| !holder.is_empty() && check_holder(holder).is_ok());
     let holder = holder.ok_or_else(|| {
@@ -229,7 +226,14 @@ pub(super) async fn hold(
     })?;
     let ttl = lease.params.duration("ttl")?.unwrap_or(DEFAULT_TTL);
     let leases = lease.leases.identity(holder).ttl(ttl);
-    let state = RemoteHolder::new(&leases, id).hold(&lease.name).await?;
+    let client = RemoteHolder::new(&leases, id);
+    let state = match client.renew_if_held(&lease.name).await? {
+        Some(renewed) => renewed,
+        None => {
+            permit.requeue(Class::Write).await?;
+            client.hold(&lease.name).await?
+        }
+    };
     if is_strict && !state.is_mine {
         let other = LeaseHolderView::new(lease.name, state.holder, Some(false));
         return Ok(response::json(StatusCode::CONFLICT, &other));

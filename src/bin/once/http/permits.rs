@@ -1,86 +1,246 @@
-//! Concurrency limits for requests. A few are handled at a time, while many more may wait in a long
-//! poll.
+//! Admission control for authenticated requests.
+//!
+//! A request needs a permit of its class to start. Each class has its own gate, so that requests
+//! that are cheap or urgent never queue behind writes. The body is received first, so that a slow
+//! client holds no permit. If the client disconnects, hyper drops the request, and with it its
+//! position in the queue.
 
+use std::future::{pending, poll_fn};
 use std::sync::{Arc, Mutex};
+use std::task::Poll;
 use std::time::Duration;
 
+use axum::body::HttpBody;
+use axum::extract::{Request, State};
+use axum::middleware::Next;
+use axum::response::{IntoResponse, Response};
 use hyper::{Method, StatusCode};
+use raft_once::Network;
 use raft_once::internal::sync::lock;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use tokio::time::timeout;
+use tokio::sync::Semaphore;
+use tokio::time::{Instant, sleep_until, timeout};
 
+use super::body::{BodyError, MemoryBudget};
+use super::gate::{Gate, GateError, Pass};
+use super::metrics::{HttpMetrics, Refusal};
 use super::response::ApiError;
 
 /// Maximum concurrent long polls.
-pub(super) const LONG_POLLS_MAX: usize = 512;
+const LONG_POLLS_MAX: usize = 512;
 
-/// Maximum concurrent requests per class and port. Further requests queue.
-const REQUESTS_MAX: usize = 64;
+/// Local reads wait for no other voter, so more of them at a time would only take more memory.
+const LOCAL_READS_MAX: usize = 64;
 
-/// Path prefixes whose reads a voter serves from its local state.
+/// Reads and renewals do not grow the window, although they need as many round trips as writes.
+const QUERIES_MIN: usize = 512;
+
+/// Path prefixes whose reads a voter tries to serve from its local state.
 const LOCAL_PATHS: [&str; 3] = ["/api/cells/", "/api/maps/", "/api/status"];
 
-/// The request semaphores of a port. Local reads have their own, so that they do not queue behind
-/// requests that are stuck without a quorum.
-#[derive(Clone)]
-pub(super) struct RequestPermits {
-    local: Arc<Semaphore>,
-    general: Arc<Semaphore>,
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Class {
+    LocalRead,
+    /// A read that needs a quorum.
+    Read,
+    /// Keeps or ends something that the client was granted earlier.
+    Renewal,
+    Write,
 }
 
-impl RequestPermits {
-    pub(super) fn new() -> Self {
-        Self {
-            local: Arc::new(Semaphore::new(REQUESTS_MAX)),
-            general: Arc::new(Semaphore::new(REQUESTS_MAX)),
+impl Class {
+    /// Returns the cheapest class that a request may have. Its handler requeues it if necessary.
+    fn of(method: &Method, path: &str) -> Self {
+        if !method.is_safe() {
+            let is_lease = path.starts_with("/api/leases/");
+            if is_lease { Self::Renewal } else { Self::Write }
+        } else if LOCAL_PATHS.iter().any(|prefix| path.starts_with(prefix)) {
+            Self::LocalRead
+        } else {
+            Self::Read
         }
     }
 }
 
-/// Request extension that holds the request's concurrency permit. Clones share the permit, which is
-/// released when the last one is dropped.
+pub(super) struct Admission {
+    network: Network,
+    /// By `Class`.
+    gates: [Arc<Gate>; 4],
+    long_polls: Semaphore,
+    long_polls_max: usize,
+    memory: MemoryBudget,
+    metrics: Arc<HttpMetrics>,
+}
+
+impl Admission {
+    /// Requests that wait for the cluster cannot be evicted, so each kind of them may occupy only
+    /// a part of `connections_max`.
+    pub(super) fn new(
+        network: &Network,
+        connections_max: usize,
+        metrics: Arc<HttpMetrics>,
+    ) -> Arc<Self> {
+        let share = connections_max / 4;
+        // The node's window follows what the cluster serves. It grows only while calls are waiting
+        // for it, so the limit must exceed it.
+        let following_window = |min: usize, max: usize| {
+            let client = network.client().clone();
+            Gate::new(move || (client.window() * 3 / 2).max(min).min(max), share)
+        };
+        let long_polls_max = LONG_POLLS_MAX.min(share);
+        Arc::new(Self {
+            network: network.clone(),
+            gates: [
+                Gate::new(|| LOCAL_READS_MAX, share),
+                following_window(QUERIES_MIN, share / 2),
+                following_window(QUERIES_MIN, share / 2),
+                following_window(1, share),
+            ],
+            long_polls: Semaphore::new(long_polls_max),
+            long_polls_max,
+            memory: MemoryBudget::new(),
+            metrics,
+        })
+    }
+
+    async fn handle(self: Arc<Self>, request: Request, next: Next) -> Result<Response, ApiError> {
+        let (mut head, mut body) = request.into_parts();
+        let mut charge = self.memory.open_charge();
+        if !body.is_end_stream() {
+            let received = charge.receive(body).await;
+            body = received.map_err(|error| self.refuse_body(error, false))?;
+            yield_to_connection().await;
+        }
+        let permit = RequestPermit(Arc::new(PermitState {
+            admission: self.clone(),
+            deadline: Instant::now() + self.network.write_timeout(),
+            pass: Mutex::default(),
+        }));
+        permit
+            .requeue(Class::of(&head.method, head.uri.path()))
+            .await?;
+        head.extensions.insert(permit.clone());
+        let is_write = !head.method.is_safe();
+        let response = tokio::select! {
+            biased;
+            response = next.run(Request::from_parts(head, body)) => response,
+            () = permit.expired_in_outage() => return Err(self.refuse(GateError::Stalled)),
+        };
+        if response.status() != StatusCode::SERVICE_UNAVAILABLE {
+            permit.finish();
+        }
+        let (response_head, response_body) = response.into_parts();
+        let charged = charge.attach(response_body).await;
+        let charged = charged.map_err(|error| self.refuse_body(error, is_write))?;
+        Ok(Response::from_parts(response_head, charged))
+    }
+
+    fn refuse(&self, error: GateError) -> ApiError {
+        // Requests that this voter serves alone look like progress even without a quorum.
+        if error == GateError::Overloaded && self.network.can_write() {
+            self.metrics.record_refusal(Refusal::Overload);
+            let message = "this voter receives more requests than the cluster serves, and has not \
+                           started this one: retry later";
+            return ApiError::new(StatusCode::TOO_MANY_REQUESTS, message);
+        }
+        self.metrics.record_refusal(Refusal::NoQuorum);
+        ApiError::offline(
+            "no majority of the voters responded: retry, or try another voter; a change that you \
+             sent may still take effect",
+        )
+    }
+
+    /// A request that `may_have_written` does not get 429, which promises that nothing was done.
+    fn refuse_body(&self, error: BodyError, may_have_written: bool) -> ApiError {
+        if let BodyError::Incomplete = error {
+            return ApiError::bad_request("", "the body is incomplete");
+        }
+        self.metrics.record_refusal(Refusal::Memory);
+        let message = "too many large bodies are in transit at this voter: retry later";
+        if may_have_written {
+            return ApiError::offline(message);
+        }
+        ApiError::new(StatusCode::TOO_MANY_REQUESTS, message)
+    }
+}
+
+/// Middleware that runs a request under a [`RequestPermit`], or refuses it in the format of `E`.
+pub(super) async fn admit<E: From<ApiError> + IntoResponse>(
+    State(admission): State<Arc<Admission>>,
+    request: Request,
+    next: Next,
+) -> Result<Response, E> {
+    Ok(admission.handle(request, next).await?)
+}
+
+/// Lets hyper read from the socket again. If the client has sent its request and left while the
+/// connection waited in the backlog, hyper finds the end of the stream and drops the request.
+async fn yield_to_connection() {
+    let mut has_yielded = false;
+    // Unlike `yield_now`, this does not wait for the runtime to poll for I/O.
+    poll_fn(|cx| {
+        if std::mem::replace(&mut has_yielded, true) {
+            return Poll::Ready(());
+        }
+        cx.waker().wake_by_ref();
+        Poll::Pending
+    })
+    .await;
+}
+
+/// Request extension that holds the request's permit. Clones share it.
 #[derive(Clone)]
-pub(super) struct RequestPermit {
-    permit: Arc<Mutex<Option<OwnedSemaphorePermit>>>,
-    general: Arc<Semaphore>,
+pub(super) struct RequestPermit(Arc<PermitState>);
+
+struct PermitState {
+    admission: Arc<Admission>,
+    /// The end of the write timeout, which includes the waits at gates.
+    deadline: Instant,
+    pass: Mutex<Option<Pass>>,
 }
 
 impl RequestPermit {
-    pub(super) async fn acquire(permits: RequestPermits, method: &Method, path: &str) -> Self {
-        let RequestPermits { local, general } = permits;
-        let is_local =
-            method == Method::GET && LOCAL_PATHS.iter().any(|prefix| path.starts_with(prefix));
-        let class = if is_local { local } else { general.clone() };
-        // The semaphore is never closed.
-        let permit = class.acquire_owned().await.ok();
-        Self {
-            permit: Arc::new(Mutex::new(permit)),
-            general,
-        }
-    }
-
-    /// Exchanges this request's permit for one of the class that needs a quorum.
-    pub(super) async fn requeue_for_quorum(&self) {
-        drop(lock(&self.permit).take());
-        let permit = self.general.clone().acquire_owned().await.ok();
-        *lock(&self.permit) = permit;
+    /// Exchanges this request's permit for one of `class`. Call it before the request has any
+    /// effect, because it can fail with 429.
+    pub(super) async fn requeue(&self, class: Class) -> Result<(), ApiError> {
+        self.finish();
+        let admission = &self.0.admission;
+        let pass = admission.gates[class as usize].enter(self.0.deadline).await;
+        *lock(&self.0.pass) = Some(pass.map_err(|error| admission.refuse(error))?);
+        Ok(())
     }
 
     /// Awaits `future` under a long-poll permit, releasing the regular permit so that other
     /// requests can proceed. Returns `None` on timeout.
     pub(super) async fn long_poll<T>(
         &self,
-        long_polls: &Semaphore,
         duration: Duration,
         future: impl Future<Output = T>,
     ) -> Result<Option<T>, ApiError> {
-        let _permit = long_polls.try_acquire().map_err(|_| {
-            let message = format!(
-                "{LONG_POLLS_MAX} requests are already waiting at this voter: try another voter"
-            );
+        let admission = &self.0.admission;
+        let _permit = admission.long_polls.try_acquire().map_err(|_| {
+            admission.metrics.record_refusal(Refusal::Waiters);
+            let count = admission.long_polls_max;
+            let message =
+                format!("{count} requests are already waiting at this voter: try another voter");
             ApiError::new(StatusCode::TOO_MANY_REQUESTS, message)
         })?;
-        drop(lock(&self.permit).take());
+        self.finish();
         Ok(timeout(duration, future).await.ok())
+    }
+
+    fn finish(&self) {
+        if let Some(pass) = lock(&self.0.pass).take() {
+            pass.finish();
+        }
+    }
+
+    /// Resolves at the deadline if the request has queued and the voter has no quorum. The handler's
+    /// own timeout started only after the queue, and would end too late.
+    async fn expired_in_outage(&self) {
+        sleep_until(self.0.deadline).await;
+        let was_queued = lock(&self.0.pass).as_ref().is_some_and(|it| it.was_queued);
+        if !was_queued || self.0.admission.network.can_write() {
+            pending::<()>().await;
+        }
     }
 }

@@ -1,5 +1,6 @@
 //! Response builders and the API's error format.
 
+use axum::body::Body;
 use axum::response::{IntoResponse, Response};
 use hyper::StatusCode;
 use hyper::header::{CONTENT_TYPE, HeaderName, HeaderValue, RETRY_AFTER, X_CONTENT_TYPE_OPTIONS};
@@ -10,7 +11,7 @@ use utoipa::{IntoResponses, ToSchema};
 pub(super) fn with_content_type(
     status: StatusCode,
     content_type: &'static str,
-    text: impl Into<String>,
+    text: impl Into<Body>,
 ) -> Response {
     let headers: [(HeaderName, &str); 2] = [
         (CONTENT_TYPE, content_type),
@@ -57,6 +58,9 @@ pub(super) enum CommonErrors {
     /// The ticket does not permit the operation, or the request is cross-site.
     #[response(status = 403)]
     Forbidden(ErrorView),
+    /// This voter is overloaded, or too many requests are waiting there. Nothing was changed.
+    #[response(status = 429, headers(("Retry-After" = u32, description = "In seconds.")))]
+    TooManyRequests(ErrorView),
 }
 
 /// No leader responded in time. A change may still commit, so check before you retry.

@@ -1,7 +1,7 @@
 //! The router of the API port. The dashboard's static files and the OpenAPI description contain no
 //! secrets and need no authentication; the dashboard prompts for the token.
 
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use axum::Router;
@@ -13,14 +13,19 @@ use hyper::{StatusCode, Uri};
 use utoipa::openapi::security::{HttpAuthScheme, HttpBuilder, SecurityScheme};
 use utoipa::{Modify, OpenApi};
 
+use super::metrics::{HttpMetrics, count_responses};
+use super::permits::{Admission, admit};
+use super::phase::Timeouts;
 use super::response::{ApiError, with_content_type};
-use super::{
-    Api, Port, Timeouts, Token, api, auth, cells, expiring_maps, jobs, kube, leases, overview,
-};
+use super::{Api, Port, Token, api, auth, cells, expiring_maps, jobs, kube, leases, overview};
 
 const TIMEOUTS: Timeouts = Timeouts {
     head: Duration::from_secs(5),
-    total: Duration::from_secs(60),
+    request: Duration::from_secs(60),
+    // A pool must close a connection before the server does, or a request can meet the close. nginx
+    // and AWS's load balancers do after 60 s, and Go after 90 s.
+    idle: Duration::from_secs(120),
+    grace: Duration::from_secs(1),
 };
 
 /// The path prefixes under which an unmatched route gets a 400, because a client would mistake a
@@ -33,9 +38,10 @@ const NAMED_PATHS: [&str; 4] = [
 ];
 
 /// Serves the API and the dashboard forever.
-pub(crate) async fn serve_api(api: Api, port: &Port, token: Token) {
+pub(crate) async fn serve_api(api: Api, port: &Port, token: Token, metrics: Arc<HttpMetrics>) {
+    let admission = Admission::new(&api.network, port.connections_max, metrics.clone());
     let api = Arc::new(api);
-    let kube = kube::KubeApi::new(&api);
+    let kube = kube::KubeApi::new(&api, port.connections_max);
     let authenticated = Router::new()
         .route("/api/status", get(api::status))
         .route("/api/tasks", get(api::tasks))
@@ -47,14 +53,20 @@ pub(crate) async fn serve_api(api: Api, port: &Port, token: Token) {
         .merge(jobs::routes())
         .fallback(not_found)
         .method_not_allowed_fallback(not_allowed)
+        .layer(from_fn_with_state(admission.clone(), admit::<ApiError>))
         .layer(from_fn_with_state((token, api.clone()), auth::authenticate))
         .layer(map_response(disable_caching))
         .with_state(api);
     let routes = dashboard_routes()
         .merge(authenticated)
-        .merge(kube::routes(token, &kube));
-    let server = port.serve(TIMEOUTS, routes.layer(from_fn(auth::require_single_host)));
-    tokio::join!(server, kube.run_feed());
+        .merge(kube::routes(token, &kube, admission))
+        .layer(from_fn(auth::require_single_host))
+        .layer(from_fn_with_state(metrics.clone(), count_responses));
+    let server = port.serve(TIMEOUTS, routes, metrics);
+    tokio::select! {
+        never = server => match never {},
+        () = kube.run_feed() => {}
+    }
 }
 
 /// Forbids caching, because a cache would serve a stale lease holder, or 404 for a cell that has
@@ -124,7 +136,7 @@ fn dashboard_routes() -> Router {
         )
         .route(
             "/api/openapi.json",
-            get(|| static_file("application/json", openapi_json())),
+            get(|| static_file("application/json", &OPENAPI_JSON)),
         );
     let scripts = SCRIPTS.map(|(path, text)| (path, "text/javascript; charset=utf-8", text));
     let icons = ICONS.map(|(path, text)| (path, "image/svg+xml", text));
@@ -134,7 +146,8 @@ fn dashboard_routes() -> Router {
     })
 }
 
-async fn static_file(content_type: &'static str, text: impl Into<String>) -> Response {
+/// The text is not copied, because unauthenticated clients must not take the voter's memory.
+async fn static_file(content_type: &'static str, text: &'static str) -> Response {
     let headers = [
         (CONTENT_SECURITY_POLICY, DASHBOARD_CSP),
         // Revalidate, so that a browser never mixes files from different builds.
@@ -197,8 +210,8 @@ impl Modify for TokenScheme {
     }
 }
 
-fn openapi_json() -> String {
+static OPENAPI_JSON: LazyLock<String> = LazyLock::new(|| {
     ApiDoc::openapi()
         .to_json()
         .expect("the OpenAPI description serializes to JSON")
-}
+});

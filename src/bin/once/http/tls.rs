@@ -1,15 +1,19 @@
-//! TLS for the API port, with a self-signed certificate that is generated on first use.
+//! TLS for the API port. The server name that a client requests selects the certificate:
 //!
-//! `kubectl` sends a token only over TLS. Its kubeconfig pins this certificate, so no CA is needed.
+//! - A Kubernetes service gets one from the cluster's own authority, if there is an API server.
+//! - `once` gets the self-signed one that is generated on first use. `kubectl` sends a token only
+//!   over TLS, and its kubeconfig pins this certificate, so no CA is needed.
+//! - Any other name gets the operator's certificate if there is one, and else the self-signed one.
 
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 use raft_once::internal::job::crypto;
+use raft_once::internal::sync::lock;
 use rustls::ServerConfig;
-use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use rustls::server::{ClientHello, ResolvesServerCert};
+use rustls::pki_types::{CertificateDer, UnixTime};
+use rustls::server::danger::ClientCertVerifier;
+use rustls::server::{ClientHello, NoClientAuth, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsAcceptor;
@@ -18,34 +22,36 @@ use tokio_rustls::server::TlsStream;
 use super::certificate_authority::Authority;
 use super::client_certificate::CertificateRefusals;
 use super::front_proxy::FrontProxy;
+use super::operator_certificate::{self, OperatorCertificate, PEM_BYTES_MAX};
 use crate::error::{CliError, FAILED};
 use crate::files::secret_file;
 
-/// The name in every certificate. Clients verify it instead of the server's address.
+/// The name in every self-signed certificate. Clients verify it instead of the server's address.
 pub(crate) const CERTIFIED_NAME: &str = "once";
 
 /// Additional names for clients on the same machine.
 const LOCAL_NAMES: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
 
-/// The maximum size of the file that holds the certificate and key.
-const BYTES_MAX: u64 = 64 * 1024;
-
 /// The TLS record type of a handshake, which is the first byte of a TLS connection.
 const HANDSHAKE: u8 = 22;
 
-/// A certificate with its key.
+/// The certificates of a port, with their keys.
 #[derive(Debug)]
 pub(crate) struct Certificate {
     self_signed: Arc<CertifiedKey>,
+    operator: Option<Arc<OperatorCertificate>>,
     /// Issues the certificates for a Kubernetes API server, if there is one.
     authority: Option<Authority>,
 }
 
 impl ResolvesServerCert for Certificate {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        let authority = self.authority.as_ref().zip(hello.server_name());
-        let service_certificate = authority.and_then(|(authority, name)| authority.issue(name));
-        service_certificate.or_else(|| Some(self.self_signed.clone()))
+        let name = hello.server_name().unwrap_or_default();
+        let for_service = self.authority.as_ref().and_then(|it| it.issue(name));
+        for_service.or_else(|| match &self.operator {
+            Some(operator) if name != CERTIFIED_NAME => Some(operator.current()),
+            _ => Some(self.self_signed.clone()),
+        })
     }
 }
 
@@ -61,23 +67,17 @@ impl Certificate {
             let text = generated.cert.pem() + &generated.signing_key.serialize_pem();
             secret_file::write_new(path, text.trim_end())?;
         }
-        Self::parse(&secret_file::read_generated(path, BYTES_MAX)?).map_err(|error| {
+        let pem = secret_file::read_generated(path, PEM_BYTES_MAX)?;
+        let self_signed = operator_certificate::parse(&pem, &pem).map_err(|error| {
             let path = path.display();
             CliError::usage(format!(
                 "the certificate in {path} cannot be used ({error}): delete the file, and the \
                  next start generates a new one"
             ))
-        })
-    }
-
-    fn parse(text: &str) -> Result<Self, String> {
-        let certificate = CertificateDer::from_pem_slice(text.as_bytes());
-        let certificate = certificate.map_err(|error| error.to_string())?;
-        let key = PrivateKeyDer::from_pem_slice(text.as_bytes());
-        let key = key.map_err(|error| error.to_string())?;
-        let self_signed = CertifiedKey::from_der(vec![certificate], key, &crypto::provider());
+        })?;
         Ok(Self {
-            self_signed: self_signed.map_err(|error| error.to_string())?.into(),
+            self_signed,
+            operator: None,
             authority: None,
         })
     }
@@ -85,67 +85,97 @@ impl Certificate {
     pub(crate) fn with_authority(self, authority: Option<Authority>) -> Self {
         Self { authority, ..self }
     }
+
+    pub(crate) fn with_operator(self, operator: Option<Arc<OperatorCertificate>>) -> Self {
+        Self { operator, ..self }
+    }
 }
 
 /// The TLS configuration of a port.
-#[derive(Clone)]
 pub(super) struct Tls {
     certificate: Arc<Certificate>,
-    acceptor: TlsAcceptor,
-    front_proxy: Option<Arc<FrontProxy>>,
-    refusals: Arc<CertificateRefusals>,
+    client_auth: Mutex<ClientAuth>,
+    pub(super) refusals: Arc<CertificateRefusals>,
 }
 
-impl Tls {
-    /// Builds the configuration. A client certificate is optional, but one that is presented must
-    /// come from the front proxy's CA.
-    pub(super) fn new(
+/// The part of the configuration that changes with the settings of the front proxy.
+#[derive(Clone)]
+struct ClientAuth {
+    acceptor: TlsAcceptor,
+    verifier: Arc<dyn ClientCertVerifier>,
+    front_proxy: Option<Arc<FrontProxy>>,
+}
+
+impl ClientAuth {
+    fn new(
         certificate: Arc<Certificate>,
+        verifier: Arc<dyn ClientCertVerifier>,
         front_proxy: Option<FrontProxy>,
-        refusals: Arc<CertificateRefusals>,
     ) -> Result<Self, String> {
         let config = ServerConfig::builder_with_provider(crypto::provider())
             .with_safe_default_protocol_versions()
-            .map_err(|error| error.to_string())?;
-        let config = match &front_proxy {
-            Some(proxy) => {
-                config.with_client_cert_verifier(Arc::new(proxy.verifier(refusals.clone())?))
-            }
-            None => config.with_no_client_auth(),
-        };
-        let config = config.with_cert_resolver(certificate.clone());
+            .map_err(|error| error.to_string())?
+            .with_client_cert_verifier(verifier.clone())
+            .with_cert_resolver(certificate);
+        Ok(Self {
+            acceptor: Arc::new(config).into(),
+            verifier,
+            front_proxy: front_proxy.map(Arc::new),
+        })
+    }
+}
+
+impl Tls {
+    pub(super) fn new(certificate: Certificate) -> Result<Self, String> {
+        let certificate = Arc::new(certificate);
+        let client_auth = ClientAuth::new(certificate.clone(), Arc::new(NoClientAuth), None)?;
         Ok(Self {
             certificate,
-            acceptor: Arc::new(config).into(),
-            front_proxy: front_proxy.map(Arc::new),
-            refusals,
+            client_auth: Mutex::new(client_auth),
+            refusals: Arc::default(),
         })
     }
 
-    pub(super) fn with_front_proxy(&self, front_proxy: FrontProxy) -> Result<Self, String> {
-        Self::new(
-            self.certificate.clone(),
-            Some(front_proxy),
-            self.refusals.clone(),
-        )
+    /// Accepts forwarded requests from `front_proxy` instead of an earlier one. A client certificate
+    /// remains optional, but one that is presented must come from the proxy's CA.
+    pub(super) fn trust(&self, front_proxy: FrontProxy) -> Result<(), String> {
+        let verifier = Arc::new(front_proxy.verifier(self.refusals.clone())?);
+        let client_auth = ClientAuth::new(self.certificate.clone(), verifier, Some(front_proxy))?;
+        *lock(&self.client_auth) = client_auth;
+        Ok(())
     }
 
-    /// Performs the handshake. Also returns the front proxy if the client authenticated as it.
+    /// Performs the handshake. Also returns the client's certificates, if it has presented any.
     pub(super) async fn accept(
-        self,
+        &self,
         stream: TcpStream,
-    ) -> std::io::Result<(TlsStream<TcpStream>, Option<Arc<FrontProxy>>)> {
-        let stream = self.acceptor.accept(stream).await?;
-        let certificates = stream.get_ref().1.peer_certificates();
-        let front_proxy = self
-            .front_proxy
-            .filter(|proxy| proxy.matches_client(certificates));
-        if let (None, Some([certificate, ..])) = (&front_proxy, certificates) {
+    ) -> std::io::Result<(TlsStream<TcpStream>, Vec<CertificateDer<'static>>)> {
+        let client_auth = lock(&self.client_auth).clone();
+        let stream = client_auth.acceptor.accept(stream).await?;
+        let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
+        let chain = chain.to_vec();
+        if let (Some(proxy), Some(certificate)) = (client_auth.front_proxy, chain.first())
+            && !proxy.matches_client(Some(&chain))
+        {
             let cause = "its common name is not allowed; if this is the API server, add the name \
                          to --front-proxy-names";
             self.refusals.report(certificate, cause);
         }
-        Ok((stream, front_proxy))
+        Ok((stream, chain))
+    }
+
+    /// Returns the front proxy if a client's `chain` identifies it now. A connection can outlive
+    /// its certificate, and the settings under which it was accepted.
+    pub(super) fn front_proxy_of(&self, chain: &[CertificateDer<'_>]) -> Option<Arc<FrontProxy>> {
+        let (certificate, intermediates) = chain.split_first()?;
+        let ClientAuth {
+            verifier,
+            front_proxy,
+            ..
+        } = lock(&self.client_auth).clone();
+        let front_proxy = front_proxy.filter(|proxy| proxy.matches_client(Some(chain)))?;
+        let verified = verifier.verify_client_cert(certificate, intermediates, UnixTime::now());
+        verified.is_ok().then_some(front_proxy)
     }
 }
 

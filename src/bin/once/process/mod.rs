@@ -1,7 +1,8 @@
-//! The child process of `once run` and `once lock`: lookup, startup and signals.
+//! The child process of `once run` and `once lock`, and the limits of this process.
 
 pub(crate) mod child;
 mod descendants;
+pub(crate) mod open_files;
 pub(crate) mod program;
 mod signal_origin;
 pub(crate) mod startup;

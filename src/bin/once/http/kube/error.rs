@@ -191,9 +191,14 @@ impl From<ApiError> for KubeError {
         let reason = match error.status {
             StatusCode::UNAUTHORIZED => "Unauthorized",
             StatusCode::FORBIDDEN => "Forbidden",
+            StatusCode::TOO_MANY_REQUESTS => "TooManyRequests",
+            StatusCode::SERVICE_UNAVAILABLE => "ServiceUnavailable",
             _ => "BadRequest",
         };
-        Self::new(error.status, reason, error.message)
+        Self {
+            is_retryable: error.status == StatusCode::TOO_MANY_REQUESTS,
+            ..Self::new(error.status, reason, error.message)
+        }
     }
 }
 

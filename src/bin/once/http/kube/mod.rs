@@ -37,7 +37,7 @@ use axum::extract::{FromRequestParts, Path, Request, State};
 use axum::middleware::{Next, from_fn, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{any, get};
-use hyper::header::{AUTHORIZATION, WARNING};
+use hyper::header::{AUTHORIZATION, CONNECTION, WARNING};
 use hyper::http::request::Parts;
 use hyper::{HeaderMap, StatusCode};
 use raft_once::Network;
@@ -46,6 +46,7 @@ use serde_json::Value;
 
 use super::aggregator::Aggregator;
 use super::front_proxy::ForwardedFor;
+use super::permits::{Admission, admit};
 use super::token::Token;
 use super::{Api, auth, response};
 use error::KubeError;
@@ -91,13 +92,13 @@ impl FromRequestParts<KubeApi> for UserApi {
 }
 
 impl KubeApi {
-    pub(super) fn new(api: &Api) -> Self {
+    pub(super) fn new(api: &Api, connections_max: usize) -> Self {
         let aggregator = api.aggregator.clone();
         Self {
             network: api.network.clone(),
             identity: api.identity.clone(),
             feed: Arc::new(TaskFeed::new(&api.network, aggregator.is_some())),
-            watch_limit: Arc::new(WatchLimit::new(aggregator.is_some())),
+            watch_limit: Arc::new(WatchLimit::new(connections_max, aggregator.is_some())),
             namespaces: aggregator
                 .clone()
                 .map(|aggregator| Arc::new(Namespaces::new(aggregator))),
@@ -118,7 +119,7 @@ impl KubeApi {
     }
 }
 
-pub(super) fn routes(token: Token, api: &KubeApi) -> Router {
+pub(super) fn routes(token: Token, api: &KubeApi, admission: Arc<Admission>) -> Router {
     let onces = "/apis/konductor.io/v1/namespaces/{namespace}/onces";
     let collection = get(list::list).post(write::create);
     let item = get(show).put(write::replace).patch(write::patch);
@@ -132,6 +133,7 @@ pub(super) fn routes(token: Token, api: &KubeApi) -> Router {
         .route("/api/v1/namespaces/{namespace}/events", get(events::list))
         .route("/apis/{*path}", any(unknown_path))
         .route("/api/v1/{*path}", any(unknown_path))
+        .layer(from_fn_with_state(admission, admit::<KubeError>))
         .layer(from_fn_with_state((token, api.clone()), authenticate))
         .with_state(api.clone())
 }
@@ -153,7 +155,8 @@ async fn authenticate(
         .as_ref()
         .and_then(|aggregator| aggregator.failure());
     if let Some(reason) = failure.filter(|_| !request.headers().contains_key(AUTHORIZATION)) {
-        return KubeError::not_ready(&reason).into_response();
+        // This connection was not asked for a certificate, so it will never be recognized.
+        return ([(CONNECTION, "close")], KubeError::not_ready(&reason)).into_response();
     }
     match auth::check_token(request.headers(), token) {
         Ok(()) => next.run(request).await,

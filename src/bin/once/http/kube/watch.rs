@@ -25,7 +25,7 @@ use super::options::QueryOptions;
 use super::selector::Selector;
 use super::table::{ResponseFormat, row};
 use super::watch_limit::WatchPermit;
-use crate::http::{StreamingResponse, WATCH_S_MAX};
+use crate::http::phase::WATCH_S_MAX;
 
 const BOOKMARK_INTERVAL: Duration = Duration::from_secs(30);
 
@@ -120,9 +120,7 @@ fn respond(initial_watch: KubeWatch, deadline: Instant) -> Response {
         Some((Ok::<_, Infallible>(format!("{event}\n")), next_state))
     });
     let headers = [(CONTENT_TYPE, "application/json")];
-    let mut response = (headers, Body::from_stream(lines)).into_response();
-    response.extensions_mut().insert(StreamingResponse);
-    response
+    (headers, Body::from_stream(lines)).into_response()
 }
 
 impl KubeWatch {

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
-use nix::sys::resource::{Resource, getrlimit};
 use raft_once::internal::sync::lock;
 
 use super::error::KubeError;
@@ -24,12 +23,9 @@ pub(super) struct WatchPermit {
 impl WatchLimit {
     /// Creates the limits. `has_users` is set if an API server identifies users; otherwise all
     /// clients share the voter's identity.
-    pub(super) fn new(has_users: bool) -> Self {
-        // The voter stops if its storage cannot open a file, so watches get only a quarter of the
-        // descriptors.
-        let files = getrlimit(Resource::RLIMIT_NOFILE).map_or(u64::MAX, |(soft, _)| soft);
-        let total_max =
-            usize::try_from(files / 4).map_or(WATCHES_MAX, |limit| limit.min(WATCHES_MAX));
+    pub(super) fn new(connections_max: usize, has_users: bool) -> Self {
+        // A watch cannot be evicted, so watches must leave most connections to other requests.
+        let total_max = WATCHES_MAX.min(connections_max / 4);
         Self {
             total_max,
             user_max: if has_users { total_max / 4 } else { total_max },

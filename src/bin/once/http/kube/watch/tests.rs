@@ -21,7 +21,7 @@ async fn api() -> KubeApi {
         .simulated(&SimNet::new(1));
     let network = voter.start().await.unwrap();
     assert!(network.ready().await);
-    let api = KubeApi::new(&Api::new(&network, "shop", "ann"));
+    let api = KubeApi::new(&Api::new(&network, "shop", "ann"), 1_024);
     let feed_api = api.clone();
     tokio::spawn(async move { feed_api.run_feed().await });
     api

@@ -1,0 +1,117 @@
+//! The HTTP listeners of `once serve`, from binding them to serving a running voter.
+
+use std::net::SocketAddr;
+use std::path::Path;
+use std::sync::Arc;
+
+use metrics_exporter_prometheus::PrometheusHandle;
+use raft_once::Network;
+
+use super::api_port::ApiPort;
+use super::api_service::authority;
+use crate::args::cluster::ServeArgs;
+use crate::error::{CliError, UNAVAILABLE};
+use crate::http::{self, Aggregator, Api, Authority, HttpMetrics, OperatorCertificate, Port};
+use crate::process::open_files::FileBudget;
+
+pub(super) struct Ports {
+    /// The health port, until it has moved to its thread.
+    health: Option<Port>,
+    /// Set only with a health port, because samples that are never scraped would accumulate.
+    exporter: Option<PrometheusHandle>,
+    /// The API's listener, until `open_api` has given it a token and a certificate.
+    bound_api: Option<(Port, Arc<HttpMetrics>)>,
+    aggregation: Option<(Aggregator, Authority)>,
+    operator_certificate: Option<Arc<OperatorCertificate>>,
+    api: Option<(ApiPort, Arc<HttpMetrics>)>,
+}
+
+impl Ports {
+    /// Binds the ports. Must be called before the voter starts.
+    pub(super) fn bind(
+        args: &ServeArgs,
+        voter: &str,
+        budget: &FileBudget,
+    ) -> Result<Self, CliError> {
+        let health = bind("health checks", args.health, budget.health_connections)?;
+        let exporter = health
+            .as_ref()
+            .and_then(|_| http::install_metrics_recorder());
+        let bound_api = bind("the API", args.http, budget.api_connections)?;
+        let aggregation = args.service_account.as_deref().map(|dir| {
+            let aggregator = Aggregator::new(dir, &args.front_proxy_names)?;
+            Ok::<_, CliError>((aggregator, authority(&args.cluster)?))
+        });
+        let files = args
+            .http_cert_file
+            .as_ref()
+            .zip(args.http_key_file.as_ref());
+        let operator_certificate = files.map(|(chain, key)| OperatorCertificate::load(chain, key));
+        Ok(Self {
+            health,
+            exporter,
+            bound_api: bound_api.map(|port| (port, HttpMetrics::new(&args.cluster.cluster, voter))),
+            aggregation: aggregation.transpose()?,
+            operator_certificate: operator_certificate.transpose()?,
+            api: None,
+        })
+    }
+
+    /// Loads or generates the API's token and certificate, unless an earlier call has.
+    pub(super) fn open_api(&mut self, args: &ServeArgs, data_dir: &Path) -> Result<(), CliError> {
+        if let Some((port, metrics)) = self.bound_api.take() {
+            let api = ApiPort::open(
+                port,
+                data_dir,
+                args.http_token_file.as_deref(),
+                self.aggregation.take(),
+                self.operator_certificate.take(),
+            )?;
+            self.api = Some((api, metrics));
+        }
+        Ok(())
+    }
+
+    /// Starts the health checks and saves the dashboard URL. Returns the ports' part of the startup
+    /// message.
+    pub(super) async fn start(&mut self, network: &Network) -> Result<String, CliError> {
+        let api = self.api.as_ref().map(|(api, _)| api);
+        let health_addr = self.health.as_ref().and_then(Port::addr);
+        if let Some(port) = self.health.take() {
+            let aggregator = api.and_then(ApiPort::aggregator);
+            let started =
+                http::start_health_checks(port, network, self.exporter.take(), aggregator);
+            started.await.map_err(|error| {
+                CliError::new(UNAVAILABLE, format!("cannot serve health checks: {error}"))
+            })?;
+        }
+        let health_text = health_addr.map_or(String::new(), |addr| format!(", probes at {addr}"));
+        let api_text = api.map(ApiPort::announce).transpose()?;
+        Ok(health_text + &api_text.unwrap_or_default())
+    }
+
+    /// Serves the API forever, if there is one.
+    pub(super) async fn serve_api(&self, api: Api) {
+        if let Some((port, metrics)) = &self.api {
+            port.serve(api, metrics.clone()).await;
+        }
+    }
+}
+
+fn bind(
+    purpose: &str,
+    addr: Option<SocketAddr>,
+    connections_max: usize,
+) -> Result<Option<Port>, CliError> {
+    let Some(addr) = addr else {
+        return Ok(None);
+    };
+    Port::bind(addr, connections_max)
+        .map(Some)
+        .map_err(|error| {
+            CliError::new(
+                UNAVAILABLE,
+                format!("cannot serve {purpose} at {addr}: {error}"),
+            )
+        })
+}

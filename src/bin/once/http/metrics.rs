@@ -1,0 +1,148 @@
+//! The metrics of the API port, and its warnings about refusals.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+use axum::extract::{MatchedPath, Request, State};
+use axum::middleware::Next;
+use axum::response::Response;
+use metrics::{Counter, Gauge, Label, counter, describe_counter, describe_gauge, gauge};
+use raft_once::internal::sync::lock;
+
+const REQUESTS: &str = "raft_once_http_requests_total";
+const REFUSALS: &str = "raft_once_http_refusals_total";
+const CONNECTIONS: &str = "raft_once_http_connections";
+const CONNECTIONS_MAX: &str = "raft_once_http_connections_max";
+
+/// The label of requests that match no route. Paths must not become labels, which have no bound.
+const UNKNOWN_ROUTE: &str = "other";
+
+const WARNING_INTERVAL: Duration = Duration::from_secs(30);
+
+/// Why a request or a connection was not served.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Refusal {
+    Overload,
+    NoQuorum,
+    Waiters,
+    Memory,
+    Evicted,
+    Timeout,
+}
+
+/// The label of each `Refusal`, and its warning if it calls for action.
+const REASONS: [(&str, Option<&str>); 6] = [
+    (
+        "overload",
+        Some("HTTP clients send more requests than the cluster serves, so some get 429"),
+    ),
+    ("no_quorum", None),
+    (
+        "waiters",
+        Some("too many HTTP requests are waiting for a value: spread them over the voters"),
+    ),
+    (
+        "memory",
+        Some("too many large HTTP bodies are in transit, so further ones are refused"),
+    ),
+    (
+        "evicted",
+        Some(
+            "the HTTP port has no free connection, and closes idle and slow ones: use smaller \
+             pools, or raise the limit on open files",
+        ),
+    ),
+    ("timeout", None),
+];
+
+pub(crate) struct HttpMetrics {
+    labels: Vec<Label>,
+    pub(super) connections: Gauge,
+    pub(super) connections_max: Gauge,
+    /// By `Refusal`, with the time of the last warning. Empty if the metrics are disabled.
+    refusals: Vec<(Counter, Mutex<Option<Instant>>)>,
+    /// By route and status.
+    requests: Mutex<BTreeMap<String, BTreeMap<u16, Counter>>>,
+}
+
+impl HttpMetrics {
+    /// Registers the metrics with the process's recorder, under the labels of the node's own.
+    pub(crate) fn new(cluster: &str, voter: &str) -> Arc<Self> {
+        describe_counter!(REQUESTS, "HTTP responses, by route and status.");
+        describe_counter!(
+            REFUSALS,
+            "HTTP requests and connections that were not served, by reason."
+        );
+        describe_gauge!(CONNECTIONS, "Open connections of the API port.");
+        describe_gauge!(CONNECTIONS_MAX, "The limit on connections of the API port.");
+        let labels = vec![
+            Label::new("network", cluster.to_owned()),
+            Label::new("node", voter.to_owned()),
+        ];
+        let refusals = REASONS.map(|(reason, _)| {
+            let series = [&labels[..], &[Label::new("reason", reason)]].concat();
+            (counter!(REFUSALS, series), Mutex::default())
+        });
+        Arc::new(Self {
+            connections: gauge!(CONNECTIONS, labels.clone()),
+            connections_max: gauge!(CONNECTIONS_MAX, labels.clone()),
+            refusals: refusals.into(),
+            requests: Mutex::default(),
+            labels,
+        })
+    }
+
+    /// Returns metrics that record no connection and no refusal.
+    pub(super) fn disabled() -> Arc<Self> {
+        Arc::new(Self {
+            labels: Vec::new(),
+            connections: Gauge::noop(),
+            connections_max: Gauge::noop(),
+            refusals: Vec::new(),
+            requests: Mutex::default(),
+        })
+    }
+
+    pub(super) fn record_refusal(&self, refusal: Refusal) {
+        let Some((counter, warned_at)) = self.refusals.get(refusal as usize) else {
+            return;
+        };
+        counter.increment(1);
+        let mut warned_at = lock(warned_at);
+        if let (_, Some(warning)) = REASONS[refusal as usize]
+            && warned_at.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL)
+        {
+            *warned_at = Some(Instant::now());
+            tracing::warn!("{warning}");
+        }
+    }
+
+    fn record_response(&self, route: &str, status: u16) {
+        let mut requests = lock(&self.requests);
+        if let Some(counter) = requests.get(route).and_then(|it| it.get(&status)) {
+            return counter.increment(1);
+        }
+        let own_labels = [
+            Label::new("route", route.to_owned()),
+            Label::new("status", status.to_string()),
+        ];
+        let counter = counter!(REQUESTS, [&self.labels[..], &own_labels].concat());
+        counter.increment(1);
+        let by_status = requests.entry(route.into()).or_default();
+        by_status.insert(status, counter);
+    }
+}
+
+/// Middleware that counts responses.
+pub(super) async fn count_responses(
+    State(metrics): State<Arc<HttpMetrics>>,
+    request: Request,
+    next: Next,
+) -> Response {
+    let route = request.extensions().get::<MatchedPath>().cloned();
+    let response = next.run(request).await;
+    let route = route.as_ref().map_or(UNKNOWN_ROUTE, MatchedPath::as_str);
+    metrics.record_response(route, response.status().as_u16());
+    response
+}
