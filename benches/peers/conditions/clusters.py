@@ -35,13 +35,15 @@ class Cluster:
     def __init__(self, lab):
         self.lab = lab
         self.processes = {}
+        # The words that precede each voter's command.
+        self.launcher = []
 
     def data_dir(self, voter):
         return self.lab.directory / f"data-{voter}"
 
     def start(self, voters=VOTERS, *options):
         for voter in voters:
-            command = [*self.lab.slow_disk(), *self.serve_command(voter), *options]
+            command = [*self.launcher, *self.lab.slow_disk(), *self.serve_command(voter), *options]
             self.processes[voter] = self.lab.spawn(voter, voter, *command)
 
     def kill(self, voter):
@@ -125,6 +127,10 @@ class Once(Cluster):
     def cell(self, voter, method, key, value=None):
         return self.lab.http(voter, self.API_PORT, method, f"/api/cells/{key}", value, self.headers)
 
+    def put_request(self, key, value):
+        """Returns the method and path, the headers and the body of a write."""
+        return f"PUT /api/cells/{key}", self.headers, value
+
     def put(self, voter, key, value):
         return self.cell(voter, "PUT", key, value) == (200, value)
 
@@ -183,14 +189,19 @@ class Etcd(Cluster):
     def encode(text):
         return base64.b64encode(text.encode()).decode()
 
-    def put(self, voter, key, value):
-        """Writes a key unless it exists, as a write-once cell does."""
+    def transaction(self, key, value):
+        """Returns a request that writes a key unless it exists, as a write-once cell does."""
         key, value = self.encode(key), self.encode(value)
-        request = {
+        return {
             "compare": [{"key": key, "target": "VERSION", "version": 0}],
             "success": [{"request_put": {"key": key, "value": value}}],
         }
-        return self.call(voter, "txn", request)[0] == 200
+
+    def put_request(self, key, value):
+        return "POST /v3/kv/txn", {}, json.dumps(self.transaction(key, value))
+
+    def put(self, voter, key, value):
+        return self.call(voter, "txn", self.transaction(key, value))[0] == 200
 
     def has(self, voter, key):
         return '"kvs"' in self.call(voter, "range", {"key": self.encode(key), "serializable": True})[1]

@@ -9,6 +9,7 @@ import time
 from dataclasses import dataclass
 
 from clusters import OUTAGE_S, new_key, poll
+from http_rows import Burst, FewFiles, FixedRate
 from lab import CLIENT, VOTERS, background
 
 LAN_MS = 2
@@ -267,4 +268,8 @@ ROWS = {
     "lock-order": LockOrder(),
     "lock-contention": LockContention(),
     "catch-up": CatchUp(),
+    "http-1200": FixedRate(1_200),
+    "http-3000": FixedRate(3_000),
+    "http-burst": Burst(),
+    "http-few-files": FewFiles(),
 }

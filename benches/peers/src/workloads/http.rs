@@ -46,10 +46,9 @@ pub async fn measure(run: &mut Run) -> Result<Vec<Section>> {
         title: "Claims over HTTP".into(),
         text: format!(
             "Clients send HTTP/1.1 requests to the Raft leader, on loopback and without TLS. \
-             `once serve` gets `PUT /api/cells/KEY`, checks a ticket and closes the connection \
-             after each response, so every claim includes a TCP handshake. etcd gets the \
-             `loopback` workload's transaction as `POST /v3/kv/txn`, without authentication and \
-             on one persistent connection per client. {}",
+             `once serve` gets `PUT /api/cells/KEY` and checks a ticket for each. etcd gets the \
+             `loopback` workload's transaction as `POST /v3/kv/txn`, without authentication. Each \
+             client keeps its connection. {}",
             turns::method(run)
         ),
         tables: CLIENTS
