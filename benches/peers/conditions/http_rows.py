@@ -2,6 +2,8 @@
 
 import asyncio
 import resource
+import select
+import socket
 import statistics
 import time
 import uuid
@@ -38,11 +40,18 @@ class Follower:
 
     def request(self, value: str = "1") -> bytes:
         line, headers, body = self.cluster.put_request(uuid.uuid4().hex, value)
-        headers = {**headers, "Host": "localhost", "Connection": "close", "Content-Length": len(body)}
+        headers = {
+            **headers,
+            "Host": "localhost",
+            "Connection": "close",
+            "Content-Length": len(body),
+        }
         head = "".join(f"{name}: {text}\r\n" for name, text in headers.items())
         return f"{line} HTTP/1.1\r\n{head}\r\n{body}".encode()
 
-    async def write(self, timeout: float, streams: "Streams | None" = None) -> tuple[int, float]:
+    async def write(
+        self, timeout: float, streams: "Streams | None" = None
+    ) -> tuple[int, float]:
         """Writes a new key. Returns the status and the latency."""
 
         async def exchange() -> int:
@@ -64,7 +73,9 @@ class Follower:
         return status, time.monotonic() - start
 
     def voters_up(self) -> str:
-        return str(sum(process.poll() is None for process in self.cluster.processes.values()))
+        return str(
+            sum(process.poll() is None for process in self.cluster.processes.values())
+        )
 
 
 def summarize(results: list[tuple[int, float]], seconds: int = 1) -> dict[str, str]:
@@ -75,7 +86,9 @@ def summarize(results: list[tuple[int, float]], seconds: int = 1) -> dict[str, s
         "Succeeded": f"{succeeded // seconds:,}",
         "Refused": f"{refused // seconds:,}",
         "No response": f"{(len(results) - succeeded - refused) // seconds:,}",
-        "Median success (ms)": f"{1000 * statistics.median(latencies):.0f}" if latencies else "none",
+        "Median success (ms)": f"{1000 * statistics.median(latencies):.0f}"
+        if latencies
+        else "none",
     }
 
 
@@ -96,19 +109,55 @@ class FixedRate:
     def measure(self, cluster: Any, _rounds: int) -> dict[str, str]:
         follower = Follower.start(cluster)
         cluster.lab.set_fsync(self.fsync_ms)
-        return asyncio.run(self.offer(follower))
+        results = self.offer(follower)
+        return summarize(results[len(results) // 2 :], self.DURATION_S // 2)
 
-    async def offer(self, follower: Follower) -> dict[str, str]:
-        start, total = time.monotonic(), self.per_second * self.DURATION_S
-        writes: list[asyncio.Task[tuple[int, float]]] = []
-        while len(writes) < total:
-            due = min(total, int((time.monotonic() - start) * self.per_second))
-            writes += [asyncio.create_task(follower.write(self.TIMEOUT_S)) for _ in range(due - len(writes))]
-            await asyncio.sleep(0.002)
-        if time.monotonic() - start > self.DURATION_S + 0.5:
-            raise RuntimeError("this machine cannot generate the load")
-        results = await asyncio.gather(*writes)
-        return summarize(results[total // 2 :], self.DURATION_S // 2)
+    def offer(self, follower: Follower) -> list[tuple[int, float]]:
+        """Uses epoll directly, because asyncio would take a whole core from the servers."""
+        total, start, poller = (
+            self.per_second * self.DURATION_S,
+            time.monotonic(),
+            select.epoll(),
+        )
+        results: list[tuple[int, float]] = []
+        # By descriptor, oldest first: the socket, the index of its result, and when it started.
+        pending: dict[int, tuple[socket.socket, int, float]] = {}
+
+        def finish(descriptor: int, status: int) -> None:
+            client, index, started_at = pending.pop(descriptor)
+            results[index] = status, time.monotonic() - started_at
+            client.close()
+
+        while len(results) < total or pending:
+            elapsed = time.monotonic() - start
+            if len(results) < total and elapsed - len(results) / self.per_second > 0.5:
+                raise RuntimeError("this machine cannot generate the load")
+            for index in range(
+                len(results), min(total, int(elapsed * self.per_second))
+            ):
+                client = socket.socket(type=socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
+                client.connect_ex(("127.0.0.1", follower.cluster.API_PORT))
+                pending[client.fileno()] = client, index, time.monotonic()
+                results.append((TIMED_OUT, 0))
+                poller.register(client, select.EPOLLOUT)
+            for descriptor, events in poller.poll(0):
+                client = pending[descriptor][0]
+                try:
+                    if events & select.EPOLLOUT:
+                        client.send(follower.request())
+                        poller.modify(client, select.EPOLLIN)
+                    else:
+                        finish(descriptor, int(client.recv(4_096)[9:12] or NO_RESPONSE))
+                except OSError:
+                    finish(descriptor, NO_RESPONSE)
+            while (
+                pending
+                and pending[oldest := next(iter(pending))][2] + self.TIMEOUT_S
+                < time.monotonic()
+            ):
+                finish(oldest, TIMED_OUT)
+            time.sleep(0.002)
+        return results
 
 
 class Burst:
@@ -124,8 +173,14 @@ class Burst:
         return asyncio.run(self.send(Follower.start(cluster)))
 
     async def send(self, follower: Follower) -> dict[str, str]:
-        connections = await asyncio.gather(*(follower.connect() for _ in range(self.CLIENTS)))
-        return summarize(await asyncio.gather(*(follower.write(30, streams) for streams in connections)))
+        connections = await asyncio.gather(
+            *(follower.connect() for _ in range(self.CLIENTS))
+        )
+        return summarize(
+            await asyncio.gather(
+                *(follower.write(30, streams) for streams in connections)
+            )
+        )
 
 
 class FewFiles:
@@ -145,9 +200,13 @@ class FewFiles:
         return {**asyncio.run(self.send(follower)), "Voters up": follower.voters_up()}
 
     async def send(self, follower: Follower) -> dict[str, str]:
-        uploads = [asyncio.create_task(self.upload_slowly(follower)) for _ in range(self.SLOW)]
+        uploads = [
+            asyncio.create_task(self.upload_slowly(follower)) for _ in range(self.SLOW)
+        ]
         await asyncio.sleep(2)
-        results = await asyncio.gather(*(follower.write(30) for _ in range(self.PROMPT)))
+        results = await asyncio.gather(
+            *(follower.write(30) for _ in range(self.PROMPT))
+        )
         for upload in uploads:
             upload.cancel()
         return summarize(results)

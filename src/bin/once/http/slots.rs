@@ -5,12 +5,14 @@
 //!
 //! 1. Each response closes its connection, which no client notices as an error.
 //! 2. The connection that has been idle the longest is evicted.
-//! 3. If there is none, the connection that has waited the longest for its client is evicted, after
-//!    a grace period. Event loops need that, because they connect first and write later.
+//! 3. If there is none, the client that has been sending or receiving the longest is evicted, after a
+//!    grace period.
+//! 4. Clients that have sent nothing come last and get twice that period, because an event loop
+//!    opens all connections of a burst before it writes to the first.
 //!
-//! With the full grace period, a flood of silent clients would drain from the backlog at only one
-//! set of slots per period. Once the backlog has stood for a whole period, however, the clients in
-//! it have already had time to send, so the period shrinks.
+//! With the full grace period, a flood would drain from the backlog at only one set of slots per
+//! period. Once the backlog has stood for a whole period, however, the clients in it have already
+//! had time to send, so the period shrinks.
 //!
 //! A connection is never evicted while the voter works on its request. Such requests are limited to
 //! a part of the slots by `permits.rs` and `kube/watch_limit.rs`.
@@ -49,7 +51,8 @@ struct State {
     occupied: usize,
     last_id: u64,
     idle: Candidates,
-    awaiting_client: Candidates,
+    transferring: Candidates,
+    silent: Candidates,
     /// The connection that is being evicted. It is spared if it changes its phase first.
     victim: Option<u64>,
     /// Since when connections have been waiting for a slot.
@@ -60,9 +63,8 @@ impl State {
     fn candidates(&mut self, phase: Phase) -> Option<&mut Candidates> {
         match phase {
             Phase::Idle | Phase::Lingering => Some(&mut self.idle),
-            Phase::New | Phase::Head | Phase::Body | Phase::Response => {
-                Some(&mut self.awaiting_client)
-            }
+            Phase::Head | Phase::Body | Phase::Response => Some(&mut self.transferring),
+            Phase::New => Some(&mut self.silent),
             Phase::Handling | Phase::Streaming => None,
         }
     }
@@ -104,7 +106,7 @@ impl Slots {
         state.last_id += 1;
         self.metrics.connections.increment(1);
         let (id, now, waker) = (state.last_id, Instant::now(), Arc::<AtomicWaker>::default());
-        state.awaiting_client.insert((now, id), waker.clone());
+        state.silent.insert((now, id), waker.clone());
         Arc::new(Slot {
             slots: self.clone(),
             id,
@@ -115,15 +117,27 @@ impl Slots {
 
     /// Starts to evict a connection whose grace period has passed. Returns when to try again.
     fn make_room(&self, state: &mut State) -> Instant {
-        let (now, full_grace) = (Instant::now(), self.timeouts.grace);
-        let short_grace = full_grace / SHORT_GRACE_DIVISOR;
-        let is_standing = now - *state.backlog_since.get_or_insert(now) >= full_grace;
-        let grace = if is_standing { short_grace } else { full_grace };
+        let (now, grace) = (Instant::now(), self.timeouts.grace);
+        let short_grace = grace / SHORT_GRACE_DIVISOR;
+        let backlog_age = now - *state.backlog_since.get_or_insert(now);
         let mut next_check = now + short_grace;
         if state.victim.is_some() {
             return next_check;
         }
-        for (candidates, period) in [(&state.idle, short_grace), (&state.awaiting_client, grace)] {
+        let (slow_grace, silent_grace) = (grace, 2 * grace);
+        let shrink_if =
+            |is_standing: bool, period| period / if is_standing { SHORT_GRACE_DIVISOR } else { 1 };
+        // While slow clients take most slots, evicting those drains the backlog fast enough.
+        let is_silent_flood =
+            backlog_age >= silent_grace && state.silent.len() > state.transferring.len();
+        for (candidates, period) in [
+            (&state.idle, short_grace),
+            (
+                &state.transferring,
+                shrink_if(backlog_age >= slow_grace, slow_grace),
+            ),
+            (&state.silent, shrink_if(is_silent_flood, silent_grace)),
+        ] {
             let Some((&(since, id), waker)) = candidates.first_key_value() else {
                 continue;
             };
@@ -274,7 +288,7 @@ mod tests {
                 slot.enter(Phase::Handling);
                 sleep(10 * SECOND).await;
                 slot.enter(phase);
-                pending().await
+                pending::<()>().await;
             };
             slot.run(connection).await;
             assert_eq!(start.elapsed(), (10 + seconds) * SECOND, "{phase:?}");
@@ -282,34 +296,37 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn idle_connections_are_evicted_first_and_handled_ones_never() {
-        let slots = slots(3);
+    async fn eviction_takes_idle_then_slow_then_silent_connections_and_no_others() {
+        let slots = slots(4);
         let mut connections = Vec::new();
-        for phase in [Phase::Handling, Phase::Body, Phase::Idle] {
+        for phase in [Phase::Handling, Phase::New, Phase::Body, Phase::Idle] {
             connections.push(connect(&slots, phase).await);
-            sleep(2 * SECOND).await;
+            sleep(SECOND).await;
         }
-        let closed = || connections.iter().map(JoinHandle::is_finished);
-        assert!(closed().eq([false, false, false]));
-        connect(&slots, Phase::Handling).await;
-        assert!(closed().eq([false, false, true]));
-        connect(&slots, Phase::Handling).await;
-        assert!(closed().eq([false, true, true]));
+        for open in [4, 3, 2] {
+            let is_open = connections.iter().map(|it| !it.is_finished());
+            assert!(is_open.eq((0..4).map(|index| index < open)), "{open}");
+            let start = Instant::now();
+            connect(&slots, Phase::Handling).await;
+            assert_eq!(start.elapsed(), Duration::ZERO);
+        }
         assert!(timeout(30 * SECOND, slots.acquire()).await.is_err());
     }
 
     #[tokio::test(start_paused = true)]
     async fn grace_period_is_short_only_while_the_backlog_stands() {
-        let slots = slots(1);
-        let wait = async || {
-            let start = Instant::now();
-            connect(&slots, Phase::New).await;
-            start.elapsed()
-        };
-        let waits = [wait().await, wait().await, wait().await];
-        assert_eq!(waits, [Duration::ZERO, SECOND, SECOND / 10]);
-        slots.on_backlog_drained();
-        assert_eq!(wait().await, SECOND);
+        for (phase, grace) in [(Phase::Body, SECOND), (Phase::New, 2 * SECOND)] {
+            let slots = slots(1);
+            let wait = async || {
+                let start = Instant::now();
+                connect(&slots, phase).await;
+                start.elapsed()
+            };
+            let waits = [wait().await, wait().await, wait().await];
+            assert_eq!(waits, [Duration::ZERO, grace, grace / 10]);
+            slots.on_backlog_drained();
+            assert_eq!(wait().await, grace);
+        }
     }
 
     #[tokio::test(start_paused = true)]
@@ -317,7 +334,7 @@ mod tests {
         let slots = slots(1);
         let slot = slots.acquire().await;
         // Its task runs only after it has been chosen.
-        assert!(timeout(2 * SECOND, slots.acquire()).await.is_err());
+        assert!(timeout(3 * SECOND, slots.acquire()).await.is_err());
         let mut has_responded = false;
         let connection = async {
             slot.enter(Phase::Handling);
