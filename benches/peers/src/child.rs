@@ -117,8 +117,19 @@ impl Driven {
         args: &[String],
         folder: &Path,
     ) -> Result<(Self, String)> {
+        Self::start_program(host, name, &std::env::current_exe()?, args, folder).await
+    }
+
+    /// Starts a node of `program`, which is some build of this one.
+    pub async fn start_program(
+        host: &Host,
+        name: &str,
+        program: &Path,
+        args: &[String],
+        folder: &Path,
+    ) -> Result<(Self, String)> {
         let log = folder.join(format!("{name}.log"));
-        let mut command = host.command(&std::env::current_exe()?);
+        let mut command = host.command(program);
         command
             .args(args)
             .stdin(Stdio::piped())

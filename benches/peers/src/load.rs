@@ -77,6 +77,28 @@ where
     Ok(())
 }
 
+/// Starts `per_second` operations a second, without waiting for earlier ones.
+pub async fn offer<Fut>(
+    load: Load,
+    per_second: u32,
+    operation: impl Fn(u64) -> Fut,
+) -> Result<Samples>
+where
+    Fut: Future<Output = Result<()>> + Send + 'static,
+{
+    let (start, mut calls) = (Instant::now(), tokio::task::JoinSet::new());
+    for n in 0..load.count {
+        let due = start + Duration::from_secs(n) / per_second;
+        if due > Instant::now() {
+            tokio::time::sleep_until(due.into()).await;
+        }
+        let (begin, call) = (Instant::now(), operation(load.first + n));
+        calls.spawn(async move { call.await.map(|()| nanos(begin.elapsed())) });
+    }
+    let latencies = calls.join_all().await.into_iter().collect::<Result<_>>()?;
+    Ok(Samples::new(latencies, start.elapsed()))
+}
+
 /// Runs `operation` on numbers from `load.first` on. It is told which client asks.
 ///
 /// # Errors

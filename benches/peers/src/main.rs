@@ -22,6 +22,7 @@
     )
 )]
 
+mod baseline;
 mod busy;
 mod child;
 mod driven;
@@ -79,6 +80,7 @@ fn begin(mut args: Vec<String>) -> Result<ExitCode> {
     let runtime = tokio::runtime::Runtime::new()?;
     match args.first().map(String::as_str) {
         Some(voter::WORD) => runtime.block_on(voter::run(&args[1..]))?,
+        Some(voter::OBSERVER_WORD) => runtime.block_on(voter::run_observer(&args[1..]))?,
         #[cfg(feature = "hiqlite")]
         Some(systems::hiqlite::WORD) => runtime.block_on(systems::hiqlite::run(&args[1..]))?,
         #[cfg(feature = "mosaik")]
@@ -126,6 +128,17 @@ async fn measure(options: &Options, isolated: bool) -> Result<ExitCode> {
     );
     let start = Instant::now();
     let mut run = Run::new(options.plan(), Available::look(isolated)?)?;
+    if let Some(program) = &options.baseline {
+        for workload in options.baseline_workloads() {
+            ensure!(
+                isolated || workload != "zone",
+                "zone needs a network namespace"
+            );
+            let table = baseline::compare(&mut run, program, workload == "zone").await?;
+            println!("{}", table.to_markdown());
+        }
+        return Ok(ExitCode::SUCCESS);
+    }
     let machine = machine::describe(run.data(), &run.available);
     let folder = options.folder()?;
     let mut failed = false;

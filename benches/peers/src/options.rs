@@ -20,6 +20,8 @@ Measures raft-once beside etcd, hiqlite, mosaik and Redis on this machine.
   --update         With --only, rewrite those workloads' sections of docs/benchmarks.md
   --out DIR        Where benchmarks.md and its charts go [default: docs/; with --quick, or --only
                    without --update, peers-report/ in the target directory]
+  --baseline FILE  Instead, compare CPU per claim in loopback and zone with another build of this
+                   program, in 20 turns or --rounds, and print the result
   --quick          Use small sizes, as a smoke test
   --rounds N       Turns per system and client count [default: 5]
   --turn-ms N      Duration of a turn [default: 1500]
@@ -34,6 +36,8 @@ Measures raft-once beside etcd, hiqlite, mosaik and Redis on this machine.
 ETCD, REDIS and ONCE name the programs etcd, redis-server and once; the default is to search PATH.
 A missing system is skipped. benches/peers/README.md says how to install them.
 ";
+
+const BASELINE_ROUNDS: u32 = 20;
 
 const ROUNDS_OF: &[&str] = &[
     "loopback", "zone", "http", "expiring", "claims", "many", "opening", "reads",
@@ -60,6 +64,7 @@ pub struct Options {
     pub sizes: BTreeMap<String, Vec<u32>>,
     pub only: Vec<String>,
     pub out: Option<PathBuf>,
+    pub baseline: Option<PathBuf>,
     pub help: bool,
 }
 
@@ -74,6 +79,7 @@ impl Options {
                 "--update" => options.update = true,
                 "--only" => options.only = value()?.split(',').map(String::from).collect(),
                 "--out" => options.out = Some(value()?.into()),
+                "--baseline" => options.baseline = Some(std::path::absolute(value()?)?),
                 "--help" | "-h" => options.help = true,
                 _ if SIZES.iter().any(|(name, _)| name == arg) => {
                     options.sizes.insert(arg.clone(), numbers(arg, value()?)?);
@@ -96,7 +102,25 @@ impl Options {
             !options.sizes.contains_key("--minutes") || options.runs("steady"),
             "--minutes needs --only steady"
         );
+        if options.baseline.is_some() {
+            let sizes = &mut options.sizes;
+            sizes
+                .entry("--rounds".into())
+                .or_insert(vec![BASELINE_ROUNDS]);
+            let has_other_options =
+                sizes.len() > 1 || options.quick || options.update || options.out.is_some();
+            ensure!(
+                !has_other_options && options.only.len() <= options.baseline_workloads().count(),
+                "--baseline takes only --rounds, and --only with loopback or zone"
+            );
+        }
         Ok(options)
+    }
+
+    pub fn baseline_workloads(&self) -> impl Iterator<Item = &'static str> {
+        ["loopback", "zone"]
+            .into_iter()
+            .filter(|name| self.runs(name))
     }
 
     pub fn runs(&self, workload: &str) -> bool {
@@ -221,6 +245,8 @@ mod tests {
             "--sizes 7,5",
             "--minutes 5",
             "--update --quick",
+            "--baseline old --only http",
+            "--baseline old --turn-ms 5",
         ] {
             assert!(parse(wrong).is_err(), "{wrong}");
         }

@@ -4,7 +4,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
-use raft_once::Network;
+use raft_once::{Network, NetworkError, Ticket};
 
 use crate::driven;
 use crate::load::{self, Load};
@@ -17,22 +17,37 @@ use crate::surge;
 /// The hidden word that makes this program a voter.
 pub const WORD: &str = "raft-once-voter";
 
+/// The hidden word that makes this program an observer, which serves the same requests.
+pub const OBSERVER_WORD: &str = "raft-once-observer";
+
 /// `args`: the voter's name, its folder, and the addresses of all voters.
 pub async fn run(args: &[String]) -> Result<()> {
     let [name, folder, addresses @ ..] = args else {
         bail!("a voter needs its name, its folder and the addresses");
     };
     ensure!(addresses.len() == VOTERS.len(), "an address for each voter");
-    let mut requests = driven::requests();
     let voters = VOTERS.iter().zip(addresses);
     let network = Network::builder("peers")
         .voters(voters.map(|(name, addr)| (*name, addr.clone())))
         .name(name)
         .secret("a secret of this benchmark")
         .data_dir(folder)
-        .start()
-        .await;
-    let mut voter = match network {
+        .start();
+    serve(network).await
+}
+
+/// `args`: the ticket.
+pub async fn run_observer(args: &[String]) -> Result<()> {
+    let ticket: Ticket = args
+        .first()
+        .context("an observer needs a ticket")?
+        .parse()?;
+    serve(Network::join(ticket)).await
+}
+
+async fn serve(network: impl Future<Output = Result<Network, NetworkError>>) -> Result<()> {
+    let mut requests = driven::requests();
+    let mut voter = match network.await {
         Ok(network) => {
             driven::say(&Ok(network.ticket().to_string()));
             Voter {
@@ -68,6 +83,15 @@ impl Voter {
             ["claim", store, ref load @ ..] => {
                 let samples = claim(&self.network, store.parse()?, Load::from_words(load)?).await?;
                 Ok(samples.to_line())
+            }
+            ["offer", per_second, ref load @ ..] => {
+                let network = self.network.clone();
+                let claim = move |cell| {
+                    let network = network.clone();
+                    async move { ours::claim(&network, cell, value(VALUE_BYTES)).await }
+                };
+                let samples = load::offer(Load::from_words(load)?, per_second.parse()?, claim);
+                Ok(samples.await?.to_line())
             }
             ["surge", kind, first, count] => {
                 surge::run(&self.network, kind, first.parse()?, count.parse()?).await

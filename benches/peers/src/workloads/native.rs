@@ -13,8 +13,8 @@ use crate::systems::etcd::Etcd;
 use crate::systems::raft_once::{Client, RaftOnce};
 
 const CLIENTS: [u64; 3] = [1, 64, 256];
-const ZONE_ROUND_TRIP: Duration = Duration::from_millis(1);
-const ZONE_FSYNC: Duration = Duration::from_millis(2);
+pub const ZONE_ROUND_TRIP: Duration = Duration::from_millis(1);
+pub const ZONE_FSYNC: Duration = Duration::from_millis(2);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Target {
