@@ -29,7 +29,7 @@ pub mod expiring {
     use crate::id::{GroupId, StoreId};
     use crate::node::Network;
     use crate::once::expiring::ExpiringSlots;
-    use crate::once::{ClaimError, OnceConfig, Pending, SlotOwner, SlotWriter};
+    use crate::once::{ClaimError, OnceConfig, Pending, SlotMap, SlotWriter};
     use crate::subscription::Subscription;
 
     /// One key of an expiring map, with encoded values and client-chosen proposal IDs.
@@ -85,22 +85,19 @@ pub mod expiring {
             // A bound `Pending` sends its proposal instead of encoding its value.
             let mut pending = Pending::from(());
             let Ok(_) = pending.bind_to(&self.key(), |()| Ok::<_, Infallible>(proposal));
-            let slots = ExpiringSlots::new(self.map.clone(), ttl);
+            let store_id = self.store_id.clone();
+            let map = SlotMap::open(self.map.network(), store_id, self.type_name, Some(ttl));
             let config = OnceConfig::new();
             let writer = SlotWriter {
                 subscription: &self.map,
                 slot: self.slot.clone(),
                 config: &config,
-                owner: SlotOwner::Map {
-                    store_id: &self.store_id,
-                    type_name: self.type_name,
-                    expiring: Some(&slots),
-                },
+                map: Some(&map),
             };
             Ok(writer.submit(pending).await?.record)
         }
 
-        fn key(&self) -> WatchKey {
+        pub fn key(&self) -> WatchKey {
             WatchKey::new(self.map.group(), self.slot.clone())
         }
 

@@ -10,11 +10,9 @@
 //!
 //! | You want | Use |
 //! |---|---|
-//! | one value that all replicas agree on | [`Once::get_or_init`] |
-//! | a value that one replica creates, while the others wait | [`Once::get_or_init_exclusive`] |
-//! | to know who was first | [`Once::claim`] |
+//! | one value that all replicas agree on | [`Once`], with one of the [calls below](#choosing-a-call) |
 //! | a permanent owner for each of many keys | [`OnceMap`] |
-//! | idempotency keys, or other entries with a TTL | [`OnceMap::expiring`] |
+//! | idempotency keys, or other entries with a TTL | [`OnceMap::expiring`], with [`try_reserve`](OnceMap::try_reserve) |
 //! | an action that one process runs, while the others wait | [`task`] |
 //! | leader election, with the leader's address | [`Leases::lead`](lease::Leases::lead) |
 //! | a distributed lock, or a share of the work | [`lease`] |
@@ -22,6 +20,17 @@
 //! | to wait for a value | [`Once::wait`] |
 //! | to join a cluster from another process | [`Network::join`] with a [`Ticket`] |
 //! | to test your service under crashes and partitions | `testing::Cluster`, with the feature `testing` |
+//!
+//! # Choosing a call
+//!
+//! Cells and maps have four ways to decide a value:
+//!
+//! | Call | Use it if | Who computes a value |
+//! |---|---|---|
+//! | [`get_or_init_exclusive`](Once::get_or_init_exclusive) | you want tokio's `get_or_init` across machines | one caller at a time, while the others wait |
+//! | [`reserve`](Once::reserve), [`try_reserve`](Once::try_reserve) | you also need your own error type, a bounded wait, an "in progress" response or a fencing token | one caller at a time |
+//! | [`get_or_init`](Once::get_or_init) | the value is cheap and has no side effects | possibly one caller on every node |
+//! | [`claim`](Once::claim) | you have the value, and need to know whether it was first | every caller |
 //!
 //! # Getting started
 //!
@@ -373,6 +382,7 @@ pub use node::{
     UpgradeStatus, VoterHealth, VoterStatus,
 };
 pub use once::{
-    Claim, ClaimError, DecidedCell, DecidedCells, Decision, Error, ExclusiveError, InitError,
-    Observed, Once, OnceConfig, OnceReader, OnceWriter, Pending, READER, ReadError, WRITER, When,
+    Claim, ClaimError, CommitError, DecidedCell, DecidedCells, Decision, Error, ExclusiveError,
+    InitError, Observed, Once, OnceConfig, OnceReader, OnceWriter, Pending, READER, ReadError,
+    Reservation, Reserve, ReserveError, WRITER, When,
 };

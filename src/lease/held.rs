@@ -112,7 +112,12 @@ impl Drop for Lease {
         let state = state.clone();
         let step = self.release_step();
         let network = state.subscription.network().clone();
-        network.spawn_graceful(async move { state.propose_with_retry(step).await });
+        // Such a lease may be dropped only when the drain has timed out, and nothing else frees it.
+        let handover = state.outlasts_drain.then(|| network.delay_stop());
+        network.spawn_graceful(async move {
+            state.propose_with_retry(step).await;
+            drop(handover);
+        });
     }
 }
 

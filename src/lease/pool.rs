@@ -1,4 +1,4 @@
-//! The leases of a node's exclusive initializers, which share sessions and are released together.
+//! The leases of a node's reservations, which share sessions and are released together.
 //!
 //! Once a slot is decided, no caller needs its lease: waiters wake at the decision. The holder
 //! therefore only marks the lease as finished, and one `End` frees all those of a session. An
@@ -56,6 +56,11 @@ impl LeasePool {
         on_wait: impl Fn(),
     ) -> Result<Lease, LeaseError> {
         acquire::acquire(&self.0, name, priority, on_wait).await
+    }
+
+    /// Acquires the lease if it is free.
+    pub(crate) async fn try_acquire(&self, name: &str) -> Result<Option<Lease>, LeaseError> {
+        Ok(acquire::try_acquire(&self.0, name).await?.break_value())
     }
 
     /// Releases a lease within [`RELEASE_DELAY`].

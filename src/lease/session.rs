@@ -50,7 +50,7 @@ pub(super) struct SessionState {
     pub(super) id: SessionId,
     pub(super) subscription: Arc<Subscription>,
     pub(super) ttl: Duration,
-    outlasts_drain: bool,
+    pub(super) outlasts_drain: bool,
     /// When the session's leases stop being valid. `None` until it has acquired one.
     deadline: Mutex<Option<Instant>>,
     /// How many acquisitions the leader has confirmed.

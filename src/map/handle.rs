@@ -14,14 +14,13 @@ use serde::de::DeserializeOwned;
 use crate::codec::DecodeError;
 use crate::engine::client::CountResponse;
 use crate::engine::client::Priority;
-use crate::engine::protocol::{AsOf, KeyState, StateQuery};
-use crate::engine::state_machine::{Record, SlotKey, WatchKey};
+use crate::engine::protocol::{AsOf, StateQuery};
+use crate::engine::state_machine::{Record, SlotKey};
 use crate::id::{GroupId, StoreId, Version};
 use crate::node::Network;
-use crate::once::expiring::ExpiringSlots;
 use crate::once::{
     BoxError, Claim, ClaimError, Error, ExclusiveError, InitError, OnceConfig, Pending, READER,
-    ReadError, SlotOwner, SlotWriter, WRITER, When, exclusive, init,
+    ReadError, Reserve, ReserveError, SlotMap, SlotWriter, WRITER, When, exclusive, init, reserve,
 };
 use crate::subscription::Subscription;
 
@@ -101,12 +100,9 @@ pub struct OnceMap<K, V, const IS_WRITER: bool = WRITER> {
 
 /// The state that all clones of a handle share.
 struct SharedMap {
-    subscription: Arc<Subscription>,
+    map: Arc<SlotMap>,
     when: When,
     config: OnceConfig,
-    store_id: StoreId,
-    /// Set if the entries expire.
-    expiring: Option<ExpiringSlots>,
 }
 
 /// Opening a map for writing. These constructors return immediately while the node connects in the
@@ -160,7 +156,8 @@ where
     /// gone, and its key can be claimed again with a greater version.
     ///
     /// Use it for idempotency keys: concurrent duplicates of a request wait for the first one's
-    /// response, and later ones get that response until it expires.
+    /// response, and later ones get that response until it expires. To reject a concurrent duplicate
+    /// instead, use [`try_reserve`](Self::try_reserve).
     ///
     /// ```
     /// use std::time::Duration;
@@ -266,20 +263,10 @@ where
         config: OnceConfig,
         ttl: Option<Duration>,
     ) -> Self {
-        let type_name = config.type_name_of::<(K, V)>();
-        let group = match ttl {
-            None => GroupId::of_map(&store_id, type_name),
-            Some(_) => GroupId::of_expiring_map(&store_id, type_name),
-        };
-        let subscription = Arc::new(Subscription::new(network, WatchKey::for_group(group)));
+        let map = SlotMap::open(network, store_id, config.type_name_of::<(K, V)>(), ttl);
+        let when = When::new(map.subscription.view().clone(), map.subscription.clone());
         Self {
-            shared: Arc::new(SharedMap {
-                when: When::new(subscription.view().clone(), subscription.clone()),
-                expiring: ttl.map(|ttl| ExpiringSlots::new(subscription.clone(), ttl)),
-                subscription,
-                config,
-                store_id,
-            }),
+            shared: Arc::new(SharedMap { map, when, config }),
             types: PhantomData,
         }
     }
@@ -304,8 +291,8 @@ impl<K, V, const IS_WRITER: bool> OnceMap<K, V, IS_WRITER> {
         self.subscription().group()
     }
 
-    fn subscription(&self) -> &Subscription {
-        &self.shared.subscription
+    fn subscription(&self) -> &Arc<Subscription> {
+        &self.shared.map.subscription
     }
 }
 
@@ -324,7 +311,7 @@ where
     /// [`ReadError::Decode`] if the value is not a `V`, [`ReadError::Key`] if the key is too long,
     /// and [`ReadError::NetworkDown`] after shutdown.
     pub async fn get(&self, key: &K) -> Result<Option<V>, ReadError> {
-        let record = self.read_record(key, self.monotonic()).await?;
+        let record = self.read_record(key, self.shared.map.monotonic()).await?;
         record.as_deref().map(read_value).transpose()
     }
 
@@ -353,34 +340,15 @@ where
     ///
     /// Fails like [`get`](Self::get), but never with [`ReadError::Decode`].
     pub async fn contains_key(&self, key: &K) -> Result<bool, ReadError> {
-        Ok(self.read_record(key, self.monotonic()).await?.is_some())
-    }
-
-    /// Returns the consistency level for monotonic reads: no older than what this node has seen.
-    fn monotonic(&self) -> AsOf {
-        AsOf::AtLeast(self.subscription().view().cached_version())
+        Ok(self
+            .read_record(key, self.shared.map.monotonic())
+            .await?
+            .is_some())
     }
 
     async fn read_record(&self, key: &K, as_of: AsOf) -> Result<Option<Arc<Record>>, ReadError> {
         let slot = encode_key(key).map_err(ReadError::Key)?;
-        let record = match &self.shared.expiring {
-            Some(expiring) => expiring.read(slot, as_of).await?,
-            None => {
-                let query = StateQuery::Key(WatchKey::new(self.group_id(), slot));
-                let state: KeyState = self.subscription().read(as_of, query).await?;
-                self.subscription().observe_version(state.version, None);
-                state.record
-            }
-        };
-        self.check_kind_if_unused();
-        Ok(record)
-    }
-
-    /// Warns if this map has never been written because its ID belongs to the other kind of map.
-    fn check_kind_if_unused(&self) {
-        if self.version() == Version::ZERO {
-            self.subscription().check_map_kind(&self.shared.store_id);
-        }
+        Ok(self.shared.map.read(slot, as_of).await?)
     }
 
     /// Returns the number of decided slots, which may be stale.
@@ -391,7 +359,7 @@ where
     pub async fn len(&self) -> Result<u64, ReadError> {
         let query = StateQuery::Count(self.group_id());
         let CountResponse(count) = self.subscription().read_monotonic(query).await?;
-        self.check_kind_if_unused();
+        self.shared.map.check_kind_if_unused();
         Ok(count)
     }
 
@@ -412,8 +380,11 @@ where
     /// [`ReadError::Decode`], [`ReadError::Key`], [`ReadError::NetworkDown`]. Never
     /// [`ReadError::Offline`].
     pub async fn wait(&self, key: &K) -> Result<V, ReadError> {
-        let subscription = self.subscribe(encode_key(key).map_err(ReadError::Key)?);
-        let record = match &self.shared.expiring {
+        let subscription = self
+            .shared
+            .map
+            .subscribe(encode_key(key).map_err(ReadError::Key)?);
+        let record = match &self.shared.map.expiring {
             Some(expiring) => expiring.wait(&subscription).await?,
             None => {
                 let decided = subscription.view().wait_for_record();
@@ -421,11 +392,6 @@ where
             }
         };
         self.observe_and_decode(&record).map_err(ReadError::Decode)
-    }
-
-    fn subscribe(&self, slot: SlotKey) -> Arc<Subscription> {
-        let watch_key = WatchKey::new(self.group_id(), slot);
-        Arc::new(Subscription::new(self.subscription().network(), watch_key))
     }
 
     /// Decodes a record from a slot's own subscription, and advances the map's version so that
@@ -466,7 +432,7 @@ where
     /// # }
     /// ```
     pub fn range(&self, range: impl RangeBounds<K>) -> Entries<K, V> {
-        Entries::new(self.shared.subscription.clone(), encode_range(range))
+        Entries::new(self.subscription().clone(), encode_range(range))
     }
 
     /// Returns a stream of the slots whose keys are in `range`, in commit order: first the existing
@@ -478,11 +444,7 @@ where
     /// Resumes [`changes`](Self::changes) after `version`. Pass the
     /// [`version`](crate::Change::version) of the last [`Change`](crate::Change) that you handled.
     pub fn changes_since(&self, version: Version, range: impl RangeBounds<K>) -> Changes<K, V> {
-        Changes::new(
-            self.shared.subscription.clone(),
-            version,
-            encode_range(range),
-        )
+        Changes::new(self.subscription().clone(), version, encode_range(range))
     }
 }
 
@@ -507,7 +469,7 @@ where
         let pending = value.into();
         match encode_key(&key) {
             Ok(slot) => {
-                self.slot_writer(&self.shared.subscription, slot)
+                self.slot_writer(self.subscription(), slot)
                     .claim(pending, decode)
                     .await
             }
@@ -519,7 +481,7 @@ where
     pub async fn write(&self, key: K, value: V) -> Result<Version, Error<V>> {
         match encode_key(&key) {
             Ok(slot) => {
-                self.slot_writer(&self.shared.subscription, slot)
+                self.slot_writer(self.subscription(), slot)
                     .write(value)
                     .await
             }
@@ -556,18 +518,19 @@ where
         let invalid_key = |error| InitError::Claim(ClaimError::Decode(DecodeError::of_key(&error)));
         let slot = encode_key(&key).map_err(invalid_key)?;
         // A decided slot needs neither the lock nor a quorum.
-        let (stored, priority) = self.first_read(self.get(&key)).await;
-        if let Some(value) = stored.map_err(InitError::from_read_error)? {
-            return Ok(value);
+        let first_read = (self.shared.map).first_read(slot.clone(), Priority::of_waiting_call());
+        let (stored, priority) = first_read.await;
+        if let Some(record) = stored.map_err(|error| InitError::from_read_error(error.into()))? {
+            return read_value(&record).map_err(InitError::from_read_error);
         }
         // Do not run an initializer whose value the cluster could not store.
-        if let Some(expiring) = &self.shared.expiring {
+        if let Some(expiring) = &self.shared.map.expiring {
             let is_supported = expiring.is_supported(self.subscription().deadline()).await;
             if !is_supported.map_err(|error| InitError::from_read_error(error.into()))? {
                 return Err(InitError::Claim(ClaimError::Unreached));
             }
         }
-        let subscription = self.subscribe(slot.clone());
+        let subscription = self.shared.map.subscribe(slot.clone());
         let record =
             init::get_or_init(self.slot_writer(&subscription, slot), priority, init).await?;
         // The winner also returns the decoded value, because serde may skip fields.
@@ -606,35 +569,48 @@ where
         Fut: Future<Output = Result<V, E>>,
     {
         let slot = encode_key(&key).map_err(ExclusiveError::Key)?;
-        // One read is cheaper than a subscription. If it fails, the slow path below reports the
-        // error.
-        let read = self.read_record(&key, self.monotonic());
-        let (stored, priority) = self.first_read(read).await;
-        if let Ok(Some(record)) = stored {
-            return decode(&record).map_err(ExclusiveError::Decode);
-        }
-        let subscription = self.subscribe(slot.clone());
-        let record =
-            exclusive::get_or_init(self.slot_writer(&subscription, slot), priority, init).await?;
-        self.observe_and_decode(&record)
-            .map_err(ExclusiveError::Decode)
+        let writer = self.slot_writer(self.subscription(), slot);
+        let record = exclusive::get_or_init(writer, init).await?;
+        decode(&record).map_err(ExclusiveError::Decode)
     }
 
-    /// Runs the stale read that precedes an initialization. Also returns the priority of the call's
-    /// next request, because a call waits for admission as new work only once.
-    async fn first_read<R>(
-        &self,
-        read: impl Future<Output = Result<R, ReadError>>,
-    ) -> (Result<R, ReadError>, Priority) {
-        let priority = Priority::of_waiting_call();
-        // A voter's read needs no admission, so it returns a decided slot under any load.
-        if self.subscription().network().client().is_voter() {
-            return (read.await, priority);
-        }
-        match priority.scope(read).await {
-            Ok(output) => (Ok(output), Priority::Begun),
-            Err(error) => (Err(error), priority),
-        }
+    /// Returns the value of a slot, or a [`Reservation`](crate::Reservation) with which this caller
+    /// alone computes it: see [`Once::reserve`](crate::Once::reserve). Waits while another caller
+    /// holds the key, and while there is no quorum.
+    ///
+    /// A voter finds a decided slot on its own disk. An observer needs a voter, but no quorum.
+    pub async fn reserve(&self, key: K) -> Result<Reserve<V>, ReserveError> {
+        let slot = encode_key(&key).map_err(ReserveError::Key)?;
+        Reserve::decode(reserve::reserve(self.slot_writer(self.subscription(), slot)).await?)
+    }
+
+    /// Works like [`reserve`](Self::reserve), but returns `None` while another caller holds the key,
+    /// and [`ReserveError::Offline`] if no quorum responds within the write timeout.
+    ///
+    /// ```
+    /// use std::time::Duration;
+    /// use raft_once::{Network, OnceMap, Reserve};
+    ///
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let network = Network::new("demo").await?;
+    /// let day = Duration::from_secs(24 * 3600);
+    /// let receipts = OnceMap::<u64, String>::expiring(&network, "receipts", day);
+    ///
+    /// let Some(Reserve::Granted(reservation)) = receipts.try_reserve(7).await? else {
+    ///     unreachable!("the key is new");
+    /// };
+    /// assert!(receipts.try_reserve(7).await?.is_none()); // a service responds with 409
+    /// reservation.commit("paid".into()).await?;
+    /// assert!(matches!(receipts.try_reserve(7).await?, Some(Reserve::Decided(_))));
+    /// # network.shutdown().await;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub async fn try_reserve(&self, key: K) -> Result<Option<Reserve<V>>, ReserveError> {
+        let slot = encode_key(&key).map_err(ReserveError::Key)?;
+        let reserved = reserve::try_reserve(self.slot_writer(self.subscription(), slot)).await?;
+        reserved.map(Reserve::decode).transpose()
     }
 
     fn slot_writer<'a>(
@@ -642,16 +618,11 @@ where
         subscription: &'a Arc<Subscription>,
         slot: SlotKey,
     ) -> SlotWriter<'a> {
-        let config = &self.shared.config;
         SlotWriter {
             subscription,
             slot,
-            config,
-            owner: SlotOwner::Map {
-                store_id: &self.shared.store_id,
-                type_name: config.type_name_of::<(K, V)>(),
-                expiring: self.shared.expiring.as_ref(),
-            },
+            config: &self.shared.config,
+            map: Some(&self.shared.map),
         }
     }
 }

@@ -12,7 +12,7 @@ use crate::id::{GroupId, StoreId};
 use crate::node::Network;
 
 use super::config::OnceConfig;
-use super::slot::{SlotOwner, SlotWriter, catch_up};
+use super::slot::{SlotWriter, catch_up};
 use super::when::When;
 use crate::subscription::Subscription;
 
@@ -58,7 +58,7 @@ impl<T> Cell<T> {
             subscription: &self.subscription,
             slot: SlotKey::new(),
             config: &self.config,
-            owner: SlotOwner::Cell,
+            map: None,
         }
     }
 

@@ -5,12 +5,14 @@ use std::fmt;
 use crate::codec::{DecodeError, EncodeError};
 
 use super::claim::Pending;
-use crate::engine::client::{RequestError, impl_from_request_error};
+use crate::engine::client::impl_from_request_error;
 use crate::engine::peer::Denied;
+use crate::lease::LeaseError;
 
 pub(crate) type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
-const NETWORK_DOWN: &str = "the network was shut down; start a new one and open the cell there";
+pub(super) const NETWORK_DOWN: &str =
+    "the network was shut down; start a new one and open the cell there";
 
 /// Error returned by [`write`](crate::Once::write).
 ///
@@ -126,7 +128,7 @@ pub enum ExclusiveError<T> {
     /// or their feature level is too low for an expiring map. Retrying does not help.
     #[error("the voters reject this node: {0}")]
     Refused(String),
-    /// The cluster is running 20,000 exclusive initializers, or 100,000 calls wait for admission on
+    /// The cluster has 20,000 exclusive initializers and reservations, or 100,000 calls wait for admission on
     /// this node: see [`NetworkStatus::overload`](crate::NetworkStatus::overload). The initializer
     /// did not run.
     #[error(
@@ -140,18 +142,6 @@ pub enum ExclusiveError<T> {
     NetworkDown,
 }
 
-#[doc(hidden)]
-impl<T> From<RequestError> for ExclusiveError<T> {
-    fn from(error: RequestError) -> Self {
-        match error {
-            RequestError::Denied(denied) => Self::Denied(denied),
-            RequestError::NetworkDown => Self::NetworkDown,
-            RequestError::Offline => Self::Interrupted,
-            RequestError::Overloaded => Self::Full,
-        }
-    }
-}
-
 /// Prints the message and its causes, because `main` and `unwrap` show this form.
 impl<T> fmt::Debug for ExclusiveError<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -162,6 +152,55 @@ impl<T> fmt::Debug for ExclusiveError<T> {
         write!(f, ": {error}")?;
         let mut causes = std::iter::successors(error.source(), |cause| cause.source());
         causes.try_for_each(|cause| write!(f, ": {cause}"))
+    }
+}
+
+/// Error returned by [`reserve`](crate::Once::reserve) and
+/// [`try_reserve`](crate::Once::try_reserve). The caller holds nothing.
+#[derive(Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum ReserveError {
+    /// No quorum responded within the write timeout. `reserve` waits instead.
+    #[error(
+        "no majority of the voters responded in time, so nothing is reserved; try again \
+         (Network::status shows an outage or an overload)"
+    )]
+    Offline,
+    /// The key of a map is empty or too long.
+    #[error(transparent)]
+    Key(EncodeError),
+    /// The cell is decided, but its value cannot be decoded as a `T`.
+    #[error(transparent)]
+    Decode(DecodeError),
+    /// This node's ticket does not permit the write.
+    #[error(transparent)]
+    Denied(Denied),
+    /// Most voters reject this node, for example because of a wrong secret or a revoked ticket,
+    /// or their feature level is too low for an expiring map. Retrying does not help.
+    #[error("the voters reject this node: {0}")]
+    Refused(String),
+    /// The cluster has 20,000 reservations, or 100,000 calls wait for admission on this node: see
+    /// [`NetworkStatus::overload`](crate::NetworkStatus::overload).
+    #[error("the cluster has 20,000 reservations, or this node is overloaded; try again later")]
+    Full,
+    /// The node was shut down.
+    #[error("{}", NETWORK_DOWN)]
+    NetworkDown,
+}
+
+debug_is_display!(ReserveError);
+
+impl_from_request_error!(ReserveError, Full);
+
+impl ReserveError {
+    pub(super) fn of_lease(error: LeaseError) -> Self {
+        match error {
+            LeaseError::Offline => Self::Offline,
+            LeaseError::Full => Self::Full,
+            LeaseError::Denied(denied) => Self::Denied(denied),
+            LeaseError::NetworkDown => Self::NetworkDown,
+            LeaseError::Invalid(reason) => Self::Refused(reason),
+        }
     }
 }
 

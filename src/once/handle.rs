@@ -16,9 +16,12 @@ use super::cell::Cell;
 use super::claim::{Claim, Pending};
 use super::config::OnceConfig;
 use super::decision::Decision;
-use super::error::{BoxError, ClaimError, Error, ExclusiveError, InitError, ReadError};
+use super::error::{
+    BoxError, ClaimError, Error, ExclusiveError, InitError, ReadError, ReserveError,
+};
+use super::reservation::Reserve;
 use super::when::When;
-use super::{OnceReader, READER, WRITER, exclusive, init};
+use super::{OnceReader, READER, WRITER, exclusive, init, reserve};
 
 /// A write-once cell that is shared by all nodes of a cluster.
 ///
@@ -507,6 +510,7 @@ where
     ///
     /// `E` can be any `Error + Send + Sync`, `anyhow::Error`, `Box<dyn Error + Send + Sync>` or a
     /// string. It becomes the [`source`](std::error::Error::source) of [`ExclusiveError::Init`].
+    /// To keep any other error type, use [`reserve`](Self::reserve).
     pub async fn get_or_try_init_exclusive<E, F, Fut>(
         &self,
         init: F,
@@ -519,10 +523,66 @@ where
         if let Some(value) = self.cell.cached() {
             return Ok(value);
         }
-        let record =
-            exclusive::get_or_init(self.cell.writer(), Priority::of_waiting_call(), init).await?;
+        let record = exclusive::get_or_init(self.cell.writer(), init).await?;
         let value = self.cell.decode_once(&record);
         value.map_err(|error| ExclusiveError::Decode(error.clone()))
+    }
+
+    /// Returns the cell's value, or a [`Reservation`](crate::Reservation) with which this caller
+    /// alone computes it. Waits while another caller in the cluster holds the cell, and while there
+    /// is no quorum.
+    ///
+    /// [`get_or_init_exclusive`](Self::get_or_init_exclusive) does this around a closure, and the
+    /// two exclude each other. Use `reserve` to keep your own error type, to bound the wait without
+    /// cancelling the work, or to get a fencing token.
+    ///
+    /// ```
+    /// use raft_once::{Network, Once, Reserve};
+    ///
+    /// # async fn create_bucket() -> std::io::Result<String> { Ok("bucket-17".into()) }
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let network = Network::new("demo").await?;
+    /// let bucket = Once::<String>::writer(&network, "orders/bucket");
+    /// let name = match bucket.reserve().await? {
+    ///     Reserve::Decided(name) => name,
+    ///     // An error drops the reservation, and a waiting caller takes over.
+    ///     Reserve::Granted(reservation) => reservation.commit(create_bucket().await?).await?,
+    /// };
+    /// # assert_eq!(name, "bucket-17");
+    /// # network.shutdown().await;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// If this node knows the value, the call returns it without a message, even during an outage.
+    /// Reservations are not reentrant: a second call waits for the caller's own reservation too.
+    ///
+    /// # Errors
+    ///
+    /// See [`ReserveError`]. Never returns [`ReserveError::Offline`].
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe, so a timeout around it leaves nothing held.
+    pub async fn reserve(&self) -> Result<Reserve<T>, ReserveError> {
+        Reserve::decode(reserve::reserve(self.cell.writer()).await?)
+    }
+
+    /// Works like [`reserve`](Self::reserve), but returns `None` while another caller holds the
+    /// cell.
+    ///
+    /// # Errors
+    ///
+    /// Fails like `reserve`, and with [`ReserveError::Offline`] if no quorum responds within the
+    /// write timeout.
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe.
+    pub async fn try_reserve(&self) -> Result<Option<Reserve<T>>, ReserveError> {
+        let reserved = reserve::try_reserve(self.cell.writer()).await?;
+        reserved.map(Reserve::decode).transpose()
     }
 }
 

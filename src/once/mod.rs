@@ -5,7 +5,8 @@
 //! Cell (decoded value) <- View <- client
 //! ```
 //!
-//! Start reading at [`Once`]. Maps share [`SlotWriter`] and the initialization logic.
+//! Start reading at [`Once`]. Maps share [`SlotWriter`], initialization and reservations. A
+//! reservation is obtained in `reserve` and ends in `grant`; `exclusive` is built on it.
 
 mod cell;
 mod claim;
@@ -16,9 +17,13 @@ mod decision;
 mod error;
 pub(crate) mod exclusive;
 pub(crate) mod expiring;
+mod grant;
 mod handle;
 pub(crate) mod init;
+mod reservation;
+pub(crate) mod reserve;
 mod slot;
+mod slot_map;
 mod when;
 
 #[cfg(test)]
@@ -28,12 +33,14 @@ pub use claim::{Claim, Pending};
 pub use config::OnceConfig;
 pub use decided::{DecidedCell, DecidedCells};
 pub use decision::Decision;
-pub use error::{ClaimError, Error, ExclusiveError, InitError, ReadError};
+pub use error::{ClaimError, Error, ExclusiveError, InitError, ReadError, ReserveError};
 pub use handle::Once;
+pub use reservation::{CommitError, Reservation, Reserve};
 pub use when::{Observed, When};
 
 pub(crate) use error::BoxError;
-pub(crate) use slot::{SlotOwner, SlotWriter};
+pub(crate) use slot::SlotWriter;
+pub(crate) use slot_map::SlotMap;
 
 /// Selects a read-write [`Once`].
 pub const WRITER: bool = true;

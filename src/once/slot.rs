@@ -12,13 +12,14 @@ use crate::codec::{DecodeError, EncodeError};
 use crate::engine::client::{RequestError, TypeCheck};
 use crate::engine::protocol::{AsOf, KeyState, StateQuery};
 use crate::engine::state_machine::{CellName, Op, Proposal, Record, Reply, SlotKey, WatchKey};
-use crate::id::{StoreId, Version};
+use crate::id::Version;
 
 use super::claim::{Claim, Pending};
 use super::commit::commit_until;
 use super::config::OnceConfig;
 use super::error::{ClaimError, Error};
 use super::expiring::ExpiringSlots;
+use super::slot_map::SlotMap;
 use crate::subscription::Subscription;
 
 /// Writes to one slot through a subscription to that slot or to its map.
@@ -26,20 +27,55 @@ pub(crate) struct SlotWriter<'a> {
     pub(crate) subscription: &'a Arc<Subscription>,
     pub(crate) slot: SlotKey,
     pub(crate) config: &'a OnceConfig,
-    pub(crate) owner: SlotOwner<'a>,
+    /// The map that the slot belongs to, or `None` for a cell, whose name is in its view.
+    pub(crate) map: Option<&'a Arc<SlotMap>>,
 }
 
-/// The cell or map that a slot belongs to.
-#[derive(Clone, Copy)]
-pub(crate) enum SlotOwner<'a> {
-    /// A cell, whose name is in its view.
-    Cell,
-    Map {
-        store_id: &'a StoreId,
-        type_name: &'a str,
-        /// Set if the map's entries expire.
-        expiring: Option<&'a ExpiringSlots>,
-    },
+/// What a [`SlotWriter`] borrows, for work that outlives the call on a handle.
+pub(super) struct OwnedSlot {
+    /// The subscription to the slot itself rather than to its map.
+    pub(super) subscription: Arc<Subscription>,
+    config: OnceConfig,
+    map: Option<Arc<SlotMap>>,
+}
+
+impl OwnedSlot {
+    pub(super) fn subscribe(writer: SlotWriter<'_>) -> Self {
+        Self {
+            subscription: match writer.map {
+                Some(map) => map.subscribe(writer.slot),
+                None => writer.subscription.clone(),
+            },
+            config: writer.config.clone(),
+            map: writer.map.cloned(),
+        }
+    }
+
+    pub(super) fn writer(&self) -> SlotWriter<'_> {
+        SlotWriter {
+            subscription: &self.subscription,
+            slot: self.subscription.view().key.slot.clone(),
+            config: &self.config,
+            map: self.map.as_ref(),
+        }
+    }
+
+    pub(super) fn expiring(&self) -> Option<&ExpiringSlots> {
+        self.map.as_ref()?.expiring.as_ref()
+    }
+
+    /// Advances the map's version, so that later reads include `record`, and returns that.
+    pub(super) fn observe(&self, record: &Arc<Record>) -> Arc<Record> {
+        if let Some(map) = &self.map {
+            map.subscription.observe_version(record.version, None);
+        }
+        record.clone()
+    }
+
+    /// Returns the slot's decision if this node's view has it.
+    pub(super) fn cached_decision(&self) -> Option<Arc<Record>> {
+        Some(self.observe(self.subscription.view().record()?))
+    }
 }
 
 /// The outcome of a proposal.
@@ -176,23 +212,14 @@ impl SlotWriter<'_> {
         if record.is_none_or(|record| record.version != version) {
             return;
         }
-        match (self.owner, &self.subscription.view().name) {
-            (SlotOwner::Cell, None) => {}
-            (SlotOwner::Cell, Some(name)) => {
-                self.check_type(|| TypeCheck::Cell(name.clone(), version));
-            }
-            (
-                SlotOwner::Map {
-                    store_id,
-                    type_name,
-                    ..
-                },
-                _,
-            ) => {
+        match (self.map, &self.subscription.view().name) {
+            (None, None) => {}
+            (None, Some(name)) => self.check_type(|| TypeCheck::Cell(name.clone(), version)),
+            (Some(map), _) => {
                 let kind = self.subscription.group().kind();
-                let proposal = || self.subscription.proposal(type_name.into());
-                self.check_type(|| TypeCheck::Map(store_id.clone(), kind, proposal()));
-                self.subscription.check_map_kind(store_id);
+                let proposal = || self.subscription.proposal(map.type_name.clone().into());
+                self.check_type(|| TypeCheck::Map(map.store_id.clone(), kind, proposal()));
+                self.subscription.check_map_kind(&map.store_id);
             }
         }
     }
@@ -206,10 +233,7 @@ impl SlotWriter<'_> {
     }
 
     pub(super) fn expiring(&self) -> Option<&ExpiringSlots> {
-        match self.owner {
-            SlotOwner::Cell => None,
-            SlotOwner::Map { expiring, .. } => expiring,
-        }
+        self.map?.expiring.as_ref()
     }
 
     /// Returns the slot's decision, or `None` if there is none as of `as_of`. The subscription must

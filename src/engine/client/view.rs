@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Once, OnceLock, Weak};
+use std::sync::{Arc, LazyLock, Once, OnceLock, Weak};
 
 use tokio::sync::{Mutex, Notify, watch};
 use tokio_util::sync::CancellationToken;
@@ -54,10 +54,11 @@ pub struct View {
     /// Set if this node's ticket does not permit watching the key, in which case no update ever
     /// arrives.
     pub(crate) denied: Option<Denied>,
-    /// Held by the one caller on this node that may run an initializer for this slot.
-    pub(crate) initializing: Mutex<()>,
-    /// Held by the one caller on this node that competes for the lease of an exclusive initializer.
-    pub(crate) contending: Mutex<()>,
+    /// Held by the one caller on this node that may run an initializer for this slot. It is
+    /// allocated on first use, which most views never see.
+    pub(crate) initializing: LazyLock<Arc<Mutex<()>>>,
+    /// Held by the one caller on this node that competes for the lease of a reservation.
+    pub(crate) contending: LazyLock<Arc<Mutex<()>>>,
 }
 
 impl View {
@@ -80,8 +81,8 @@ impl View {
             other_types: OnceLock::new(),
             is_awaited: AtomicBool::new(false),
             denied,
-            initializing: Mutex::new(()),
-            contending: Mutex::new(()),
+            initializing: LazyLock::default(),
+            contending: LazyLock::default(),
         })
     }
 

@@ -25,6 +25,7 @@ mod partitions;
 mod quiet;
 mod redeployment;
 mod remote_release;
+mod reservations;
 mod task_lists;
 mod tasks;
 mod test_kit;

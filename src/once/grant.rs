@@ -1,0 +1,123 @@
+//! What the holder of a reservation owns, and the commit that ends it.
+//!
+//! Invariant: the lease is released only after the value is committed, so the next holder finds it.
+//!
+//! A graceful shutdown does not end this lease, because the end could overtake the value. The
+//! holder gets the same second as a task's action; one more is left to commit its value, or to
+//! release the lease. If even that fails, the lease expires.
+
+use std::sync::Arc;
+
+use tokio::sync::{OwnedMutexGuard, oneshot};
+use tokio_util::task::task_tracker::TaskTrackerToken;
+
+use super::slot::{self, OwnedSlot, SlotWriter};
+use crate::engine::client::{Backoff, Priority, RequestError};
+use crate::engine::state_machine::{Op, Proposal, Record};
+use crate::lease::Lease;
+use crate::lease::pool::{LeasePool, RELEASE_DELAY};
+
+/// The locks that make one caller the holder of a slot: the lease, and two on this node.
+pub(super) struct Locks {
+    pub(super) lease: Lease,
+    pub(super) local: [OwnedMutexGuard<()>; 2],
+}
+
+pub(crate) struct Grant {
+    // Field order matters: the lease's release must have begun before a shutdown may proceed.
+    pub(super) locks: Locks,
+    pub(super) handover: TaskTrackerToken,
+    pub(super) pool: LeasePool,
+    pub(super) slot: OwnedSlot,
+}
+
+/// Why a commit has stopped before the slot was decided.
+pub(super) enum Uncommitted {
+    Refused(String),
+    NetworkDown,
+}
+
+impl Grant {
+    /// Waits until the lease is lost, or a graceful shutdown stops waiting for the holder.
+    pub(super) async fn lost(&self) {
+        tokio::select! {
+            biased;
+            () = self.locks.lease.lost() => {}
+            () = self.slot.subscription.network().drain_timed_out().cancelled() => {}
+        }
+    }
+
+    /// Starts to commit `proposal`, and returns a future of the slot's decision. The holder's work
+    /// has had its effects, so dropping the future does not stop the commit.
+    pub(super) fn commit(
+        self,
+        proposal: Proposal,
+    ) -> impl Future<Output = Result<Arc<Record>, Uncommitted>> + Send + use<> {
+        let (tx, rx) = oneshot::channel();
+        let subscription = self.slot.subscription.clone();
+        let network = subscription.network();
+        network.spawn_graceful(self.commit_and_release(proposal, tx));
+        async move {
+            let committed = rx.await.unwrap_or(Err(Uncommitted::NetworkDown));
+            committed.or_else(|error| subscription.view().record().cloned().ok_or(error))
+        }
+    }
+
+    async fn commit_and_release(
+        self,
+        proposal: Proposal,
+        tx: oneshot::Sender<Result<Arc<Record>, Uncommitted>>,
+    ) {
+        let writer = self.slot.writer();
+        let committed = Priority::Begun.scope(commit(&writer, proposal)).await;
+        if let Ok(record) = &committed {
+            self.slot.observe(record);
+            writer.after_decision(Some(record), record.version);
+        }
+        // An entry that expires sooner would be blocked by its own lease.
+        let outlasts_lease = (self.slot.expiring()).is_none_or(|it| it.ttl() >= RELEASE_DELAY);
+        let Locks { lease, local } = self.locks;
+        if committed.is_ok() && outlasts_lease {
+            self.pool.finish(lease);
+        } else {
+            drop(lease);
+        }
+        drop(local);
+        let _ = tx.send(committed);
+        drop(self.handover);
+    }
+}
+
+/// Proposes until the slot is decided. This continues after the lease has expired, because the value
+/// may still win.
+async fn commit(writer: &SlotWriter<'_>, proposal: Proposal) -> Result<Arc<Record>, Uncommitted> {
+    let subscription = writer.subscription;
+    let network = subscription.network();
+    let op = Op::Set {
+        slot: writer.slot.clone(),
+        proposal,
+        name: writer.cell_name(),
+    };
+    let retry = async {
+        let mut backoff = Backoff::AFTER_TIMEOUT;
+        loop {
+            let result = slot::commit(subscription, writer.expiring(), op.clone()).await;
+            let cached = subscription.view().record().cloned();
+            match (cached, result.map(|reply| reply.record)) {
+                (Some(record), _) | (None, Ok(Some(record))) => return Ok(record),
+                (None, Ok(None) | Err(RequestError::Offline | RequestError::Overloaded)) => {
+                    network.back_off(&mut backoff).await;
+                }
+                (None, Err(RequestError::Denied(denied))) => {
+                    return Err(Uncommitted::Refused(denied.to_string()));
+                }
+                (None, Err(RequestError::NetworkDown)) => return Err(Uncommitted::NetworkDown),
+            }
+        }
+    };
+    tokio::select! {
+        biased;
+        result = retry => result,
+        reason = network.wait_for_refusal() => Err(Uncommitted::Refused(reason)),
+    }
+}

@@ -1,0 +1,167 @@
+//! The public types of a reservation, which add a value type to a [`Grant`].
+
+use std::fmt;
+use std::marker::PhantomData;
+use std::ops::ControlFlow::{Break, Continue};
+
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use super::error::{NETWORK_DOWN, ReserveError};
+use super::grant::{Grant, Uncommitted};
+use super::reserve::DecidedOr;
+use crate::codec::{DecodeError, EncodeError, decode_value};
+use crate::id::Version;
+
+/// The result of [`Once::reserve`](crate::Once::reserve) or
+/// [`OnceMap::reserve`](crate::OnceMap::reserve).
+///
+/// Exhaustive, so that a `match` handles every case.
+#[derive(Debug)]
+#[must_use = "a reservation is released when it is dropped"]
+pub enum Reserve<T> {
+    /// The cell or key already has this value.
+    Decided(T),
+    /// The cell or key is empty, and this caller alone holds it.
+    Granted(Reservation<T>),
+}
+
+impl<T: DeserializeOwned> Reserve<T> {
+    pub(crate) fn decode(reserved: DecidedOr<Box<Grant>>) -> Result<Self, ReserveError> {
+        Ok(match reserved {
+            Break(record) => {
+                Self::Decided(decode_value(&record.proposal.value).map_err(ReserveError::Decode)?)
+            }
+            Continue(grant) => Self::Granted(Reservation {
+                grant,
+                value: PhantomData,
+            }),
+        })
+    }
+}
+
+/// The exclusive right to compute the value of an empty cell or key. End it with
+/// [`commit`](Self::commit), or drop it to release the key in the background.
+///
+/// It is `Send + 'static`, so it can move into a spawned task, and it keeps its node running.
+///
+/// # The work can still run twice
+///
+/// A reservation is a [lease](crate::lease) that its node renews. If the node dies or cannot reach
+/// a quorum, another caller is granted the key after 15 seconds, and cannot know what the first has
+/// done. The cell takes one value in every case. To protect a side effect, pass the key or the
+/// [`token`](Self::token) to the system that performs it; for an action that must never start
+/// twice, use a [`task`](crate::task).
+///
+/// `write`, `claim` and other nodes' `get_or_init` do not wait for a reservation. If one of them
+/// commits first, `commit` returns its value.
+#[must_use = "a reservation is released when it is dropped"]
+pub struct Reservation<T> {
+    grant: Box<Grant>,
+    value: PhantomData<fn(T) -> T>,
+}
+
+impl<T> Reservation<T> {
+    /// Returns the fencing token, which is greater than that of every earlier holder of this cell or
+    /// key.
+    pub fn token(&self) -> Version {
+        self.grant.locks.lease.token()
+    }
+
+    /// Waits until this caller may no longer rely on the reservation: its node has had no quorum
+    /// for 7 to 12 seconds, or [`Network::shutdown`](crate::Network::shutdown) has waited a second
+    /// for it. After an outage, another node's caller can be granted the key three seconds later.
+    ///
+    /// Nothing stops the work for you. Either stop it and drop the reservation, or finish and
+    /// [`commit`](Self::commit), because the value may still win. Other callers on this node wait
+    /// until you have done one or the other.
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe.
+    pub async fn lost(&self) {
+        self.grant.lost().await;
+    }
+}
+
+impl<T: Serialize + DeserializeOwned> Reservation<T> {
+    /// Stores `value`, ends the reservation, and returns the value that won. That is another value
+    /// only if the reservation was lost, or a call that needs none has written first.
+    ///
+    /// The commit is retried for as long as there is no quorum.
+    ///
+    /// # Errors
+    ///
+    /// See [`CommitError`]. If the value cannot be stored, the error returns the reservation, so
+    /// that the work is not repeated:
+    ///
+    /// ```
+    /// use raft_once::{CommitError, Network, Once, Reserve};
+    ///
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let network = Network::new("demo").await?;
+    /// # let cell = Once::<String>::writer(&network, "report");
+    /// # let Reserve::Granted(reservation) = cell.reserve().await? else { unreachable!() };
+    /// let stored = match reservation.commit("x".repeat(2_000_000)).await {
+    ///     Err(CommitError::Encoding(reservation, ..)) => reservation.commit("done".into()).await?,
+    ///     result => result?,
+    /// };
+    /// assert_eq!(stored, "done");
+    /// # network.shutdown().await;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Cancel safety
+    ///
+    /// The commit starts with this call, and continues in the background if the future is dropped.
+    /// A timeout therefore bounds only the caller's wait.
+    pub fn commit(self, value: T) -> impl Future<Output = Result<T, CommitError<T>>> {
+        let proposal = self.grant.slot.writer().new_proposal(&value);
+        let started = match proposal {
+            Ok(encoded) => Ok(self.grant.commit(encoded)),
+            Err(error) => Err(CommitError::Encoding(self, value, error)),
+        };
+        async move {
+            let record = started?.await.map_err(|error| match error {
+                Uncommitted::Refused(reason) => CommitError::Refused(reason),
+                Uncommitted::NetworkDown => CommitError::NetworkDown,
+            })?;
+            // The winner also returns the decoded value, because serde may skip fields.
+            decode_value(&record.proposal.value).map_err(CommitError::Decode)
+        }
+    }
+}
+
+impl<T> fmt::Debug for Reservation<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Reservation")
+            .field("token", &self.token())
+            .finish_non_exhaustive()
+    }
+}
+
+/// Error returned by [`Reservation::commit`].
+///
+/// An outage is not an error, because the commit waits for a quorum.
+#[derive(thiserror::Error)]
+#[non_exhaustive]
+pub enum CommitError<T> {
+    /// The value could not be encoded, or is too large. Nothing was sent, and the key stays reserved
+    /// until this error or its reservation is dropped.
+    #[error("{2}")]
+    Encoding(Reservation<T>, T, EncodeError),
+    /// Another value has won, and cannot be decoded as a `T`.
+    #[error(transparent)]
+    Decode(DecodeError),
+    /// Most voters reject this node, for example because its ticket was revoked. A value that was in
+    /// flight may still win.
+    #[error("the voters reject this node: {0}")]
+    Refused(String),
+    /// The node was shut down. A value that was in flight may still win.
+    #[error("{}", NETWORK_DOWN)]
+    NetworkDown,
+}
+
+debug_is_display!(CommitError<T>);

@@ -1,0 +1,252 @@
+//! Reserving a cell or one slot of a map: one holder at a time in the cluster.
+//!
+//! One caller per node competes for a lease that is named after the slot, and the winner confirms
+//! that the slot is empty. The slot's guarantees do not depend on the lease: if it expires early, a
+//! second caller is granted the slot, but still only one value wins.
+//!
+//! Every lock is a guard, so a call that is cancelled at any point leaves nothing held.
+
+use std::ops::ControlFlow::{self, Break, Continue};
+use std::sync::Arc;
+
+use super::error::ReserveError;
+use super::expiring::{ExpiringSlots, NEEDS_UPGRADE};
+use super::grant::{Grant, Locks};
+use super::slot::{OwnedSlot, SlotWriter};
+use crate::engine::client::{Backoff, Priority, RequestError};
+use crate::engine::protocol::AsOf;
+use crate::engine::state_machine::{Record, WatchKey};
+use crate::executor::timeout;
+use crate::lease::Lease;
+use crate::lease::pool::LeasePool;
+use crate::node::Network;
+
+/// The namespace of the leases. All releases must agree on it, and on [`lease_name`].
+pub(super) const NAMESPACE: &str = "raft-once.init";
+
+pub(super) fn lease_name(key: &WatchKey) -> String {
+    let mut hasher = blake3::Hasher::new();
+    hasher.update(key.group.as_bytes()).update(&key.slot);
+    hasher.finalize().to_hex()[..32].into()
+}
+
+/// The slot's decision, or what a call has obtained while there is none.
+pub(crate) type DecidedOr<T> = ControlFlow<Arc<Record>, T>;
+
+/// Waits until the slot is decided or this caller holds it, also through outages.
+pub(crate) async fn reserve(writer: SlotWriter<'_>) -> Result<DecidedOr<Box<Grant>>, ReserveError> {
+    let (slot, priority) = match read_stale(writer, Priority::of_waiting_call()).await {
+        Break(record) => return Ok(Break(record)),
+        Continue(undecided) => undecided,
+    };
+    let network = slot.subscription.network();
+    let pool = LeasePool::of(network, NAMESPACE);
+    // Most calls never wait for another, so this subscribes to the slot only once the call does.
+    let decision = async {
+        slot.subscription.view().wait_for_any_version().await;
+        slot.writer().wait_for_decision().await
+    };
+    let locked = tokio::select! {
+        biased;
+        record = decision => Ok(Break(record)),
+        locked = lock(&slot, &pool, priority) => locked,
+        reason = network.wait_for_refusal() => Err(ReserveError::Refused(reason)),
+    };
+    grant(slot, pool, locked)
+}
+
+/// Returns `None` if another caller holds the slot. Ends within the write timeout.
+pub(crate) async fn try_reserve(
+    writer: SlotWriter<'_>,
+) -> Result<Option<DecidedOr<Box<Grant>>>, ReserveError> {
+    let network = writer.subscription.network();
+    let attempt = async {
+        let (slot, priority) = match read_stale(writer, Priority::of_request()).await {
+            Break(record) => return Ok(Some(Break(record))),
+            Continue(undecided) => undecided,
+        };
+        let pool = LeasePool::of(network, NAMESPACE);
+        let locked = tokio::select! {
+            biased;
+            locked = priority.scope(try_lock(&slot, &pool)) => locked.transpose(),
+            reason = network.wait_for_refusal() => Some(Err(ReserveError::Refused(reason))),
+        };
+        locked.map(|result| grant(slot, pool, result)).transpose()
+    };
+    let result = timeout(network.write_timeout(), attempt).await;
+    result.unwrap_or(Err(ReserveError::Offline))
+}
+
+/// Looks for a decision without a quorum. If there is none, subscribes to the slot, and returns the
+/// priority of the next request.
+async fn read_stale(
+    writer: SlotWriter<'_>,
+    mut priority: Priority,
+) -> DecidedOr<(OwnedSlot, Priority)> {
+    // One read is cheaper than a subscription. If it fails, the next step reports the error.
+    if let Some(map) = writer.map {
+        let stored;
+        (stored, priority) = map.first_read(writer.slot.clone(), priority).await;
+        if let Ok(Some(record)) = stored {
+            return Break(record);
+        }
+    }
+    let slot = OwnedSlot::subscribe(writer);
+    slot.subscription.view().load().await;
+    match slot.cached_decision() {
+        Some(record) => Break(record),
+        None => Continue((slot, priority)),
+    }
+}
+
+/// Turns the locks into a grant unless the node is shutting down. A decision that has arrived
+/// meanwhile replaces any error.
+fn grant(
+    slot: OwnedSlot,
+    pool: LeasePool,
+    locked: Result<DecidedOr<Locks>, ReserveError>,
+) -> Result<DecidedOr<Box<Grant>>, ReserveError> {
+    let network = slot.subscription.network();
+    // Taken before the check: a shutdown cancels first, then counts the tokens.
+    let handover = network.delay_stop();
+    let error = match locked {
+        Ok(Break(record)) => return Ok(Break(slot.observe(&record))),
+        Ok(Continue(_)) if network.draining().is_cancelled() => ReserveError::NetworkDown,
+        Ok(Continue(locks)) => {
+            return Ok(Continue(Box::new(Grant {
+                locks,
+                handover,
+                pool,
+                slot,
+            })));
+        }
+        Err(error) => error,
+    };
+    slot.cached_decision().map(Break).ok_or(error)
+}
+
+/// Waits until this caller alone holds the slot, or breaks with the slot's decision.
+async fn lock(
+    slot: &OwnedSlot,
+    pool: &LeasePool,
+    mut priority: Priority,
+) -> Result<DecidedOr<Locks>, ReserveError> {
+    // Before waiting for the lock, so that callers are refused concurrently.
+    check_supported(slot).await?;
+    let subscription = &slot.subscription;
+    let (network, view) = (subscription.network(), subscription.view());
+    let on_wait = || view.mark_awaited();
+    let contending = view.contending.clone().try_lock_owned().ok();
+    if contending.is_none() || !network.can_write() {
+        on_wait();
+        priority = Priority::of_waiting_call();
+    }
+    let contending = match contending {
+        Some(guard) => guard,
+        None => (subscription.unless_down(view.contending.clone().lock_owned())).await?,
+    };
+    let name = lease_name(&view.key);
+    loop {
+        wait_until_ready(network).await?;
+        let acquired = pool.acquire(&name, priority, on_wait).await;
+        let lease = acquired.map_err(ReserveError::of_lease)?;
+        // Locked after the lease, so that plain `get_or_init` never waits for another node's lease.
+        let initializing = view.initializing.clone().lock_owned();
+        let initializing = subscription.unless_down(initializing).await?;
+        match read_under(&lease, slot).await {
+            Ok(Some(record)) => return Ok(Break(record)),
+            Ok(None) => {
+                let local = [initializing, contending];
+                return Ok(Continue(Locks { lease, local }));
+            }
+            Err(RequestError::Offline) => priority = Priority::of_waiting_call(),
+            Err(error) => return Err(error.into()),
+        }
+    }
+}
+
+/// Takes the locks if they are free. Returns `None` if one is not and the slot is empty.
+async fn try_lock(
+    slot: &OwnedSlot,
+    pool: &LeasePool,
+) -> Result<Option<DecidedOr<Locks>>, ReserveError> {
+    check_supported(slot).await?;
+    let (network, view) = (slot.subscription.network(), slot.subscription.view());
+    // Without a quorum, no subscription brings an observer the value of a cell that it has just
+    // opened.
+    if view.key.group.is_cell() && !network.client().is_voter() {
+        let stale = AsOf::AtLeast(view.cached_version());
+        if let Some(record) = slot.writer().read_decision(stale).await? {
+            return Ok(Some(Break(record)));
+        }
+    }
+    let name = lease_name(&view.key);
+    // During an outage this sends nothing, so it leaves no acquisition to be released.
+    wait_until_ready(network).await?;
+    if let Ok(contending) = view.contending.clone().try_lock_owned()
+        && let Some(lease) = (pool.try_acquire(&name).await).map_err(ReserveError::of_lease)?
+        && let Ok(initializing) = view.initializing.clone().try_lock_owned()
+    {
+        let local = [initializing, contending];
+        return Ok(Some(match read_under(&lease, slot).await? {
+            Some(record) => Break(record),
+            None => Continue(Locks { lease, local }),
+        }));
+    }
+    // A lease outlasts its holder's commit, which this node may not have applied yet.
+    Ok(slot.writer().read_decision(AsOf::Now).await?.map(Break))
+}
+
+/// Reads the slot for the new holder of its lease. Fails with `Offline` if the slot is empty and the
+/// lease has expired meanwhile.
+///
+/// This needs no quorum. The lease was acquired after the call began and after the previous holder's
+/// value was committed, so every value that the call must find precedes its token. The map's version
+/// covers a `get_or_init` that has held this node's lock meanwhile.
+async fn read_under(lease: &Lease, slot: &OwnedSlot) -> Result<Option<Arc<Record>>, RequestError> {
+    let writer = slot.writer();
+    let version = writer.expiring().map(ExpiringSlots::version);
+    let as_of = AsOf::AtLeast(lease.token().max(version.unwrap_or_default()));
+    match Priority::Begun.scope(writer.read_decision(as_of)).await? {
+        None if !lease.is_held() => Err(RequestError::Offline),
+        record => Ok(record),
+    }
+}
+
+/// Waits until the node can write, and logs what it is waiting for.
+async fn wait_until_ready(network: &Network) -> Result<(), ReserveError> {
+    let is_ready = network.ready().await;
+    is_ready.then_some(()).ok_or(ReserveError::NetworkDown)
+}
+
+/// Fails if the cluster could not store the holder's value. Waits through an outage.
+async fn check_supported(slot: &OwnedSlot) -> Result<(), ReserveError> {
+    let Some(expiring) = slot.expiring() else {
+        return Ok(());
+    };
+    let subscription = &slot.subscription;
+    let mut backoff = Backoff::AFTER_TIMEOUT;
+    loop {
+        match expiring.is_supported(subscription.deadline()).await {
+            Ok(true) => return Ok(()),
+            Ok(false) => return Err(ReserveError::Refused(NEEDS_UPGRADE.into())),
+            Err(RequestError::Offline) => subscription.network().back_off(&mut backoff).await,
+            Err(error) => return Err(error.into()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::id::GroupId;
+
+    #[test]
+    fn lease_name_is_pinned() {
+        let key = WatchKey::new(GroupId::from_bytes([7; 32]), b"key".into());
+        assert_eq!(
+            (NAMESPACE, &*lease_name(&key)),
+            ("raft-once.init", "da8afd4f63a5cb45a226d32592768c1a")
+        );
+    }
+}
