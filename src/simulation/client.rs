@@ -10,7 +10,7 @@ use rand::rngs::StdRng;
 use tokio::time::timeout;
 
 use super::handle::{Handle, is_slot, open};
-use super::records::{ExpiringRecords, HeldLeases, StartedTask, StreamProgress};
+use super::records::{ExpiringRecords, HeldLeases, Reservations, StartedTask, StreamProgress};
 use crate::sync::lock;
 use crate::testing::{Call, History, OpId, Outcome};
 use crate::{Claim, ClaimError, Error, Network, Pending, ReadError};
@@ -45,6 +45,7 @@ pub(super) struct WorkloadState {
     pub(super) started: BTreeMap<u32, StartedTask>,
     pub(super) leases: HeldLeases,
     pub(super) expiring: ExpiringRecords,
+    pub(super) reservations: Reservations,
     #[cfg(feature = "jobs")]
     pub(super) ticks: super::records::Ticks,
     /// Invariant violations that the workloads detected.

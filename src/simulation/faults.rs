@@ -177,6 +177,21 @@ impl World {
         Ok(())
     }
 
+    /// Isolates a node that holds a reservation until that has expired. The other faults are too
+    /// short for this, and find a holder only by chance.
+    pub(super) async fn cut_off_holder(&mut self) {
+        let is_holder = |number| lock_state(&self.state).reservations.is_holder(number);
+        let holder = self.incarnations().find(|it| is_holder(it.number));
+        let Some(holder_addr) = holder.map(|it| it.network.local_addr()) else {
+            return;
+        };
+        tracing::info!(target: "simulation", %holder_addr, "holder cut off");
+        self.count("holder cut off");
+        self.net.isolate(holder_addr);
+        tokio::time::sleep(Duration::from_secs(20)).await;
+        self.heal_links();
+    }
+
     /// Starts a random subset of the voters that are down. Returns whether any were down.
     async fn power_up_some(&mut self) -> Result<bool, String> {
         let down = |n: &usize| self.voters[*n].incarnation.is_none();

@@ -5,7 +5,8 @@
 //! - `plan`: the parameters that a seed selects
 //! - `world`: the nodes, and how they start and crash
 //! - `faults`, `clocks`, `disks`, `polls`, `slow`, `overload`: fault injection
-//! - `client`, `subscriber`, `tasks`, `leases`, `jobs`, `expiring`, `members`, `burst`: workloads
+//! - `client`, `subscriber`, `tasks`, `leases`, `jobs`, `expiring`, `reservations`, `members`,
+//!   `burst`: workloads
 //! - `run`: runs one seed and checks the result
 //!
 //! Start reading at `run::run`.
@@ -27,6 +28,7 @@ mod overload;
 mod plan;
 mod polls;
 mod records;
+mod reservations;
 mod run;
 mod slow;
 mod subscriber;

@@ -49,6 +49,8 @@ pub(super) struct Plan {
     pub(super) slow: Option<Slowness>,
     /// Set if the clients use an expiring map instead of the other workloads.
     pub(super) expiry: Option<VoterClocks>,
+    /// Whether the clients use reservations instead of the other workloads.
+    pub(super) has_reservations: bool,
     /// Whether the run injects load instead of the other faults.
     pub(super) has_overload: bool,
 }
@@ -98,6 +100,7 @@ impl Plan {
             has_jobs: false,
             slow: None,
             expiry: None,
+            has_reservations: false,
             has_overload: false,
         };
         let mut rng = StdRng::seed_from_u64(seed ^ 0x510);
@@ -135,6 +138,17 @@ impl Plan {
             cells: 1,
             // Entries need simulated time to expire.
             think_ms: self.think_ms.clamp(200, 600),
+            has_leases: false,
+            ..self
+        }
+    }
+
+    /// Replaces the workloads with clients that reserve keys.
+    pub(super) fn with_reservations(self) -> Self {
+        Self {
+            has_reservations: true,
+            clients_per_node: 2,
+            cells: 1,
             has_leases: false,
             ..self
         }

@@ -1,13 +1,13 @@
 //! What the workloads record during a run, so that the checks can compare it across nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
-use crate::Version;
 #[cfg(feature = "jobs")]
 use crate::job::Slot;
 use crate::lease::Lease;
 use crate::testing::expiring::ExpiringHistory;
+use crate::{Reservation, Version};
 
 /// The number of slots that the nodes share.
 pub(super) const SLOTS: u32 = 7;
@@ -59,6 +59,46 @@ impl ExpiringRecords {
     pub(super) fn last_claim(&self, key: u32) -> Option<ReturnedClaim> {
         let claims = self.claims.iter().filter(|claim| claim.key == key);
         claims.max_by_key(|claim| claim.read_version).copied()
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum ReservedKind {
+    Cell,
+    Map,
+    ExpiringMap,
+}
+
+impl ReservedKind {
+    pub(super) const ALL: [Self; 3] = [Self::Cell, Self::Map, Self::ExpiringMap];
+}
+
+pub(super) type ReservedKey = (ReservedKind, u64);
+
+/// An incarnation and its reservation.
+type ReservationHolder = (u64, Weak<Reservation<u64>>);
+
+/// What the clients of the reservation workload hold and have seen.
+#[derive(Default)]
+pub(super) struct Reservations {
+    /// The current or most recent holders of each key.
+    pub(super) holders: BTreeMap<ReservedKey, Vec<ReservationHolder>>,
+    /// The values that calls have returned for permanent keys.
+    pub(super) values: BTreeMap<ReservedKey, u64>,
+    pub(super) counts: BTreeMap<&'static str, u64>,
+}
+
+impl Reservations {
+    pub(super) fn is_holder(&self, incarnation: u64) -> bool {
+        let mut holders = self.holders.values().flatten();
+        holders.any(|(holder, held)| *holder == incarnation && held.strong_count() > 0)
+    }
+
+    /// Forgets everything that a dead process held.
+    pub(super) fn forget(&mut self, incarnation: u64) {
+        for holders in self.holders.values_mut() {
+            holders.retain(|(holder, _)| *holder != incarnation);
+        }
     }
 }
 

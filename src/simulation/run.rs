@@ -135,6 +135,7 @@ async fn simulate(plan: &Plan) -> Report {
     ]);
     #[cfg(feature = "jobs")]
     counts.insert("ticks started", lock_state(&world.state).ticks.len() as u64);
+    counts.append(&mut lock_state(&world.state).reservations.counts);
     for voter in &world.voters {
         for (label, times) in voter.disk.losses() {
             *counts.entry(label).or_default() += times;
@@ -203,6 +204,9 @@ async fn run_scenario(world: &mut World) -> Result<(), String> {
             && world.with_probability(0.2)
         {
             world.disturb_clocks(clocks);
+        }
+        if world.plan.has_reservations && world.with_probability(0.1) {
+            world.cut_off_holder().await;
         }
         world.inject_fault().await?;
     }

@@ -70,6 +70,15 @@ const MIN_EXPIRY_COVERAGE: [(&str, u64); 11] = [
     ("other voter's clock wrong", 60),
 ];
 
+/// The minimum counts per 16 seeds with reservations.
+const MIN_RESERVATION_COVERAGE: [(&str, u64); 5] = [
+    ("reservations granted", 100),
+    ("reservations committed", 30),
+    ("reservations refused", 100),
+    ("reservations canceled", 200),
+    ("reservations overtaken", 2),
+];
+
 fn from_env(name: &str, default: u64) -> u64 {
     let value = std::env::var(name).ok();
     value.map_or(default, |value| value.parse().expect("a number"))
@@ -177,6 +186,12 @@ fn no_mix_of_faults_starts_a_tick_twice() {
 #[test]
 fn no_mix_of_faults_expires_an_entry_early() {
     run_seeds(|seed| plan(seed).with_expiry(), 2, &MIN_EXPIRY_COVERAGE);
+}
+
+#[test]
+fn no_mix_of_faults_grants_a_key_twice() {
+    let with_reservations = |seed| plan(seed).with_reservations();
+    run_seeds(with_reservations, 2, &MIN_RESERVATION_COVERAGE);
 }
 
 #[test]

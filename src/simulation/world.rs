@@ -17,6 +17,7 @@ use super::expiring::ExpiringClient;
 use super::leases;
 use super::plan::{NAMES, Plan};
 use super::polls::ScheduledCrash;
+use super::reservations::ReservingClient;
 use super::subscriber::run_change_stream;
 use super::tasks::run_task_worker;
 use crate::clock::Clock;
@@ -197,6 +198,9 @@ impl World {
         if self.plan.expiry.is_some() {
             return self.spawn_expiring_clients(network, is_observer);
         }
+        if self.plan.has_reservations {
+            return self.spawn_reserving_clients(network);
+        }
         let number = self.last_incarnation;
         let state = &self.state;
         let mut clients = JoinSet::new();
@@ -270,6 +274,25 @@ impl World {
             };
             clients.spawn(client.run());
         }
+        self.incarnation_of(network, clients)
+    }
+
+    fn spawn_reserving_clients(&mut self, network: Network) -> Incarnation {
+        let mut clients = JoinSet::new();
+        for _ in 0..self.plan.clients_per_node {
+            let client = ReservingClient {
+                state: self.state.clone(),
+                incarnation: self.last_incarnation,
+                network: network.clone(),
+                rng: StdRng::from_seed(self.rng.random()),
+                started_at: self.started_at,
+            };
+            clients.spawn(client.run());
+        }
+        self.incarnation_of(network, clients)
+    }
+
+    fn incarnation_of(&self, network: Network, clients: JoinSet<()>) -> Incarnation {
         Incarnation {
             number: self.last_incarnation,
             network,
@@ -445,6 +468,7 @@ impl World {
         shared.watched.extend(later);
         shared.streams.remove(&number);
         shared.leases.forget(number);
+        shared.reservations.forget(number);
         drop(shared);
         self.crashed.spawn(async move { network.shutdown().await });
     }
