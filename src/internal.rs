@@ -181,6 +181,10 @@ pub mod protocol {
     };
 }
 
+pub mod reservation {
+    pub use crate::once::remote::{RemoteReservation, RemoteReserve};
+}
+
 pub mod server {
     pub use crate::engine::server::{
         AUDIT_TARGET, HEARTBEAT_INTERVAL_MS, LEADER_CHANGES_TARGET, LIVENESS_TIMEOUT_MS,

@@ -112,8 +112,8 @@ impl RemoteHolder {
     pub async fn hold(&self, name: &str) -> Result<RemoteLease, LeaseError> {
         self.check_arguments(name)?;
         let deadline = Instant::now() + self.leases.subscription().network().write_timeout();
-        // Start with a cheap stale read. Trust it only to find this client's own lease, which the
-        // leader confirms on renewal.
+        // Start with a cheap stale read. Trust it only to find a free lease or this client's own,
+        // because the leader checks both the acquisition and the renewal.
         let mut as_of = AsOf::AtLeast(Version::ZERO);
         while Instant::now() < deadline {
             let (read_version, current) = self.read_holder(as_of, name).await?;
@@ -130,7 +130,7 @@ impl RemoteHolder {
                         sleep(EXPIRY_POLL_INTERVAL).await;
                     }
                 }
-                _ if !was_linearizable => {}
+                Some(_) if !was_linearizable => {}
                 Some((holder, held)) if held.session.node != self.node => {
                     return Ok(RemoteLease {
                         holder: Some(holder),
@@ -228,6 +228,28 @@ impl RemoteHolder {
         check_holder(&self.leases.shared.options.identity).map_err(invalid)
     }
 
+    /// Returns the session in which this client holds the lease, in a state that is no older than
+    /// `version`. This needs no quorum.
+    #[cfg(all(feature = "cli", unix))]
+    pub(crate) async fn session_as_of(
+        &self,
+        name: &str,
+        version: Version,
+    ) -> Result<Option<SessionId>, LeaseError> {
+        let (_, current) = self.read_holder(AsOf::AtLeast(version), name).await?;
+        let session = current.map(|(_, held)| held.session);
+        Ok(session.filter(|it| it.node == self.node))
+    }
+
+    /// Waits until the lease may no longer have the fencing token `token`. Changes of other leases
+    /// do not end the wait.
+    #[cfg(all(feature = "cli", unix))]
+    pub(crate) async fn wait_for_change(&self, name: &str, token: Version) {
+        let mut watcher = crate::subscription::NameWatcher::new(self.leases.subscription());
+        // The caller's next request reports an error.
+        let _ = (watcher.wait_for_change(name, token, super::RECHECK_INTERVAL)).await;
+    }
+
     /// Fails early on a ticket, because the voters' rejection would carry no readable reason.
     fn check_secret(&self) -> Result<(), LeaseError> {
         if self.leases.subscription().network().client().has_secret() {
@@ -307,7 +329,7 @@ impl RemoteHolder {
         }
     }
 
-    async fn end_session(&self, session: SessionId) -> Result<(), LeaseError> {
+    pub(crate) async fn end_session(&self, session: SessionId) -> Result<(), LeaseError> {
         let step = LeaseStep::End;
         let command = LeaseCommand { session, step };
         self.leases

@@ -20,6 +20,9 @@ pub(crate) mod expiring;
 mod grant;
 mod handle;
 pub(crate) mod init;
+#[cfg(all(feature = "cli", unix))]
+#[allow(missing_docs)]
+pub(crate) mod remote;
 mod reservation;
 pub(crate) mod reserve;
 mod slot;

@@ -32,6 +32,10 @@ fn excess_writes_get_429_without_effect_while_renewals_and_local_reads_succeed()
         .request("PUT /api/cells/known", "x")
         .expect_text("x");
     let lease = connection.request(renewal, "web").expect(200);
+    let reserve = |key| format!("POST /api/maps/reserved/{key}/reserve?id=a&hold=1h");
+    for key in 0..10 {
+        connection.request(&reserve(key), "").expect(202);
+    }
     let slow_disk = voter
         .lab()
         .path(&format!("slow-{}", voter.voter.process.id()));
@@ -72,6 +76,14 @@ fn excess_writes_get_429_without_effect_while_renewals_and_local_reads_succeed()
                 count(200) >= 300 && count(429) >= 300
             },
         );
+        // The holder of a reservation has done its work, so it is not shed.
+        for key in 0..10 {
+            connection.request(&reserve(key), "").expect(202);
+            let commit = format!("PUT /api/maps/reserved/{key}?id=a");
+            assert_ne!(connection.request(&commit, "x").status, 429);
+            let replay = connection.request("POST /api/cells/known/reserve?id=a", "");
+            replay.expect_text("x");
+        }
     });
 
     fs::remove_file(slow_disk).unwrap();

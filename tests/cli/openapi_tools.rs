@@ -50,6 +50,6 @@ fn schemathesis_finds_nothing_on_any_route() {
              run $URL/api/openapi.json --phases {phases}"
         );
         let report = run(&node, &script);
-        assert!(report.contains("Selected: 23/23"), "{report}");
+        assert!(report.contains("Selected: 29/29"), "{report}");
     }
 }

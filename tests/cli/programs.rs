@@ -232,8 +232,10 @@ fn ask_as_described(
     query: &str,
     headers: &[(&str, &str)],
 ) -> Answer {
-    let place = path.replace("{name}", "a").replace("{key}", "b");
-    let required = if path.contains("leases") && method != "GET" {
+    // Reservations have their own name, so that they find no value.
+    let name = if method == "POST" { "r" } else { "a" };
+    let place = path.replace("{name}", name).replace("{key}", "b");
+    let required = if method == "POST" || (path.contains("leases") && method == "PUT") {
         "id=a"
     } else if path.contains("expiring") && method == "PUT" {
         "ttl=1h"
@@ -250,11 +252,16 @@ fn description_holds_for_cells_and_leases() {
     let node = Node::start(1, "");
     let mut contract = Contract::of(&node);
     let operations = contract.operations_of_programs();
-    assert_eq!(operations.len(), 9);
+    assert_eq!(operations.len(), 15);
     for operation in &operations {
         let (path, method) = operation;
-        let reads = method == "GET" && !path.contains("leases");
-        let found = if reads { 404 } else { 200 };
+        let found = match &**method {
+            _ if path.contains("leases") => 200,
+            "GET" => 404,
+            "POST" if path.ends_with("reserve") => 202,
+            "POST" => 204,
+            _ => 200,
+        };
         let evil = ("Origin", "http://evil.example");
         let mut cases = vec![
             ("", vec![], found),

@@ -276,6 +276,7 @@ Namespace name in a ticket: engine/peer/auth/scope.rs NAMESPACE_BYTES_MAX
 Namespace name in local: bin/once/local/mod.rs NAMESPACE_BYTES_MAX
 Manifest: bin/once/resource/manifest.rs MANIFEST_BYTES_MAX
 Map name: bin/once/http/parameters.rs NAME_LENGTH_MAX
+Map key over: bin/once/http/parameters.rs KEY_LENGTH_MAX
 HTTP wait: bin/once/http/parameters.rs WAIT_S_MAX
 Waiting HTTP: bin/once/http/permits.rs LONG_POLLS_MAX
 HTTP connections: bin/once/process/open_files.rs API_CONNECTIONS_MAX

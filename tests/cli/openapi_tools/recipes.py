@@ -19,6 +19,14 @@ from once_client.api.jobs import (
 )
 from once_client.api.leases import hold_lease, release_lease, show_lease
 from once_client.api.overview import overview
+from once_client.api.reservations import (
+    release_cell,
+    release_expiring_key,
+    release_key,
+    reserve_cell,
+    reserve_expiring_key,
+    reserve_key,
+)
 from once_client.models import Error, JobType, NewJob, OnFailure
 from once_client.types import File
 
@@ -47,6 +55,20 @@ def expiring_maps():
         response = write_expiring_key.sync_detailed("webhooks", "evt-1", client=client, body=File(b"seen"), ttl="24h", id=id)
         assert response.headers["Once-Won"] == won
     assert read_expiring_key.sync("webhooks", "evt-1", client=client).payload.read() == b"seen"
+
+
+def reservations() -> None:
+    for reserve, release, path in [
+        (reserve_cell, release_cell, ["report"]),
+        (reserve_key, release_key, ["reports", "may"]),
+        (reserve_expiring_key, release_expiring_key, ["webhooks", "evt-2"]),
+    ]:
+        first = reserve.sync(*path, client=client, id="first", hold="1h")
+        assert reserve.sync_detailed(*path, client=client, id="second").status_code == 409
+        assert release.sync_detailed(*path, client=client, id="first").status_code == 204
+        assert reserve.sync(*path, client=client, id="second", wait="30s").token > first.token
+    write_expiring_key.sync("webhooks", "evt-2", client=client, body=File(b"done"), ttl="24h", id="second")
+    assert reserve_expiring_key.sync("webhooks", "evt-2", client=client, id="third").payload.read() == b"done"
 
 
 def leader_election():
@@ -91,6 +113,7 @@ assert status.sync(client=client).leader == "a"
 assert list_tasks.sync(client=client).tasks[0]["metadata"]["name"] == "migrate"
 cells_and_maps()
 expiring_maps()
+reservations()
 leader_election()
 jobs()
 print("all recipes passed")

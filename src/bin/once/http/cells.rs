@@ -14,6 +14,7 @@ use hyper::header::{CONTENT_TYPE, HeaderName, X_CONTENT_TYPE_OPTIONS};
 use hyper::{StatusCode, Uri};
 use raft_once::internal::id::ProposalId;
 use raft_once::internal::protocol::{AsOf, Response as VoterResponse, StateQuery};
+use raft_once::internal::reservation::RemoteReservation;
 use raft_once::internal::state_machine::{CellName, Op, Proposal, Record, SlotKey, WatchKey};
 use raft_once::internal::subscription::Subscription;
 use raft_once::{GroupId, MapKey, Network, Permission, StoreId, Version};
@@ -22,7 +23,7 @@ use utoipa::{IntoParams, IntoResponses, ToSchema};
 
 use super::api::{Api, ApiResult};
 use super::body;
-use super::parameters::{Parameters, check_name};
+use super::parameters::{Parameters, check_key, check_name};
 use super::permissions::Permissions;
 use super::permits::{Class, RequestPermit};
 use super::response::{ApiError, CommonErrors, ErrorView, Offline};
@@ -39,14 +40,16 @@ pub(super) fn routes() -> Router<Arc<Api>> {
 }
 
 /// The cell or map key that a request path addresses.
-struct NamedSlot {
-    key: WatchKey,
+pub(super) struct NamedSlot {
+    pub(super) key: WatchKey,
     /// The name under which operators see a cell. `None` for a map key.
     name: Option<CellName>,
 }
 
 impl NamedSlot {
-    fn from_cell_path(path: Result<Path<String>, PathRejection>) -> Result<Self, ApiError> {
+    pub(super) fn from_cell_path(
+        path: Result<Path<String>, PathRejection>,
+    ) -> Result<Self, ApiError> {
         // Like `once cell`, this accepts any name.
         let Path(name) = path?;
         let id = StoreId::from(name);
@@ -56,7 +59,7 @@ impl NamedSlot {
         })
     }
 
-    fn from_key_path(
+    pub(super) fn from_key_path(
         path: Result<Path<(String, String)>, PathRejection>,
     ) -> Result<Self, ApiError> {
         let (store_id, slot) = parse_key_path(path)?;
@@ -118,6 +121,7 @@ impl NamedSlot {
         &self,
         api: &Api,
         permissions: &Permissions,
+        permit: &RequestPermit,
         uri: &Uri,
         body: Body,
     ) -> ApiResult {
@@ -126,10 +130,13 @@ impl NamedSlot {
         let id = params.name("id")?;
         let network = &api.network;
         let encoded = read_encoded_value(body).await?;
-        let record = match self.read_local(network).await? {
-            Some(record) => record,
-            None => self.propose(network, &encoded, id).await?,
+        let write = async {
+            match self.read_local(network).await? {
+                Some(record) => Ok(record),
+                None => self.propose(network, &encoded, id).await,
+            }
         };
+        let record = end_reservation_with(api, permit, self.key.clone(), id, write).await?;
         Ok(write_response(&record, &encoded, id))
     }
 
@@ -166,7 +173,7 @@ pub(super) fn parse_key_path(
 ) -> Result<(StoreId, SlotKey), ApiError> {
     let Path((name, key)) = path?;
     check_name("name", &name)?;
-    check_name("key", &key)?;
+    check_key(&key)?;
     let mut slot = SlotKey::new();
     key.encode(&mut slot);
     Ok((StoreId::from(name), slot))
@@ -185,6 +192,27 @@ pub(super) async fn read_encoded_value(body: Body) -> Result<Vec<u8>, ApiError> 
 pub(super) fn proposal_nonce(client_id: &str) -> [u8; 16] {
     let hash = blake3::derive_key("raft-once proposal of a program v1", client_id.as_bytes());
     *hash.first_chunk().expect("a BLAKE3 hash has 32 bytes")
+}
+
+/// Runs a write, and then ends the reservation that the client with this ID may have. Only a
+/// holder's write stays ahead of new work, because its own work would be repeated if it were shed.
+pub(super) async fn end_reservation_with(
+    api: &Api,
+    permit: &RequestPermit,
+    key: WatchKey,
+    id: Option<&str>,
+    write: impl Future<Output = Result<Arc<Record>, ApiError>>,
+) -> Result<Arc<Record>, ApiError> {
+    let Some(client_id) = id else {
+        return write.await;
+    };
+    let reservation = RemoteReservation::new(&api.network, key, client_id);
+    if !reservation.seems_held().await {
+        permit.requeue(Class::Write).await?;
+    }
+    let record = write.await?;
+    reservation.finish(record.version);
+    Ok(record)
 }
 
 pub(super) fn offline_error() -> ApiError {
@@ -223,7 +251,7 @@ pub(super) fn value_response(record: &Record) -> Response {
 #[derive(IntoParams)]
 #[into_params(parameter_in = Path)]
 #[allow(dead_code, reason = "only describes the API for OpenAPI")]
-struct CellPath {
+pub(super) struct CellPath {
     /// The name of the cell. `Once::<String>` in Rust uses the same names.
     #[param(min_length = 1)]
     name: String,
@@ -244,7 +272,7 @@ pub(super) struct KeyPath {
     /// The key.
     #[param(
         min_length = 1,
-        max_length = 200,
+        max_length = 255,
         pattern = r"^[^\x00-\x1f\x7f-\x9f]*$"
     )]
     key: String,
@@ -306,7 +334,8 @@ pub(super) async fn read_cell(
         ("id" = Option<String>, Query, min_length = 1, max_length = 200, pattern = r"^[^\x00-\x1f\x7f-\x9f]*$",
             description =
                 "An ID unique to your client. With it, you win if the first write had this ID; \
-                 without it, you win if the stored value equals yours. Retry with the same ID."),
+                 without it, you win if the stored value equals yours. Retry with the same ID. \
+                 The write ends this ID's reservation."),
     ),
     request_body(description = "The value: 1 to 1,048,571 bytes.", content((inline(ValueBytes) = "application/octet-stream"))),
     responses(
@@ -322,12 +351,13 @@ pub(super) async fn read_cell(
 pub(super) async fn write_cell(
     State(api): State<Arc<Api>>,
     Extension(permissions): Extension<Permissions>,
+    Extension(permit): Extension<RequestPermit>,
     path: Result<Path<String>, PathRejection>,
     uri: Uri,
     body: Body,
 ) -> ApiResult {
     NamedSlot::from_cell_path(path)?
-        .write(&api, &permissions, &uri, body)
+        .write(&api, &permissions, &permit, &uri, body)
         .await
 }
 
@@ -369,7 +399,8 @@ pub(super) async fn read_key(
         ("id" = Option<String>, Query, min_length = 1, max_length = 200, pattern = r"^[^\x00-\x1f\x7f-\x9f]*$",
             description =
                 "An ID unique to your client. With it, you win if the first write had this ID; \
-                 without it, you win if the stored value equals yours. Retry with the same ID."),
+                 without it, you win if the stored value equals yours. Retry with the same ID. \
+                 The write ends this ID's reservation."),
     ),
     request_body(description = "The value: 1 to 1,048,571 bytes.", content((inline(ValueBytes) = "application/octet-stream"))),
     responses(
@@ -385,11 +416,12 @@ pub(super) async fn read_key(
 pub(super) async fn write_key(
     State(api): State<Arc<Api>>,
     Extension(permissions): Extension<Permissions>,
+    Extension(permit): Extension<RequestPermit>,
     path: Result<Path<(String, String)>, PathRejection>,
     uri: Uri,
     body: Body,
 ) -> ApiResult {
     NamedSlot::from_key_path(path)?
-        .write(&api, &permissions, &uri, body)
+        .write(&api, &permissions, &permit, &uri, body)
         .await
 }

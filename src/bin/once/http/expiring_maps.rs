@@ -30,7 +30,7 @@ pub(super) fn routes() -> Router<Arc<Api>> {
 }
 
 /// Opens the entry that a request path addresses, if the client has the `required` permission.
-fn open(
+pub(super) fn open(
     api: &Api,
     permissions: &Permissions,
     required: Permission,
@@ -42,7 +42,7 @@ fn open(
 }
 
 /// Fails if the cluster's feature level is too low. The status is not 5xx, which clients retry.
-async fn check_supported(entry: &RawEntry) -> Result<(), ApiError> {
+pub(super) async fn check_supported(entry: &RawEntry) -> Result<(), ApiError> {
     if entry.is_supported().await.map_err(|_| offline_error())? {
         return Ok(());
     }
@@ -119,7 +119,8 @@ pub(super) async fn read_entry(
         ("id" = Option<String>, Query, min_length = 1, max_length = 200, pattern = r"^[^\x00-\x1f\x7f-\x9f]*$",
             description =
                 "An ID unique to your client. With it, you win if the stored value was written with \
-                 this ID; without it, you win if the stored value equals yours. Retry with the same ID."),
+                 this ID; without it, you win if the stored value equals yours. Retry with the same ID. \
+                 The write ends this ID's reservation."),
     ),
     request_body(description = "The value: 1 to 1,048,571 bytes.", content((inline(ValueBytes) = "application/octet-stream"))),
     responses(
@@ -135,6 +136,7 @@ pub(super) async fn read_entry(
 pub(super) async fn write_entry(
     State(api): State<Arc<Api>>,
     Extension(permissions): Extension<Permissions>,
+    Extension(permit): Extension<RequestPermit>,
     path: Result<Path<(String, String)>, PathRejection>,
     uri: Uri,
     body: Body,
@@ -146,8 +148,11 @@ pub(super) async fn write_entry(
     let ttl = ttl.ok_or_else(|| ApiError::bad_request("ttl", message))?;
     let id = params.name("id")?;
     let encoded = cells::read_encoded_value(body).await?;
-    check_supported(&entry).await?;
-    let claimed = entry.claim(encoded.clone(), id.map(cells::proposal_nonce), ttl);
-    let record = claimed.await.map_err(|_| offline_error())?;
+    let write = async {
+        check_supported(&entry).await?;
+        let claimed = entry.claim(encoded.clone(), id.map(cells::proposal_nonce), ttl);
+        claimed.await.map_err(|_| offline_error())
+    };
+    let record = cells::end_reservation_with(&api, &permit, entry.key(), id, write).await?;
     Ok(cells::write_response(&record, &encoded, id))
 }

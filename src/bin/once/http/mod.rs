@@ -35,6 +35,7 @@ mod phase;
 mod port;
 mod progress;
 mod query;
+mod reservations;
 mod response;
 mod routes;
 mod slots;

@@ -11,8 +11,11 @@ use url::form_urlencoded;
 use super::query::EMPTY_NAMESPACE;
 use super::response::ApiError;
 
-/// The maximum length of a map name, a key or a client ID, in characters.
+/// The maximum length of a map name or a client ID, in characters.
 const NAME_LENGTH_MAX: usize = 200;
+
+/// The maximum length of a key, in characters. At four bytes each, it still fits in a slot's key.
+const KEY_LENGTH_MAX: usize = 255;
 
 /// The maximum long-poll duration, in seconds. Many proxies time out after a minute.
 const WAIT_S_MAX: u64 = 50;
@@ -91,13 +94,20 @@ impl Parameters {
 }
 
 pub(super) fn check_name(field: &str, name: &str) -> Result<(), ApiError> {
-    let is_short = (1..=NAME_LENGTH_MAX).contains(&name.chars().count());
-    if is_short && !name.chars().any(char::is_control) {
+    check_text(field, name, NAME_LENGTH_MAX)
+}
+
+pub(super) fn check_key(key: &str) -> Result<(), ApiError> {
+    check_text("key", key, KEY_LENGTH_MAX)
+}
+
+fn check_text(field: &str, text: &str, length_max: usize) -> Result<(), ApiError> {
+    let is_short = (1..=length_max).contains(&text.chars().count());
+    if is_short && !text.chars().any(char::is_control) {
         Ok(())
     } else {
-        let message = format!(
-            "{field} must have 1 to {NAME_LENGTH_MAX} characters and no control characters"
-        );
+        let message =
+            format!("{field} must have 1 to {length_max} characters and no control characters");
         Err(ApiError::bad_request(field, message))
     }
 }

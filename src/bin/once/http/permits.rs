@@ -14,7 +14,7 @@ use axum::body::HttpBody;
 use axum::extract::{Request, State};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
-use hyper::{Method, StatusCode};
+use hyper::{Method, StatusCode, Uri};
 use raft_once::Network;
 use raft_once::internal::sync::lock;
 use tokio::sync::Semaphore;
@@ -37,6 +37,9 @@ const QUERIES_MIN: usize = 512;
 /// Path prefixes whose reads a voter tries to serve from its local state.
 const LOCAL_PATHS: [&str; 3] = ["/api/cells/", "/api/maps/", "/api/status"];
 
+/// Path prefixes of what a client can reserve.
+const KEY_PATHS: [&str; 3] = ["/api/cells/", "/api/maps/", "/api/expiring-maps/"];
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Class {
     LocalRead,
@@ -49,10 +52,19 @@ pub(super) enum Class {
 
 impl Class {
     /// Returns the cheapest class that a request may have. Its handler requeues it if necessary.
-    fn of(method: &Method, path: &str) -> Self {
+    fn of(method: &Method, uri: &Uri) -> Self {
+        let path = uri.path();
         if !method.is_safe() {
-            let is_lease = path.starts_with("/api/leases/");
-            if is_lease { Self::Renewal } else { Self::Write }
+            let is_key = KEY_PATHS.iter().any(|prefix| path.starts_with(prefix));
+            let mut params = uri.query().unwrap_or_default().split('&');
+            let may_be_reserved = is_key && params.any(|param| param.starts_with("id="));
+            if may_be_reserved && method == Method::POST && path.ends_with("/reserve") {
+                Self::LocalRead
+            } else if may_be_reserved || path.starts_with("/api/leases/") {
+                Self::Renewal
+            } else {
+                Self::Write
+            }
         } else if LOCAL_PATHS.iter().any(|prefix| path.starts_with(prefix)) {
             Self::LocalRead
         } else {
@@ -115,9 +127,7 @@ impl Admission {
             deadline: Instant::now() + self.network.write_timeout(),
             pass: Mutex::default(),
         }));
-        permit
-            .requeue(Class::of(&head.method, head.uri.path()))
-            .await?;
+        permit.requeue(Class::of(&head.method, &head.uri)).await?;
         head.extensions.insert(permit.clone());
         let is_write = !head.method.is_safe();
         let response = tokio::select! {

@@ -17,7 +17,9 @@ use super::metrics::{HttpMetrics, count_responses};
 use super::permits::{Admission, admit};
 use super::phase::Timeouts;
 use super::response::{ApiError, with_content_type};
-use super::{Api, Port, Token, api, auth, cells, expiring_maps, jobs, kube, leases, overview};
+use super::{
+    Api, Port, Token, api, auth, cells, expiring_maps, jobs, kube, leases, overview, reservations,
+};
 
 const TIMEOUTS: Timeouts = Timeouts {
     head: Duration::from_secs(5),
@@ -48,6 +50,7 @@ pub(crate) async fn serve_api(api: Api, port: &Port, token: Token, metrics: Arc<
         .route("/api/leases", get(api::leases))
         .merge(cells::routes())
         .merge(expiring_maps::routes())
+        .merge(reservations::routes())
         .merge(leases::routes())
         .route("/api/overview", get(overview::overview))
         .merge(jobs::routes())
@@ -174,6 +177,12 @@ async fn static_file(content_type: &'static str, text: &'static str) -> Response
         cells::write_key,
         expiring_maps::read_entry,
         expiring_maps::write_entry,
+        reservations::reserve_cell,
+        reservations::reserve_key,
+        reservations::reserve_entry,
+        reservations::release_cell,
+        reservations::release_key,
+        reservations::release_entry,
         leases::show,
         leases::hold,
         leases::release,
