@@ -1,4 +1,5 @@
 //! A payment endpoint that honors `Idempotency-Key`, whichever replica receives a duplicate.
+//! `http/idempotency.py` is the same service in Python.
 //!
 //! Start replicas as for `service.rs`, and send the same request to two of them:
 //!
@@ -9,27 +10,27 @@
 //! $ curl -H 'Idempotency-Key: "7f3a"' -d '20 EUR' http://127.0.0.1:8080/payments
 //! ```
 //!
-//! As in the IETF draft of the header, a duplicate gets the first response, a missing key gets 400,
-//! and the same key with a different request gets 422. A concurrent duplicate waits for the first
-//! response, where the draft suggests 409.
+//! As in the IETF draft of the header, a duplicate gets the first response, or 409 while that is in
+//! progress. A missing key gets 400, and the same key with a different request gets 422. Without a
+//! quorum, stored responses are still replayed, and new keys get 503.
 //!
 //! # The charge can still run twice
 //!
 //! If a replica dies or is partitioned after it has charged and before it has committed the
-//! response, no other replica can know of the charge. Its lease expires after about 15 seconds, and
-//! a duplicate then charges again. Only the system that has the side effect can close this gap, so
-//! pass it the key, as a payment provider's idempotency key or a unique column. If running twice is
-//! worse than not running, use a `raft_once::task` instead.
+//! response, its reservation expires after about 15 seconds, and a duplicate then charges again.
+//! Only the system that has the side effect can close this gap, so pass it the key, as a payment
+//! provider's idempotency key or a unique column. If running twice is worse than not running, use a
+//! `raft_once::task` instead.
 
 use std::error::Error;
 use std::time::Duration;
 
-use axum::Router;
 use axum::http::{HeaderMap, StatusCode};
-use axum::routing::post;
-use raft_once::{Encoding, ExclusiveError, Network, OnceConfig, OnceMap};
+use axum::{Router, routing::post};
+use raft_once::{CommitError, Encoding, Network, OnceConfig, OnceMap, Reservation, Reserve};
 use serde::{Deserialize, Serialize};
-use tokio::sync::Semaphore;
+use tokio::time::timeout;
+use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 /// Any error that can cross tasks.
 pub type BoxError = Box<dyn Error + Send + Sync>;
@@ -37,11 +38,11 @@ pub type BoxError = Box<dyn Error + Send + Sync>;
 /// The status and the body of a response.
 pub type Response = (StatusCode, String);
 
-const KEY_BYTES_MAX: usize = 255;
-const PAYMENTS_MAX: u32 = 1_024;
+/// How long a request waits for its commit, which then continues in the background.
+const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Bounds the payments in progress, which outlive their connections and wait through an outage.
-static PAYMENTS: Semaphore = Semaphore::const_new(PAYMENTS_MAX as usize);
+/// How long a shutdown waits for the requests in progress.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The first response for a key, and a hash of the request that it belongs to.
 #[derive(Serialize, Deserialize)]
@@ -56,8 +57,8 @@ pub fn main() -> Result<(), BoxError> {
     serve(Duration::from_secs(24 * 3600), charge_card)
 }
 
-/// Stands for the call to a payment provider. Return a final result, such as a declined card, as
-/// `Ok`, because an error is not stored and a retry charges again.
+/// Stands for the call to a payment provider, which needs a timeout of its own. Return a final
+/// result, such as a declined card, as `Ok`, because an error is not stored and a retry charges again.
 async fn charge_card(key: String, order: String) -> Result<Response, BoxError> {
     println!("charging {order:?} for key {key}");
     let receipt = format!("receipt {:08x}\n", rand::random::<u32>());
@@ -81,86 +82,81 @@ where
         .encoding(Encoding::SelfDescribing);
     let responses = OnceMap::expiring_with_config(&network, "payments", ttl, config);
 
-    let handler = move |headers: HeaderMap, order: String| pay(responses, charge, headers, order);
+    let (tasks, stop) = (TaskTracker::new(), CancellationToken::new());
+    let payments = tasks.clone();
+    // axum drops a handler when its client disconnects. Without a task of its own, the charge would
+    // stop halfway, and the client's retry would start it again.
+    let handler = move |headers: HeaderMap, order: String| async move {
+        let payment = payments.spawn(pay(responses, charge, headers, order)).await;
+        payment.unwrap_or_else(|panic| Err(fail(StatusCode::INTERNAL_SERVER_ERROR, panic)))
+    };
     let addr = std::env::var("HTTP").unwrap_or("127.0.0.1:8080".into());
     let listener = tokio::net::TcpListener::bind(addr).await?;
     println!("HTTP at {}", listener.local_addr()?);
-    axum::serve(listener, Router::new().route("/payments", post(handler)))
-        .with_graceful_shutdown(async move { _ = term.recv().await })
-        .await?;
+    let server = axum::serve(listener, Router::new().route("/payments", post(handler)));
+    let server = server.with_graceful_shutdown(stop.clone().cancelled_owned());
+    tasks.spawn(server.into_future());
 
-    // axum has not waited for the payments whose clients have disconnected.
+    term.recv().await;
     println!("draining");
-    let _all = PAYMENTS.acquire_many(PAYMENTS_MAX).await?;
+    stop.cancel();
+    tasks.close();
+    let _ = timeout(DRAIN_TIMEOUT, tasks.wait()).await;
     network.shutdown().await;
     Ok(())
 }
 
-async fn pay<F>(
+async fn pay<F: Future<Output = Result<Response, BoxError>>>(
     responses: OnceMap<String, Stored>,
     charge: fn(String, String) -> F,
     headers: HeaderMap,
     order: String,
-) -> Response
-where
-    F: Future<Output = Result<Response, BoxError>> + Send + 'static,
-{
+) -> Result<Response, StatusCode> {
     // With authentication, prefix the key with the account, so that clients cannot read each
     // other's responses.
-    let header = headers.get("idempotency-key");
-    let key = match header.and_then(|value| value.to_str().ok()) {
-        Some(key) if (1..=KEY_BYTES_MAX).contains(&key.len()) => key.to_owned(),
-        _ => {
-            return error(
-                StatusCode::BAD_REQUEST,
-                "send an Idempotency-Key of 1 to 255 bytes",
-            );
-        }
-    };
-    let Ok(permit) = PAYMENTS.try_acquire() else {
-        return error(StatusCode::SERVICE_UNAVAILABLE, "too many payments; retry");
-    };
+    let key = headers.get("idempotency-key").and_then(|v| v.to_str().ok());
+    let key = key.filter(|key| (1..=255).contains(&key.len()));
+    let key = key.ok_or(StatusCode::BAD_REQUEST)?.to_owned();
     let fingerprint = *blake3::hash(order.as_bytes()).as_bytes();
 
-    // axum drops this future when the client disconnects. Without a task of its own, the charge
-    // would stop halfway, and the client's retry would start it again.
-    let payment = tokio::spawn(async move {
-        let _permit = permit;
-        let stored = responses.get_or_try_init_exclusive(key.clone(), || async move {
-            let (status, body) = charge(key, order).await?;
-            let status = status.as_u16();
-            Ok::<_, BoxError>(Stored {
+    let reserved = responses.try_reserve(key.clone()).await;
+    let stored = match reserved.map_err(unavailable)?.ok_or(StatusCode::CONFLICT)? {
+        Reserve::Decided(stored) => stored,
+        Reserve::Granted(reservation) => {
+            // An error drops the reservation, so that a retry can charge.
+            let charged = charge(key, order).await;
+            let (status, body) = charged.map_err(|error| fail(StatusCode::BAD_GATEWAY, error))?;
+            let stored = Stored {
                 fingerprint,
-                status,
+                status: status.as_u16(),
                 body,
-            })
-        });
-        stored.await
-    });
-    match payment.await {
-        Ok(Ok(stored)) if stored.fingerprint == fingerprint => {
-            let status = StatusCode::from_u16(stored.status);
-            (
-                status.unwrap_or(StatusCode::INTERNAL_SERVER_ERROR),
-                stored.body,
-            )
-        }
-        Ok(Ok(_)) => error(
-            StatusCode::UNPROCESSABLE_ENTITY,
-            "this key was used for another request",
-        ),
-        Ok(Err(failure)) => {
-            eprintln!("payment failed: {failure}");
-            let status = match failure {
-                ExclusiveError::Init(_) => StatusCode::BAD_GATEWAY,
-                _ => StatusCode::SERVICE_UNAVAILABLE,
             };
-            error(status, "the outcome is unknown; retry with the same key")
+            let committed = timeout(COMMIT_TIMEOUT, commit(reservation, stored)).await;
+            committed.map_err(unavailable)?.map_err(unavailable)?
         }
-        Err(_) => error(StatusCode::INTERNAL_SERVER_ERROR, "the payment panicked"),
+    };
+    if stored.fingerprint != fingerprint {
+        return Err(StatusCode::UNPROCESSABLE_ENTITY);
+    }
+    Ok((stored.status.try_into().map_err(unavailable)?, stored.body))
+}
+
+/// Stores a response, without its body if that is too large, because a retry must not charge again.
+async fn commit(held: Reservation<Stored>, stored: Stored) -> Result<Stored, CommitError<Stored>> {
+    match held.commit(stored).await {
+        Err(CommitError::Encoding(held, mut stored, _)) => {
+            stored.body.clear();
+            held.commit(stored).await
+        }
+        result => result,
     }
 }
 
-fn error(status: StatusCode, message: &str) -> Response {
-    (status, format!("{message}\n"))
+fn unavailable(error: impl Error) -> StatusCode {
+    fail(StatusCode::SERVICE_UNAVAILABLE, error)
+}
+
+fn fail(status: StatusCode, error: impl std::fmt::Display) -> StatusCode {
+    eprintln!("payment failed: {error}");
+    status
 }

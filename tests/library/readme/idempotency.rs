@@ -25,6 +25,9 @@ const SLOW: &str = "slow";
 /// An order whose charge fails at replica `a`.
 const FAILS_AT_A: &str = "fails at a";
 
+/// An order whose receipt is too large to store.
+const HUGE: &str = "huge";
+
 /// Records the replica's name in the key's ledger. The receipt differs for each charge.
 async fn charge(key: String, order: String) -> Result<example::Response, example::BoxError> {
     let name = std::env::var("RAFT_ONCE_NAME")?;
@@ -39,6 +42,9 @@ async fn charge(key: String, order: String) -> Result<example::Response, example
     }
     if order == FAILS_AT_A && name == "a" {
         return Err("the provider is unreachable".into());
+    }
+    if order == HUGE {
+        return Ok((StatusCode::CREATED, "x".repeat(1 << 20)));
     }
     Ok((StatusCode::CREATED, receipt))
 }
@@ -119,6 +125,23 @@ impl Server {
     fn pay(&self, key: &str, order: &str) -> (u16, String) {
         response(self.send(key, order))
     }
+
+    /// Retries as a client does, while the payment is in progress or the cluster is unavailable.
+    fn pay_with_retries(&self, key: &str, order: &str) -> (u16, String) {
+        until("the payment has a result", || {
+            Some(self.pay(key, order)).filter(|(status, _)| ![409, 503].contains(status))
+        })
+    }
+
+    fn terminate(&self) {
+        kill_process(Pid::from_child(&self.replica.process), Signal::TERM).unwrap();
+        self.replica.says("draining");
+    }
+
+    fn expect_clean_exit(&mut self) {
+        let process = &mut self.replica.process;
+        assert!(until("the replica exits", || process.try_wait().unwrap()).success());
+    }
 }
 
 fn read_to_end(mut stream: TcpStream) -> String {
@@ -149,7 +172,8 @@ fn duplicates_get_the_first_response_and_other_requests_are_refused() {
     }
     let (_service, [a, b, c]) = Service::start();
     let racing = [&a, &b, &c, &a, &b, &c].map(|server| server.send("k", "20 EUR"));
-    let responses = racing.map(response);
+    let mut responses = Vec::from(racing.map(response));
+    responses.retain(|(status, _)| *status != 409);
     assert_eq!(responses[0].0, 201);
     assert!(
         responses.iter().all(|it| *it == responses[0]),
@@ -162,23 +186,21 @@ fn duplicates_get_the_first_response_and_other_requests_are_refused() {
 }
 
 #[test]
-fn concurrent_duplicates_wait_for_the_first_charge() {
+fn concurrent_duplicates_get_409_until_the_first_charge_ends() {
     if replica::is_one() {
         return example::serve(DAY, charge).unwrap();
     }
     let (service, [a, b, c]) = Service::start();
     let first = service.start_charge(&a, "k");
-    let duplicates = [&a, &b, &c].map(|server| server.send("k", SLOW));
-    let different = b.send("k", "another order");
-    // Other keys are not blocked, and a duplicate that did not wait would overtake them.
     for (server, name) in [&a, &b, &c].into_iter().zip(NAMES) {
+        assert_eq!(server.pay("k", SLOW).0, 409);
         assert_eq!(server.pay(name, "x"), charged_by(name));
     }
     service.finish_charges();
-    for stream in duplicates.into_iter().chain([first]) {
-        assert_eq!(response(stream), charged_by("a"));
+    assert_eq!(response(first), charged_by("a"));
+    for server in [&a, &b, &c] {
+        assert_eq!(server.pay("k", SLOW), charged_by("a"));
     }
-    assert_eq!(response(different).0, 422);
     assert_eq!(service.ledger("k"), "a");
 }
 
@@ -189,9 +211,9 @@ fn charge_survives_a_disconnect() {
     }
     let (service, [a, b, _c]) = Service::start();
     disconnect(service.start_charge(&a, "k"));
-    let retry = b.send("k", SLOW);
+    assert_eq!(b.pay("k", SLOW).0, 409);
     service.finish_charges();
-    assert_eq!(response(retry), charged_by("a"));
+    assert_eq!(b.pay_with_retries("k", SLOW), charged_by("a"));
     assert_eq!(service.ledger("k"), "a");
 }
 
@@ -202,15 +224,33 @@ fn shutdown_waits_for_the_charge_of_a_disconnected_client() {
     }
     let (service, [mut a, b, _c]) = Service::start();
     disconnect(service.start_charge(&a, "k"));
-    kill_process(Pid::from_child(&a.replica.process), Signal::TERM).unwrap();
-    a.replica.says("draining");
+    a.terminate();
     assert_eq!(b.pay("other", "x"), charged_by("b"));
     service.finish_charges();
-    let exited = until("the replica exits", || {
-        a.replica.process.try_wait().unwrap()
-    });
-    assert!(exited.success());
-    assert_eq!(b.pay("k", SLOW), charged_by("a"));
+    a.expect_clean_exit();
+    assert_eq!(b.pay_with_retries("k", SLOW), charged_by("a"));
+}
+
+/// The charge never ends, so the test waits for the example's drain timeout.
+#[test]
+fn replica_without_a_quorum_replays_responses_and_still_exits() {
+    if replica::is_one() {
+        return example::serve(DAY, charge).unwrap();
+    }
+    let (service, [mut a, b, c]) = Service::start();
+    assert_eq!(a.pay("k", "x"), charged_by("a"));
+    // This waits until the replica has applied the first response.
+    assert_eq!(a.pay("k", "x"), charged_by("a"));
+    let _hanging = service.start_charge(&a, "hanging");
+    drop((b, c));
+    let refused: Vec<_> = (0..50).map(|n| a.send(&format!("new-{n}"), "x")).collect();
+    assert_eq!(a.pay("k", "x"), charged_by("a"));
+    for (n, stream) in refused.into_iter().enumerate() {
+        assert_eq!(response(stream).0, 503);
+        assert_eq!(service.ledger(&format!("new-{n}")), "");
+    }
+    a.terminate();
+    a.expect_clean_exit();
 }
 
 #[test]
@@ -222,7 +262,7 @@ fn response_survives_the_replica_that_sent_it() {
     assert_eq!(a.pay("k", "x"), charged_by("a"));
     drop(a);
     for server in [&b, &c, &service.restart("a")] {
-        assert_eq!(server.pay("k", "x"), charged_by("a"));
+        assert_eq!(server.pay_with_retries("k", "x"), charged_by("a"));
     }
     assert_eq!(service.ledger("k"), "a");
 }
@@ -235,24 +275,27 @@ fn charge_is_repeated_if_its_replica_dies_before_the_commit() {
     }
     let (service, [a, b, c]) = Service::start();
     let _first = service.start_charge(&a, "k");
-    let duplicate = b.send("k", SLOW);
     drop(a);
     service.finish_charges();
-    assert_eq!(response(duplicate), charged_by("ab"));
+    assert_eq!(b.pay_with_retries("k", SLOW), charged_by("ab"));
     for server in [&c, &service.restart("a")] {
-        assert_eq!(server.pay("k", SLOW), charged_by("ab"));
+        assert_eq!(server.pay_with_retries("k", SLOW), charged_by("ab"));
     }
     assert_eq!(service.ledger("k"), "ab");
 }
 
 #[test]
-fn failed_charge_is_not_stored() {
+fn only_a_failed_charge_is_repeated() {
     if replica::is_one() {
         return example::serve(DAY, charge).unwrap();
     }
-    let (_service, [a, b, _c]) = Service::start();
+    let (service, [a, b, _c]) = Service::start();
+    for server in [&a, &b] {
+        assert_eq!(server.pay("large", HUGE), (201, String::new()));
+    }
+    assert_eq!(service.ledger("large"), "a");
     assert_eq!(a.pay("k", FAILS_AT_A).0, 502);
-    assert_eq!(b.pay("k", FAILS_AT_A), charged_by("ab"));
+    assert_eq!(b.pay_with_retries("k", FAILS_AT_A), charged_by("ab"));
     assert_eq!(a.pay("k", FAILS_AT_A), charged_by("ab"));
 }
 
@@ -264,7 +307,7 @@ fn expired_key_serves_another_request() {
     let (_service, [a, b, _c]) = Service::start();
     assert_eq!(a.pay("k", "first"), charged_by("a"));
     let second = until("the key expires", || {
-        Some(b.pay("k", "second")).filter(|(status, _)| *status != 422)
+        Some(b.pay_with_retries("k", "second")).filter(|(status, _)| *status != 422)
     });
     assert_eq!(second, charged_by("ab"));
 }
