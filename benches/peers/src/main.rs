@@ -217,6 +217,7 @@ async fn perform(workload: &str, run: &mut Run) -> Result<Vec<Section>> {
         "http" => workloads::http::measure(run).await,
         "footprint" => workloads::footprint::measure(run).await,
         "expiring" => workloads::expiring::measure(run).await,
+        "idempotency" => workloads::idempotency::measure(run).await,
         "burst" => workloads::burst::measure(run).await,
         "overload" => workloads::overload::measure(run).await,
         "concurrency" => workloads::concurrency::measure(run).await,

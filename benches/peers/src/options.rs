@@ -15,8 +15,8 @@ Measures raft-once beside etcd, hiqlite, mosaik and Redis on this machine.
   cargo run --release --manifest-path benches/peers/Cargo.toml [-- OPTIONS]
 
   --only NAME,...  Run only these workloads: loopback, zone, http, footprint, failover, expiring,
-                   overload, concurrency, steady, burst, claims, idle, opening, many, slots, reads
-                   [default: all but steady]
+                   idempotency, overload, concurrency, steady, burst, claims, idle, opening, many,
+                   slots, reads [default: all but steady]
   --update         With --only, rewrite those workloads' sections of docs/benchmarks.md
   --out DIR        Where benchmarks.md and its charts go [default: docs/; with --quick, or --only
                    without --update, peers-report/ in the target directory]
@@ -40,9 +40,25 @@ A missing system is skipped. benches/peers/README.md says how to install them.
 const BASELINE_ROUNDS: u32 = 20;
 
 const ROUNDS_OF: &[&str] = &[
-    "loopback", "zone", "http", "expiring", "claims", "many", "opening", "reads",
+    "loopback",
+    "zone",
+    "http",
+    "expiring",
+    "idempotency",
+    "claims",
+    "many",
+    "opening",
+    "reads",
 ];
-const TURNS_OF: &[&str] = &["loopback", "zone", "http", "expiring", "claims", "many"];
+const TURNS_OF: &[&str] = &[
+    "loopback",
+    "zone",
+    "http",
+    "expiring",
+    "idempotency",
+    "claims",
+    "many",
+];
 
 /// The options that take numbers, each with the workloads that it affects.
 const SIZES: [(&str, &[&str]); 8] = [

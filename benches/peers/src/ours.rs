@@ -4,8 +4,8 @@ use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
-use raft_once::{Network, Once, OnceMap};
+use anyhow::{Context, Result, bail, ensure};
+use raft_once::{Network, Once, OnceMap, Reserve};
 
 use crate::plan::{numbered_key, random_key};
 
@@ -61,6 +61,8 @@ pub enum Store {
     RandomMap,
     /// An entry of an expiring map with this TTL and the keys of [`random_key`].
     ExpiringMap(Duration),
+    /// An entry of such a map, through `reserve` and `commit`.
+    Reserved(Duration),
 }
 
 impl Store {
@@ -72,6 +74,7 @@ impl Store {
             Self::StringMap => Writer::Strings(OnceMap::writer(network, "keys"), numbered_key),
             Self::RandomMap => Writer::Strings(OnceMap::writer(network, "keys"), random_key),
             Self::ExpiringMap(ttl) => Writer::Strings(expiring_map(network, ttl), random_key),
+            Self::Reserved(ttl) => Writer::Reserved(expiring_map(network, ttl)),
         }
     }
 }
@@ -86,6 +89,7 @@ impl fmt::Display for Store {
             Self::StringMap => f.write_str("strings"),
             Self::RandomMap => f.write_str("random"),
             Self::ExpiringMap(ttl) => write!(f, "expiring={}", ttl.as_millis()),
+            Self::Reserved(ttl) => write!(f, "reserved={}", ttl.as_millis()),
         }
     }
 }
@@ -101,8 +105,13 @@ impl FromStr for Store {
             "strings" => Self::StringMap,
             "random" => Self::RandomMap,
             _ => {
-                let ttl_ms = word.strip_prefix("expiring=").context("unknown store")?;
-                Self::ExpiringMap(Duration::from_millis(ttl_ms.parse()?))
+                let (kind, ttl_ms) = word.split_once('=').context("unknown store")?;
+                let ttl = Duration::from_millis(ttl_ms.parse()?);
+                match kind {
+                    "expiring" => Self::ExpiringMap(ttl),
+                    "reserved" => Self::Reserved(ttl),
+                    _ => bail!("unknown store"),
+                }
             }
         })
     }
@@ -115,6 +124,7 @@ pub enum Writer {
     Exclusive(Network),
     Integers(OnceMap<u64, String>),
     Strings(OnceMap<String, String>, fn(u64) -> String),
+    Reserved(OnceMap<String, String>),
 }
 
 impl Writer {
@@ -132,6 +142,14 @@ impl Writer {
             Self::Strings(map, key) => {
                 let claim = map.claim(key(number), value).await?;
                 ensure!(claim.is_won(), "a new map entry was already claimed");
+                Ok(())
+            }
+            Self::Reserved(map) => {
+                let Reserve::Granted(reservation) = map.reserve(random_key(number)).await? else {
+                    bail!("a new map entry was already decided");
+                };
+                let stored = reservation.commit(value.clone()).await?;
+                ensure!(stored == value, "another value won a reserved entry");
                 Ok(())
             }
         }

@@ -6,7 +6,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use base64::prelude::{BASE64_STANDARD, Engine};
-use etcd_client::{Client, Compare, CompareOp, ConnectOptions, KvClient, PutOptions, Txn, TxnOp};
+use etcd_client::{
+    Client, Compare, CompareOp, ConnectOptions, KvClient, LockOptions, PutOptions, Txn, TxnOp,
+};
 use futures::FutureExt;
 use hyper::Request;
 
@@ -244,6 +246,35 @@ impl Etcd {
             }
         });
         proc::metered(&self.ids(), claims).await
+    }
+
+    /// Locks a random key, finds it empty, writes it and unlocks it, at the leader. Each client has
+    /// one lease, as a session of etcd's own client does.
+    pub async fn lock_and_put(&self, ttl: Duration, load: Load) -> Result<Samples> {
+        let ttl = i64::try_from(ttl.as_secs())?;
+        let leader = &self.members[self.leader().await?];
+        let mut sessions = Vec::new();
+        for client in leader.clients(load.clients).await? {
+            let lease = client.lease_client().grant(ttl, None).await?.id();
+            sessions.push((client, lease));
+        }
+        let cycles = load::run(load, move |client, number| {
+            let (client, lease) = &sessions[client as usize];
+            let (mut keys, mut locks, lease) = (client.kv_client(), client.lock_client(), *lease);
+            async move {
+                let key = random_key(number);
+                let options = LockOptions::new().with_lease(lease);
+                let lock = locks.lock(format!("locks/{key}"), Some(options)).await?;
+                let stored = keys.get(key.as_str(), None).await?;
+                ensure!(stored.kvs().is_empty(), "a new key of etcd has a value");
+                let options = PutOptions::new().with_lease(lease);
+                keys.put(key, value(load.value_bytes), Some(options))
+                    .await?;
+                locks.unlock(lock.key().to_vec()).await?;
+                Ok(())
+            }
+        });
+        proc::metered(&self.ids(), cycles).await
     }
 
     /// Claims through the leader's JSON gateway.

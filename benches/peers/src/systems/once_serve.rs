@@ -2,19 +2,22 @@
 
 use std::path::Path;
 use std::process::Command;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
-use hyper::Request;
 use hyper::header::{AUTHORIZATION, HeaderValue};
+use hyper::{Request, StatusCode};
+use tokio::sync::Mutex;
 
 use crate::child::Child;
 use crate::hosts;
 use crate::http::{self, Connection};
-use crate::load::Load;
+use crate::load::{self, Load};
 use crate::ours::VOTERS;
-use crate::plan::{numbered_key, value};
+use crate::plan::{numbered_key, random_key, value};
 use crate::ports;
+use crate::proc;
 use crate::samples::Samples;
 
 const LEADER_TIMEOUT: Duration = Duration::from_secs(30);
@@ -101,6 +104,39 @@ impl OnceServe {
             header.is_some_and(|won| won == "true")
         };
         http::run(&address, &ids, load, request, won).await
+    }
+
+    /// Reserves and then writes random keys of an expiring map, at the Raft leader.
+    pub async fn reserve_and_put(&mut self, ttl: Duration, load: Load) -> Result<Samples> {
+        let address = self.leader().await?;
+        let ids: Vec<u32> = self.voters.iter().map(|voter| voter.process.id()).collect();
+        let mut connections = Vec::new();
+        for _ in 0..load.clients {
+            connections.push(Arc::new(Mutex::new(Connection::open(&address).await?)));
+        }
+        let authorization = self.authorization.clone();
+        let cycles = load::run(load, move |client, number| {
+            let connection = connections[client as usize].clone();
+            let path = format!("/api/expiring-maps/responses/{}", random_key(number));
+            let reserve = Request::post(format!("{path}/reserve?id={number}"))
+                .header(AUTHORIZATION, authorization.clone())
+                .body(String::new());
+            let put = Request::put(format!("{path}?id={number}&ttl={}s", ttl.as_secs()))
+                .header(AUTHORIZATION, authorization.clone())
+                .body(value(load.value_bytes));
+            async move {
+                let mut connection = connection.lock().await;
+                let reserved = connection.send(reserve?).await?;
+                let is_granted = reserved.status() == StatusCode::ACCEPTED;
+                ensure!(is_granted, "a new key was not granted: {reserved:?}");
+                let stored = connection.send(put?).await?;
+                let won = stored.headers().get("once-won");
+                let is_won = won.is_some_and(|won| won == "true");
+                ensure!(is_won, "the write of a reserved key failed: {stored:?}");
+                Ok(())
+            }
+        });
+        proc::metered(&ids, cycles).await
     }
 }
 

@@ -70,6 +70,32 @@ impl Redis {
         self.set_all(load, random_key, Some(ttl)).await
     }
 
+    /// Marks a random key as in progress, and then replaces the mark with a value. `GET` would return
+    /// a stored value in the same round trip, and needs Redis 7.
+    pub async fn reserve_and_set(&self, ttl: Duration, load: Load) -> Result<Samples> {
+        let mut connections = Vec::new();
+        for _ in 0..load.clients {
+            connections.push(self.connect().await?);
+        }
+        let cycles = load::run(load, move |client, number| {
+            let mut connection = connections[client as usize].clone();
+            async move {
+                let key = random_key(number);
+                let mut reserve = redis::cmd("SET");
+                reserve.arg(&key).arg("in progress").arg("NX").arg("GET");
+                reserve.arg("EX").arg(15);
+                let stored: Option<String> = reserve.query_async(&mut connection).await?;
+                ensure!(stored.is_none(), "a new key of Redis has a value");
+                let mut set = redis::cmd("SET");
+                set.arg(&key).arg(value(load.value_bytes));
+                set.arg("EX").arg(ttl.as_secs());
+                let _: String = set.query_async(&mut connection).await?;
+                Ok(())
+            }
+        });
+        proc::metered(&self.ids(), cycles).await
+    }
+
     async fn set_all(
         &self,
         load: Load,

@@ -8,6 +8,7 @@ pub mod expiring;
 pub mod failover;
 pub mod footprint;
 pub mod http;
+pub mod idempotency;
 pub mod idle;
 pub mod many;
 pub mod native;
@@ -26,7 +27,7 @@ use crate::report::section::{ETCD, Figure, HIQLITE, MOSAIK, ONCE, OURS, REDIS};
 use crate::samples::Samples;
 
 /// The names that `--only` takes, in the order in which they run, each with the systems it uses.
-pub const ALL: [(&str, &[&str]); 16] = [
+pub const ALL: [(&str, &[&str]); 17] = [
     ("loopback", &[OURS, ETCD]),
     ("zone", &[OURS, ETCD]),
     ("http", &[ONCE, ETCD]),
@@ -35,6 +36,7 @@ pub const ALL: [(&str, &[&str]); 16] = [
     ("overload", &[OURS, ETCD]),
     ("concurrency", &[OURS]),
     ("expiring", &[OURS, ETCD, REDIS]),
+    ("idempotency", &[OURS, ONCE, ETCD, REDIS]),
     ("steady", &[OURS]),
     ("burst", &[OURS]),
     ("claims", &[OURS, ETCD, HIQLITE, REDIS]),
