@@ -66,7 +66,7 @@ class Follower:
         start = time.monotonic()
         try:
             status = await asyncio.wait_for(exchange(), timeout)
-        except asyncio.TimeoutError:
+        except TimeoutError:
             status = TIMED_OUT
         except OSError:
             status = NO_RESPONSE

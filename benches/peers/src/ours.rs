@@ -5,7 +5,7 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
-use raft_once::{Network, Once, OnceMap, Reserve};
+use raft_once::{Network, Once, OnceMap};
 
 use crate::plan::{numbered_key, random_key};
 
@@ -144,8 +144,12 @@ impl Writer {
                 ensure!(claim.is_won(), "a new map entry was already claimed");
                 Ok(())
             }
+            #[cfg(feature = "baseline")]
+            Self::Reserved(_) => bail!("this build has no reservations"),
+            #[cfg(not(feature = "baseline"))]
             Self::Reserved(map) => {
-                let Reserve::Granted(reservation) = map.reserve(random_key(number)).await? else {
+                let reserved = map.reserve(random_key(number)).await?;
+                let raft_once::Reserve::Granted(reservation) = reserved else {
                     bail!("a new map entry was already decided");
                 };
                 let stored = reservation.commit(value.clone()).await?;
