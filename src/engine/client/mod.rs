@@ -8,13 +8,12 @@
 //! Subscriber -> Views -> View: the cached state of each key that has a handle
 //! ```
 //!
-//! Start reading at `Client::request`.
+//! Start reading at `Client::propose` for writes, and at `Client::request` for everything else.
 
 mod admission;
 mod backoff;
 mod cluster_level;
 mod error;
-mod first_attempt;
 mod hedge;
 mod own_writes;
 mod pending_loads;
@@ -24,6 +23,7 @@ mod subscriber;
 mod type_conflicts;
 mod view;
 mod views;
+mod write;
 
 use std::collections::BTreeSet;
 use std::pin::pin;
@@ -52,11 +52,11 @@ pub(crate) use views::{NAME_UNWATCHABLE, ViewGuard};
 
 use admission::{Admission, Lane};
 use cluster_level::ClusterLevel;
-use first_attempt::FirstAttempt;
 use hedge::Hedging;
 use subscriber::Subscriber;
 use view::ViewContext;
 use views::Views;
+use write::FirstAttempt;
 
 use crate::engine::peer::{
     Denied, FrameStream, Links, Permission, wait_for_voter_link, wait_until_network_confirmed,
@@ -208,47 +208,26 @@ impl Client {
             command = level::downgrade(command, self.min_voter_level());
         }
         tracing::debug!(?group, %command, "proposed");
-        let response = self.commit(&command, &permit).await;
+        let is_logged = tracing::enabled!(tracing::Level::DEBUG);
+        let description = if is_logged {
+            command.to_string()
+        } else {
+            String::new()
+        };
+        let response = write::write(self, command, &permit).await;
         permit.record(&response);
         match &response {
             Ok(response) => {
                 self.metrics.proposals_committed.increment();
                 if let Response::Committed { reply, leader } = response {
                     let version = reply.version;
-                    tracing::debug!(?group, %version, %command, %leader, "committed");
+                    tracing::debug!(?group, %version, command = %description, %leader, "committed");
                 }
             }
             Err(_) if permit.is_abandoned() => {}
             Err(_) => self.metrics.proposals_unconfirmed.increment(),
         }
         response
-    }
-
-    /// Commits a command. Slot writes need nothing from the leader's state and have fast paths.
-    async fn commit(&self, command: &Command, permit: &Permit) -> Result<Response, RequestError> {
-        let deadline = permit.deadline;
-        let bytes = command.encode();
-        let is_slot_write = command.op.is_slot_write();
-        if is_slot_write && let Some(server) = &self.server {
-            // This succeeds if this voter is the leader or can reach it.
-            let fast_path = async {
-                match server.try_write_locally(command, &bytes).await {
-                    Some(response) => Some(response),
-                    None => Box::pin(server.try_forward_write(&bytes, deadline)).await,
-                }
-            };
-            let response = timeout_at(deadline, fast_path).await;
-            if let Some(response) = response.map_err(|_| RequestError::Offline)? {
-                return Ok(response);
-            }
-        }
-        let body = RequestBody::Commit(bytes);
-        self.authorize(&body, Some(command))?;
-        if is_slot_write && self.server.is_none() {
-            first_attempt::write(self, &body, permit).await
-        } else {
-            self.send(&body, None, permit).await
-        }
     }
 
     /// Returns the lowest feature level among the connected voters.
@@ -415,7 +394,9 @@ impl Client {
                 let deadline = deadline.min(sent_at + attempt_timeout);
                 let response = match pending {
                     Some(pending) => response_by(deadline, pending).await,
-                    None => self.send_to_voter(voter, body, deadline).await,
+                    None => {
+                        response_by(deadline, self.send_to_voter(voter, body, None, deadline)).await
+                    }
                 };
                 let exceeded_timeout = (Instant::now() >= deadline).then_some(attempt_timeout);
                 (voter, response, exceeded_timeout)
@@ -457,11 +438,8 @@ impl Client {
                     return Err(RequestError::Offline);
                 }
                 response => {
-                    if let Response::Committed { leader, .. } = &response {
-                        *lock(&self.leader) = Some(*leader);
-                    }
                     if let RequestBody::Commit(_) = body {
-                        self.hedging.record_commit(voter);
+                        self.record_commit(voter, &response);
                     }
                     // Split-brain guard: an observer trusts no response until its cluster is
                     // confirmed.
@@ -472,6 +450,14 @@ impl Client {
                 }
             }
         }
+    }
+
+    /// Records that `voter` has served a command.
+    fn record_commit(&self, voter: NodeId, response: &Response) {
+        if let Response::Committed { leader, .. } = response {
+            *lock(&self.leader) = Some(*leader);
+        }
+        self.hedging.record_commit(voter);
     }
 
     /// Reports a refusal, then waits. The public errors can only express it as `Offline`, which
@@ -538,21 +524,29 @@ impl Client {
         Ok(voters)
     }
 
+    /// Makes one attempt, whose `deadline` the caller enforces. `command` is the decoded `body`.
     async fn send_to_voter(
         &self,
         voter: NodeId,
         body: &RequestBody,
+        command: Option<Command>,
         deadline: Instant,
     ) -> Response {
-        if let Some(server) = self
+        let local = self
             .server
             .as_ref()
-            .filter(|_| voter == self.links.local_id())
-        {
-            return Box::pin(server.handle(body.clone(), deadline)).await;
+            .filter(|_| voter == self.links.local_id());
+        match (local, command) {
+            (Some(server), Some(decoded)) => {
+                Box::pin(server.handle_command(body.clone(), decoded, deadline)).await
+            }
+            (Some(server), None) => Box::pin(server.handle(body.clone(), deadline)).await,
+            (None, decoded) => {
+                let request = Request::new(body.clone(), HOPS_MAX, deadline);
+                let proposal = decoded.as_ref().and_then(|it| it.op.proposal());
+                self.requests.send(voter, &request, proposal).await
+            }
         }
-        let request = Request::new(body.clone(), HOPS_MAX, deadline);
-        response_by(deadline, self.requests.send(voter, &request)).await
     }
 
     /// Returns whether this node is a voter that keeps up with the log.

@@ -40,7 +40,7 @@ const QUEUED_TICKS_MAX: u64 = 1 << 20;
 /// arrive meanwhile are batched into the next request.
 pub(super) const APPENDS_IN_FLIGHT_MAX: usize = 3;
 
-/// The longest that a proposal waits for an earlier batch to commit. On slower links and disks,
+/// The longest that a proposal waits for an earlier, small batch to commit. On slower links and disks,
 /// batches follow each other at this interval and are pipelined.
 pub(super) const BATCH_DELAY_MAX: Duration = Duration::from_millis(2);
 

@@ -20,6 +20,7 @@ mod election;
 mod first_append;
 #[cfg(any(test, all(fuzzing, feature = "testing")))]
 pub(crate) mod fuzzing;
+mod gathering;
 mod heartbeat;
 mod log_filter;
 mod log_store;

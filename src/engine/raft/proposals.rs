@@ -3,8 +3,9 @@
 //!
 //! A round of replication costs every voter an fsync, two packets and several thread wake-ups,
 //! which is as much CPU as twenty small commands take. openraft starts a round for whatever has
-//! arrived, so concurrent writers would otherwise split into ever smaller groups. A lone write
-//! never waits.
+//! arrived, so concurrent writers would otherwise split into ever smaller groups. For the same
+//! reason, a batch may wait for the writers of the last round: see `gathering.rs`. A lone write never
+//! waits.
 //!
 //! This is also the leader's admission control. Proposals enter the log only as fast as it is
 //! applied, and a proposer that times out while it waits for the queue has cost nothing.
@@ -13,9 +14,10 @@ use std::sync::Weak;
 use std::time::Duration;
 
 use tokio::sync::{mpsc, watch};
-use tokio::time::timeout;
+use tokio::task::coop::unconstrained;
+use tokio::time::{Instant, timeout, timeout_at};
 
-use super::config::BATCH_DELAY_MAX;
+use super::gathering::{Gathering, round_timeout};
 use super::types::{Payload, Responder};
 use super::{OpenRaft, Raft};
 
@@ -45,9 +47,18 @@ pub(super) async fn run_proposer(raft: Weak<Raft>, mut queue: mpsc::Receiver<Pro
     let Some(mut applied) = raft.upgrade().map(|voter| voter.applied.clone()) else {
         return;
     };
+    let mut gathering = Gathering::default();
     loop {
         let mut batch = Vec::new();
         queue.recv_many(&mut batch, QUEUED_MAX).await;
+        if let Some((size, until)) = gathering.take_target(Instant::now())
+            && timeout_at(until, fill(&mut batch, &mut queue, size))
+                .await
+                .is_err()
+        {
+            gathering.on_missed();
+        }
+        let size = batch.len();
         while has_backlog(&raft, &mut applied) {
             if let Ok(Err(_)) = timeout(DEPOSED_POLL_INTERVAL, applied.changed()).await {
                 return;
@@ -55,11 +66,22 @@ pub(super) async fn run_proposer(raft: Weak<Raft>, mut queue: mpsc::Receiver<Pro
         }
         let Some(voter) = raft.upgrade() else { return };
         // tokio's cooperative budget would let the core run in the middle of a batch, and split it.
-        let submit_all = |core| tokio::task::unconstrained(submit(core, batch));
+        let submit_all = |core| unconstrained(submit(core, batch));
         voter.call(submit_all).await;
         drop(voter);
-        let _ = timeout(BATCH_DELAY_MAX, applied.changed()).await;
+        // On a slower link or disk, rounds overlap instead, and waiting would cost throughput.
+        if timeout(round_timeout(size), applied.changed())
+            .await
+            .is_ok()
+        {
+            gathering.on_applied(size, queue.len(), Instant::now());
+        }
     }
+}
+
+/// Receives until `batch` has at least `size` proposals, or the voter is dropped. Cancel safe.
+async fn fill(batch: &mut Vec<Proposal>, queue: &mut mpsc::Receiver<Proposal>, size: usize) {
+    while batch.len() < size && queue.recv_many(batch, QUEUED_MAX - batch.len()).await > 0 {}
 }
 
 /// A voter that is not the leader has none, because it rejects proposals immediately.

@@ -37,11 +37,12 @@ mod tests;
 pub(crate) mod tickets;
 mod watch;
 
+use std::future::pending;
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use tokio::sync::Semaphore;
-use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
 pub(crate) use backup::{BackupHead, BackupPages, BackupPiece};
 pub(crate) use health::{
@@ -61,7 +62,7 @@ use leader::cluster_clock::ClusterClock;
 use leader::expiry::{self, SweepSignals};
 use peer_streams::PeerStreams;
 use read_index::ReadLoop;
-use route::ValidatedRequest;
+use route::{Route, ValidatedRequest};
 use watch::registry::Watches;
 
 use crate::clock::Clock;
@@ -255,68 +256,38 @@ impl Server {
         self.leader_contact.subscribe()
     }
 
-    /// The fast path for a slot write on the leader. `bytes` is the encoded `command`. Returns
-    /// `None` if it does not apply or the outcome is indeterminate; the caller then retries on the
-    /// general path. Without a quorum it waits indefinitely.
-    pub(crate) async fn try_write_locally(
-        &self,
-        command: &Command,
-        bytes: &Arc<[u8]>,
-    ) -> Option<Response> {
-        let voter = self.voter.get()?;
-        let is_leader = self.leader_contact.borrow().leader == Some(self.local_id);
-        if !is_leader || backpressure::is_overloaded(&voter.raft, &self.limits) {
-            return None;
-        }
-        #[cfg(test)]
-        self.rate.serve().await;
-        route::write(&voter.leader, command, bytes).await.ok()
-    }
-
-    /// The fast path for a slot write on a follower that can reach the leader. Returns `None`
-    /// unless the leader confirms the commit.
-    pub(crate) async fn try_forward_write(
-        &self,
-        command: &Arc<[u8]>,
-        deadline: Instant,
-    ) -> Option<Response> {
-        let mut contact = self.leader_contact();
-        let leader = contact.borrow_and_update().leader;
-        let to = leader.filter(|leader| *leader != self.local_id)?;
-        if backpressure::is_overloaded(self.raft()?, &self.limits) {
-            return None;
-        }
-        let body = RequestBody::Commit(command.clone());
-        let forward_timeout =
-            2 * ATTEMPT_TIMEOUT + (u32::from(HOPS_MAX) + 1) * body.transfer_time();
-        let deadline = deadline.min(Instant::now() + forward_timeout);
-        let request = Request::new(body, HOPS_MAX - 1, deadline);
-        let response = tokio::select! {
-            biased;
-            response = timeout_at(deadline, self.requests.send(to, &request)) => response.ok()?,
-            // Give up when the leader changes: an election finishes before QUIC detects a killed
-            // leader.
-            _ = contact.wait_for(|contact| contact.leader != leader) => return None,
-        };
-        matches!(response, Response::Committed { .. }).then_some(response)
-    }
-
     /// Handles a request from this node's own client, forwarding it if necessary.
     pub(crate) async fn handle(&self, body: RequestBody, deadline: Instant) -> Response {
         match body.validate() {
             Err(reason) => Response::refused(reason),
             Ok(command) => {
-                let validated = ValidatedRequest {
-                    body,
-                    command,
-                    hops_left: HOPS_MAX,
-                    deadline,
-                    from: None,
-                    ticket: None,
-                };
-                self.dispatch(validated).await
+                self.dispatch(ValidatedRequest::local(body, command, deadline))
+                    .await
             }
         }
+    }
+
+    /// Works like [`handle`](Self::handle) for a command that the caller has just encoded as `body`.
+    /// The caller enforces `deadline`.
+    pub(crate) async fn handle_command(
+        &self,
+        body: RequestBody,
+        command: Command,
+        deadline: Instant,
+    ) -> Response {
+        let Some(voter) = self.voter.get() else {
+            return Response::Redirect { leader: None };
+        };
+        // A handle has validated its slot write, and doing so again would hash the value twice.
+        if !command.op.is_slot_write()
+            && let Err(reason) = body.validate()
+        {
+            return Response::refused(reason);
+        }
+        let request = ValidatedRequest::local(body, Some(command), deadline);
+        Route::new(self, voter)
+            .serve(request, pending::<()>())
+            .await
     }
 
     async fn dispatch(&self, validated: ValidatedRequest) -> Response {
@@ -326,20 +297,16 @@ impl Server {
         let Some(voter) = self.voter.get() else {
             return Response::Redirect { leader: None };
         };
+        let RequestBody::Read { as_of, query } = validated.body else {
+            let expiry = sleep_until(validated.deadline);
+            return Route::new(self, voter).serve(validated, expiry).await;
+        };
         // A voter's own reads run on their caller's thread.
         #[cfg(test)]
-        if validated.from.is_some() || !matches!(validated.body, RequestBody::Read { .. }) {
+        if validated.from.is_some() {
             self.rate.serve().await;
         }
-        if let RequestBody::Read { as_of, query } = validated.body {
-            return Box::pin(self.read(voter, as_of, query, validated.deadline)).await;
-        }
-        if validated.command.is_some() && backpressure::is_overloaded(&voter.raft, &self.limits) {
-            self.metrics.refused_disk_queue.increment();
-            // The backlog may clear, so let the client retry until its deadline.
-            return Response::Redirect { leader: None };
-        }
-        route::to_leader(self, voter, validated).await
+        Box::pin(self.read(voter, as_of, query, validated.deadline)).await
     }
 
     async fn read(

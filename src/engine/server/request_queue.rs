@@ -1,18 +1,23 @@
 //! Sends this node's requests to voters. Small commands are batched on one long-lived stream per
 //! voter (see `request_stream.rs`). Other requests, and all requests to voters at feature level 1,
 //! are sent individually.
+//!
+//! A frame of responses wakes many callers, most of which write again at once. Each of their first
+//! few requests would get a packet of its own, so the next frame is held until all of them have run.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use tokio::sync::{Notify, oneshot};
+use tokio::time::{Instant, timeout_at};
 
 use super::request_batch::{IN_FLIGHT_MAX, ITEMS_MAX, NumberedFrames};
 use crate::codec::AtMost;
 use crate::engine::peer::{FrameReceiver, FrameSender, Links, Peer};
 use crate::engine::protocol::{Request, RequestBody, Response};
 use crate::engine::raft::StreamKind;
-use crate::engine::state_machine::{Command, Record, Reply, level};
+use crate::engine::state_machine::{Command, Proposal, Record, Reply, level};
 use crate::id::NodeId;
 use crate::sync::lock;
 
@@ -21,6 +26,14 @@ const SMALL_BYTES_MAX: usize = 16 * 1024;
 
 /// A batch is closed once it reaches this size.
 const FRAME_BYTES: usize = 64 * 1024;
+
+/// The longest that a frame is held, because a caller's future may not be polled for a long time.
+const HOLD_MAX: Duration = Duration::from_millis(1);
+
+/// A frame with fewer responses causes no hold.
+const HOLD_RESPONSES_MIN: usize = 4;
+
+type ResponseSender = oneshot::Sender<(Vec<u8>, Option<Arc<Hold>>)>;
 
 pub(crate) struct RequestQueue {
     links: Arc<Links>,
@@ -37,13 +50,31 @@ struct VoterQueue {
 
 #[derive(Default)]
 struct QueuedRequests {
-    waiting: VecDeque<(Vec<u8>, oneshot::Sender<Vec<u8>>)>,
+    waiting: VecDeque<(Vec<u8>, ResponseSender)>,
     /// The length of `waiting` after canceled requests were last removed from it.
     waiting_after_purge: usize,
     /// The response channels of sent requests, by request ID. A canceled request stays until its
     /// response arrives, because the voter still works on it.
-    in_flight: BTreeMap<u64, oneshot::Sender<Vec<u8>>>,
+    in_flight: BTreeMap<u64, ResponseSender>,
     last_id: u64,
+    /// The number of the latest [`Hold`], and when it ends at the latest.
+    hold: Option<(u64, Instant)>,
+    holds: u64,
+}
+
+/// Holds back the next frame until it is dropped. The responses of a frame share one.
+struct Hold {
+    queue: Arc<VoterQueue>,
+    number: u64,
+}
+
+impl Drop for Hold {
+    fn drop(&mut self) {
+        let is_latest = |hold: &mut (u64, Instant)| hold.0 == self.number;
+        if lock(&self.queue.requests).hold.take_if(is_latest).is_some() {
+            self.queue.changed.notify_one();
+        }
+    }
 }
 
 impl RequestQueue {
@@ -55,8 +86,13 @@ impl RequestQueue {
     }
 
     /// Sends a request to one voter and waits for the response. There is no timeout; drop the
-    /// future to cancel.
-    pub(crate) async fn send(self: &Arc<Self>, to: NodeId, request: &Request) -> Response {
+    /// future to cancel. Passing the command's `proposal` saves decoding it when it has won.
+    pub(crate) async fn send(
+        self: &Arc<Self>,
+        to: NodeId,
+        request: &Request,
+        proposal: Option<&Proposal>,
+    ) -> Response {
         let frame = request.encode();
         let is_small =
             matches!(request.body, RequestBody::Commit(_)) && frame.len() <= SMALL_BYTES_MAX;
@@ -64,7 +100,7 @@ impl RequestQueue {
         let response = if is_small && self.links.peer(to).is_some_and(supports_streams) {
             let (tx, rx) = oneshot::channel();
             self.enqueue(to, frame, tx);
-            rx.await.ok()
+            rx.await.ok().map(|(response, _hold)| response)
         } else {
             // Boxed, like every rare and large branch of a write: see `route.rs`.
             // A ReadIndex stands for all of a voter's reads, so it must not wait behind them either.
@@ -75,15 +111,14 @@ impl RequestQueue {
         };
         // The voter may have executed the request even though no response arrived.
         let response = response.and_then(|bytes| Response::decode(&bytes).ok());
-        expand_response(response.unwrap_or(Response::Indeterminate), request)
+        expand_response(
+            response.unwrap_or(Response::Indeterminate),
+            request,
+            proposal,
+        )
     }
 
-    fn enqueue(
-        self: &Arc<Self>,
-        to: NodeId,
-        frame: Vec<u8>,
-        response_tx: oneshot::Sender<Vec<u8>>,
-    ) {
+    fn enqueue(self: &Arc<Self>, to: NodeId, frame: Vec<u8>, response_tx: ResponseSender) {
         let mut new_stream = None;
         let mut voters = lock(&self.voters);
         let queue = voters.entry(to).or_insert_with(|| {
@@ -96,8 +131,12 @@ impl RequestQueue {
             queue
         });
         // Push while holding both locks, or the stream could end in between and lose the request.
-        lock(&queue.requests).push(frame, response_tx);
-        queue.changed.notify_one();
+        let mut requests = lock(&queue.requests);
+        requests.push(frame, response_tx);
+        if requests.hold.is_none() {
+            queue.changed.notify_one();
+        }
+        drop(requests);
         drop(voters);
         if let Some(stream) = new_stream {
             // Spawn after unlocking: a runtime that has shut down drops the stream immediately, and
@@ -158,6 +197,14 @@ impl VoterQueue {
     /// Waits for queued requests and returns the next batch.
     async fn next_batch(&self) -> Vec<(u64, Vec<u8>)> {
         loop {
+            let hold = lock(&self.requests).hold;
+            if let Some((_, until)) = hold {
+                if Instant::now() < until {
+                    let _ = timeout_at(until, self.changed.notified()).await;
+                    continue;
+                }
+                lock(&self.requests).hold = None;
+            }
             let requests = lock(&self.requests).take_batch();
             if !requests.is_empty() {
                 return requests;
@@ -166,29 +213,40 @@ impl VoterQueue {
         }
     }
 
-    async fn receive_responses(&self, mut rx: FrameReceiver) {
+    async fn receive_responses(self: &Arc<Self>, mut rx: FrameReceiver) {
         while let Ok(Some(frame)) = rx.recv().await {
             let Ok(NumberedFrames(responses)) = NumberedFrames::decode(&frame) else {
                 return;
             };
+            // This outlives the lock below, which its `Drop` takes.
+            let hold = (responses.len() >= HOLD_RESPONSES_MIN).then(|| self.start_hold());
             let mut requests = lock(&self.requests);
             for (id, response) in responses.into_vec() {
                 if let Some(response_tx) = requests.in_flight.remove(&id) {
                     // The caller may have canceled.
-                    let _ = response_tx.send(response);
+                    let _ = response_tx.send((response, hold.clone()));
                 }
             }
-            let has_waiting = !requests.waiting.is_empty();
-            drop(requests);
-            if has_waiting {
+            // No request wakes the sender during a hold, so it must start its timer now.
+            if hold.is_some() || !requests.waiting.is_empty() {
                 self.changed.notify_one();
             }
         }
     }
+
+    /// Starts a hold. It replaces a current one, but does not extend that one's time.
+    fn start_hold(self: &Arc<Self>) -> Arc<Hold> {
+        let mut requests = lock(&self.requests);
+        requests.holds += 1;
+        let (queue, number) = (self.clone(), requests.holds);
+        let until = (requests.hold).map_or_else(|| Instant::now() + HOLD_MAX, |(_, until)| until);
+        requests.hold = Some((number, until));
+        Arc::new(Hold { queue, number })
+    }
 }
 
 impl QueuedRequests {
-    fn push(&mut self, frame: Vec<u8>, response_tx: oneshot::Sender<Vec<u8>>) {
+    fn push(&mut self, frame: Vec<u8>, response_tx: ResponseSender) {
         // Admission bounds the live requests. This bounds the others while the voter is silent.
         if self.waiting.len() >= IN_FLIGHT_MAX + 2 * self.waiting_after_purge {
             self.waiting.retain(|(_, tx)| !tx.is_closed());
@@ -220,16 +278,15 @@ impl QueuedRequests {
 
 /// Expands a compact `Won` response to `Committed`, restoring the record from the request's own
 /// proposal.
-fn expand_response(response: Response, request: &Request) -> Response {
-    let (Response::Won { version, leader }, RequestBody::Commit(command)) =
+fn expand_response(response: Response, request: &Request, proposal: Option<&Proposal>) -> Response {
+    let (&Response::Won { version, leader }, RequestBody::Commit(bytes)) =
         (&response, &request.body)
     else {
         return response;
     };
-    let version = *version;
-    let leader = *leader;
-    match Command::decode(command).map(|command| command.op.proposal().cloned()) {
-        Ok(Some(proposal)) => {
+    let decoded = || Command::decode(bytes).ok()?.op.proposal().cloned();
+    match proposal.cloned().or_else(decoded) {
+        Some(proposal) => {
             let record = Some(Arc::new(Record { proposal, version }));
             let reply = Reply {
                 record,
@@ -237,7 +294,7 @@ fn expand_response(response: Response, request: &Request) -> Response {
             };
             Response::Committed { reply, leader }
         }
-        _ => Response::Indeterminate,
+        None => Response::Indeterminate,
     }
 }
 
@@ -250,7 +307,7 @@ mod tests {
         requests: &mut QueuedRequests,
         count: usize,
         bytes: usize,
-    ) -> Vec<oneshot::Receiver<Vec<u8>>> {
+    ) -> Vec<impl Future + use<>> {
         let enqueue = |_| {
             let (tx, rx) = oneshot::channel();
             requests.push(vec![0; bytes], tx);

@@ -4,17 +4,17 @@
 //! Nodes at feature level 1 send batch messages instead: see `legacy_batch.rs`.
 
 use std::collections::VecDeque;
-use std::sync::Arc;
+use std::task::Poll;
 use std::time::Duration;
 
 use futures::FutureExt;
-use futures::stream::{FuturesUnordered, StreamExt};
+use futures::stream::{FuturesUnordered, SelectAll, Stream, StreamExt, poll_fn};
 use tokio::task::coop::unconstrained;
-use tokio::time::{sleep_until, timeout};
+use tokio::time::{Instant, sleep_until, timeout};
 
+use super::Server;
 use super::request_batch::{IN_FLIGHT_MAX, ITEMS_MAX, NumberedFrames};
-use super::route::ValidatedRequest;
-use super::{Server, tickets};
+use super::route::Route;
 use crate::codec::{AtMost, FRAME_BYTES_MAX};
 use crate::engine::peer::{FrameStream, Peer};
 use crate::engine::protocol::{RequestBody, Response};
@@ -30,14 +30,17 @@ const SEND_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Serves requests until the stream ends. The node retries any that have no response by then.
 pub(super) async fn serve(server: &Server, from: &Peer, stream: FrameStream) {
+    let Some(voter) = server.voter.get() else {
+        return;
+    };
     let (mut tx, mut rx) = stream.split();
-    let mut in_flight = FuturesUnordered::new();
-    let mut ready = VecDeque::new();
+    let mut frames = SelectAll::new();
+    let (mut in_flight, mut ready) = (0, VecDeque::new());
     loop {
         tokio::select! {
             biased;
-            Some(response) = in_flight.next() => ready.push_back(response),
-            frame = rx.recv(), if in_flight.len() < IN_FLIGHT_MAX => {
+            Some(responses) = frames.next() => ready.extend(responses),
+            frame = rx.recv(), if in_flight < IN_FLIGHT_MAX => {
                 let Ok(Some(frame)) = frame else { return };
                 let Ok(NumberedFrames(requests)) = NumberedFrames::decode(&frame) else {
                     server.metrics.refused_malformed.increment();
@@ -45,22 +48,18 @@ pub(super) async fn serve(server: &Server, from: &Peer, stream: FrameStream) {
                 };
                 // Release a voter's memory charge immediately. Its commands must not block its Raft
                 // messages, which are needed to commit them.
-                let charge = Arc::new(rx.take_charge().filter(|_| !from.is_voter()));
-                in_flight.extend(requests.into_vec().into_iter().map(|(id, request)| {
-                    let charge = charge.clone();
-                    async move {
-                        let response = handle_request(server, from, &request).await;
-                        drop(charge);
-                        (id, compact_response(response))
-                    }
-                }));
+                let charge = rx.take_charge().filter(|_| !from.is_voter());
+                in_flight += requests.len();
+                let route = Route::new(server, voter);
+                frames.push(serve_frame(server, route, from, requests.into_vec(), charge));
             }
         }
         // Collect all finished responses, so that commands that committed together share a frame.
         // tokio's cooperative budget would split the batch. This loop admits no new request.
-        while let Some(Some(response)) = unconstrained(in_flight.next()).now_or_never() {
-            ready.push_back(response);
+        while let Some(Some(responses)) = unconstrained(frames.next()).now_or_never() {
+            ready.extend(responses);
         }
+        in_flight -= ready.len();
         while !ready.is_empty() {
             let frame = next_frame(&mut ready);
             let sending = async {
@@ -78,40 +77,61 @@ pub(super) async fn serve(server: &Server, from: &Peer, stream: FrameStream) {
     }
 }
 
-async fn handle_request(server: &Server, from: &Peer, request: &[u8]) -> Response {
-    let is_allowed = |body: &RequestBody| matches!(body, RequestBody::Commit(_));
-    let validated = match server.validate_frame(from, request, is_allowed) {
-        Ok(validated) => validated,
-        Err(reason) => return Response::Refused { reason },
-    };
-    if let Some(response) = try_fast_write(server, &validated).await {
-        return response;
-    }
-    // Box the general path: a thousand of these futures may exist, and most never reach it.
-    Box::pin(server.dispatch(validated)).await
-}
-
-/// The fast path for slot writes on the leader. Returns `None` if the general path must handle the
-/// same proposal, which also reports any error.
-async fn try_fast_write(server: &Server, request: &ValidatedRequest) -> Option<Response> {
-    let (RequestBody::Commit(bytes), Some(command)) = (&request.body, &request.command) else {
-        return None;
-    };
-    let may_be_revoked = |ticket: &String| tickets::is_revoked(&server.state, ticket) != Ok(false);
-    let is_eligible = command.op.is_slot_write() && server.raft()?.is_leader();
-    if !is_eligible || request.ticket.as_ref().is_some_and(may_be_revoked) {
-        return None;
-    }
-    let mut contact = server.leader_contact();
-    tokio::select! {
-        biased;
-        response = server.try_write_locally(command, bytes) => response,
-        () = sleep_until(request.deadline) => Some(Response::Indeterminate),
-        // Let the sender try another voter as soon as this one is deposed.
-        _ = contact.wait_for(|current| current.leader != Some(server.local_id)) => {
-            Some(Response::Indeterminate)
+/// Starts the commands of one frame, and yields their responses as they finish. The commands share
+/// the latest of their deadlines, which is harmless because each sender has its own timer. `charge`
+/// is held until the last response.
+fn serve_frame<'a>(
+    server: &'a Server,
+    route: Route<'a>,
+    from: &Peer,
+    requests: Vec<(u64, Vec<u8>)>,
+    charge: impl Send,
+) -> impl Stream<Item = Vec<(u64, Response)>> + Unpin {
+    let (mut responses, mut unanswered) = (Vec::new(), Vec::with_capacity(requests.len()));
+    let (mut running, mut deadline) = (FuturesUnordered::new(), Instant::now());
+    // The commands of an observer all have one ticket, so they are checked once.
+    let mut checked_ticket = None;
+    for (id, bytes) in requests {
+        let is_allowed = |body: &RequestBody| matches!(body, RequestBody::Commit(_));
+        let validated = server.validate_frame(from, &bytes, is_allowed);
+        let checked = validated.map_err(Response::refused).and_then(|request| {
+            if checked_ticket.as_ref() != Some(&request.ticket) {
+                route.check(true, request.ticket.as_deref())?;
+                checked_ticket = Some(request.ticket.clone());
+            }
+            Ok(request)
+        });
+        match checked {
+            Ok(request) => {
+                deadline = deadline.max(request.deadline);
+                let index = unanswered.len();
+                unanswered.push(Some(id));
+                running.push(route.handle(request).map(move |response| (index, response)));
+            }
+            Err(refusal) => responses.push((id, refusal)),
         }
     }
+    let mut expired = Box::pin(route.expired(sleep_until(deadline)));
+    poll_fn(move |cx| {
+        let _held = &charge;
+        while let Poll::Ready(Some((index, response))) = running.poll_next_unpin(cx) {
+            responses.extend(
+                unanswered[index]
+                    .take()
+                    .zip(Some(compact_response(response))),
+            );
+        }
+        if !running.is_empty() && expired.poll_unpin(cx).is_ready() {
+            running.clear();
+            let ids = unanswered.drain(..).flatten();
+            responses.extend(ids.map(|id| (id, Response::Indeterminate)));
+        }
+        match (responses.is_empty(), running.is_empty()) {
+            (false, _) => Poll::Ready(Some(std::mem::take(&mut responses))),
+            (true, true) => Poll::Ready(None),
+            (true, false) => Poll::Pending,
+        }
+    })
 }
 
 /// Omits the record from the response if the sender's own proposal won.
@@ -156,6 +176,8 @@ fn next_frame(ready: &mut VecDeque<(u64, Response)>) -> Vec<u8> {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
     use rand::SeedableRng;
     use rand::rngs::StdRng;
 

@@ -1,21 +1,29 @@
 //! Routes a request to the leader: a function call if this voter is the leader, otherwise one
 //! message to the leader, or to other voters if this one cannot reach it.
 //!
-//! No voter is tried twice. Retries are the client's job.
+//! Every write takes these steps, whether it comes from this node's client or from another node:
+//!
+//! ```text
+//! Route::new -> Route::check -> Route::handle -> forward
+//!                                             -> commit -> Raft
+//! ```
+//!
+//! Requests that arrive in one frame share a [`Route`], and with it the checks and the wait in
+//! [`Route::expired`]. No voter is tried twice, because retries are the client's job.
 //!
 //! A future is as large as its largest branch, and each request allocates and moves its own. Every
 //! branch but the leader's slot write is therefore boxed.
 
 use std::sync::Arc;
 
-use tokio::time::{Instant, sleep_until, timeout_at};
+use tokio::time::{Instant, sleep_until};
 
 use super::leader::jobs::JobLeader;
 use super::leader::leases::LeaseLeader;
 use super::leader::tasks::TaskLeader;
 use super::leader::{Leader, LeaderError, expiry, members};
-use super::{ATTEMPT_TIMEOUT, RunningVoter, Server, tickets};
-use crate::engine::protocol::{Request, RequestBody, Response};
+use super::{ATTEMPT_TIMEOUT, RunningVoter, Server, backpressure, tickets};
+use crate::engine::protocol::{HOPS_MAX, Request, RequestBody, Response};
 use crate::engine::raft::Payload;
 use crate::engine::state_machine::{Command, Op, expiring};
 use crate::id::NodeId;
@@ -34,90 +42,145 @@ pub(super) struct ValidatedRequest {
     pub(super) ticket: Option<String>,
 }
 
-/// Handles a request here if this voter is the leader, and otherwise forwards it.
-pub(super) async fn to_leader(
-    server: &Server,
-    voter: &RunningVoter,
-    validated: ValidatedRequest,
-) -> Response {
-    let mut contact = server.leader_contact();
-    let leader = contact.borrow_and_update().leader;
-    let raft_leader = voter.raft.status().borrow().leader;
-    let redirect = Response::Redirect {
-        leader: raft_leader.filter(|id| *id != server.local_id),
-    };
-    if leader != Some(server.local_id) && validated.hops_left == 0 {
-        return redirect;
-    }
-    let routing = async {
-        if leader == Some(server.local_id) {
-            let prefetch = server.disk_reads.prefetch_listing(&validated.body);
-            if timeout_at(validated.deadline, prefetch).await.is_err() {
-                return Response::Indeterminate;
-            }
-            return handle_as_leader(&voter.leader, validated).await;
+impl ValidatedRequest {
+    /// Returns a request of this node's own client.
+    pub(super) fn local(body: RequestBody, command: Option<Command>, deadline: Instant) -> Self {
+        Self {
+            body,
+            command,
+            hops_left: HOPS_MAX,
+            deadline,
+            from: None,
+            ticket: None,
         }
-        let others = || {
-            let mut voters = server.links.linked_voters();
-            voters.retain(|id| Some(*id) != validated.from);
-            voters
-        };
-        let mut last_response = redirect;
-        for next in leader.map_or_else(others, |id| vec![id]) {
-            last_response = Box::pin(forward(server, next, &validated)).await;
-            if !matches!(last_response, Response::Redirect { .. }) {
-                return last_response;
-            }
-        }
-        if leader.is_none() {
-            // Wait for an election, or the client would retry in a tight loop until it finishes.
-            sleep_until(validated.deadline.min(Instant::now() + ATTEMPT_TIMEOUT)).await;
-        }
-        last_response
-    };
-    // Give up when the leader changes: an election finishes before QUIC detects a killed leader.
-    tokio::select! {
-        biased;
-        response = routing => response,
-        _ = contact.wait_for(|current| current.leader != leader) => Response::Indeterminate,
     }
 }
 
-async fn forward(server: &Server, voter: NodeId, validated: &ValidatedRequest) -> Response {
-    // The client gives each attempt its own deadline.
-    let deadline = validated.deadline;
-    let mut request = Request::new(validated.body.clone(), validated.hops_left - 1, deadline);
-    request.ticket.clone_from(&validated.ticket);
-    let response = timeout_at(deadline, server.requests.send(voter, &request)).await;
-    response.unwrap_or(Response::Indeterminate)
+/// Where this voter sends the requests that arrive now.
+#[derive(Clone, Copy)]
+pub(super) struct Route<'a> {
+    server: &'a Server,
+    voter: &'a RunningVoter,
+    /// The leader, if this voter is connected to it.
+    leader: Option<NodeId>,
 }
 
-async fn handle_as_leader(leader: &Leader, validated: ValidatedRequest) -> Response {
-    // Check revocation again, because the forwarding voter may not have applied it yet.
-    if let Some(ticket) = &validated.ticket {
-        match tickets::is_revoked(&leader.state, ticket) {
-            Ok(false) => {}
-            Ok(true) => return Response::refused("the ticket was revoked"),
-            Err(_) => return Response::Redirect { leader: None },
+impl<'a> Route<'a> {
+    pub(super) fn new(server: &'a Server, voter: &'a RunningVoter) -> Self {
+        let leader = server.leader_contact.borrow().leader;
+        Self {
+            server,
+            voter,
+            leader,
         }
     }
-    let deadline = validated.deadline;
-    let handling = async {
-        match (&validated.body, &validated.command) {
+
+    /// Handles a request that has a route to itself, until `timeout` resolves.
+    pub(super) async fn serve(self, request: ValidatedRequest, timeout: impl Future) -> Response {
+        if let Err(refusal) = self.check(request.command.is_some(), request.ticket.as_deref()) {
+            return refusal;
+        }
+        tokio::select! {
+            biased;
+            response = self.handle(request) => response,
+            () = self.expired(timeout) => Response::Indeterminate,
+        }
+    }
+
+    /// Makes the leader's checks of a command or a query that was sent with `ticket`.
+    pub(super) fn check(self, is_command: bool, ticket: Option<&str>) -> Result<(), Response> {
+        let server = self.server;
+        if is_command && backpressure::is_overloaded(&self.voter.raft, &server.limits) {
+            server.metrics.refused_disk_queue.increment();
+            // The backlog may clear, so let the client retry until its deadline.
+            return Err(Response::Redirect { leader: None });
+        }
+        // The voter that admitted the ticket's holder may not have applied its revocation yet.
+        let ticket = ticket.filter(|_| self.is_local());
+        match ticket.map(|name| tickets::is_revoked(&server.state, name)) {
+            None | Some(Ok(false)) => Ok(()),
+            Some(Ok(true)) => Err(Response::refused("the ticket was revoked")),
+            Some(Err(_)) => Err(Response::Redirect { leader: None }),
+        }
+    }
+
+    /// Handles a request that has passed `check`. Without a quorum it waits indefinitely, so the
+    /// caller must also wait for `expired`.
+    pub(super) async fn handle(self, request: ValidatedRequest) -> Response {
+        #[cfg(test)]
+        self.server.rate.serve().await;
+        if !self.is_local() {
+            return Box::pin(self.forward(request)).await;
+        }
+        let leader = &self.voter.leader;
+        let result = match (&request.body, &request.command) {
             (RequestBody::Commit(bytes), Some(command)) if is_ready_slot_write(leader, command) => {
                 write(leader, command, bytes).await
             }
-            _ => Box::pin(dispatch(leader, validated)).await,
+            _ => {
+                let prefetched = async {
+                    self.server.disk_reads.prefetch_listing(&request.body).await;
+                    dispatch(leader, request).await
+                };
+                Box::pin(prefetched).await
+            }
+        };
+        result.unwrap_or_else(|error| match error {
+            LeaderError::Indeterminate => Response::Indeterminate,
+            // A voter whose storage failed is about to stop, and another one can serve the request.
+            LeaderError::NotLeader | LeaderError::Storage(_) => Response::Redirect { leader: None },
+        })
+    }
+
+    /// Waits for `timeout`, or until the leader changes: an election finishes before QUIC detects
+    /// a killed leader. The outcome of an unfinished request is then unknown.
+    pub(super) async fn expired(self, timeout: impl Future) {
+        let mut contact = self.server.leader_contact();
+        tokio::select! {
+            biased;
+            _ = contact.wait_for(|current| current.leader != self.leader) => {}
+            _ = timeout => {}
         }
-    };
-    // Without a quorum, the handler would wait indefinitely.
-    match timeout_at(deadline, handling).await {
-        Ok(Ok(response)) => response,
-        Ok(Err(LeaderError::Indeterminate)) | Err(_) => Response::Indeterminate,
-        // A voter whose storage failed is about to stop, and another one can serve the request.
-        Ok(Err(LeaderError::NotLeader | LeaderError::Storage(_))) => {
-            Response::Redirect { leader: None }
+    }
+
+    fn is_local(self) -> bool {
+        self.leader == Some(self.server.local_id)
+    }
+
+    async fn forward(self, request: ValidatedRequest) -> Response {
+        let server = self.server;
+        let raft_leader = self.voter.raft.status().borrow().leader;
+        let mut response = Response::Redirect {
+            leader: raft_leader.filter(|id| *id != server.local_id),
+        };
+        let Some(hops_left) = request.hops_left.checked_sub(1) else {
+            return response;
+        };
+        let others = || {
+            let mut voters = server.links.linked_voters();
+            voters.retain(|id| Some(*id) != request.from);
+            voters
+        };
+        for next in self.leader.map_or_else(others, |id| vec![id]) {
+            let mut forwarded = Request::new(request.body.clone(), hops_left, request.deadline);
+            forwarded.ticket.clone_from(&request.ticket);
+            response = server
+                .requests
+                .send(
+                    next,
+                    &forwarded,
+                    request.command.as_ref().and_then(|it| it.op.proposal()),
+                )
+                .await;
+            if !matches!(response, Response::Redirect { .. }) {
+                return response;
+            }
         }
+        if self.leader.is_none() {
+            // Wait for an election, or the client would retry in a tight loop until it finishes.
+            sleep_until(request.deadline.min(Instant::now() + ATTEMPT_TIMEOUT)).await;
+        }
+        response
     }
 }
 
@@ -183,7 +246,7 @@ fn is_ready_slot_write(leader: &Leader, command: &Command) -> bool {
 }
 
 /// Commits a command that needs nothing from the leader's state. `bytes` is its encoding.
-pub(super) async fn write(
+async fn write(
     leader: &Leader,
     command: &Command,
     bytes: &Arc<[u8]>,

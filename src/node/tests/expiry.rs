@@ -101,10 +101,8 @@ async fn nothing_is_logged_or_initialized_until_the_upgrade_is_finalized() {
     ));
     let refusal = cluster.node('a').status().last_refusal;
     assert!(refusal.is_some_and(|reason| reason.contains("feature level 3")));
-    // The leader does not rely on its clients' check, on either path.
+    // The leader does not rely on its clients' check.
     let raw = command(0, claim(1, 10, 1, 0));
-    let server = cluster.server('a');
-    assert_eq!(server.try_write_locally(&raw, &raw.encode()).await, None);
     let response = cluster.commit('a', raw).await;
     assert!(matches!(response, Response::Refused { .. }), "{response:?}");
     assert_eq!(cluster.committed('a').await, committed);

@@ -244,7 +244,7 @@ async fn measure_offset(server: &Server, voter: NodeId) -> Option<(i64, ClockRea
     let request = Request::new(RequestBody::Clock, 0, Instant::now() + ATTEMPT_TIMEOUT);
     let sent_ms = server.clock.now_ms();
     let sent_at = Instant::now();
-    let response = timeout(ATTEMPT_TIMEOUT, requests.send(voter, &request)).await;
+    let response = timeout(ATTEMPT_TIMEOUT, requests.send(voter, &request, None)).await;
     let received_at = Instant::now();
     let round_trip = received_at - sent_at;
     // `timeout` still returns a response that arrived while this process was stopped. The whole

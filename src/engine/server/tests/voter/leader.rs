@@ -24,33 +24,31 @@ async fn list_members(leader: &Voter) -> Vec<(String, Option<String>)> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn write_uses_fast_path_for_role_of_voter() {
+async fn write_at_any_voter_is_committed_by_the_leader() {
     let [leader, follower, _third] = Voter::network(&new_net()).await;
-    let command = set(slot_key(1), 1);
-    let bytes = command.encode();
-    let deadline = Instant::now() + TEST_TIMEOUT;
-    for (voter, expected) in [(&leader, [true, false]), (&follower, [false, true])] {
-        let local = voter.server.try_write_locally(&command, &bytes).await;
-        let forwarded = voter.server.try_forward_write(&bytes, deadline).await;
-        assert_eq!([local.is_some(), forwarded.is_some()], expected);
+    for voter in [&leader, &follower] {
+        let response = voter
+            .request(RequestBody::Commit(set(slot_key(1), 1).encode()))
+            .await;
+        let is_committed =
+            matches!(response, Response::Committed { leader, .. } if leader == id_of('a'));
+        assert!(is_committed, "{response:?}");
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn fast_path_is_disabled_under_backpressure() {
+async fn write_is_redirected_under_backpressure() {
     let [leader] = Voter::network(&new_net()).await;
     let write = async |key, bytes| {
-        let command = set(slot_key(key), bytes);
-        let encoded = command.encode();
-        let write = leader.server.try_write_locally(&command, &encoded);
-        timeout(ATTEMPT_TIMEOUT / 10, write).await
+        let body = RequestBody::Commit(set(slot_key(key), bytes).encode());
+        timeout(ATTEMPT_TIMEOUT / 10, leader.request(body)).await
     };
     leader.disk.hold_syncs();
     // The first write reaches the disk, and the others queue behind it.
     for (key, bytes) in [(1, 1), (2, 600_000), (3, 600_000)] {
         assert!(write(key, bytes).await.is_err());
     }
-    assert_eq!(write(4, 1).await, Ok(None));
+    assert_eq!(write(4, 1).await, Ok(REDIRECT));
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,5 +1,7 @@
 //! Tests forwarding and batching of requests to another voter.
 
+use futures::FutureExt;
+use futures::future::join_all;
 use tokio::task::JoinHandle;
 
 use super::*;
@@ -25,7 +27,7 @@ fn send(voter: &Voter, bytes: usize) -> JoinHandle<Response> {
     let body = RequestBody::Commit(vec![0; bytes].into());
     let request = Request::new(body, 0, Instant::now() + TEST_TIMEOUT);
     let requests = voter.server.requests.clone();
-    tokio::spawn(async move { requests.send(id_of('b'), &request).await })
+    tokio::spawn(async move { requests.send(id_of('b'), &request, None).await })
 }
 
 async fn wait_for_response(request: JoinHandle<Response>) -> Response {
@@ -59,15 +61,46 @@ async fn large_write_has_time_for_three_slow_links_and_uses_up_one_hop() {
         ATTEMPT_TIMEOUT + 3 * transfer_time(command.len()),
         committed(),
     );
-    let direct = voter
-        .server
-        .try_forward_write(&command, Instant::now() + TEST_TIMEOUT);
-    assert_eq!(direct.await, Some(committed()));
+    let direct = voter.request(RequestBody::Commit(command.clone()));
+    assert_eq!(direct.await, committed());
     let forwarded = voter
         .request_from('c', RequestBody::Commit(command), 1)
         .await;
     assert_eq!(forwarded, committed());
     assert_eq!(hops_left(&leader), [HOPS_MAX - 1, 0]);
+}
+
+/// Sends `count` writes to voter `a` in one frame.
+async fn send_frame(from: &Voter, count: u8, timeout: Duration) -> Vec<Response> {
+    let send = async |key| {
+        let body = RequestBody::Commit(set(slot_key(key), 1).encode());
+        let request = Request::new(body, 0, Instant::now() + timeout);
+        from.server.requests.send(id_of('a'), &request, None).await
+    };
+    join_all((0..count).map(send)).await
+}
+
+#[tokio::test(start_paused = true)]
+async fn commands_of_a_frame_that_cannot_commit_all_end_at_its_deadline() {
+    let voters @ [_, follower, _] = &Voter::network(&new_net()).await;
+    voters.iter().for_each(|voter| voter.disk.hold_syncs());
+    let (start, deadline) = (Instant::now(), ATTEMPT_TIMEOUT / 10);
+    let responses = send_frame(follower, 9, deadline).await;
+    assert_eq!(responses, vec![Response::Indeterminate; 9]);
+    assert!((deadline..2 * deadline).contains(&start.elapsed()));
+}
+
+#[tokio::test(start_paused = true)]
+async fn caller_that_never_takes_its_response_does_not_hold_back_the_next_frame() {
+    let [_leader, follower, _third] = Voter::network(&new_net()).await;
+    let mut unpolled = Box::pin(send_frame(&follower, 9, TEST_TIMEOUT));
+    assert!((&mut unpolled).now_or_never().is_none());
+    tokio::time::sleep(ATTEMPT_TIMEOUT).await;
+    let next = timeout(ATTEMPT_TIMEOUT, send_frame(&follower, 1, TEST_TIMEOUT)).await;
+    assert!(
+        matches!(next.as_deref(), Ok([Response::Committed { .. }])),
+        "{next:?}"
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -159,7 +192,11 @@ async fn each_response_releases_one_queued_request() {
 fn write_from(links: Arc<Links>, key: WatchKey) -> JoinHandle<Response> {
     let body = RequestBody::Commit(set(key, 1).encode());
     let request = Request::new(body, HOPS_MAX, Instant::now() + TEST_TIMEOUT);
-    tokio::spawn(async move { RequestQueue::new(links).send(id_of('a'), &request).await })
+    tokio::spawn(async move {
+        RequestQueue::new(links)
+            .send(id_of('a'), &request, None)
+            .await
+    })
 }
 
 #[tokio::test(start_paused = true)]

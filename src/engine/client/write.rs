@@ -1,4 +1,4 @@
-//! An observer's fast path for slot writes: one attempt, with one timer and no retry state.
+//! Sends a command, on any node: first one attempt, with one timer and no retry state.
 //!
 //! Nearly every write commits at the first voter before a hedge is due. Any other is handed to the
 //! retry loop with its attempt still in flight, so a slow cluster receives no duplicate, and a dead
@@ -13,9 +13,9 @@ use tokio::time::{Instant, timeout_at};
 
 use super::hedge::PING_DELAY;
 use super::{Client, Permit, RequestError, first_attempt_timeout};
-use crate::engine::protocol::{HOPS_MAX, Request, RequestBody, Response};
+use crate::engine::protocol::{RequestBody, Response};
+use crate::engine::state_machine::Command;
 use crate::id::NodeId;
-use crate::sync::lock;
 
 /// An attempt that the retry loop continues.
 pub(super) struct FirstAttempt<'a> {
@@ -25,13 +25,14 @@ pub(super) struct FirstAttempt<'a> {
     pub(super) response: BoxFuture<'a, Response>,
 }
 
-/// Commits an observer's authorized slot write. It must be polled in a runtime context.
+/// Commits an admitted command. It must be polled in a runtime context.
 pub(super) async fn write(
     client: &Client,
-    body: &RequestBody,
+    command: Command,
     permit: &Permit,
 ) -> Result<Response, RequestError> {
-    let deadline = permit.deadline;
+    let (body, deadline) = (&RequestBody::Commit(command.encode()), permit.deadline);
+    client.authorize(body, Some(&command))?;
     // This is pending until a voter is linked and the split-brain guard has passed.
     let round = client.candidate_voters(body).now_or_never();
     let round = round.and_then(Result::ok).unwrap_or_default();
@@ -40,15 +41,17 @@ pub(super) async fn write(
     };
     let sent_at = Instant::now();
     let attempt_deadline = deadline.min(sent_at + first_attempt_timeout(body));
-    let request = Request::new(body.clone(), HOPS_MAX, attempt_deadline);
-    let mut in_flight = pin!(client.requests.send(voter, &request));
+    let mut in_flight = pin!(client.send_to_voter(voter, body, Some(command), attempt_deadline));
     let response = match timeout_at(deadline.min(sent_at + PING_DELAY), &mut in_flight).await {
-        Ok(committed @ Response::Committed { leader, .. }) => {
-            *lock(&client.leader) = Some(leader);
-            client.hedging.record_commit(voter);
-            return Ok(committed);
+        Ok(
+            failed @ (Response::Redirect { .. }
+            | Response::Indeterminate
+            | Response::Refused { .. }),
+        ) => ready(failed).boxed(),
+        Ok(served) => {
+            client.record_commit(voter, &served);
+            return Ok(served);
         }
-        Ok(other) => ready(other).boxed(),
         Err(_) => in_flight.boxed(),
     };
     let attempt = FirstAttempt {
