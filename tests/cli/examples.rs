@@ -118,7 +118,7 @@ fn standby_in_python_waits_less_than_a_ttl_and_then_avoids_a_frozen_voter() {
     let mut command = node.lab.command("python3");
     command.arg(example("leader.py")).arg("web-1");
     let log = std::fs::File::create(node.lab.path("out")).unwrap();
-    let standby = command.env("ONCE_URLS", urls).env("TTL", "6").stdout(log);
+    let standby = command.env("ONCE_URLS", urls).env("TTL", "15").stdout(log);
     let standby = standby.spawn().unwrap();
     let receive = || {
         let (stream, _) = frozen.accept().unwrap();
@@ -141,7 +141,7 @@ fn standby_in_python_waits_less_than_a_ttl_and_then_avoids_a_frozen_voter() {
     frozen.set_nonblocking(true).unwrap();
     let has_returned = frozen.accept().is_ok();
     kill(standby);
-    assert!(poll.contains("wait=2000ms"), "{poll}");
+    assert!(poll.contains("wait=5000ms"), "{poll}");
     assert!(!has_returned);
 }
 
