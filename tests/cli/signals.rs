@@ -125,6 +125,31 @@ fn signal_ends_a_wait_for_the_store_and_nothing_is_claimed() {
     lab.once("run a -- echo x >> out").expect(0);
 }
 
+#[apply(test_case!)]
+#[requires(PRELOAD)]
+fn signal_that_arrives_while_its_handler_is_installed_is_not_lost() {
+    const SOURCE: &str = r#"
+#define _GNU_SOURCE
+#include <dlfcn.h>
+#include <signal.h>
+#include <unistd.h>
+
+int sigaction(int number, const struct sigaction *action, struct sigaction *previous) {
+    int (*real)(int, const void *, void *) = dlsym(RTLD_NEXT, "sigaction");
+    int result = real(number, action, previous);
+    if (number == SIGTERM && action && action->sa_flags & SA_SIGINFO) kill(getpid(), SIGTERM);
+    return result;
+}
+"#;
+    let lab = Lab::new();
+    std::fs::write(lab.path("early.c"), SOURCE).unwrap();
+    lab.script("cc -shared -fPIC -o early.so early.c -ldl")
+        .expect(0);
+    lab.script("LD_PRELOAD=$PWD/early.so once run a -- touch out")
+        .expect(143);
+    assert!(!lab.path("out").exists());
+}
+
 /// Somebody reads the store, so the claim cannot be written yet.
 #[apply(test_case!)]
 fn signal_between_claim_and_start_gives_the_claim_back() {

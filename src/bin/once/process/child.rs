@@ -18,7 +18,9 @@ use std::time::{Duration, Instant};
 use nix::fcntl::{FcntlArg, FdFlag, fcntl};
 use nix::libc;
 use nix::sys::resource::{Resource, setrlimit};
-use nix::sys::signal::{SigHandler, SigSet, Signal, kill, raise, signal as set_handler};
+use nix::sys::signal::{
+    SigHandler, SigSet, SigmaskHow, Signal, kill, raise, signal as set_handler,
+};
 use nix::unistd::{Pid, getpgid, getpgrp};
 use raft_once::internal::job::OUTER_CLUSTER;
 use raft_once::task::{Failure, Outcome};
@@ -115,11 +117,16 @@ impl Signals {
             .filter(|signal| !is_ignored(**signal));
         let caught: Vec<Signal> = caught.copied().collect();
         let numbers = caught.iter().map(|signal| *signal as i32);
+        // signal-hook installs a handler before it records what the handler does, and drops a signal
+        // that arrives in between. No other thread exists yet, so a blocked signal stays pending.
+        let blocked: SigSet = caught.iter().copied().collect();
+        let previous_mask = blocked.thread_swap_mask(SigmaskHow::SIG_BLOCK)?;
         let mut signals = SignalsInfo::<WithOrigin>::new(numbers)?;
         let is_terminating = Arc::<AtomicBool>::default();
         for signal in caught.into_iter().filter(|signal| is_termination(*signal)) {
             signal_hook::flag::register(signal as i32, is_terminating.clone())?;
         }
+        previous_mask.thread_set_mask()?;
         let (tx, rx) = mpsc::channel(SIGNALS_MAX);
         // The thread is detached and exits with the process.
         std::thread::Builder::new().spawn(move || {
