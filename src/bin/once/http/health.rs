@@ -31,7 +31,7 @@ const TIMEOUTS: Timeouts = Timeouts {
     request: QUORUM_TIMEOUT.saturating_add(Duration::from_millis(500)),
     // Probes are seconds apart, and hand-written ones read until the connection closes.
     idle: Duration::ZERO,
-    grace: Duration::from_millis(100),
+    grace: Duration::from_millis(50),
 };
 
 /// How long a ready voter may take to apply committed entries, in addition to its leader's latency.

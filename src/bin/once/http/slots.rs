@@ -7,8 +7,8 @@
 //! 2. The connection that has been idle the longest is evicted.
 //! 3. If there is none, the client that has been sending or receiving the longest is evicted, after a
 //!    grace period.
-//! 4. Clients that have sent nothing come last and get twice that period, because an event loop
-//!    opens all connections of a burst before it writes to the first.
+//! 4. Clients that have sent nothing come last and get five times that period, because an event
+//!    loop opens all connections of a burst before it writes to the first.
 //!
 //! With the full grace period, a flood would drain from the backlog at only one set of slots per
 //! period. Once the backlog has stood for a whole period, however, the clients in it have already
@@ -124,7 +124,7 @@ impl Slots {
         if state.victim.is_some() {
             return next_check;
         }
-        let (slow_grace, silent_grace) = (grace, 2 * grace);
+        let (slow_grace, silent_grace) = (grace, 5 * grace);
         let shrink_if =
             |is_standing: bool, period| period / if is_standing { SHORT_GRACE_DIVISOR } else { 1 };
         // While slow clients take most slots, evicting those drains the backlog fast enough.
@@ -258,7 +258,7 @@ mod tests {
 
     const SECOND: Duration = Duration::from_secs(1);
     const TIMEOUTS: Timeouts = Timeouts {
-        head: Duration::from_secs(5),
+        head: Duration::from_secs(10),
         request: Duration::from_secs(60),
         idle: Duration::from_secs(120),
         grace: SECOND,
@@ -278,7 +278,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn every_phase_ends_at_its_own_timeout() {
         for (phase, seconds) in [
-            (Phase::New, 5),
+            (Phase::New, 10),
             (Phase::Body, 60),
             (Phase::Idle, 120),
             (Phase::Streaming, 3_660),
@@ -301,7 +301,7 @@ mod tests {
         let mut connections = Vec::new();
         for phase in [Phase::Handling, Phase::New, Phase::Body, Phase::Idle] {
             connections.push(connect(&slots, phase).await);
-            sleep(SECOND).await;
+            sleep(2 * SECOND).await;
         }
         for open in [4, 3, 2] {
             let is_open = connections.iter().map(|it| !it.is_finished());
@@ -315,7 +315,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn grace_period_is_short_only_while_the_backlog_stands() {
-        for (phase, grace) in [(Phase::Body, SECOND), (Phase::New, 2 * SECOND)] {
+        for (phase, grace) in [(Phase::Body, SECOND), (Phase::New, 5 * SECOND)] {
             let slots = slots(1);
             let wait = async || {
                 let start = Instant::now();
@@ -334,7 +334,7 @@ mod tests {
         let slots = slots(1);
         let slot = slots.acquire().await;
         // Its task runs only after it has been chosen.
-        assert!(timeout(3 * SECOND, slots.acquire()).await.is_err());
+        assert!(timeout(6 * SECOND, slots.acquire()).await.is_err());
         let mut has_responded = false;
         let connection = async {
             slot.enter(Phase::Handling);
