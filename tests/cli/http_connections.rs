@@ -3,6 +3,8 @@
 use std::io::Write;
 
 use nix::sys::signal::Signal;
+use nix::sys::wait::{WaitPidFlag, waitpid};
+use nix::unistd::Pid;
 use serde_json::json;
 
 use super::http_voter::{Connection, HttpVoter};
@@ -57,12 +59,15 @@ fn request_whose_client_has_left_is_not_started() {
     let voter = HttpVoter::start(":", "");
     // The requests wait in the backlog, as they do at a voter that has no free connection.
     signal(&voter.voter.process, Signal::SIGSTOP);
+    let pid = Pid::from_raw(voter.voter.process.id() as i32);
+    waitpid(pid, Some(WaitPidFlag::WUNTRACED)).unwrap();
     for number in 0..20 {
         let line = format!("PUT /api/cells/{number}");
         voter.connect().send(&line, TOKEN, 1, "x").unwrap();
     }
-    signal(&voter.voter.process, Signal::SIGCONT);
+    // This handshake follows the last FIN through the kernel.
     let mut connection = voter.connect();
+    signal(&voter.voter.process, Signal::SIGCONT);
     connection
         .request("PUT /api/cells/last", "x")
         .expect_text("x");

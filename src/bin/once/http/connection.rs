@@ -47,6 +47,8 @@ impl Connection {
         // The events of a watch are small writes, which must not wait for an acknowledgment.
         let _ = stream.set_nodelay(true);
         let serving = async {
+            #[cfg(target_os = "linux")]
+            learn_of_hangup(&stream).await;
             match &self.tls {
                 // Boxed, so that plaintext connections do not pay for the state of TLS.
                 Some(tls) if tls::starts_with_handshake(&stream).await => {
@@ -138,5 +140,29 @@ impl Connection {
         }
         let (slot, phases) = (self.slot.clone(), (Phase::Streaming, Phase::Response));
         Body::new(TrackedBody::new(body, slot, phases, Arc::default()))
+    }
+}
+
+/// If the client has left while it waited in the backlog, waits until tokio has noticed. It reads a
+/// new socket before its first poll for events, and hyper would then start the request without
+/// seeing the end of the stream behind it.
+#[cfg(target_os = "linux")]
+async fn learn_of_hangup(stream: &TcpStream) {
+    use std::os::fd::AsFd;
+
+    use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+    use tokio::io::{Interest, Ready};
+
+    let hangup = PollFlags::from_bits_retain(nix::libc::POLLRDHUP);
+    if poll(
+        &mut [PollFd::new(stream.as_fd(), hangup)],
+        PollTimeout::ZERO,
+    ) != Ok(1)
+    {
+        return;
+    }
+    let is_unaware = |ready: Ready| !ready.is_read_closed();
+    while stream.ready(Interest::READABLE).await.is_ok_and(is_unaware) {
+        tokio::task::yield_now().await;
     }
 }
