@@ -1,10 +1,5 @@
 //! The dedicated thread on which a node runs its sockets, connections and Raft. This isolates them
 //! from the application's runtime, and a message wakes only one thread.
-//!
-//! Safety depends on it too. openraft 0.10.0-alpha.37 checks leadership and reads the commit index
-//! in two steps of a replication task. If the Raft core could run between them, a deposed leader
-//! could make a follower apply an overwritten entry. Both must share one thread until openraft is
-//! upgraded.
 
 use std::io;
 use std::sync::{Arc, Mutex};

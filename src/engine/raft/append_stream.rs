@@ -1,15 +1,12 @@
 //! Pipelined AppendEntries: one long-lived stream per follower, with a bounded number of requests
 //! in flight.
-//!
-//! Invariant: openraft never sees a response that it could attribute to a later, unacknowledged
-//! request. Linearizable reads depend on this.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
 
 use futures::{Stream, StreamExt};
 use openraft::errors::{RPCError, Unreachable};
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, StreamAppendResult};
+use openraft::raft::{AppendEntriesRequest, AppendError};
 use tokio::time::{Instant, sleep_until, timeout};
 
 use super::config::{APPENDS_IN_FLIGHT_MAX, COMMIT_NOTICE_DELAY, RPC_TIMEOUT};
@@ -19,7 +16,7 @@ use super::types::{LogId, Types, encode_entry, from_raft_vote, log_id, position,
 use crate::engine::peer::{FrameStream, transfer_time};
 use crate::sync::lock;
 
-pub(super) type AppendResult = Result<StreamAppendResult<Types>, RPCError<Types>>;
+pub(super) type AppendResult = Result<openraft::raft::AppendResult<Types>, RPCError<Types>>;
 
 /// Holds a follower's stream between uses, so that the next entries can reuse it.
 pub(super) type IdleStream = Arc<Mutex<Option<FrameStream>>>;
@@ -39,7 +36,8 @@ pub(super) struct AppendStream<S> {
 }
 
 /// An AppendEntries request without entries. It only advances the commit index, so it is delayed in
-/// the hope that the next request supersedes it.
+/// the hope that the next request supersedes it. openraft needs no response to a superseded notice:
+/// it matches responses to requests by their last log ID.
 struct CommitNotice {
     message: Vec<u8>,
     append: SentAppend,
@@ -48,20 +46,9 @@ struct CommitNotice {
 }
 
 struct SentAppend {
-    /// The log ID that precedes the request. `last` is the one at which it ends.
+    /// The log ID that precedes the request.
     prev: Option<LogId>,
-    last: Option<LogId>,
     bytes: usize,
-    /// Whether this request superseded a commit notice, which ended at `prev`.
-    has_replaced_notice: bool,
-}
-
-impl SentAppend {
-    /// Returns whether openraft would treat a response that ends at `last` as acknowledging this
-    /// request too.
-    fn is_acknowledged_by(&self, last: Option<LogId>) -> bool {
-        self.last == last || self.has_replaced_notice && self.prev == last
-    }
 }
 
 impl<S> AppendStream<S>
@@ -108,12 +95,10 @@ where
                         Ok(Ok(Some(frame))) => Appended::decode(&frame).ok(),
                         _ => None,
                     };
-                    let Some(response) = response else {
+                    let Some(result) = response.and_then(|response| self.on_response(response)) else {
                         return Some(self.fail("the follower did not respond"));
                     };
-                    if let Some(result) = self.on_response(response) {
-                        return Some((Ok(result), self));
-                    }
+                    return Some((Ok(result), self));
                 }
                 request = self.input.next(), if has_capacity && !self.is_input_exhausted => {
                     let Some(request) = request else {
@@ -134,16 +119,10 @@ where
                     if needs_snapshot && !request.entries.is_empty() {
                         return Some(self.fail("the follower is too far behind and needs a snapshot"));
                     }
-                    let last = request.entries.last().map(|entry| entry.log_id).or(prev);
                     let message = to_wire(&request).encode();
                     let pending_notice = self.notice.take();
-                    let has_replaced_notice = pending_notice.is_some();
-                    let append = SentAppend { prev, last, bytes: message.len(), has_replaced_notice };
-                    // A pending notice withholds the response that ends at the same entry. Do not
-                    // delay the notice if that response may be the one that commits the entry.
-                    let may_delay = request.leader_commit >= last
-                        || self.in_flight.back().is_none_or(|sent| !sent.is_acknowledged_by(last));
-                    if request.entries.is_empty() && may_delay {
+                    let append = SentAppend { prev, bytes: message.len() };
+                    if request.entries.is_empty() {
                         self.notice = Some(CommitNotice {
                             message,
                             append,
@@ -170,33 +149,21 @@ where
         }
     }
 
-    /// Matches a response to the oldest request in flight. Returns `None` if it must be withheld
-    /// from openraft.
-    ///
-    /// openraft applies a response to every request with the same last log ID, including later ones
-    /// that are still unacknowledged. It would then believe that the follower accepted this leader
-    /// after those were sent, and a linearizable read could be stale. The response is therefore
-    /// withheld while the next request ends at the same log ID; the response to that request
-    /// carries the same information. openraft regards a pending or superseded commit notice as
-    /// sent.
-    fn on_response(&mut self, appended: Appended) -> Option<StreamAppendResult<Types>> {
-        let SentAppend { prev, last, .. } = self.in_flight.pop_front()?;
-        let response = match appended {
-            Appended::UpTo(matched) => AppendEntriesResponse::PartialSuccess(matched.map(log_id)),
-            Appended::Conflict => AppendEntriesResponse::Conflict,
-            Appended::HigherVote(vote) => AppendEntriesResponse::HigherVote(to_raft_vote(vote)),
+    /// Matches a response to the oldest request in flight. Returns `None` if it cannot belong to
+    /// that request.
+    fn on_response(&mut self, appended: Appended) -> Option<openraft::raft::AppendResult<Types>> {
+        let SentAppend { prev, .. } = self.in_flight.pop_front()?;
+        let rejection = match appended {
+            Appended::UpTo(matched) => return Some(Ok(matched.map(log_id))),
+            Appended::Conflict => AppendError::Conflict {
+                log_id: prev?,
+                hint: None,
+            },
+            Appended::HigherVote(vote) => AppendError::HigherVote(to_raft_vote(vote)),
         };
-        let is_error = !matches!(response, AppendEntriesResponse::PartialSuccess(_));
-        if is_error {
-            self.stream = None;
-        } else {
-            let notice = self.notice.as_ref().map(|notice| &notice.append);
-            let next = self.in_flight.front().or(notice);
-            if next.is_some_and(|next| next.is_acknowledged_by(last)) {
-                return None;
-            }
-        }
-        Some(response.into_stream_result(prev, last))
+        // The follower ends the stream after a rejection.
+        self.stream = None;
+        Some(Err(rejection))
     }
 
     fn fail(mut self, reason: &str) -> (AppendResult, Self) {
@@ -216,66 +183,5 @@ fn to_wire(request: &AppendEntriesRequest<Types>) -> Append {
         prev: request.prev_log_id.as_ref().map(position),
         committed: request.leader_commit.as_ref().map(position),
         entries: entries.collect(),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::engine::storage::LogPosition;
-
-    fn at(index: u64) -> LogPosition {
-        LogPosition { term: 1, index }
-    }
-
-    fn append(prev: u64, last: u64) -> SentAppend {
-        SentAppend {
-            prev: Some(log_id(at(prev))),
-            last: Some(log_id(at(last))),
-            bytes: 0,
-            has_replaced_notice: false,
-        }
-    }
-
-    /// Returns which responses reach openraft if the follower acknowledges these indexes.
-    fn delivered<const N: usize>(
-        in_flight: [SentAppend; N],
-        notice: Option<SentAppend>,
-        acknowledged: [u64; N],
-    ) -> [bool; N] {
-        let notice = notice.map(|append| CommitNotice {
-            message: Vec::new(),
-            append,
-            due: Instant::now(),
-        });
-        let mut stream = AppendStream {
-            stream: None,
-            input: futures::stream::empty::<AppendEntriesRequest<Types>>(),
-            is_input_exhausted: true,
-            in_flight: in_flight.into(),
-            notice,
-            idle: IdleStream::default(),
-            gate: ReplicationGate::default(),
-        };
-        acknowledged.map(|last| stream.on_response(Appended::UpTo(Some(at(last)))).is_some())
-    }
-
-    #[test]
-    fn response_is_withheld_while_next_request_ends_at_same_entry() {
-        let in_flight = [append(7, 7), append(7, 7)];
-        assert_eq!(delivered(in_flight, None, [7, 7]), [false, true]);
-        assert_eq!(delivered([append(6, 7)], Some(append(7, 7)), [7]), [false]);
-    }
-
-    #[test]
-    fn response_is_withheld_while_request_that_superseded_a_notice_is_in_flight() {
-        for has_replaced_notice in [false, true] {
-            let next = SentAppend {
-                has_replaced_notice,
-                ..append(7, 8)
-            };
-            let deliveries = delivered([append(6, 7), next], None, [7, 8]);
-            assert_eq!(deliveries, [!has_replaced_notice, true]);
-        }
     }
 }

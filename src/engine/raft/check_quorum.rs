@@ -35,8 +35,8 @@ pub(super) async fn run_check_quorum(raft: Weak<Raft>, gate: ReplicationGate, ti
         if acknowledged_at.elapsed() < QUORUM_TIMEOUT_LEASES * timing.lease() {
             continue;
         }
-        // Followers acknowledge a heartbeat only after their pending fsyncs, but respond to pings
-        // immediately. If disks are the cause, another leader would wait for the same disks.
+        // A follower's acknowledgment can wait for an fsync, but its response to a ping cannot. If
+        // disks are the cause, another leader would wait for the same disks.
         if quorum_responds(&raft).await {
             continue;
         }

@@ -31,11 +31,6 @@ pub(super) const INLINE_APPLY_TIMEOUT: Duration = Duration::from_millis(5);
 /// sending heartbeats.
 const QUEUED_APPLIES_MAX: u64 = 65_536;
 
-/// Capacity of openraft's notification channel, which receives a tick every 20 ms while a vote
-/// waits for its fsync. openraft never recovers from an overflow. This size tolerates a disk stall
-/// of five hours.
-const QUEUED_TICKS_MAX: u64 = 1 << 20;
-
 /// The pipeline depth per follower. A deeper pipeline only costs memory, because entries that
 /// arrive meanwhile are batched into the next request.
 pub(super) const APPENDS_IN_FLIGHT_MAX: usize = 3;
@@ -125,19 +120,17 @@ impl Timing {
             election_timeout_min: timeout_ms - 1,
             election_timeout_max: timeout_ms,
             enable_pre_vote: Some(true),
-            // A restarted leader may have lost entries that it had not fsynced, so it must not
-            // resume its term.
+            // A restarted leader would campaign without a pre-vote, and depose its successor.
             enable_leader_restore: Some(false),
             allow_log_reversion: Some(false),
             max_payload_entries: MESSAGE_ENTRIES_MAX,
             snapshot_policy: SnapshotPolicy::LogsSinceLast(LOG_ENTRIES_KEPT),
             max_in_snapshot_log_to_keep: LOG_ENTRIES_KEPT,
             state_machine_channel_size: Some(QUEUED_APPLIES_MAX),
-            notification_channel_size: Some(QUEUED_TICKS_MAX),
             purge_batch_size: 256,
             replication_lag_threshold: 2 * LOG_ENTRIES_KEPT,
             install_snapshot_timeout: PAGE_TIMEOUT_MS,
-            backoff: "20ms 40ms ..500ms".into(),
+            backoff: Some("20ms 40ms ..500ms".into()),
             ..Config::default()
         }
     }

@@ -15,7 +15,6 @@ mod blocking;
 mod catch_up;
 mod check_quorum;
 mod config;
-mod core_call;
 mod election;
 mod first_append;
 #[cfg(any(test, all(fuzzing, feature = "testing")))]
@@ -48,7 +47,7 @@ use std::time::Duration;
 
 use openraft::ReadPolicy;
 use openraft::async_runtime::watch::WatchReceiver;
-use openraft::errors::{ClientWriteError, RaftError};
+use openraft::errors::{ChangeMembershipError, ClientWriteError, RaftError};
 use openraft::impls::ProgressResponder;
 use openraft_rt::Instant as _;
 use tokio::runtime::Handle;
@@ -75,7 +74,6 @@ pub(crate) use state_store::{AppliedChange, ApplyListener};
 pub(crate) use status::{RaftStatus, stored_members};
 pub(crate) use types::{Members, Payload};
 
-use core_call::CoreCall;
 use election::ElectionTimer;
 use log_filter::LogFilter;
 use log_store::LogStore;
@@ -174,7 +172,6 @@ impl Raft {
             links: links.clone(),
             timing,
             election: election.clone(),
-            log: log.clone(),
             log_ends: first_append::VoterLogEnds::default(),
             state: state.clone(),
             blocking: blocking.clone(),
@@ -237,13 +234,8 @@ impl Raft {
     }
 
     /// Calls into openraft. Returns `None` if the core has stopped or stops during the call.
-    async fn call<T, F>(&self, call: impl FnOnce(OpenRaft) -> F) -> Option<T>
-    where
-        T: Send + 'static,
-        F: Future<Output = T> + Send + 'static,
-    {
+    async fn call<F: Future>(&self, call: impl FnOnce(OpenRaft) -> F) -> Option<F::Output> {
         let call = self.log_filter.run(call(self.core.clone()));
-        let call = CoreCall::new(self.core.clone(), self.runtime.clone(), call);
         tokio::select! {
             biased;
             () = self.core_stopped.cancelled() => None,
@@ -491,12 +483,8 @@ impl Raft {
             self.transfer_leadership().await;
         }
         self.log_filter.mark_stopping();
-        let core = self.core.clone();
-        // Shut down in a separate task, because the caller may cancel this call: see `CoreCall`.
-        let shutdown = async move { core.shutdown().await.map_err(|error| error.to_string()) };
-        let shutdown = self.log_filter.run(shutdown);
-        if let Ok(Err(error)) = self.runtime.spawn(shutdown).await {
-            tracing::error!(error, "the Raft core of this voter panicked");
+        if let Err(error) = self.log_filter.run(self.core.try_shutdown()).await {
+            tracing::error!(%error, "the Raft core of this voter panicked");
         }
     }
 }
@@ -520,6 +508,11 @@ fn change_result<T>(
     outcome: Option<Result<T, RaftError<types::Types, ClientWriteError<types::Types>>>>,
 ) -> Result<T, ChangeError> {
     match outcome {
+        // A new leader must commit an entry of its own term first. The caller retries, as it does
+        // during an election.
+        Some(Err(RaftError::APIError(ClientWriteError::ChangeMembershipError(
+            ChangeMembershipError::UncommittedLeaderLog(_),
+        )))) => Err(WriteError::NotLeader.into()),
         // Nothing was appended, because another change is in progress.
         Some(Err(RaftError::APIError(ClientWriteError::ChangeMembershipError(_)))) => {
             Err(MembersRefused::Busy.into())

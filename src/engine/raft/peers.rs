@@ -13,17 +13,17 @@ use openraft::OptionalSend;
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError};
 use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult,
-    TransferLeaderError, TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, SnapshotResponse, TransferLeaderError, TransferLeaderRequest,
+    TransferLeaderResponse, VoteRequest, VoteResponse,
 };
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::append_stream::{AppendResult, AppendStream, IdleStream};
 use super::blocking::BlockingPool;
 use super::catch_up;
 use super::config::{RPC_TIMEOUT, Timing};
 use super::election::ElectionTimer;
-use super::first_append::{ConfirmedPrefix, VoterLogEnds};
+use super::first_append::VoterLogEnds;
 use super::heartbeat::retransmit;
 use super::messages::{RaftRequest, RaftResponse, StreamKind, send_request, unreachable};
 use super::replication_gate::ReplicationGate;
@@ -31,7 +31,7 @@ use super::types::{
     RaftVote, Snapshot, SnapshotData, Types, from_raft_vote, log_id, position, to_raft_vote,
 };
 use crate::engine::peer::{CallError, FrameStream, Links, Member};
-use crate::engine::storage::{Log, VoterState};
+use crate::engine::storage::VoterState;
 use crate::id::NodeId;
 use crate::sync::lock;
 
@@ -41,7 +41,6 @@ pub(super) struct RaftPeerFactory {
     pub(super) links: Arc<Links>,
     pub(super) timing: Timing,
     pub(super) election: Arc<ElectionTimer>,
-    pub(super) log: Log,
     pub(super) log_ends: VoterLogEnds,
     pub(super) state: VoterState,
     pub(super) blocking: BlockingPool,
@@ -57,12 +56,10 @@ impl RaftNetworkFactory<Types> for RaftPeerFactory {
             links: self.links.clone(),
             timing: self.timing,
             election: self.election.clone(),
-            log: self.log.clone(),
             log_ends: self.log_ends.clone(),
             state: self.state.clone(),
             blocking: self.blocking.clone(),
             gate: self.gate.clone(),
-            confirmed: None,
             idle: IdleStream::default(),
             is_for_heartbeats: false,
         }
@@ -81,14 +78,10 @@ pub(super) struct RaftPeer {
     links: Arc<Links>,
     timing: Timing,
     election: Arc<ElectionTimer>,
-    log: Log,
     log_ends: VoterLogEnds,
     state: VoterState,
     blocking: BlockingPool,
     gate: ReplicationGate,
-    /// The log prefix that the follower has confirmed. openraft creates new peers for each term, so
-    /// this never outlives its term.
-    confirmed: Option<ConfirmedPrefix>,
     idle: IdleStream,
     is_for_heartbeats: bool,
 }
@@ -122,33 +115,6 @@ impl RaftPeer {
         Ok(stream::unfold(appends, AppendStream::next))
     }
 
-    /// Returns a local response to `probe` if the log end in the follower's vote makes sending it
-    /// unnecessary: see `first_append.rs`.
-    async fn shorten_search(
-        &mut self,
-        probe: &AppendEntriesRequest<Types>,
-    ) -> RpcResult<Option<StreamAppendResult<Types>>> {
-        let confirmation = self.log_ends.confirmation(&self.log, self.to, probe);
-        if probe.entries.is_empty() {
-            return Ok(None);
-        }
-        if let Some(request) = confirmation {
-            let term = from_raft_vote(&probe.vote).term;
-            let end = request.prev_log_id;
-            let responses = self.append(stream::iter([request])).await?;
-            // Reading to the end returns the stream to `idle`.
-            for response in responses.collect::<Vec<_>>().await {
-                // If the follower rejects the confirmation, the probe is sent unchanged, so that
-                // openraft sees the rejection itself.
-                if response?.is_ok_and(|matching| matching == end) {
-                    self.confirmed = end.map(|end| ConfirmedPrefix::new(end, term));
-                }
-            }
-        }
-        let confirmed = self.confirmed.as_mut();
-        Ok(confirmed.and_then(|prefix| prefix.respond(probe.prev_log_id)))
-    }
-
     async fn heartbeat(
         &self,
         request: AppendEntriesRequest<Types>,
@@ -167,8 +133,9 @@ impl RaftPeer {
         Ok(response.map_err(unreachable)?)
     }
 
-    /// Fails unless this voter is campaigning. openraft can neither cancel a round of pre-votes nor
-    /// be kept from starting its own.
+    /// Fails unless this voter is campaigning. openraft cannot cancel a round of pre-votes, and it
+    /// also starts rounds by its own timer. That timer stays on because it elects a single voter
+    /// without delay, and ends a leadership transfer that has failed.
     fn check_campaigning(&self) -> RpcResult<()> {
         if self.election.is_campaigning() {
             Ok(())
@@ -185,7 +152,7 @@ impl RaftPeer {
         let rpc = RaftRequest::Vote {
             vote: from_raft_vote(&request.vote),
             last: request.last_log_id.as_ref().map(position),
-            transfer: request.leadership_transfer,
+            transfer: request.leadership_transfer_from.is_some(),
             pre_vote,
         };
         match self.call(rpc).await? {
@@ -214,7 +181,7 @@ impl RaftNetworkV2<Types> for RaftPeer {
         &mut self,
         _: AppendEntriesRequest<Types>,
         _: RPCOption,
-    ) -> RpcResult<AppendEntriesResponse<Types>> {
+    ) -> AppendResult {
         Err(unreachable("entries are only replicated over a stream").into())
     }
 
@@ -227,27 +194,16 @@ impl RaftNetworkV2<Types> for RaftPeer {
         S: Stream<Item = AppendEntriesRequest<Types>> + OptionalSend + Unpin + 'static,
     {
         async move {
-            // Wait for the first request before opening a stream: openraft applies its retry
-            // backoff while that request is polled.
             let mut input = input.peekable();
             match Pin::new(&mut input).peek().await {
                 None => Ok(stream::empty().boxed()),
                 Some(request) if self.is_for_heartbeats => {
                     Ok(stream::iter(self.heartbeat(request.clone()).await?).boxed())
                 }
-                Some(request) => {
-                    if let Some(response) = self.shorten_search(request).await? {
-                        return Ok(stream::iter([Ok(response)]).boxed());
-                    }
-                    let confirmed = self.confirmed;
-                    let input = input.map(move |mut next| {
-                        if let Some(confirmed) = confirmed {
-                            confirmed.trim(&mut next);
-                        }
-                        next
-                    });
-                    Ok(self.append(input).await?.boxed())
-                }
+                Some(request) => match self.log_ends.predict_conflict(self.to, request) {
+                    Some(conflict) => Ok(stream::iter([Ok(Err(conflict))]).boxed()),
+                    None => Ok(self.append(input).await?.boxed()),
+                },
             }
         }
         .boxed()
@@ -259,11 +215,13 @@ impl RaftNetworkV2<Types> for RaftPeer {
         _: RPCOption,
     ) -> RpcResult<VoteResponse<Types>> {
         // The next term is at least a second away, so retrying pays off: the voter may not be
-        // connected yet, or may still honor the old leader's lease.
+        // connected yet, or may still honor the old leader's lease. openraft never cancels this
+        // call, and an election without a quorum stays undecided, so it needs its own deadline.
         let term = from_raft_vote(&request.vote).term;
+        let deadline = Instant::now() + self.timing.rpc_timeout();
         loop {
             let response = self.request_vote(request.clone(), false).await;
-            if response.is_ok() || !self.election.is_undecided(term) {
+            if response.is_ok() || !self.election.is_undecided(term) || Instant::now() >= deadline {
                 return response;
             }
             sleep(self.timing.heartbeat_interval() / 2).await;

@@ -1,6 +1,6 @@
-//! The async runtime for openraft: tokio, with three differences. Its random numbers can be seeded,
-//! which makes simulated elections deterministic. Its tasks inherit the spawning task's tracing
-//! subscriber, which is the `LogFilter`. It also extends short timeouts.
+//! The async runtime for openraft: tokio, with two differences. Its random numbers can be seeded,
+//! which makes simulated elections deterministic, and its tasks inherit the spawning task's tracing
+//! subscriber, which is the `LogFilter`.
 
 use std::cell::RefCell;
 use std::future::Future;
@@ -14,8 +14,6 @@ use openraft_rt_tokio::{
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use tracing::instrument::WithSubscriber;
-
-use super::config::RPC_TIMEOUT;
 
 thread_local! {
     /// Seeds this thread's generators. openraft requests a new generator for each draw.
@@ -66,9 +64,7 @@ impl AsyncRuntime for Runtime {
     where
         F: Future<Output = R> + OptionalSend,
     {
-        // openraft abandons a heartbeat after one heartbeat interval, and no setting changes that.
-        // A leader farther away than the interval would never see a quorum.
-        TokioRuntime::timeout(duration.max(RPC_TIMEOUT), future)
+        TokioRuntime::timeout(duration, future)
     }
 
     fn timeout_at<R, F>(deadline: Self::Instant, future: F) -> Self::Timeout<R, F>

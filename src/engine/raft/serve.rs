@@ -1,8 +1,7 @@
 //! Handles incoming Raft RPCs from other voters.
 
 use futures::StreamExt;
-use openraft::raft::{AppendEntriesRequest, StreamAppendError, TransferLeaderRequest, VoteRequest};
-use tokio::sync::oneshot;
+use openraft::raft::{AppendEntriesRequest, AppendError, TransferLeaderRequest, VoteRequest};
 
 use super::messages::{Append, Appended, RaftRequest, RaftResponse};
 use super::types::{Types, decode_entry, from_raft_vote, log_id, position, to_raft_vote};
@@ -26,10 +25,13 @@ pub(super) async fn handle_request(raft: &Raft, request: RaftRequest) -> RaftRes
                 }
                 election::suspect_leader(raft).await;
             }
+            // The wire format does not name the leader that requested the transfer. openraft waives
+            // its lease only for the leader that this voter follows, so name that one.
+            let transfer_from = raft.log.vote().filter(|_| transfer).map(to_raft_vote);
             let vote_request = VoteRequest {
                 vote: to_raft_vote(vote),
                 last_log_id: last.map(log_id),
-                leadership_transfer: transfer,
+                leadership_transfer_from: transfer_from,
             };
             let response = if pre_vote {
                 raft.core.pre_vote(vote_request).await
@@ -72,10 +74,6 @@ pub(super) async fn serve_appends(raft: &Raft, stream: FrameStream) {
         decode_append(append)
     });
     let requests = requests.take_while(|request| std::future::ready(request.is_some()));
-    // An openraft task reads the requests until they end. End them together with this call, or that
-    // task would keep the connection and the socket open.
-    let (_drop_guard, call_ended) = oneshot::channel::<()>();
-    let requests = requests.take_until(call_ended);
     let mut results = std::pin::pin!(
         raft.core
             .stream_append(requests.filter_map(std::future::ready))
@@ -83,8 +81,8 @@ pub(super) async fn serve_appends(raft: &Raft, stream: FrameStream) {
     while let Some(Ok(result)) = results.next().await {
         let response = match result {
             Ok(matched) => Appended::UpTo(matched.as_ref().map(position)),
-            Err(StreamAppendError::Conflict(_)) => Appended::Conflict,
-            Err(StreamAppendError::HigherVote(vote)) => Appended::HigherVote(from_raft_vote(&vote)),
+            Err(AppendError::Conflict { .. }) => Appended::Conflict,
+            Err(AppendError::HigherVote(vote)) => Appended::HigherVote(from_raft_vote(&vote)),
         };
         if tx.send(response.encode()).await.is_err() {
             return;

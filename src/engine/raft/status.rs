@@ -42,9 +42,6 @@ pub(super) fn watch(
 }
 
 /// Cancels `core_stopped` once the core has stopped and its task has been joined.
-///
-/// The order matters. Calls that fail because the core has stopped also join that task, openraft
-/// panics if the first of them is dropped, and canceling the token drops calls.
 pub(super) async fn run_core_monitor(raft: Weak<Raft>) {
     let handles = |voter: Arc<Raft>| (voter.core.metrics(), voter.core_stopped.clone());
     let Some((mut metrics, core_stopped)) = raft.upgrade().map(handles) else {
@@ -61,13 +58,19 @@ pub(super) async fn run_core_monitor(raft: Weak<Raft>) {
 
 async fn run_status_publisher(core: OpenRaft, tx: watch::Sender<RaftStatus>) {
     let mut metrics = core.server_metrics();
+    let mut membership = None;
+    let mut members = Arc::default();
     loop {
+        // These metrics change with every message from the leader, so convert only a new membership.
         let current = metrics.borrow_and_update().clone();
-        let members = Members::from(&*current.membership_config);
+        if membership.as_ref() != Some(&current.membership_config) {
+            members = Arc::new(Members::from(&*current.membership_config));
+            membership = Some(current.membership_config);
+        }
         let next = RaftStatus {
             term: current.vote.leader_id.term,
             leader: current.current_leader.map(NodeId::from_u64),
-            members: Arc::new(members),
+            members: members.clone(),
             stopped: None,
         };
         tx.send_if_modified(|status| {

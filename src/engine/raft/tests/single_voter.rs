@@ -3,12 +3,12 @@
 use std::future::pending;
 use std::time::Duration;
 
+use futures::FutureExt;
 use futures::future::try_join_all;
-use tokio::sync::oneshot;
+
 use tokio::time::{Instant, sleep, timeout};
 
 use super::super::config::{BATCH_DELAY_MAX, IDLE_SNAPSHOT_DELAY, LOG_BYTES_KEPT};
-use super::super::core_call::CoreCall;
 use super::super::{Raft, RaftParts, Timing};
 use super::voters::{applied, durable, set, voter, voters};
 use super::*;
@@ -177,16 +177,12 @@ async fn pending_call_returns_when_core_stops() {
     assert_eq!(tokio::join!(call, raft.stop()), (Ok(None), ()));
 }
 
+/// A call that finds the core stopped joins the core's task, and may be canceled meanwhile.
 #[tokio::test(start_paused = true)]
-async fn dropped_call_is_completed_only_if_core_has_stopped() {
+async fn canceled_stop_does_not_break_later_calls() {
     let (raft, _, _machines) = single_voter(StateConfig::default()).await;
-    let is_finished = async || {
-        let (tx, rx) = oneshot::channel();
-        let call = async move { tx.send(()) };
-        drop(CoreCall::new(raft.core.clone(), raft.runtime.clone(), call));
-        rx.await.is_ok()
-    };
-    assert!(!is_finished().await);
+    assert_eq!(raft.stop().now_or_never(), None);
+    assert_eq!(raft.read_index().await, None);
     raft.stop().await;
-    assert!(is_finished().await);
+    assert!(timeout(SECOND, raft.wait_until_stopped()).await.is_ok());
 }
