@@ -4,7 +4,7 @@
 //! $ cargo run --example get_or_init
 //! ```
 //!
-//! Each replica runs `serve`. The rest starts three of them, kills them all, and restarts one.
+//! Each replica runs `serve`. `main` starts three of them, kills them all, and restarts one.
 
 mod replicas;
 
@@ -32,7 +32,7 @@ async fn serve(name: &str, network: &Network) -> Result<(), Box<dyn Error>> {
         "{name} uses {} with {} shards",
         storage.bucket, storage.shards
     );
-    // This replica is a voter, which the others need.
+    // Keep running, because the other replicas need this voter for a quorum.
     network.stopped().await;
     Ok(())
 }
@@ -55,9 +55,9 @@ async fn main() -> Result<(), Box<dyn Error>> {
         replicas.start(name)?;
     }
     let (mut creations, mut used) = (0, Vec::new());
-    replicas.until(|line| {
+    replicas.wait_for(|line| {
         creations += u32::from(line.contains("creates"));
-        used.extend(storage_in(line));
+        used.extend(parse_storage(line));
         (used.len() == 3).then_some(())
     })?;
 
@@ -67,13 +67,13 @@ async fn main() -> Result<(), Box<dyn Error>> {
         replicas.kill(name)?;
     }
     replicas.start("a")?;
-    used.push(replicas.until(storage_in)?);
+    used.push(replicas.wait_for(parse_storage)?);
     if creations != 1 || used.iter().any(|storage| *storage != used[0]) {
         return Err(format!("{creations} buckets were created, and {used:?} are used").into());
     }
     Ok(())
 }
 
-fn storage_in(line: &str) -> Option<String> {
+fn parse_storage(line: &str) -> Option<String> {
     Some(line.split_once(" uses ")?.1.into())
 }

@@ -1,6 +1,6 @@
-//! A web service of several replicas: one migration for all of them, and shards that they share.
+//! A web service of several replicas: they run one migration between them, then share shards.
 //!
-//! Start three replicas with the same environment. Only the name, the folder and the port differ:
+//! Start three replicas with the same environment. Only the name, data directory and port differ:
 //!
 //! ```console
 //! $ export RAFT_ONCE_VOTERS=a=127.0.0.1:7400,b=127.0.0.1:7410,c=127.0.0.1:7420
@@ -25,7 +25,7 @@ use tokio::sync::watch;
 
 const SHARDS: u32 = 64;
 
-/// What the routes see.
+/// The state that the HTTP handlers share.
 #[derive(Clone)]
 struct Service {
     network: Network,
@@ -46,7 +46,7 @@ pub async fn main() -> Result<(), Box<dyn Error + Send + Sync>> {
         shards: Arc::default(),
         is_ready: watch::Sender::new(false),
     };
-    // Probes get answers from the beginning.
+    // Listen before migrating, so that health checks get a response meanwhile.
     let addr = std::env::var("HTTP").unwrap_or("127.0.0.1:8080".into());
     let listener = tokio::net::TcpListener::bind(addr).await?;
     println!("HTTP at {}", listener.local_addr()?);
@@ -57,33 +57,33 @@ pub async fn main() -> Result<(), Box<dyn Error + Send + Sync>> {
         .with_state(service.clone());
     let (stop, mut stopped) = watch::channel(false);
     let server = axum::serve(listener, routes).with_graceful_shutdown(async move {
-        // An error says that the sender is gone, which means the same.
+        // An error means that the sender was dropped, which also stops the server.
         let _ = stopped.wait_for(|stopped| *stopped).await;
     });
     let server = tokio::spawn(server.into_future());
 
-    // The order counts: no replica serves before the migration has succeeded somewhere, and none
-    // takes requests when it has begun to stop.
-    let worked = tokio::select! {
-        worked = work(&service) => worked,
+    // A replica is ready only after the migration has succeeded, and stops being ready before it
+    // shuts down.
+    let result = tokio::select! {
+        result = work(&service) => result,
         _ = term.recv() => Ok(()),
     };
     service.is_ready.send_replace(false);
     stop.send_replace(true);
     server.await??;
-    service.network.shutdown().await; // gives back the shards
-    worked
+    service.network.shutdown().await; // releases the shards
+    result
 }
 
-/// Migrates once for all replicas, then works on a fair part of the shards.
+/// Migrates once for all replicas, then works on a fair share of the shards.
 async fn work(service: &Service) -> Result<(), Box<dyn Error + Send + Sync>> {
     let task = Tasks::new(&service.network, "orders").task("migrate to 7");
     while let Err(error) = task.ensure(|_| migrate()).await {
-        // Not a failed migration: the node is shut down, or its ticket or the name is refused.
+        // Retrying cannot help: the node has shut down, or its ticket or the name was rejected.
         if let EnsureError::Task(error) = error {
             return Err(error.into());
         }
-        // Do not exit: this replica may be a voter, and `once reset` needs a majority of them.
+        // Do not exit: this replica may be a voter, and `once reset` needs a quorum.
         println!("not ready: {error}");
         tokio::time::sleep(Duration::from_secs(2)).await;
     }

@@ -4,7 +4,7 @@
 //! $ cargo run --example shares
 //! ```
 //!
-//! Each replica runs `serve`. The rest starts three of them, and kills one.
+//! Each replica runs `serve`. `main` starts three of them, and kills one.
 
 mod replicas;
 
@@ -18,19 +18,18 @@ use replicas::Replicas;
 
 const SHARDS: u32 = 16;
 
-/// Short, so that the example ends soon. The default is 15 seconds: it survives longer network
+/// Short, so that the example finishes quickly. The default of 15 seconds survives longer network
 /// faults.
 const TTL: Duration = Duration::from_secs(3);
 
-/// What each replica does.
 async fn serve(name: &str, network: &Network) -> Result<(), Box<dyn Error>> {
     let leases = Leases::new(network, "shards").identity(name).ttl(TTL);
     let mut share = leases.share(0..SHARDS).await?;
     while let Some(change) = share.next().await {
         match change {
-            // Begin to work on it, and send the token along with each write.
+            // Start working on the shard, and send the fencing token with each write.
             Change::Gained(shard, _token) => println!("{name} has {shard}"),
-            // End the work on it before the next call: then somebody else gets it.
+            // Stop working on the shard before calling `next`, which releases it to another replica.
             Change::Lost(shard) => println!("{name} leaves {shard}"),
         }
     }
@@ -47,23 +46,23 @@ async fn main() -> Result<(), Box<dyn Error>> {
         replicas.start(name)?;
     }
     let mut owners = BTreeMap::new();
-    divided(&replicas, &mut owners, &["a", "b", "c"])?;
+    wait_until_balanced(&replicas, &mut owners, &["a", "b", "c"])?;
     replicas.kill("b")?;
     owners.retain(|_, owner| owner != "b");
-    divided(&replicas, &mut owners, &["a", "c"])
+    wait_until_balanced(&replicas, &mut owners, &["a", "c"])
 }
 
-/// Waits until these have all shards, none more than one more than another.
-fn divided(
+/// Waits until the replicas in `names` own all shards, in counts that differ by at most one.
+fn wait_until_balanced(
     replicas: &Replicas,
     owners: &mut BTreeMap<u32, String>,
     names: &[&str],
 ) -> Result<(), Box<dyn Error>> {
-    replicas.until(|line| {
+    replicas.wait_for(|line| {
         let (name, change) = line.split_once(' ')?;
-        let (verb, shard) = change.split_once(' ')?;
+        let (event, shard) = change.split_once(' ')?;
         let shard = shard.parse().ok()?;
-        match verb {
+        match event {
             "has" => owners.insert(shard, name.into()),
             _ => owners.remove(&shard),
         };

@@ -4,7 +4,7 @@
 //! $ cargo run --example slots
 //! ```
 //!
-//! Each replica runs `serve`. The rest starts three of them, and counts the owners.
+//! Each replica runs `serve`. `main` starts three of them, and counts the owners.
 
 mod replicas;
 
@@ -27,7 +27,7 @@ async fn serve(name: &str, network: &Network) -> Result<(), Box<dyn Error>> {
         }
     }
     println!("{name} is done");
-    // This replica is a voter, which the others need.
+    // Keep running, because the other replicas need this voter for a quorum.
     network.stopped().await;
     Ok(())
 }
@@ -36,16 +36,16 @@ async fn serve(name: &str, network: &Network) -> Result<(), Box<dyn Error>> {
 async fn elect(
     proposers: &OnceMap<u64, String>,
     slot: u64,
-    me: &str,
+    name: &str,
 ) -> Result<Option<Version>, ClaimError<String>> {
-    let mut pending = Pending::from(me.to_string());
+    let mut pending = Pending::from(name.to_string());
     loop {
         match proposers.claim(slot, pending).await {
             Ok(Claim::Won(version)) => return Ok(Some(version)),
             // After a restart, a replica loses to its own earlier claim.
             Ok(Claim::Lost {
                 winner, version, ..
-            }) => return Ok((winner == me).then_some(version)),
+            }) => return Ok((winner == name).then_some(version)),
             // The claim may have won, which retrying the same proposal reveals.
             Err(ClaimError::Offline(same)) => pending = same,
             Err(error) => return Err(error),
@@ -63,7 +63,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
         replicas.start(name)?;
     }
     let (mut owners, mut done) = (0, 0);
-    replicas.until(|line| {
+    replicas.wait_for(|line| {
         owners += u64::from(line.contains(" owns "));
         done += u32::from(line.ends_with(" is done"));
         (done == 3).then_some(())

@@ -9,23 +9,23 @@ use futures::future::join_all;
 use raft_once::Secret;
 use tempfile::TempDir;
 
-use super::node::Plan;
-use super::process::{Credential, NotStarted, Process};
-use super::protocol::{Answer, Ask, View};
+use super::node::Role;
+use super::process::{Credential, Process, StartError};
+use super::protocol::{Request, Response, View};
 use super::screen::Screen;
 
 pub const VOTERS: [&str; 3] = ["a", "b", "c"];
 pub const OBSERVER: &str = "observer";
 
 /// The nodes must see what is expected within this time.
-const SEEN_WITHIN: Duration = Duration::from_secs(15);
+const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(15);
 
 pub type Views = BTreeMap<&'static str, View>;
 
 pub struct Cluster {
-    // In this order: the processes end before their files are removed.
+    // Fields are dropped in order, so the processes exit before their files are removed.
     nodes: BTreeMap<&'static str, Process>,
-    folder: TempDir,
+    data_dir: TempDir,
     voters: Vec<(String, String)>,
     secret: String,
     ticket: String,
@@ -33,15 +33,15 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Starts all four.
+    /// Starts all four nodes, and retries with other ports if one is taken.
     pub async fn start(screen: &Screen) -> Result<Self, String> {
-        let mut taken = String::new();
+        let mut bind_error = String::new();
         for _ in 0..5 {
-            let folder = tempfile::tempdir()
-                .map_err(|error| format!("cannot make a temporary folder: {error}"))?;
+            let data_dir = tempfile::tempdir()
+                .map_err(|error| format!("cannot create a temporary directory: {error}"))?;
             let mut cluster = Self {
                 nodes: BTreeMap::new(),
-                folder,
+                data_dir,
                 voters: free_addresses()
                     .map_err(|error| format!("cannot find free ports: {error}"))?,
                 secret: Secret::generate().to_hex(),
@@ -54,70 +54,70 @@ impl Cluster {
             };
             match cluster.start_all().await {
                 Ok(()) => return Ok(cluster),
-                Err(NotStarted::PortTaken(reason)) => taken = reason,
-                Err(NotStarted::Failed(reason)) => return Err(reason),
+                Err(StartError::PortTaken(reason)) => bind_error = reason,
+                Err(StartError::Failed(reason)) => return Err(reason),
             }
         }
-        Err(format!("expected free ports; saw: {taken}"))
+        Err(format!("expected free ports; saw: {bind_error}"))
     }
 
-    async fn start_all(&mut self) -> Result<(), NotStarted> {
+    async fn start_all(&mut self) -> Result<(), StartError> {
         for voter in VOTERS {
-            self.try_voter(voter).await?;
+            self.start_voter(voter).await?;
         }
-        let ticket = self.ask(VOTERS[0], Ask::Ticket).await;
-        match ticket.map_err(NotStarted::Failed)? {
-            Answer::Ticket(ticket) => self.ticket = ticket,
-            other => return Err(NotStarted::Failed(format!("no ticket, but {other:?}"))),
+        let ticket = self.request(VOTERS[0], Request::Ticket).await;
+        match ticket.map_err(StartError::Failed)? {
+            Response::Ticket(ticket) => self.ticket = ticket,
+            other => return Err(StartError::Failed(format!("no ticket, but {other:?}"))),
         }
-        self.observer().await.map_err(NotStarted::Failed)
+        self.start_observer().await.map_err(StartError::Failed)
     }
 
-    async fn try_voter(&mut self, name: &'static str) -> Result<(), NotStarted> {
-        let plan = Plan::Voter {
+    async fn start_voter(&mut self, name: &'static str) -> Result<(), StartError> {
+        let role = Role::Voter {
             name: name.into(),
-            data_dir: self.folder.path().join(name).display().to_string(),
+            data_dir: self.data_dir.path().join(name).display().to_string(),
             voters: self.voters.clone(),
         };
         let credential = Credential::Secret(self.secret.clone());
-        self.run(name, &plan, &credential).await
+        self.spawn(name, &role, &credential).await
     }
 
-    /// Starts a voter again, with the same data and address.
+    /// Restarts a voter, with the same data and address.
     pub async fn restart(&mut self, name: &'static str) -> Result<(), String> {
-        let give_up = Instant::now() + Duration::from_secs(5);
+        let deadline = Instant::now() + Duration::from_secs(5);
         loop {
-            match self.try_voter(name).await {
+            match self.start_voter(name).await {
                 Ok(()) => return Ok(()),
-                Err(NotStarted::PortTaken(_)) if Instant::now() < give_up => {
+                Err(StartError::PortTaken(_)) if Instant::now() < deadline => {
                     tokio::time::sleep(Duration::from_millis(100)).await;
                 }
-                Err(NotStarted::PortTaken(reason) | NotStarted::Failed(reason)) => {
-                    return Err(format!("expected {name} to start again; saw: {reason}"));
+                Err(StartError::PortTaken(reason) | StartError::Failed(reason)) => {
+                    return Err(format!("expected {name} to restart; saw: {reason}"));
                 }
             }
         }
     }
 
-    /// Starts the observer. It needs the ticket alone.
-    pub async fn observer(&mut self) -> Result<(), String> {
+    /// Starts the observer. It needs only the ticket.
+    pub async fn start_observer(&mut self) -> Result<(), String> {
         let credential = Credential::Ticket(self.ticket.clone());
-        let started = self.run(OBSERVER, &Plan::Observer, &credential).await;
-        started.map_err(NotStarted::reason)
+        let started = self.spawn(OBSERVER, &Role::Observer, &credential).await;
+        started.map_err(StartError::reason)
     }
 
-    async fn run(
+    async fn spawn(
         &mut self,
         name: &'static str,
-        plan: &Plan,
+        role: &Role,
         credential: &Credential,
-    ) -> Result<(), NotStarted> {
+    ) -> Result<(), StartError> {
         let reporter = self.reporter.clone();
-        let on_answer = move |answer: &Answer| reporter.note(name, answer);
-        let process = Process::start(name, plan, credential, on_answer).await?;
-        let what = match plan {
-            Plan::Voter { .. } => "voter",
-            Plan::Observer => "joins with a ticket",
+        let on_response = move |response: &Response| reporter.report(name, response);
+        let process = Process::start(name, role, credential, on_response).await?;
+        let what = match role {
+            Role::Voter { .. } => "voter",
+            Role::Observer => "joins with a ticket",
         };
         let text = format!("process {}, {what}", process.id());
         self.reporter.screen.node(name, &text);
@@ -143,50 +143,56 @@ impl Cluster {
         stops.into_iter().collect()
     }
 
-    pub async fn ask(&mut self, name: &'static str, ask: Ask) -> Result<Answer, String> {
+    pub async fn request(
+        &mut self,
+        name: &'static str,
+        request: Request,
+    ) -> Result<Response, String> {
         match self.nodes.get_mut(name) {
-            Some(process) => process.ask(ask).await,
+            Some(process) => process.request(request).await,
             None => Err(format!("expected {name} to run; it does not")),
         }
     }
 
-    /// Sends a command to all running nodes at the same time.
-    pub async fn ask_all(
+    /// Sends a request to all running nodes concurrently.
+    pub async fn request_all(
         &mut self,
-        ask: impl Fn(&'static str) -> Ask,
-    ) -> Result<BTreeMap<&'static str, Answer>, String> {
-        let asks = self.nodes.iter_mut().map(|(name, process)| {
-            let ask = ask(name);
-            async move { Ok((*name, process.ask(ask).await?)) }
+        request_for: impl Fn(&'static str) -> Request,
+    ) -> Result<BTreeMap<&'static str, Response>, String> {
+        let requests = self.nodes.iter_mut().map(|(name, process)| {
+            let request = request_for(name);
+            async move { Ok((*name, process.request(request).await?)) }
         });
-        join_all(asks).await.into_iter().collect()
+        join_all(requests).await.into_iter().collect()
     }
 
     /// Waits until the running nodes see what is expected.
-    pub async fn until(
+    pub async fn wait_until(
         &mut self,
         expected: &str,
-        is_so: impl Fn(&Views) -> bool,
+        condition: impl Fn(&Views) -> bool,
     ) -> Result<Views, String> {
-        let give_up = Instant::now() + SEEN_WITHIN;
+        let deadline = Instant::now() + CONVERGENCE_TIMEOUT;
         loop {
-            let answers = self.ask_all(|_| Ask::View).await?;
-            let views = answers.into_iter().map(|(name, answer)| match answer {
-                Answer::View(view) => Ok((name, view)),
-                other => Err(format!("expected the view of {name}; saw {other:?}")),
-            });
+            let responses = self.request_all(|_| Request::View).await?;
+            let views = responses
+                .into_iter()
+                .map(|(name, response)| match response {
+                    Response::View(view) => Ok((name, view)),
+                    other => Err(format!("expected the view of {name}; saw {other:?}")),
+                });
             let views = views.collect::<Result<Views, _>>()?;
-            if is_so(&views) {
+            if condition(&views) {
                 return Ok(views);
             }
-            if Instant::now() >= give_up {
+            if Instant::now() >= deadline {
                 let seen: Vec<String> = views
                     .iter()
                     .map(|(name, view)| format!("\n      {name}: {view:?}"))
                     .collect();
-                let within = SEEN_WITHIN.as_secs();
+                let seconds = CONVERGENCE_TIMEOUT.as_secs();
                 return Err(format!(
-                    "expected {expected} within {within} s; saw{}",
+                    "expected {expected} within {seconds} s; saw{}",
                     seen.concat()
                 ));
             }
@@ -194,7 +200,7 @@ impl Cluster {
         }
     }
 
-    /// The name of the node that has or had this id.
+    /// Returns the name of the node that has or had this ID.
     pub fn name_of(&self, node_id: &str) -> &'static str {
         self.reporter.name_of(node_id)
     }
@@ -204,7 +210,7 @@ impl Cluster {
     }
 }
 
-/// Three addresses with ports that are free now.
+/// Returns three addresses whose ports are currently free.
 fn free_addresses() -> std::io::Result<Vec<(String, String)>> {
     let bind = || UdpSocket::bind("127.0.0.1:0");
     // All are bound before any is released, so that no two are the same.
@@ -216,7 +222,7 @@ fn free_addresses() -> std::io::Result<Vec<(String, String)>> {
     addresses.collect()
 }
 
-/// Prints what is new in the answers of the nodes.
+/// Prints how the views of the nodes change.
 struct Reporter {
     screen: Screen,
     seen: Mutex<Views>,
@@ -224,16 +230,16 @@ struct Reporter {
 }
 
 impl Reporter {
-    fn note(&self, name: &'static str, answer: &Answer) {
-        match answer {
-            Answer::Ready(node_id) => {
+    fn report(&self, name: &'static str, response: &Response) {
+        match response {
+            Response::Ready(node_id) => {
                 let mut names = self.names.lock().unwrap_or_else(PoisonError::into_inner);
                 names.insert(node_id.clone(), name);
             }
-            Answer::View(view) => {
+            Response::View(view) | Response::ViewChanged(view) => {
                 let mut seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
                 let old = seen.insert(name, view.clone()).unwrap_or_default();
-                if let Some(text) = self.news(&old, view) {
+                if let Some(text) = self.describe_change(&old, view) {
                     self.screen.node(name, &text);
                 }
             }
@@ -246,31 +252,31 @@ impl Reporter {
         seen.remove(name);
     }
 
-    fn news(&self, old: &View, new: &View) -> Option<String> {
-        let mut news = Vec::new();
+    fn describe_change(&self, old: &View, new: &View) -> Option<String> {
+        let mut changes = Vec::new();
         match (old.online, new.online) {
-            (false, true) => news.push("is online".to_string()),
-            (true, false) => news.push("is offline".to_string()),
+            (false, true) => changes.push("is online".to_string()),
+            (true, false) => changes.push("is offline".to_string()),
             _ => {}
         }
         match (&new.value, &new.decision) {
             (Some(value), Some(decision)) if old.value.as_ref() != Some(value) => {
                 let (winner, at) = (self.name_of(&decision.winner), decision.version);
-                news.push(format!("reads {value:?}, {winner} won at version {at}"));
+                changes.push(format!("reads {value:?}, {winner} won at version {at}"));
                 if new.version > at {
-                    news.push(format!("now at version {}", new.version));
+                    changes.push(format!("now at version {}", new.version));
                 }
             }
             (Some(value), _) if new.version > old.version => {
-                news.push(format!(
+                changes.push(format!(
                     "still reads {value:?}, now at version {}",
                     new.version
                 ));
             }
-            (None, _) if new.online && !old.online => news.push("the cell is empty".to_string()),
+            (None, _) if new.online && !old.online => changes.push("the cell is empty".to_string()),
             _ => {}
         }
-        (!news.is_empty()).then(|| news.join(", "))
+        (!changes.is_empty()).then(|| changes.join(", "))
     }
 
     fn name_of(&self, node_id: &str) -> &'static str {

@@ -5,19 +5,19 @@
 //! ```
 //!
 //! The program starts three voters and an observer, each in its own process. All four race to write
-//! one cell. Then the program kills the leader with SIGKILL and starts it again, kills two voters,
-//! and at last kills all processes and starts them again. It prints what each node sees. If a step
-//! fails, the program says what it expected and what it saw, and ends with status 1.
+//! one cell. Then the program kills the leader with SIGKILL and restarts it, kills two voters, and
+//! finally kills and restarts all processes. It prints what each node sees. If a step fails, it
+//! prints what it expected and what it saw, and exits with 1.
 //!
-//! To see the log of the library, too:
+//! To capture the library's log as well:
 //!
 //! ```console
 //! $ RUST_LOG=raft_once=info,openraft=warn cargo run --example cluster 2> log
 //! ```
 //!
 //! Start reading at `node.rs`, which shows how a program uses the library. The steps are in
-//! `steps.rs`. For each node the program starts itself again (`process.rs`) and talks to that
-//! process in lines over its standard input and output (`protocol.rs`).
+//! `steps.rs`. For each node, the program runs itself as a child process (`process.rs`) and sends
+//! it requests over standard input (`protocol.rs`).
 
 mod cluster;
 mod node;
@@ -42,9 +42,9 @@ fn main() -> ExitCode {
             return ExitCode::FAILURE;
         }
     };
-    match node::Plan::from_args(std::env::args().skip(1)) {
+    match node::Role::from_args(std::env::args().skip(1)) {
         Ok(None) => runtime.block_on(run_steps()),
-        Ok(Some(plan)) => runtime.block_on(node::run(plan)),
+        Ok(Some(role)) => runtime.block_on(node::run(role)),
         Err(reason) => {
             eprintln!("{reason}; run this program without arguments");
             ExitCode::from(2)
@@ -52,12 +52,12 @@ fn main() -> ExitCode {
     }
 }
 
-/// When this returns, all processes and files of the run are gone.
+/// Runs the steps, and removes their processes and files before it returns.
 async fn run_steps() -> ExitCode {
     let screen = Screen::new();
     let result = tokio::select! {
         done = tokio::time::timeout(TIME_LIMIT, steps::run(&screen)) => done.unwrap_or_else(|_| {
-            Err(format!("expected all steps to end within {TIME_LIMIT:?}"))
+            Err(format!("expected all steps to finish within {TIME_LIMIT:?}"))
         }),
         _ = tokio::signal::ctrl_c() => Err("interrupted".to_string()),
     };

@@ -1,28 +1,27 @@
-//! One node: a process that uses the library, and reads commands from its standard input.
+//! One node: a process that uses the library, and reads requests from its standard input.
 
-use std::io::{BufRead, IsTerminal, StdoutLock, Write};
+use std::io::{BufRead, IsTerminal, Write};
 use std::process::ExitCode;
-use std::time::UNIX_EPOCH;
 
 use raft_once::{Claim, ClaimError, Error, Network, NetworkError, Once, Secret, Ticket};
 use tokio::sync::mpsc;
 
-use super::protocol::{Answer, Ask, Decision, EVENT, View};
+use super::protocol::{Decision, Request, Response, View, encode};
 
 pub const NETWORK: &str = "cluster-example";
 
 /// The cell that all nodes write.
 const CELL: &str = "first-come";
 
-/// Secrets go in variables: all users of a machine see the arguments of all processes.
+/// Secrets are passed in environment variables, because any user can read a process's arguments.
 pub const SECRET_VARIABLE: &str = "RAFT_ONCE_SECRET";
 pub const TICKET_VARIABLE: &str = "RAFT_ONCE_TICKET";
 
-/// A voter without a majority gives up after so long. A new leader is elected much sooner.
+/// A write without a quorum fails after this time, which is much longer than an election.
 pub const WRITE_TIMEOUT_MS: u64 = 4_000;
 
 /// Which node this process is.
-pub enum Plan {
+pub enum Role {
     Voter {
         name: String,
         data_dir: String,
@@ -31,8 +30,8 @@ pub enum Plan {
     Observer,
 }
 
-impl Plan {
-    /// `None` without arguments: this process starts the others.
+impl Role {
+    /// Returns `None` if there are no arguments, in which case this process is the parent.
     pub fn from_args(args: impl Iterator<Item = String>) -> Result<Option<Self>, String> {
         let args: Vec<String> = args.collect();
         match args.iter().map(String::as_str).collect::<Vec<_>>()[..] {
@@ -69,10 +68,10 @@ impl Plan {
     }
 }
 
-async fn start(plan: Plan) -> Result<Network, NetworkError> {
+async fn start(role: Role) -> Result<Network, NetworkError> {
     let variable = |name| std::env::var(name).unwrap_or_default();
-    match plan {
-        Plan::Voter {
+    match role {
+        Role::Voter {
             name,
             data_dir,
             voters,
@@ -86,15 +85,15 @@ async fn start(plan: Plan) -> Result<Network, NetworkError> {
                 .start()
                 .await
         }
-        Plan::Observer => {
+        Role::Observer => {
             let ticket: Ticket = variable(TICKET_VARIABLE).parse()?;
             Network::join(ticket).await
         }
     }
 }
 
-/// Starts the node, and answers until the parent says stop.
-pub async fn run(plan: Plan) -> ExitCode {
+/// Starts the node, and serves requests until the parent stops it.
+pub async fn run(role: Role) -> ExitCode {
     let filter = tracing_subscriber::EnvFilter::try_from_default_env()
         .unwrap_or_else(|_| tracing_subscriber::EnvFilter::new("raft_once=error"));
     tracing_subscriber::fmt()
@@ -103,58 +102,58 @@ pub async fn run(plan: Plan) -> ExitCode {
         .with_ansi(std::io::stderr().is_terminal())
         .init();
 
-    let mut asks = asks();
-    let network = match start(plan).await {
+    let mut requests = read_requests();
+    let network = match start(role).await {
         Ok(network) => network,
         Err(error) => {
-            say(&match error {
-                NetworkError::Bind { .. } => Answer::PortTaken(error.to_string()),
-                _ => Answer::Failed(error.to_string()),
+            send(&match error {
+                NetworkError::Bind { .. } => Response::PortTaken(error.to_string()),
+                _ => Response::Failed(error.to_string()),
             });
             return ExitCode::FAILURE;
         }
     };
     let once = Once::<String>::writer(&network, CELL);
-    say(&Answer::Ready(network.node_id().to_string()));
-    tokio::spawn(report(network.clone(), once.clone()));
+    send(&Response::Ready(network.node_id().to_string()));
+    tokio::spawn(report_changes(network.clone(), once.clone()));
 
-    while let Some(ask) = asks.recv().await {
-        let last = ask == Ask::Stop;
-        match answer(&network, &once, ask).await {
-            Some(answer) => say(&answer),
-            None => drop(say_view("", &network, &once)),
+    while let Some(request) = requests.recv().await {
+        let is_last = request == Request::Stop;
+        match handle(&network, &once, request).await {
+            Some(response) => send(&response),
+            None => drop(send_view(Response::View, &network, &once)),
         }
-        if last {
-            return ExitCode::SUCCESS;
+        if is_last {
+            break;
         }
     }
     ExitCode::SUCCESS
 }
 
-/// The answer; `None` stands for the view of this node.
-async fn answer(network: &Network, once: &Once<String>, ask: Ask) -> Option<Answer> {
-    let failed = |error: &dyn std::error::Error| Answer::Failed(error.to_string());
-    Some(match ask {
-        Ask::Claim(value) => match once.claim(value).await {
-            Ok(Claim::Won(version)) => Answer::Won {
+/// Returns the response, or `None` for a view, which `send_view` must produce.
+async fn handle(network: &Network, once: &Once<String>, request: Request) -> Option<Response> {
+    let failed = |error: &dyn std::error::Error| Response::Failed(error.to_string());
+    Some(match request {
+        Request::Claim(value) => match once.claim(value).await {
+            Ok(Claim::Won(version)) => Response::Won {
                 version: version.as_u64(),
             },
-            Ok(Claim::Lost { winner, .. }) => Answer::Lost { winner },
-            Err(ClaimError::Offline(pending)) => Answer::Offline(pending.into_value()),
+            Ok(Claim::Lost { winner, .. }) => Response::Lost { winner },
+            Err(ClaimError::Offline(pending)) => Response::Offline(pending.into_value()),
             Err(error) => failed(&error),
         },
-        Ask::Write(value) => match once.write(value).await {
-            Ok(version) => Answer::Written {
+        Request::Write(value) => match once.write(value).await {
+            Ok(version) => Response::Written {
                 version: version.as_u64(),
             },
-            Err(Error::Offline(value)) => Answer::Offline(value),
+            Err(Error::Offline(value)) => Response::Offline(value),
             Err(error) => failed(&error),
         },
-        Ask::View => return None,
-        Ask::Ticket => Answer::Ticket(network.ticket().to_string()),
-        Ask::Stop => {
+        Request::View => return None,
+        Request::Ticket => Response::Ticket(network.ticket().to_string()),
+        Request::Stop => {
             network.shutdown().await;
-            Answer::Stopped
+            Response::Stopped
         }
     })
 }
@@ -166,10 +165,7 @@ fn view(network: &Network, once: &Once<String>) -> View {
     let decision = once.decision().map(|decision| Decision {
         winner: decision.winner.to_string(),
         version: decision.version.as_u64(),
-        proposed_at_ms: match decision.proposed_at.duration_since(UNIX_EPOCH) {
-            Ok(since) => since.as_millis(),
-            Err(_) => 0,
-        },
+        proposed_at: decision.proposed_at,
     });
     View {
         value: once.read(),
@@ -182,32 +178,32 @@ fn view(network: &Network, once: &Once<String>) -> View {
     }
 }
 
-/// Prints what this node sees, each time that changes.
-async fn report(network: Network, once: Once<String>) {
+/// Sends this node's view to the parent whenever it changes.
+async fn report_changes(network: Network, once: Once<String>) {
     loop {
-        // This comes before the look, so that no change is missed.
+        // Subscribe before reading the view, so that no change is missed.
         let updated = once.when().updated();
-        let was_online = say_view(EVENT, &network, &once);
-        let seen = tokio::select! {
-            seen = updated => seen,
-            seen = once.when().offline(), if was_online => seen,
-            seen = once.when().online(), if !was_online => seen,
+        let was_online = send_view(Response::ViewChanged, &network, &once);
+        let outcome = tokio::select! {
+            outcome = updated => outcome,
+            outcome = once.when().offline(), if was_online => outcome,
+            outcome = once.when().online(), if !was_online => outcome,
         };
-        if !seen.is_reached() {
+        if !outcome.is_reached() {
             return;
         }
     }
 }
 
-/// The commands of the parent. When the parent dies, this process ends too.
-fn asks() -> mpsc::UnboundedReceiver<Ask> {
+/// Reads the parent's requests. If the parent dies, this process exits.
+fn read_requests() -> mpsc::UnboundedReceiver<Request> {
     let (sender, receiver) = mpsc::unbounded_channel();
     std::thread::spawn(move || {
         for line in std::io::stdin().lock().lines().map_while(Result::ok) {
-            match Ask::parse(&line) {
-                // After `Stop`, nobody receives it.
-                Some(ask) => drop(sender.send(ask)),
-                None => say(&Answer::Failed(format!("unknown command: {line:?}"))),
+            match serde_json::from_str(&line) {
+                // The receiver is gone after `Stop`.
+                Ok(request) => drop(sender.send(request)),
+                Err(error) => send(&Response::Failed(format!("invalid request: {error}"))),
             }
         }
         std::process::exit(0);
@@ -215,24 +211,22 @@ fn asks() -> mpsc::UnboundedReceiver<Ask> {
     receiver
 }
 
-fn say(answer: &Answer) {
-    say_line(std::io::stdout().lock(), &answer.to_string());
-}
-
-/// Prints what this node sees, and returns whether the cell is online.
-fn say_view(prefix: &str, network: &Network, once: &Once<String>) -> bool {
-    // The lock comes before the look, so that no older view is printed after a newer one.
-    let out = std::io::stdout().lock();
+/// Sends this node's view, and returns whether the cell is online.
+fn send_view(to_response: fn(View) -> Response, network: &Network, once: &Once<String>) -> bool {
+    // Lock before reading the view, so that an older view cannot be sent after a newer one. `send`
+    // locks again, which is allowed on the same thread.
+    let _stdout = std::io::stdout().lock();
     let view = view(network, once);
-    let online = view.online;
-    say_line(out, &format!("{prefix}{}", Answer::View(view)));
-    online
+    let is_online = view.online;
+    send(&to_response(view));
+    is_online
 }
 
-/// Prints one line. If nobody reads it, the parent is gone, and this process ends.
-fn say_line(mut out: StdoutLock<'_>, line: &str) {
-    let line = line.replace('\n', " ");
-    if writeln!(out, "{line}").and_then(|()| out.flush()).is_err() {
+/// Sends a response to the parent, or exits if the parent is gone.
+fn send(response: &Response) {
+    let mut stdout = std::io::stdout().lock();
+    let sent = writeln!(stdout, "{}", encode(response)).and_then(|()| stdout.flush());
+    if sent.is_err() {
         std::process::exit(0);
     }
 }

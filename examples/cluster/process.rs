@@ -1,4 +1,4 @@
-//! A node as its parent sees it: a child process that answers commands.
+//! The parent's handle to a node, which is a child process that serves requests.
 
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Child, ChildStdin, Command, Stdio};
@@ -8,26 +8,26 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
-use super::node::{Plan, SECRET_VARIABLE, TICKET_VARIABLE};
-use super::protocol::{Answer, Ask, EVENT};
+use super::node::{Role, SECRET_VARIABLE, TICKET_VARIABLE};
+use super::protocol::{Request, Response, encode};
 
-/// How long a node may take to start, or to answer.
-const ANSWER_WITHIN: Duration = Duration::from_secs(15);
+/// How long a node may take to start, or to respond.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// What a node needs to join the network.
+/// What a node needs to join the cluster.
 pub enum Credential {
     Secret(String),
     Ticket(String),
 }
 
 /// Why a node did not start.
-pub enum NotStarted {
-    /// Another process uses the port. Another try may succeed.
+pub enum StartError {
+    /// Another process uses the port. A retry may succeed.
     PortTaken(String),
     Failed(String),
 }
 
-impl NotStarted {
+impl StartError {
     pub fn reason(self) -> String {
         match self {
             Self::PortTaken(reason) | Self::Failed(reason) => reason,
@@ -41,25 +41,25 @@ pub struct Process {
     pub node_id: String,
     child: Child,
     stdin: ChildStdin,
-    answers: mpsc::UnboundedReceiver<Answer>,
+    responses: mpsc::UnboundedReceiver<Response>,
     reader: Option<JoinHandle<()>>,
 }
 
 impl Process {
-    /// Starts this program again, as a node. `on_answer` gets all that the node prints, in order.
+    /// Runs this program as a node. `on_response` receives everything that the node sends, in order.
     pub async fn start(
         name: &'static str,
-        plan: &Plan,
+        role: &Role,
         credential: &Credential,
-        on_answer: impl Fn(&Answer) + Send + 'static,
-    ) -> Result<Self, NotStarted> {
-        let failed = |error: std::io::Error| NotStarted::Failed(format!("{name}: {error}"));
+        on_response: impl Fn(&Response) + Send + 'static,
+    ) -> Result<Self, StartError> {
+        let failed = |error: std::io::Error| StartError::Failed(format!("{name}: {error}"));
         let (variable, value) = match credential {
             Credential::Secret(secret) => (SECRET_VARIABLE, secret),
             Credential::Ticket(ticket) => (TICKET_VARIABLE, ticket),
         };
         let mut child = Command::new(std::env::current_exe().map_err(failed)?)
-            .args(plan.to_args())
+            .args(role.to_args())
             .env(variable, value)
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
@@ -68,15 +68,14 @@ impl Process {
         let (Some(stdin), Some(stdout)) = (child.stdin.take(), child.stdout.take()) else {
             unreachable!("both are pipes");
         };
-        let (sender, answers) = mpsc::unbounded_channel();
+        let (sender, responses) = mpsc::unbounded_channel();
         let reader = std::thread::spawn(move || {
             for line in BufReader::new(stdout).lines().map_while(Result::ok) {
-                let unasked = line.strip_prefix(EVENT);
-                let answer = Answer::parse(unasked.unwrap_or(&line))
-                    .unwrap_or_else(|| Answer::Failed(format!("it said {line:?}")));
-                on_answer(&answer);
-                if unasked.is_none() {
-                    let _ = sender.send(answer);
+                let response = serde_json::from_str(&line)
+                    .unwrap_or_else(|_| Response::Failed(format!("it printed {line:?}")));
+                on_response(&response);
+                if !matches!(response, Response::ViewChanged(_)) {
+                    let _ = sender.send(response);
                 }
             }
         });
@@ -85,17 +84,17 @@ impl Process {
             node_id: String::new(),
             child,
             stdin,
-            answers,
+            responses,
             reader: Some(reader),
         };
-        match process.answer("to be up").await {
-            Ok(Answer::Ready(node_id)) => process.node_id = node_id,
-            Ok(Answer::PortTaken(reason)) => return Err(NotStarted::PortTaken(reason)),
+        match process.receive("a start").await {
+            Ok(Response::Ready(node_id)) => process.node_id = node_id,
+            Ok(Response::PortTaken(reason)) => return Err(StartError::PortTaken(reason)),
             Ok(other) => {
                 let reason = format!("expected {name} to start; saw {other:?}");
-                return Err(NotStarted::Failed(reason));
+                return Err(StartError::Failed(reason));
             }
-            Err(reason) => return Err(NotStarted::Failed(reason)),
+            Err(reason) => return Err(StartError::Failed(reason)),
         }
         Ok(process)
     }
@@ -104,55 +103,55 @@ impl Process {
         self.child.id()
     }
 
-    pub async fn ask(&mut self, ask: Ask) -> Result<Answer, String> {
-        let what = format!("an answer to {ask:?}");
-        if let Err(error) = writeln!(self.stdin, "{ask}") {
+    pub async fn request(&mut self, request: Request) -> Result<Response, String> {
+        let what = format!("a response to {request:?}");
+        if let Err(error) = writeln!(self.stdin, "{}", encode(&request)) {
             return Err(format!(
-                "expected {} to take a command; saw: {error}",
+                "expected {} to accept a request; saw: {error}",
                 self.name
             ));
         }
-        self.answer(&what).await
+        self.receive(&what).await
     }
 
-    async fn answer(&mut self, what: &str) -> Result<Answer, String> {
+    async fn receive(&mut self, what: &str) -> Result<Response, String> {
         let expected = format!("expected {what} from {}", self.name);
-        match timeout(ANSWER_WITHIN, self.answers.recv()).await {
-            Ok(Some(answer)) => Ok(answer),
+        match timeout(RESPONSE_TIMEOUT, self.responses.recv()).await {
+            Ok(Some(response)) => Ok(response),
             Ok(None) => match self.child.wait() {
-                Ok(status) => Err(format!("{expected}; saw its process end, {status}")),
-                Err(error) => Err(format!("{expected}; saw its process end, {error}")),
+                Ok(status) => Err(format!("{expected}; saw its process exit, {status}")),
+                Err(error) => Err(format!("{expected}; saw its process exit, {error}")),
             },
-            Err(_) => Err(format!("{expected}; saw nothing for {ANSWER_WITHIN:?}")),
+            Err(_) => Err(format!("{expected}; saw nothing for {RESPONSE_TIMEOUT:?}")),
         }
     }
 
     /// Shuts the node down.
     pub async fn stop(mut self) -> Result<(), String> {
         let name = self.name;
-        match self.ask(Ask::Stop).await? {
-            Answer::Stopped => {}
+        match self.request(Request::Stop).await? {
+            Response::Stopped => {}
             other => return Err(format!("expected {name} to stop; saw {other:?}")),
         }
-        match timeout(ANSWER_WITHIN, self.answers.recv()).await {
+        match timeout(RESPONSE_TIMEOUT, self.responses.recv()).await {
             Ok(None) => {}
-            other => return Err(format!("expected {name} to end; saw {other:?}")),
+            other => return Err(format!("expected {name} to exit; saw {other:?}")),
         }
         match self.child.wait() {
             Ok(status) if status.success() => Ok(()),
-            other => Err(format!("expected {name} to end well; saw {other:?}")),
+            other => Err(format!("expected {name} to exit with 0; saw {other:?}")),
         }
     }
 }
 
-/// On Unix, `kill` is SIGKILL: the process cannot save anything before it ends.
+/// On Unix, `kill` is SIGKILL: the process cannot save anything before it exits.
 impl Drop for Process {
     fn drop(&mut self) {
-        // An error says that the process has ended already.
+        // An error means that the process has already exited.
         let _ = self.child.kill();
         let _ = self.child.wait();
         if let Some(reader) = self.reader.take() {
-            // All that the process printed is read before this returns.
+            // Report everything that the process sent before returning.
             let _ = reader.join();
         }
     }

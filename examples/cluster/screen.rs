@@ -1,4 +1,4 @@
-//! The output. It has colours only on a terminal, and not if `NO_COLOR` is set.
+//! Prints the progress, in color on a terminal unless `NO_COLOR` is set.
 
 use std::io::{IsTerminal, Write};
 use std::sync::Arc;
@@ -12,17 +12,17 @@ const RED: &str = "31";
 
 #[derive(Clone)]
 pub struct Screen {
-    begun: Instant,
-    colour: bool,
+    started_at: Instant,
+    color: bool,
     steps: Arc<AtomicUsize>,
 }
 
 impl Screen {
     pub fn new() -> Self {
-        let colour = std::io::stdout().is_terminal() && std::env::var_os("NO_COLOR").is_none();
+        let color = std::io::stdout().is_terminal() && std::env::var_os("NO_COLOR").is_none();
         Self {
-            begun: Instant::now(),
-            colour,
+            started_at: Instant::now(),
+            color,
             steps: Arc::default(),
         }
     }
@@ -44,15 +44,15 @@ impl Screen {
     }
 
     /// Prints the result of a step.
-    pub fn held(&self, text: &str) {
+    pub fn passed(&self, text: &str) {
         self.line(&format!(" {} {text}", self.paint(GREEN, "✓")));
     }
 
     pub fn end(&self) {
         let steps = self.steps.load(Ordering::Relaxed);
-        let seconds = self.begun.elapsed().as_secs_f64();
+        let seconds = self.started_at.elapsed().as_secs_f64();
         print("");
-        let text = format!("All {steps} steps held, in {seconds:.1} s.");
+        let text = format!("All {steps} steps passed, in {seconds:.1} s.");
         print(&self.paint(GREEN, &text));
     }
 
@@ -60,20 +60,20 @@ impl Screen {
         let step = self.steps.load(Ordering::Relaxed);
         self.line(&format!(" {} {reason}", self.paint(RED, "✗")));
         print("");
-        print(&self.paint(RED, &format!("Step {step} did not hold.")));
-        // If stdout goes to a file, a person sees the reason all the same.
+        print(&self.paint(RED, &format!("Step {step} failed.")));
+        // Show the reason even if stdout is redirected.
         if !std::io::stdout().is_terminal() {
-            eprintln!("step {step} did not hold: {reason}");
+            eprintln!("step {step} failed: {reason}");
         }
     }
 
     fn line(&self, text: &str) {
-        let seconds = format!("{:6.2} s", self.begun.elapsed().as_secs_f64());
+        let seconds = format!("{:6.2} s", self.started_at.elapsed().as_secs_f64());
         print(&format!("{}  {text}", self.paint(DIM, &seconds)));
     }
 
     fn paint(&self, code: &str, text: &str) -> String {
-        if self.colour {
+        if self.color {
             format!("\x1b[{code}m{text}\x1b[0m")
         } else {
             text.to_string()
@@ -81,7 +81,7 @@ impl Screen {
     }
 }
 
-/// If nobody reads the output, the steps run all the same.
+/// Ignores errors, so that the steps continue if stdout is closed.
 fn print(line: &str) {
     let mut out = std::io::stdout().lock();
     let _ = writeln!(out, "{line}").and_then(|()| out.flush());

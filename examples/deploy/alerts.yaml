@@ -1,4 +1,4 @@
-# Rules for Prometheus. It scrapes /metrics at the address of `once serve --health`.
+# Alerting rules for Prometheus, which scrapes /metrics at the address of `once serve --health`.
 groups:
 - name: raft-once
   rules:
@@ -36,11 +36,11 @@ groups:
     expr: rate(raft_once_proposals_unconfirmed_total[5m]) > 0
     for: 5m
     annotations:
-      summary: "Writes at {{ $labels.node }} of {{ $labels.network }} find no majority in time."
+      summary: "Writes at {{ $labels.node }} of {{ $labels.network }} time out without a quorum."
   - alert: OnceLeaderChanges
     expr: increase(raft_once_leader_changes_total[15m]) > 3
     annotations:
-      summary: "The leader of {{ $labels.network }} changes often: links or disks are slow."
+      summary: "The Raft leader of {{ $labels.network }} changes often: the network or disks are slow."
   - alert: OnceJobFailed
     # The second part is for the first failure of a job: its series begins with it.
     expr: >-

@@ -1,5 +1,5 @@
 # `kubectl get once` in this cluster: the API server forwards it to the voters of kubernetes.yaml.
-# The commands are in docs/kubectl.md. If the voters are in another namespace than `default`, write
+# The commands are in docs/kubectl.md. If the voters are in a namespace other than `default`, write
 # its name into the two bindings at the end.
 apiVersion: v1
 kind: Service
@@ -43,7 +43,7 @@ roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: once-vot
 subjects:
 - {kind: ServiceAccount, name: once, namespace: default}
 ---
-# They also ask by which certificate they know the API server.
+# They also read the CA that signs the API server's client certificate.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
 metadata:

@@ -1,4 +1,4 @@
-# The same file on each of three hosts. A file `.env` beside it says which host it is:
+# Use this file on each of three hosts, with a `.env` file beside it that identifies the host:
 #   ONCE_VOTER=a
 #   HOST_ADDRESS=10.0.0.1
 #   ONCE_VOTERS=a=10.0.0.1:7400,b=10.0.0.2:7400,c=10.0.0.3:7400
@@ -7,8 +7,8 @@ services:
     image: once:latest
     restart: unless-stopped
     command: ["serve"]
-    init: true # It reaps the orphans that commands of jobs leave.
-    stop_grace_period: 1m # Running jobs get time to end.
+    init: true # Reaps the orphaned processes of jobs.
+    stop_grace_period: 1m # Running jobs get time to finish.
     environment:
       ONCE_VOTER: ${ONCE_VOTER}
       ONCE_VOTERS: ${ONCE_VOTERS}
@@ -30,7 +30,7 @@ services:
     command: ["python", "-m", "archiver.main", "--config", "/app/config.yaml"]
     environment:
       ONCE_TICKET_FILE: /run/once/ticket
-      ONCE_STATE_DIR: /state # An outcome that no majority takes waits here.
+      ONCE_STATE_DIR: /state # Keeps an outcome until a quorum is available.
     volumes:
       - archiver:/state
       - ./ticket:/run/once/ticket:ro

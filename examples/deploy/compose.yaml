@@ -1,5 +1,5 @@
 # One host, no server: `up` starts the app when the migration is done. `run --rm archiver` archives
-# once a day, however often it is called. The volume holds what was done. `once` is the entrypoint, so
+# once a day, however often it is called. The volume holds the task state. `once` is the entrypoint, so
 # it guards any other command, too: docker compose run --rm archiver OTHER COMMAND
 x-once: &once
   image: my-app:latest # with COPY --from=once /once /usr/local/bin/once

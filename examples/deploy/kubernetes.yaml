@@ -1,14 +1,14 @@
-# Three voters, a Deployment whose replicas wait for one migration, and a job a day. The voters
+# Three voters, a Deployment whose replicas wait for one migration, and a daily job. The voters
 # need three nodes: two voters on one node would fail together.
 #
-# First make the secret and the ticket. Keep them safe:
+# First create the secret and the ticket. Keep them safe:
 #   once secret --out secret
 #   (umask 077; once ticket --name pods --secret-file secret \
 #       --voters once-0=once-0.once:7400,once-1=once-1.once:7400,once-2=once-2.once:7400 > ticket)
 #   kubectl create secret generic once-secret --from-file=secret
 #   kubectl create secret generic once-ticket --from-file=ticket
 # The names of the voters resolve in this namespace only. Otherwise write once-0.once.NAMESPACE.svc.
-# A pod whose volume was lost is not ready, and says so in its log. Then run:
+# A pod whose volume was lost is not ready, and logs the reason. Then run:
 #   kubectl exec once-0 -- sh -c \
 #       'ONCE_TICKET=$(/once ticket --may admin) /once members replace once-2'
 #
@@ -30,7 +30,7 @@ spec:
   ports:
   - {name: quic, port: 7400, protocol: UDP}
 ---
-# It has no rights, unless you also apply apiservice.yaml.
+# It has no permissions, unless you also apply apiservice.yaml.
 apiVersion: v1
 kind: ServiceAccount
 metadata:
@@ -51,8 +51,8 @@ metadata:
   name: once
 spec:
   serviceName: once
-  replicas: 3 # Never other than the number of voters below.
-  podManagementPolicy: Parallel # The first start needs all of them.
+  replicas: 3 # Must equal the number of voters below.
+  podManagementPolicy: Parallel # Bootstrap needs all voters.
   selector:
     matchLabels: {app: once}
   template:
@@ -63,11 +63,11 @@ spec:
       securityContext:
         fsGroup: 65532
         fsGroupChangePolicy: OnRootMismatch
-        # This and that of the container: namespaces with the level `restricted` ask for it.
+        # Required by the `restricted` Pod Security Standard, like the container's context.
         runAsNonRoot: true
         seccompProfile: {type: RuntimeDefault}
       serviceAccountName: once
-      # Running jobs get time to end. The shared process namespace reaps their orphans.
+      # Running jobs get time to finish. The shared process namespace reaps their orphans.
       terminationGracePeriodSeconds: 60
       shareProcessNamespace: true
       affinity:
@@ -80,7 +80,7 @@ spec:
       - name: once
         image: once:latest
         args: ["serve"]
-        # By then nobody sends it new requests.
+        # By then, the Service sends it no new requests.
         lifecycle: {preStop: {exec: {command: [sleep, "5"]}}}
         securityContext: {allowPrivilegeEscalation: false, capabilities: {drop: [ALL]}}
         env:
@@ -90,7 +90,7 @@ spec:
         - {name: ONCE_SECRET_FILE, value: /etc/once/secret}
         - {name: ONCE_DATA_DIR, value: /state/voter}
         - {name: ONCE_BIND, value: "0.0.0.0:7400"} # and [::]:7400
-        - {name: ONCE_HEALTH, value: "0.0.0.0:7401"} # "[::]:7401" if the cluster has IPv6 alone
+        - {name: ONCE_HEALTH, value: "0.0.0.0:7401"} # "[::]:7401" if the cluster is IPv6-only
         ports:
         - {name: quic, containerPort: 7400, protocol: UDP}
         - {name: health, containerPort: 7401}
@@ -124,7 +124,7 @@ spec:
     metadata:
       labels: {app: app}
     spec:
-      # The user, and what namespaces with the level `restricted` ask for. Write the user of your image.
+      # Required by the `restricted` Pod Security Standard. Set the user to that of your image.
       securityContext: {runAsUser: 65532, fsGroup: 65532, runAsNonRoot: true, seccompProfile: {type: RuntimeDefault}}
       # Other `args` are guarded, too.
       initContainers:
@@ -137,7 +137,7 @@ spec:
         - {name: ONCE_TICKET_FILE, value: /etc/once/ticket}
         - name: ONCE_NAMESPACE
           valueFrom: {fieldRef: {fieldPath: metadata.namespace}}
-        # An outcome that no majority takes is kept here until this pod is started again, or gone.
+        # Without a quorum, the outcome is kept here until this pod restarts or is deleted.
         - {name: ONCE_STATE_DIR, value: /state}
         volumeMounts:
         - {name: ticket, mountPath: /etc/once, readOnly: true}
@@ -161,7 +161,7 @@ spec:
   timeZone: Etc/UTC
   jobTemplate:
     spec:
-      backoffLimit: 0 # A failure is recorded, and a retry would only be told of it.
+      backoffLimit: 0 # A failure is recorded, and a retry would only report it again.
       template:
         spec:
           restartPolicy: Never

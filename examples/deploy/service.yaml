@@ -1,7 +1,7 @@
-# A service with raft-once inside: examples/service.rs. Three replicas vote; more of them observe, if
-# you raise `replicas` and leave the list as it is.
+# A service that embeds raft-once: examples/service.rs. Three replicas are voters. If you raise
+# `replicas` and leave the voter list unchanged, the others are observers.
 #
-# First the secret, from a safe place:
+# First create the secret, and keep it safe:
 #   once secret --out secret
 #   kubectl create secret generic orders-secret --from-file=secret
 apiVersion: v1
@@ -24,14 +24,14 @@ metadata:
 spec:
   serviceName: orders
   replicas: 3
-  podManagementPolicy: Parallel # The first start needs all voters.
+  podManagementPolicy: Parallel # Bootstrap needs all voters.
   selector:
     matchLabels: {app: orders}
   template:
     metadata:
       labels: {app: orders}
     spec:
-      # The user, and what namespaces with the level `restricted` ask for. Write the user of your image.
+      # Required by the `restricted` Pod Security Standard. Set the user to that of your image.
       securityContext: {runAsUser: 65532, fsGroup: 65532, runAsNonRoot: true, seccompProfile: {type: RuntimeDefault}}
       containers:
       - name: orders

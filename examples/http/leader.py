@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""One of many processes leads. If it dies, another one goes on. Start this on each host:
+"""Leader election over HTTP: one process leads, and another takes over if it dies. Run on each host:
 
     ONCE_URLS=http://127.0.0.1:7402,http://10.0.0.2:7402 ONCE_TICKET_FILE=ticket ./leader.py 10.0.0.1:8080
 """
@@ -16,8 +16,8 @@ TICKET = open(os.environ["ONCE_TICKET_FILE"], encoding="utf-8-sig").read().strip
 NAMESPACE = os.environ.get("ONCE_NAMESPACE") or None  # by default the voter's
 TTL = int(os.environ.get("TTL", 15))  # seconds until another process takes over from a dead one
 WAIT = min(TTL / 3, 30)  # a frozen voter is noticed only after this, so it must be below the TTL
-ADDRESS = sys.argv[1]  # others read it in the lease
-ID = uuid.uuid4().hex  # new at each start, so that no two processes have the same
+ADDRESS = sys.argv[1]  # published as the value of the lease
+ID = uuid.uuid4().hex  # new at each start, so that it is unique to this process
 
 
 def send(method, path="", *, params, data=None, wait=0):
@@ -45,7 +45,7 @@ def send(method, path="", *, params, data=None, wait=0):
 
 
 def work(token):
-    """A short piece of the work. Send the token along, and let your database refuse smaller ones."""
+    """Does a short step of the work. Send the fencing token, and have your database reject lower ones."""
     print(f"{ADDRESS} leads with token {token}", flush=True)
     time.sleep(0.2)
 

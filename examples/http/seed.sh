@@ -1,5 +1,5 @@
 #!/bin/sh
-# Prints a secret that all hosts share. The first host that asks has made it. On each host:
+# Prints a secret that all hosts share: the one that the first host proposed. Run on each host:
 #
 #   ONCE_URLS="http://127.0.0.1:7402 http://10.0.0.2:7402" ONCE_TICKET_FILE=ticket ./seed.sh session-key
 #
@@ -7,12 +7,12 @@
 set -eu
 new=$(od -An -N32 -tx1 /dev/urandom | tr -d ' \n')
 for url in $ONCE_URLS; do
-    # Other users can see arguments. So the ticket and the secret go through a pipe.
+    # The ticket and the secret go through a pipe, because other users can see arguments.
     curl --config - --silent --show-error --fail --max-time 15 "$url/api/cells/$1" <<END && exit
 request = PUT
 header = "Authorization: Bearer $(cat "$ONCE_TICKET_FILE")"
 data-binary = "$new"
 END
 done
-echo "no voter has answered" >&2
+echo "no voter responded" >&2
 exit 1

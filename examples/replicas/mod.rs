@@ -1,5 +1,5 @@
 //! Three replicas of a service as three processes on this machine, so that an example can kill
-//! them. Real ones run on three machines, with the same environment.
+//! them. In production, they run on three machines with the same environment variables.
 
 #![allow(dead_code, reason = "each example uses its own part")]
 
@@ -14,13 +14,13 @@ use raft_once::Network;
 
 const NAMES: [&str; 3] = ["a", "b", "c"];
 
-/// By this a process knows which replica it is.
+/// The environment variable that names a replica. The parent process does not have it.
 const NAME: &str = "RAFT_ONCE_NAME";
 
-/// How long anything may take.
-const PATIENCE: Duration = Duration::from_secs(30);
+/// How long `Replicas::wait_for` waits.
+const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// If this process is a replica: its name, and its node.
+/// Starts the node and returns it with its name, if this process is a replica.
 pub async fn start() -> Result<Option<(String, Network)>, Box<dyn Error>> {
     let Ok(name) = std::env::var(NAME) else {
         return Ok(None);
@@ -28,12 +28,13 @@ pub async fn start() -> Result<Option<(String, Network)>, Box<dyn Error>> {
     Ok(Some((name, Network::from_env().await?)))
 }
 
-/// The replicas, as the one who starts and kills them sees them.
+/// The replica processes, which are killed when this is dropped.
 pub struct Replicas {
-    folder: tempfile::TempDir,
+    data_dir: tempfile::TempDir,
     voters: String,
     running: Vec<(String, Child)>,
-    said: (Sender<String>, Receiver<String>),
+    /// The lines that any replica has printed.
+    output: (Sender<String>, Receiver<String>),
 }
 
 impl Replicas {
@@ -46,35 +47,38 @@ impl Replicas {
             voters.push(format!("{name}={}", socket.local_addr()?));
         }
         Ok(Self {
-            folder: tempfile::tempdir()?,
+            data_dir: tempfile::tempdir()?,
             voters: voters.join(","),
             running: Vec::new(),
-            said: channel(),
+            output: channel(),
         })
     }
 
-    /// Starts a replica: this program again, with its name.
+    /// Starts a replica by running this program again with its name.
     pub fn start(&mut self, name: &str) -> Result<(), Box<dyn Error>> {
         println!("-- {name} starts");
         let mut child = Command::new(std::env::current_exe()?)
             .env(NAME, name)
-            .env("RAFT_ONCE_DATA_DIR", self.folder.path().join(name))
+            .env("RAFT_ONCE_DATA_DIR", self.data_dir.path().join(name))
             .env("RAFT_ONCE_VOTERS", &self.voters)
             .stdout(Stdio::piped())
             .spawn()?;
-        let (lines, said) = (child.stdout.take(), self.said.0.clone());
-        let lines = lines.map(|stdout| BufReader::new(stdout).lines());
+        let output = self.output.0.clone();
+        let lines = child
+            .stdout
+            .take()
+            .map(|stdout| BufReader::new(stdout).lines());
         std::thread::spawn(move || {
             for line in lines.into_iter().flatten().map_while(Result::ok) {
                 println!("{line}");
-                let _ = said.send(line);
+                let _ = output.send(line);
             }
         });
         self.running.push((name.into(), child));
         Ok(())
     }
 
-    /// Kills a replica: it has no time to say goodbye.
+    /// Kills a replica without a graceful shutdown.
     pub fn kill(&mut self, name: &str) -> Result<(), Box<dyn Error>> {
         println!("-- {name} is killed");
         while let Some(at) = self.running.iter().position(|(running, _)| running == name) {
@@ -85,13 +89,16 @@ impl Replicas {
         Ok(())
     }
 
-    /// Waits until the replicas have said something that ends the wait.
-    pub fn until<T>(&self, mut found: impl FnMut(&str) -> Option<T>) -> Result<T, Box<dyn Error>> {
-        let until = Instant::now() + PATIENCE;
+    /// Passes each printed line to `parse`, until that returns a value.
+    pub fn wait_for<T>(
+        &self,
+        mut parse: impl FnMut(&str) -> Option<T>,
+    ) -> Result<T, Box<dyn Error>> {
+        let deadline = Instant::now() + WAIT_TIMEOUT;
         loop {
-            let left = until.saturating_duration_since(Instant::now());
-            if let Some(found) = found(&self.said.1.recv_timeout(left)?) {
-                return Ok(found);
+            let remaining = deadline.saturating_duration_since(Instant::now());
+            if let Some(parsed) = parse(&self.output.1.recv_timeout(remaining)?) {
+                return Ok(parsed);
             }
         }
     }
@@ -100,7 +107,7 @@ impl Replicas {
 impl Drop for Replicas {
     fn drop(&mut self) {
         for (_, child) in &mut self.running {
-            // It may have ended by itself.
+            // It may have exited already.
             let _ = child.kill();
             let _ = child.wait();
         }

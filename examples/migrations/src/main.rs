@@ -5,7 +5,7 @@
 //! ```
 //!
 //! sqlx takes no migration lock on SQLite, so replicas that start together would otherwise collide.
-//! Each replica runs `serve`. The rest starts three of them on one database.
+//! Each replica runs `serve`. `main` starts three of them on one database.
 
 #[path = "../../replicas/mod.rs"]
 mod replicas;
@@ -20,9 +20,9 @@ use sqlx::migrate::Migrator;
 use sqlx::sqlite::SqliteConnectOptions;
 use sqlx::{ConnectOptions, Row};
 
-type Failure = Box<dyn Error + Send + Sync>;
+type BoxError = Box<dyn Error + Send + Sync>;
 
-async fn serve(name: String, network: Network) -> Result<(), Failure> {
+async fn serve(name: String, network: Network) -> Result<(), BoxError> {
     let options = SqliteConnectOptions::new().filename("shop.db");
     let mut connection = options.create_if_missing(true).connect().await?;
     let migrator = Migrator::new(Path::new(env!("CARGO_MANIFEST_DIR")).join("migrations")).await?;
@@ -36,11 +36,11 @@ async fn serve(name: String, network: Network) -> Result<(), Failure> {
         // sqlx's `run` does not compile inside `tokio::spawn` when it is given a connection.
         migrator.run_direct(&mut connection)
     });
-    migrated.await.map_err(EnsureError::flatten::<Failure>)?;
+    migrated.await.map_err(EnsureError::flatten::<BoxError>)?;
 
     let plans = sqlx::query("SELECT count(*) FROM plans").fetch_one(&mut connection);
     println!("{name} serves {} plans", plans.await?.get::<i64, _>(0));
-    // This replica is a voter, which the others need.
+    // Keep running, because the other replicas need this voter for a quorum.
     network.stopped().await;
     Ok(())
 }
@@ -58,7 +58,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
         replicas.start(name)?;
     }
     let (mut migrations, mut serving) = (0, 0);
-    replicas.until(|line| {
+    replicas.wait_for(|line| {
         migrations += u32::from(line.ends_with(" migrates"));
         serving += u32::from(line.ends_with(" serves 2 plans"));
         (serving == 3).then_some(())
