@@ -29,8 +29,6 @@ mod blocked;
 mod call;
 mod changes;
 mod client;
-#[cfg(test)]
-mod cluster;
 #[cfg_attr(not(unix), path = "no_command.rs")]
 pub(crate) mod command;
 pub(crate) mod crypto;

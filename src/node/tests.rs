@@ -31,22 +31,12 @@ use crate::engine::transport::sim::SimNet;
 use crate::map::OnceMap;
 use crate::once::Once;
 
-const NAMES: [&str; 3] = ["a", "b", "c"];
-
+/// Starts three in-memory voters, and does not wait for them to bootstrap.
 async fn start_voters(net: &SimNet) -> Vec<Network> {
-    let list = NAMES
-        .iter()
-        .zip(100..)
-        .map(|(name, port)| (*name, format!("127.0.0.1:{port}")));
-    let list: Vec<_> = list.collect();
     let mut nodes = Vec::new();
-    for name in NAMES {
-        let node = Network::builder("test").voters(list.clone()).name(name);
-        let node = node
-            .secret("a secret of the tests")
-            .in_memory()
-            .simulated(net);
-        nodes.push(node.start().await.unwrap());
+    for name in "abc".chars() {
+        let node = machines::settings("abc").name(name).in_memory();
+        nodes.push(node.simulated(net).start().await.unwrap());
     }
     nodes
 }

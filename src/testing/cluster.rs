@@ -5,12 +5,15 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
+use super::sim_cluster::{SimCluster, clock_from};
 use crate::clock::Clock;
 use crate::engine::protocol::RequestBody;
-use crate::engine::storage::SimDisk;
 use crate::engine::transport::sim::SimNet;
 use crate::node::{Network, NetworkBuilder, NetworkError};
 
+/// One more name than the largest valid cluster has, so that a huge count is refused without a huge
+/// allocation.
+const NAMES: [char; 6] = ['a', 'b', 'c', 'd', 'e', 'f'];
 const FIRST_PORT: u16 = 7400;
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
@@ -56,16 +59,10 @@ const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
 /// `#[tokio::test]` is. A voter's number must be in range, as for a slice.
 #[derive(Debug)]
 pub struct Cluster {
-    net: SimNet,
+    sim: SimCluster,
     /// The settings that all voters share.
     builder: NetworkBuilder,
     voters: Vec<Network>,
-    disks: Vec<SimDisk>,
-    clock: Clock,
-}
-
-fn name_of(voter: usize) -> String {
-    char::from(b'a' + (voter % 26) as u8).to_string()
 }
 
 fn addr_of(voter: usize) -> SocketAddr {
@@ -88,29 +85,24 @@ impl Cluster {
     ///
     /// Fails like `start`, and with [`NetworkError::Bind`] if `net` already has a cluster.
     pub async fn start_on(net: SimNet, voters: usize) -> Result<Self, NetworkError> {
-        let started_ms = Clock::default().now_ms();
-        let started = Instant::now();
-        let clock = Clock::new(move || started_ms + started.elapsed().as_millis() as u64);
-        // Cap the list at one more than the largest valid size, so that a huge count is refused
-        // without a huge allocation.
-        let list = (0..voters.min(6)).map(|voter| (name_of(voter), addr_of(voter).to_string()));
+        let clock = clock_from(Clock::default().now_ms());
+        let names = NAMES.into_iter().take(voters).enumerate();
+        let list = names.map(|(voter, name)| (name, addr_of(voter).to_string()));
         let builder = Network::builder("test")
             .voters(list)
             .secret("the secret of every simulated cluster")
-            .clock(clock.clone())
-            .simulated(&net);
+            .clock(clock.clone());
         // Creating a ticket validates the voter list, which the loop below would not do if it is
         // empty.
         builder.ticket()?;
         let mut cluster = Self {
-            net,
+            sim: SimCluster::on(net, clock, 0),
             builder,
             voters: Vec::new(),
-            disks: (0..voters as u64).map(SimDisk::new).collect(),
-            clock,
         };
         for voter in 0..voters {
-            cluster.voters.push(cluster.start_voter(voter).await?);
+            let node = cluster.start_voter(voter).await?;
+            cluster.voters.push(node);
         }
         for voter in &cluster.voters {
             // Nothing can shut a voter down before the test has the cluster.
@@ -119,9 +111,10 @@ impl Cluster {
         Ok(cluster)
     }
 
-    async fn start_voter(&self, voter: usize) -> Result<Network, NetworkError> {
-        let builder = self.builder.clone().name(name_of(voter));
-        builder.on_disk(&self.disks[voter]).start().await
+    async fn start_voter(&mut self, voter: usize) -> Result<Network, NetworkError> {
+        self.sim
+            .start_with(NAMES[voter], self.builder.clone())
+            .await
     }
 
     /// Returns a voter's node. After a [`restart`](Self::restart), get it and open its handles
@@ -142,8 +135,9 @@ impl Cluster {
     ///
     /// See [`NetworkBuilder::start`].
     pub async fn observer(&self) -> Result<Network, NetworkError> {
-        let builder = NetworkBuilder::from_ticket(self.builder.ticket()?).clock(self.clock.clone());
-        builder.simulated(&self.net).start().await
+        let builder = NetworkBuilder::from_ticket(self.builder.ticket()?);
+        let builder = builder.clock(self.sim.clock.clone());
+        builder.simulated(&self.sim.net).start().await
     }
 
     /// Waits until a quorum confirms a Raft leader, and returns its number. Without a quorum this
@@ -169,9 +163,7 @@ impl Cluster {
     /// Crashes a voter, which releases no lease and notifies no peer. Calls on its handles end with
     /// `NetworkDown`, but your own tasks keep running: abort them to complete the crash.
     pub fn kill(&mut self, voter: usize) {
-        self.net.kill(addr_of(voter));
-        self.voters[voter].stop_token().cancel();
-        self.disks[voter] = self.disks[voter].kill();
+        self.sim.kill(NAMES[voter]);
     }
 
     /// Starts a voter again from its disk, after killing it if it still runs. Does not wait for a
@@ -190,18 +182,18 @@ impl Cluster {
     pub fn partition(&self, side: &[usize]) {
         for inside in side.iter().map(|voter| self.voters[*voter].local_addr()) {
             for outside in (0..self.voters.len()).filter(|voter| !side.contains(voter)) {
-                self.net.cut(inside, addr_of(outside));
+                self.sim.net.cut(inside, addr_of(outside));
             }
         }
     }
 
     /// Ends all partitions.
     pub fn heal(&self) {
-        self.net.heal_all();
+        self.sim.net.heal_all();
     }
 
     /// Returns the network, for delays, message loss and one-way cuts.
     pub fn net(&self) -> &SimNet {
-        &self.net
+        &self.sim.net
     }
 }

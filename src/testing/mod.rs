@@ -15,6 +15,7 @@ mod history;
 mod linearizability;
 mod lines;
 mod operation;
+pub(crate) mod sim_cluster;
 #[cfg(test)]
 mod tests;
 mod versions;

@@ -1,5 +1,8 @@
-//! Clusters on a simulated network in paused time: voters `a`, `b`, `c`.. at fixed addresses,
-//! observers by ticket, and links that are cut and healed by node.
+//! What the library's tests add to [`testing::Cluster`]: waits, faults by voter number, and guards
+//! against panics and busy loops in the library.
+//!
+//! These cannot be methods of that type, whose API is public. [`Cluster`] takes over its nodes, so
+//! that a test can also drop one, or add one that it has configured itself with [`voter`].
 
 use std::collections::BTreeSet;
 use std::future::Future;
@@ -11,7 +14,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use raft_once::testing::SimNet;
+use raft_once::testing::{self, SimNet};
 use raft_once::{
     Network, NetworkBuilder, NodeId, Once, OnceReader, OnceWriter, TicketScope, VoterStatus,
 };
@@ -20,7 +23,8 @@ use super::wait::Polling;
 pub use super::wait::within;
 
 pub const NAMES: [&str; 5] = ["a", "b", "c", "d", "e"];
-pub const SECRET: &str = "a secret of the behaviour tests";
+/// The secret of every [`testing::Cluster`].
+pub const SECRET: &str = "the secret of every simulated cluster";
 pub const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A cut link is noticed after 1.5 s.
@@ -33,9 +37,9 @@ pub fn ms(ms: u64) -> Duration {
     Duration::from_millis(ms)
 }
 
-/// The address of voter `n`.
+/// Returns the address at which [`testing::Cluster`] starts voter `n`.
 pub fn addr(n: usize) -> SocketAddr {
-    SocketAddr::from(([127, 0, 0, 1], 100 + n as u16))
+    SocketAddr::from(([127, 0, 0, 1], 7400 + n as u16))
 }
 
 /// The names and addresses of `count` voters.
@@ -63,16 +67,12 @@ pub struct Cluster {
 impl Cluster {
     /// `count` voters that are all linked and may vote.
     pub async fn start(seed: u64, count: usize) -> Self {
-        Self::start_on(SimNet::new(seed), count).await
-    }
-
-    pub async fn start_on(net: SimNet, count: usize) -> Self {
-        let mut voters = Vec::new();
-        for name in &NAMES[..count] {
-            let started = voter(&net, name).voters(voter_list(count)).start().await;
-            voters.push(started.expect("a simulated voter starts"));
-        }
+        fail_on_panics_of_the_library();
         end_if_time_stands_still();
+        let net = SimNet::new(seed);
+        let started = testing::Cluster::start_on(net.clone(), count);
+        let started = within("the voters are ready", PATIENCE, started).await;
+        let voters = started.expect("the voters start").voters().to_vec();
         let this = Self { net, voters };
         this.all_linked().await;
         this

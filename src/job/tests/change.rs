@@ -2,9 +2,8 @@
 
 use std::time::Duration;
 
-use super::super::cluster::JobCluster;
 use super::super::{Applied, ClaimResult, JobsError, Slot, State};
-use super::cluster::{create, failed, jobs, tick};
+use super::cluster::{create, failed, jobs, lagging_observer, start_cluster, tick};
 use crate::engine::state_machine::job::{JobRefusal, JobStep};
 use crate::engine::state_machine::task::{ClaimId, Outcome};
 
@@ -17,8 +16,8 @@ fn single(api: &str) -> String {
 /// Every deployment applies the same files again.
 #[tokio::test(start_paused = true)]
 async fn reapplying_expired_document_changes_nothing() {
-    let cluster = JobCluster::start(10).await;
-    let handle = jobs(cluster.node(0));
+    let cluster = start_cluster(10).await;
+    let handle = jobs(cluster.node('a'));
     let due = handle.client().now() + Duration::from_secs(60);
     let due = due.strftime("%Y-%m-%dT%H:%M:%S");
     let action = r#""api": "https://example.com/", "type": "AT_MOST_ONCE""#;
@@ -40,8 +39,8 @@ async fn reapplying_expired_document_changes_nothing() {
 
 #[tokio::test(start_paused = true)]
 async fn unclaimed_job_can_be_changed_after_its_only_tick() {
-    let cluster = JobCluster::start(12).await;
-    let handle = jobs(cluster.node(0));
+    let cluster = start_cluster(12).await;
+    let handle = jobs(cluster.node('a'));
     let old = handle.apply("job", &single("https://example.com/")).await;
     assert_eq!(old.unwrap().1, Applied::Created);
     tokio::time::sleep(Duration::from_secs(90)).await;
@@ -61,8 +60,8 @@ async fn unclaimed_job_can_be_changed_after_its_only_tick() {
 
 #[tokio::test(start_paused = true)]
 async fn old_failures_are_not_retried_when_job_gains_retries() {
-    let cluster = JobCluster::start(16).await;
-    let handle = jobs(cluster.node(0));
+    let cluster = start_cluster(16).await;
+    let handle = jobs(cluster.node('a'));
     let json = |kind: &str| {
         let action = r#""api": "https://example.com/", "isRecurring": true"#;
         format!(r#"{{"schedule": "* * * * * *", "type": "{kind}", {action}}}"#)
@@ -94,8 +93,8 @@ async fn old_failures_are_not_retried_when_job_gains_retries() {
 
 #[tokio::test(start_paused = true)]
 async fn job_paused_over_its_only_tick_has_note() {
-    let cluster = JobCluster::start(15).await;
-    let handle = jobs(cluster.node(0));
+    let cluster = start_cluster(15).await;
+    let handle = jobs(cluster.node('a'));
     let json = single("https://example.com/");
     let id = handle.create(&json).await.unwrap().id();
     handle.pause(id).await.unwrap();
@@ -107,11 +106,11 @@ async fn job_paused_over_its_only_tick_has_note() {
 
 #[tokio::test(start_paused = true)]
 async fn past_ticks_are_not_due_when_creator_clock_lags() {
-    let cluster = JobCluster::start(13).await;
-    let operator = cluster.observer(300_000).await;
+    let cluster = start_cluster(13).await;
+    let operator = lagging_observer(&cluster, 300_000).await;
     tokio::time::sleep(Duration::from_secs(90)).await;
     let id = create(&operator, "tests", "AT_MOST_ONCE").await;
-    let worker = jobs(cluster.node(0)).job(id);
+    let worker = jobs(cluster.node('a')).job(id);
     let claim = worker.claim(ClaimId([1; 16]), tick(1), 1).await;
     assert!(matches!(claim, Ok(ClaimResult::Lost(_))), "{claim:?}");
     let json = single("https://example.com/");
@@ -124,8 +123,8 @@ async fn past_ticks_are_not_due_when_creator_clock_lags() {
 /// The job would continue after the open tick, which is five hours later in the new zone.
 #[tokio::test(start_paused = true)]
 async fn running_job_cannot_move_to_western_zone() {
-    let cluster = JobCluster::start(41).await;
-    let jobs = jobs(cluster.node(0));
+    let cluster = start_cluster(41).await;
+    let jobs = jobs(cluster.node('a'));
     let json = |zone: &str| {
         format!(
             r#"{{"schedule": "* * * * * *", "api": "https://example.com/", "type": "AT_MOST_ONCE", "isRecurring": true, "timezone": "{zone}"}}"#
@@ -151,8 +150,8 @@ async fn running_job_cannot_move_to_western_zone() {
 /// A tick was claimed and finished after the operator read the job.
 #[tokio::test(start_paused = true)]
 async fn stale_resume_does_not_rerun_last_tick() {
-    let cluster = JobCluster::start(42).await;
-    let node = cluster.node(0);
+    let cluster = start_cluster(42).await;
+    let node = cluster.node('a');
     let id = create(node, "tests", "AT_MOST_ONCE").await;
     let (jobs, claim) = (jobs(node), ClaimId([1; 16]));
     let job = jobs.job(id);

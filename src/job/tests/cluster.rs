@@ -5,13 +5,57 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::super::cluster::{JobCluster, START_MS, addr};
 use super::super::{Applied, ClaimResult, JobId, Jobs, JobsError, Slot, State, Tick};
 use crate::engine::peer::TicketScope;
 use crate::engine::server::LIVENESS_TIMEOUT_MS;
 use crate::engine::state_machine::job::{SkipReason, SkippedTicks};
 use crate::engine::state_machine::task::{ClaimId, Failure, Outcome};
 use crate::node::Network;
+use crate::node::tests::machines::{SimCluster, addr_of, settings};
+use crate::node::tests::tuned::{START_MS, clock_from};
+
+pub(super) const VOTERS: [char; 3] = ['a', 'b', 'c'];
+
+/// Bootstraps three voters whose wall clock starts at `START_MS` and follows the simulated time.
+pub(super) async fn start_cluster(seed: u64) -> SimCluster {
+    let mut cluster = SimCluster::new(seed);
+    cluster.clock = clock_from(START_MS);
+    for name in VOTERS {
+        cluster.start(name, "abc").await;
+    }
+    all_ready(&cluster).await;
+    cluster
+}
+
+/// Waits until all three voters accept writes and are connected to each other.
+pub(super) async fn all_ready(cluster: &SimCluster) {
+    let wait = async {
+        for node in cluster.nodes.values() {
+            assert!(node.ready().await);
+            while node.status().voters.iter().filter(|v| v.linked).count() < VOTERS.len() {
+                tokio::time::sleep(Duration::from_millis(1)).await;
+            }
+        }
+    };
+    let result = tokio::time::timeout(Duration::from_secs(60), wait).await;
+    assert!(result.is_ok(), "no quorum within a simulated minute");
+}
+
+/// Starts an observer whose wall clock lags by `behind_ms`.
+pub(super) async fn lagging_observer(cluster: &SimCluster, behind_ms: u64) -> Network {
+    let clock = clock_from(cluster.clock.now_ms() - behind_ms);
+    let builder = settings("abc").name('d').clock(clock);
+    builder.simulated(&cluster.net).start().await.unwrap()
+}
+
+/// Returns the leader, followed by the other two voters.
+async fn leader_first(cluster: &SimCluster) -> [char; 3] {
+    let (leader, mut voters) = (cluster.leader().await, VOTERS);
+    while voters[0] != leader {
+        voters.rotate_left(1);
+    }
+    voters
+}
 
 pub(super) fn jobs(node: &Network) -> Jobs {
     Jobs::new(node, "tests")
@@ -44,18 +88,17 @@ pub(super) fn failed() -> Outcome {
 #[tokio::test(start_paused = true)]
 async fn tick_claim_survives_leader_failure() {
     for seed in 0..4 {
-        let mut cluster = JobCluster::start(seed).await;
-        let id = create(cluster.node(0), "tests", "AT_MOST_ONCE").await;
-        let claimant = seed as usize % 3;
+        let mut cluster = start_cluster(seed).await;
+        let id = create(cluster.node('a'), "tests", "AT_MOST_ONCE").await;
+        let claimant = VOTERS[seed as usize % 3];
         let claimant_job = jobs(cluster.node(claimant)).job(id);
         let claim = claimant_job.claim(ClaimId([1; 16]), tick(1), 1).await;
         assert!(matches!(claim, Ok(ClaimResult::Won(..))), "{claim:?}");
-        let old_leader = cluster.leader();
+        let [old_leader, survivor, other] = leader_first(&cluster).await;
         match seed % 2 {
             0 => cluster.cut_power(old_leader),
             _ => cluster.kill(old_leader),
         }
-        let (survivor, other) = ((old_leader + 1) % 3, (old_leader + 2) % 3);
         let rival_job = jobs(cluster.node(other)).job(id);
         let retry = rival_job.claim(ClaimId([2; 16]), tick(1), 1).await;
         assert!(matches!(retry, Ok(ClaimResult::Lost(_))), "{retry:?}");
@@ -71,8 +114,8 @@ async fn tick_claim_survives_leader_failure() {
                 .await
                 .unwrap()
         );
-        cluster.power_up(old_leader).await;
-        cluster.ready().await;
+        cluster.start(old_leader, "abc").await;
+        all_ready(&cluster).await;
         assert_eq!(
             state(cluster.node(old_leader), id, tick(1)).await,
             State::Failed
@@ -88,32 +131,33 @@ async fn tick_claim_survives_leader_failure() {
 
 #[tokio::test(start_paused = true)]
 async fn losing_claim_is_refused_without_log_entry() {
-    let cluster = JobCluster::start(9).await;
+    let cluster = start_cluster(9).await;
     for kind in ["AT_MOST_ONCE", "AT_LEAST_ONCE"] {
-        let id = create(cluster.node(0), "tests", kind).await;
-        let claim = |node: usize, n: u8| {
+        let id = create(cluster.node('a'), "tests", kind).await;
+        let claim = |node: char, n: u8| {
             let (job, slot) = (jobs(cluster.node(node)).job(id), tick(1));
             async move { job.claim(ClaimId([n; 16]), slot, 1).await }
         };
-        assert!(matches!(claim(0, 1).await, Ok(ClaimResult::Won(..))));
-        let version = || jobs(cluster.node(cluster.leader())).version();
+        assert!(matches!(claim('a', 1).await, Ok(ClaimResult::Won(..))));
+        let leader = cluster.node(cluster.leader().await);
+        let version = || jobs(leader).version();
         let before = version();
-        for node in 0..3 {
+        for node in VOTERS {
             let late = claim(node, 2).await;
             assert!(matches!(late, Ok(ClaimResult::Lost(Some(_)))), "{late:?}");
         }
         assert_eq!(version(), before);
         // The winner's claim is idempotent.
-        assert!(matches!(claim(2, 1).await, Ok(ClaimResult::Won(..))));
+        assert!(matches!(claim('c', 1).await, Ok(ClaimResult::Won(..))));
     }
 }
 
 /// A job's row holds few executions, and must not evict those that are still running.
 #[tokio::test(start_paused = true)]
 async fn every_concurrent_execution_records_its_outcome() {
-    let cluster = JobCluster::start(11).await;
-    let id = create(cluster.node(0), "tests", "AT_MOST_ONCE").await;
-    let worker = jobs(cluster.node(1)).job(id);
+    let cluster = start_cluster(11).await;
+    let id = create(cluster.node('a'), "tests", "AT_MOST_ONCE").await;
+    let worker = jobs(cluster.node('b')).job(id);
     tokio::time::sleep(Duration::from_secs(90)).await;
     let mut running = Vec::new();
     for n in 1..=20 {
@@ -132,9 +176,9 @@ async fn every_concurrent_execution_records_its_outcome() {
 
 #[tokio::test(start_paused = true)]
 async fn history_pages_are_complete_while_old_execution_runs() {
-    let cluster = JobCluster::start(14).await;
-    let id = create(cluster.node(0), "tests", "AT_MOST_ONCE").await;
-    let handle = jobs(cluster.node(0));
+    let cluster = start_cluster(14).await;
+    let id = create(cluster.node('a'), "tests", "AT_MOST_ONCE").await;
+    let handle = jobs(cluster.node('a'));
     let worker = handle.job(id);
     for n in 1..=40 {
         let claim = ClaimId([n; 16]);
@@ -160,15 +204,15 @@ async fn history_pages_are_complete_while_old_execution_runs() {
 
 #[tokio::test(start_paused = true)]
 async fn operator_with_lagging_clock_reruns_no_tick() {
-    let cluster = JobCluster::start(9).await;
-    let operator = jobs(&cluster.observer(30_000).await);
+    let cluster = start_cluster(9).await;
+    let operator = jobs(&lagging_observer(&cluster, 30_000).await);
     let json = |schedule: &str| {
         let action = r#""api": "https://example.com/", "type": "AT_MOST_ONCE""#;
         format!(r#"{{"schedule": "{schedule}", {action}, "isRecurring": true}}"#)
     };
     let (job, _) = operator.apply("job", &json("* * * * * *")).await.unwrap();
     tokio::time::sleep(Duration::from_secs(70)).await;
-    let worker = jobs(cluster.node(0)).job(job.id());
+    let worker = jobs(cluster.node('a')).job(job.id());
     let claim = |n: u8| worker.claim(ClaimId([n; 16]), tick(1), 1);
     assert!(matches!(claim(1).await, Ok(ClaimResult::Won(..))));
     let finish = worker.finish(ClaimId([1; 16]), tick(1), failed().into());
@@ -184,15 +228,15 @@ async fn operator_with_lagging_clock_reruns_no_tick() {
 
 #[tokio::test(start_paused = true)]
 async fn claim_with_lost_response_is_resolved_by_retry() {
-    let cluster = JobCluster::start(3).await;
+    let cluster = start_cluster(3).await;
     let net = &cluster.net;
-    let ticket = cluster.node(0).ticket_for(TicketScope::admin()).unwrap();
+    let ticket = cluster.node('a').ticket_for(TicketScope::admin()).unwrap();
     let observer = Network::join_simulated(ticket, net);
     let observer = observer.await.unwrap();
     let handle = jobs(&observer);
     handle.when().online().await;
     net.set_delay(Duration::from_millis(1), Duration::from_millis(1));
-    let id = create(cluster.node(0), "tests", "AT_MOST_ONCE").await;
+    let id = create(cluster.node('a'), "tests", "AT_MOST_ONCE").await;
     let (mut in_doubt, mut won) = (0, 0);
     for ms in 0..16 {
         let (job, slot) = (handle.job(id), tick(ms));
@@ -202,8 +246,8 @@ async fn claim_with_lost_response_is_resolved_by_retry() {
             tokio::spawn(async move { job.claim(claim_id, slot, 1).await })
         };
         tokio::time::sleep(Duration::from_millis(ms)).await;
-        for voter in 0..3 {
-            net.drop_replies(addr(voter), observer.local_addr());
+        for voter in VOTERS {
+            net.drop_replies(addr_of(voter), observer.local_addr());
         }
         let claim = claiming.await.unwrap();
         net.heal_all();
@@ -214,7 +258,7 @@ async fn claim_with_lost_response_is_resolved_by_retry() {
             other => panic!("after {ms} ms: {other:?}"),
         }
         // The earlier of the two claims wins, which is the unconfirmed one if it committed.
-        let other = jobs(cluster.node(1)).job(id);
+        let other = jobs(cluster.node('b')).job(id);
         let other = other.claim(ClaimId([99; 16]), slot, 1).await.unwrap();
         let other = matches!(other, ClaimResult::Won(..));
         let retry = matches!(
@@ -228,15 +272,15 @@ async fn claim_with_lost_response_is_resolved_by_retry() {
 
 #[tokio::test(start_paused = true)]
 async fn dead_worker_is_abandoned_or_replaced_by_policy() {
-    let cluster = JobCluster::start(2).await;
-    let at_most_once = create(cluster.node(0), "tests", "AT_MOST_ONCE").await;
-    let at_least_once = create(cluster.node(0), "tests", "AT_LEAST_ONCE").await;
+    let cluster = start_cluster(2).await;
+    let at_most_once = create(cluster.node('a'), "tests", "AT_MOST_ONCE").await;
+    let at_least_once = create(cluster.node('a'), "tests", "AT_LEAST_ONCE").await;
     for id in [at_most_once, at_least_once] {
-        let dead = jobs(cluster.node(0)).job(id);
+        let dead = jobs(cluster.node('a')).job(id);
         let claim = dead.claim(ClaimId([1; 16]), tick(1), 1).await;
         assert!(matches!(claim, Ok(ClaimResult::Won(..))), "{claim:?}");
     }
-    let other = jobs(cluster.node(1));
+    let other = jobs(cluster.node('b'));
     for _ in 0..2 {
         let takeover = other
             .job(at_least_once)
@@ -247,13 +291,13 @@ async fn dead_worker_is_abandoned_or_replaced_by_policy() {
             "not yet: {takeover:?}"
         );
         assert_eq!(
-            state(cluster.node(2), at_most_once, tick(1)).await,
+            state(cluster.node('c'), at_most_once, tick(1)).await,
             State::Running
         );
         tokio::time::sleep(Duration::from_millis(LIVENESS_TIMEOUT_MS / 2)).await;
     }
     assert_eq!(
-        state(cluster.node(2), at_most_once, tick(1)).await,
+        state(cluster.node('c'), at_most_once, tick(1)).await,
         State::Abandoned
     );
     let takeover = other
@@ -264,7 +308,7 @@ async fn dead_worker_is_abandoned_or_replaced_by_policy() {
         panic!("not taken over: {takeover:?}");
     };
     assert_eq!((execution.attempt, execution.slot), (2, tick(1)));
-    let late = jobs(cluster.node(0)).job(at_least_once);
+    let late = jobs(cluster.node('a')).job(at_least_once);
     assert!(
         !late
             .finish(ClaimId([1; 16]), tick(1), Outcome::SUCCESS.into())
@@ -287,25 +331,25 @@ async fn dead_worker_is_abandoned_or_replaced_by_policy() {
         matches!(abandoned, Ok(ClaimResult::Lost(_))),
         "{abandoned:?}"
     );
-    let late = jobs(cluster.node(0)).job(at_most_once);
+    let late = jobs(cluster.node('a')).job(at_most_once);
     assert!(
         late.finish(ClaimId([1; 16]), tick(1), Outcome::SUCCESS.into())
             .await
             .unwrap()
     );
     assert_eq!(
-        state(cluster.node(2), at_most_once, tick(1)).await,
+        state(cluster.node('c'), at_most_once, tick(1)).await,
         State::Succeeded
     );
 }
 
 #[tokio::test(start_paused = true)]
 async fn retry_backoff_applies_on_every_node() {
-    let cluster = JobCluster::start(8).await;
-    let id = create(cluster.node(0), "tests", "AT_LEAST_ONCE").await;
+    let cluster = start_cluster(8).await;
+    let id = create(cluster.node('a'), "tests", "AT_LEAST_ONCE").await;
     let mut last: Option<Instant> = None;
     for (n, backoff_ms) in [0, 10_000, 20_000, 40_000].into_iter().enumerate() {
-        let handle = jobs(cluster.node(n % 3)).job(id);
+        let handle = jobs(cluster.node(VOTERS[n % 3])).job(id);
         let claim = ClaimId([n as u8 + 1; 16]);
         loop {
             match handle.claim(claim, tick(1), n as u32 + 1).await.unwrap() {
@@ -327,18 +371,18 @@ async fn retry_backoff_applies_on_every_node() {
         );
         last = Some(Instant::now());
     }
-    assert_eq!(state(cluster.node(2), id, tick(1)).await, State::Failed);
+    assert_eq!(state(cluster.node('c'), id, tick(1)).await, State::Failed);
 }
 
 /// Otherwise a long backoff would never end in a cluster with frequent leader changes.
 #[tokio::test(start_paused = true)]
 async fn retry_backoff_continues_under_new_leader() {
-    let mut cluster = JobCluster::start(9).await;
+    let mut cluster = start_cluster(9).await;
     let json = r#"{"schedule": "* * * * * *", "api": "https://example.com/",
         "type": "AT_LEAST_ONCE", "isRecurring": true, "retryDelay": "10m"}"#;
-    let id = jobs(cluster.node(0)).create(json).await.unwrap().id();
-    let old_leader = cluster.leader();
-    let handle = jobs(cluster.node((old_leader + 1) % 3)).job(id);
+    let id = jobs(cluster.node('a')).create(json).await.unwrap().id();
+    let [old_leader, survivor, _] = leader_first(&cluster).await;
+    let handle = jobs(cluster.node(survivor)).job(id);
     let claim = ClaimId([1; 16]);
     let claimed = handle.claim(claim, tick(1), 1).await;
     assert!(matches!(claimed, Ok(ClaimResult::Won(..))), "{claimed:?}");
@@ -360,10 +404,10 @@ async fn retry_backoff_continues_under_new_leader() {
 
 #[tokio::test(start_paused = true)]
 async fn jobs_and_history_survive_total_power_loss() {
-    let mut cluster = JobCluster::start(4).await;
-    let id = create(cluster.node(0), "tests", "AT_MOST_ONCE").await;
-    let deleted = create(cluster.node(1), "tests", "AT_MOST_ONCE").await;
-    let handle = jobs(cluster.node(1));
+    let mut cluster = start_cluster(4).await;
+    let id = create(cluster.node('a'), "tests", "AT_MOST_ONCE").await;
+    let deleted = create(cluster.node('b'), "tests", "AT_MOST_ONCE").await;
+    let handle = jobs(cluster.node('b'));
     let claim = handle.job(id).claim(ClaimId([1; 16]), tick(1), 1).await;
     assert!(matches!(claim, Ok(ClaimResult::Won(..))), "{claim:?}");
     let Slot::Tick(missed) = tick(5) else {
@@ -384,14 +428,14 @@ async fn jobs_and_history_survive_total_power_loss() {
     handle.pause(id).await.unwrap();
     handle.delete(deleted).await.unwrap();
     drop(handle);
-    for n in 0..3 {
-        cluster.cut_power(n);
+    for name in VOTERS {
+        cluster.cut_power(name);
     }
-    for n in 0..3 {
-        cluster.power_up(n).await;
+    for name in VOTERS {
+        cluster.start(name, "abc").await;
     }
-    cluster.ready().await;
-    let handle = jobs(cluster.node(2));
+    all_ready(&cluster).await;
+    let handle = jobs(cluster.node('c'));
     let statuses = handle.list().await.unwrap();
     assert_eq!(
         (statuses.len(), statuses[0].id(), statuses[0].is_paused()),
@@ -409,16 +453,16 @@ async fn jobs_and_history_survive_total_power_loss() {
     handle.resume(id).await.unwrap();
     let next = handle.job(id).claim(ClaimId([3; 16]), tick(6), 1).await;
     assert!(matches!(next, Ok(ClaimResult::Won(..))), "{next:?}");
-    let new = create(cluster.node(0), "tests", "AT_MOST_ONCE").await;
+    let new = create(cluster.node('a'), "tests", "AT_MOST_ONCE").await;
     assert!(new > deleted, "IDs are never reused");
 }
 
 /// The response to the claim was lost, and the worker retries after 20 seconds.
 #[tokio::test(start_paused = true)]
 async fn late_claim_retry_does_not_expire_its_own_execution() {
-    let cluster = JobCluster::start(40).await;
-    let id = create(cluster.node(0), "tests", "AT_MOST_ONCE").await;
-    let claimant_job = jobs(cluster.node(0)).job(id);
+    let cluster = start_cluster(40).await;
+    let id = create(cluster.node('a'), "tests", "AT_MOST_ONCE").await;
+    let claimant_job = jobs(cluster.node('a')).job(id);
     for _ in 0..2 {
         let claim = claimant_job.claim(ClaimId([1; 16]), tick(1), 1).await;
         assert!(matches!(claim, Ok(ClaimResult::Won(..))), "{claim:?}");

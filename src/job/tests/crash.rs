@@ -11,11 +11,11 @@ use std::time::Duration;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
-use super::super::cluster::{JobCluster, addr};
 use super::super::{ClaimResult, JobId, Jobs, Slot, State};
-use super::cluster::{create, tick};
+use super::cluster::{VOTERS, all_ready, create, start_cluster, tick};
 use crate::engine::state_machine::task::{ClaimId, Failure, Outcome};
 use crate::node::Network;
+use crate::node::tests::machines::{SimCluster, addr_of};
 
 const SEEDS: u64 = 1;
 const STEPS: usize = 80;
@@ -58,25 +58,26 @@ async fn work(
     let _ = job.finish(claim, slot, outcome.into()).await;
 }
 
-async fn inject_fault(cluster: &mut JobCluster, rng: &mut StdRng) {
-    let n = rng.random_range(0..3);
+async fn inject_fault(cluster: &mut SimCluster, rng: &mut StdRng) {
+    let name = VOTERS[rng.random_range(0..3)];
+    let is_up = cluster.nodes.contains_key(&name);
     match rng.random_range(0..7) {
-        0 if cluster.is_up(n) => cluster.cut_power(n),
-        1 if cluster.is_up(n) => cluster.kill(n),
-        0..3 if !cluster.is_up(n) => cluster.power_up(n).await,
-        2 if cluster.is_up(n) => cluster.disks[n].hold_syncs(),
+        0 if is_up => cluster.cut_power(name),
+        1 if is_up => cluster.kill(name),
+        0..3 if !is_up => drop(cluster.start(name, "abc").await),
+        2 if is_up => cluster.disks[&name].hold_syncs(),
         3 => {
-            let other = rng.random_range(0..3);
+            let other = VOTERS[rng.random_range(0..3)];
             match rng.random_range(0..4) {
-                0 => cluster.net.isolate(addr(n)),
-                1 => cluster.net.cut_one_way(addr(n), addr(other)),
-                2 => cluster.net.drop_replies(addr(n), addr(other)),
-                _ => cluster.net.cut(addr(n), addr(other)),
+                0 => cluster.net.isolate(addr_of(name)),
+                1 => cluster.net.cut_one_way(addr_of(name), addr_of(other)),
+                2 => cluster.net.drop_replies(addr_of(name), addr_of(other)),
+                _ => cluster.net.cut(addr_of(name), addr_of(other)),
             }
         }
         4 | 5 => {
             cluster.net.heal_all();
-            cluster.disks[n].release_syncs();
+            cluster.disks[&name].release_syncs();
         }
         _ => {}
     }
@@ -115,7 +116,7 @@ async fn finish_open_executions(node: &Network, id: JobId, log: &Claims) {
 }
 
 async fn run_seed(seed: u64) -> (usize, usize) {
-    let mut cluster = JobCluster::start(seed).await;
+    let mut cluster = start_cluster(seed).await;
     let mut rng = StdRng::seed_from_u64(seed);
     let max_delay_ms = rng.random_range(3..30);
     cluster.net.set_delay(
@@ -123,13 +124,13 @@ async fn run_seed(seed: u64) -> (usize, usize) {
         Duration::from_millis(max_delay_ms),
     );
     let claims = Claims::default();
-    let at_most_once = create(cluster.node(0), "crashes", "AT_MOST_ONCE").await;
-    let at_least_once = create(cluster.node(0), "crashes", "AT_LEAST_ONCE").await;
+    let at_most_once = create(cluster.node('a'), "crashes", "AT_MOST_ONCE").await;
+    let at_least_once = create(cluster.node('a'), "crashes", "AT_LEAST_ONCE").await;
     let mut running = Vec::new();
     for step in 0..STEPS {
         for _ in 0..rng.random_range(0..6) {
-            let n = rng.random_range(0..3);
-            if !cluster.is_up(n) {
+            let name = VOTERS[rng.random_range(0..3)];
+            if !cluster.nodes.contains_key(&name) {
                 continue;
             }
             let at = (step as u64 / 4).saturating_sub(rng.random_range(0..3));
@@ -140,7 +141,7 @@ async fn run_seed(seed: u64) -> (usize, usize) {
             let duration_ms = [0, 10, 500, 8_000][rng.random_range(0..4)];
             let behavior = (Duration::from_millis(duration_ms), rng.random_bool(0.5));
             let claim = ClaimId(rng.random());
-            let jobs = Jobs::new(cluster.node(n), "crashes");
+            let jobs = Jobs::new(cluster.node(name), "crashes");
             running.push(tokio::spawn(work(
                 jobs,
                 attempt,
@@ -154,14 +155,19 @@ async fn run_seed(seed: u64) -> (usize, usize) {
         tokio::time::sleep(Duration::from_millis(delay_ms)).await;
     }
     cluster.net.heal_all();
-    for n in 0..3 {
-        cluster.disks[n].release_syncs();
-        if !cluster.is_up(n) {
-            cluster.power_up(n).await;
+    for name in VOTERS {
+        cluster.disks[&name].release_syncs();
+        if !cluster.nodes.contains_key(&name) {
+            cluster.start(name, "abc").await;
         }
     }
-    cluster.ready().await;
-    finish_open_executions(cluster.node(seed as usize % 3), at_least_once, &claims).await;
+    all_ready(&cluster).await;
+    finish_open_executions(
+        cluster.node(VOTERS[seed as usize % 3]),
+        at_least_once,
+        &claims,
+    )
+    .await;
     for running in running {
         running.abort();
     }

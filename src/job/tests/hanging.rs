@@ -8,10 +8,10 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use super::super::call::ActionRunner;
-use super::super::cluster::JobCluster;
 use super::super::worker::run_worker;
 use super::super::{JobId, Jobs, Status};
-use super::cluster::jobs;
+use super::cluster::{VOTERS, jobs};
+use crate::node::tests::machines::SimCluster;
 
 pub(super) const SECOND: Duration = Duration::from_secs(1);
 
@@ -25,11 +25,11 @@ pub(super) struct HangingWorkers {
 
 impl HangingWorkers {
     /// Starts a worker on each voter. Dropping the result kills them.
-    pub(super) fn start(cluster: &JobCluster) -> Self {
+    pub(super) fn start(cluster: &SimCluster) -> Self {
         Self::start_on(cluster, 0..3)
     }
 
-    pub(super) fn start_on(cluster: &JobCluster, nodes: std::ops::Range<usize>) -> Self {
+    pub(super) fn start_on(cluster: &SimCluster, nodes: std::ops::Range<usize>) -> Self {
         let mut this = Self::default();
         for node in nodes {
             let attempts = this.attempts.clone();
@@ -42,7 +42,7 @@ impl HangingWorkers {
                 })
             }));
             runner.outbox = Some(this.notifications.clone());
-            let jobs = jobs(cluster.node(node));
+            let jobs = jobs(cluster.node(VOTERS[node]));
             this.workers.spawn(async move {
                 let never = std::future::pending();
                 let _ = run_worker(jobs.client(), runner, Instant::now(), never).await;

@@ -22,6 +22,7 @@ use super::{Execution, JobId, Jobs, Slot, State, Status};
 use crate::engine::transport::sim::SimNet;
 use crate::limits::JobRules;
 use crate::node::Network;
+use crate::node::tests::machines::settings;
 
 /// The idempotency keys received for each path, in order.
 type Calls = Arc<Mutex<BTreeMap<String, Vec<String>>>>;
@@ -319,20 +320,10 @@ async fn at_least_once_job_retries_until_success() {
 #[tokio::test]
 async fn one_of_three_workers_calls_each_tick() {
     let (net, server) = (SimNet::new(5), Server::start().await);
-    let names = ["a", "b", "c"];
-    let voters = [
-        ("a", "127.0.0.1:100"),
-        ("b", "127.0.0.1:101"),
-        ("c", "127.0.0.1:102"),
-    ];
     let mut nodes = Vec::new();
-    for name in names {
-        let builder = Network::builder("jobs").voters(voters).name(name);
-        let builder = builder
-            .secret("a secret of the tests")
-            .in_memory()
-            .job_rules(JobRules::new().local_calls())
-            .simulated(&net);
+    for name in cluster::VOTERS {
+        let builder = settings("abc").name(name).in_memory().simulated(&net);
+        let builder = builder.job_rules(JobRules::new().local_calls());
         nodes.push(builder.start().await.unwrap());
     }
     let mut workers = JoinSet::new();
@@ -386,8 +377,8 @@ async fn one_of_three_workers_calls_each_tick() {
 
 #[tokio::test(start_paused = true)]
 async fn worker_fails_if_its_ticket_may_not_run_jobs() {
-    let cluster = super::cluster::JobCluster::start(1).await;
-    let node = Network::join_simulated(cluster.node(0).ticket(), &cluster.net).await;
+    let cluster = cluster::start_cluster(1).await;
+    let node = Network::join_simulated(cluster.node('a').ticket(), &cluster.net).await;
     let jobs = Jobs::new(&node.unwrap(), "default");
     let result = tokio::time::timeout(Duration::from_secs(10), jobs.work()).await;
     assert!(

@@ -3,17 +3,17 @@
 
 use tokio::time::{sleep, timeout};
 
-use super::super::cluster::JobCluster;
 use super::super::{ClaimResult, Execution, JobId, Jobs, State, StopError};
-use super::cluster::{create, failed, jobs, tick};
+use super::cluster::{create, failed, jobs, start_cluster, tick};
 use super::hanging::{HangingWorkers, SECOND, apply, every, status};
 use crate::engine::state_machine::job::JobStep;
 use crate::engine::state_machine::task::ClaimId;
+use crate::node::tests::machines::SimCluster;
 
 const CLAIM: ClaimId = ClaimId([1; 16]);
 
-fn operator(cluster: &JobCluster) -> Jobs {
-    jobs(cluster.node(0)).identity("alice")
+fn operator(cluster: &SimCluster) -> Jobs {
+    jobs(cluster.node('a')).identity("alice")
 }
 
 #[track_caller]
@@ -27,9 +27,12 @@ fn assert_stopped(execution: &Execution) {
 }
 
 /// Creates an at-least-once job, and claims its first tick.
-async fn claimed_job(cluster: &JobCluster) -> JobId {
-    let id = create(cluster.node(0), "tests", "AT_LEAST_ONCE").await;
-    let claim = jobs(cluster.node(1)).job(id).claim(CLAIM, tick(1), 1).await;
+async fn claimed_job(cluster: &SimCluster) -> JobId {
+    let id = create(cluster.node('a'), "tests", "AT_LEAST_ONCE").await;
+    let claim = jobs(cluster.node('b'))
+        .job(id)
+        .claim(CLAIM, tick(1), 1)
+        .await;
     assert!(matches!(claim, Ok(ClaimResult::Won(..))), "{claim:?}");
     id
 }
@@ -50,7 +53,7 @@ async fn assert_not_retried(jobs: &Jobs, id: JobId) {
 
 #[tokio::test(start_paused = true)]
 async fn stopped_execution_is_not_retried_and_the_schedule_continues() {
-    let cluster = JobCluster::start(1).await;
+    let cluster = start_cluster(1).await;
     let (workers, jobs) = (HangingWorkers::start(&cluster), operator(&cluster));
     let id = apply(&jobs, every("1m", "AT_LEAST_ONCE")).await;
     sleep(65 * SECOND).await;
@@ -69,7 +72,7 @@ async fn stopped_execution_is_not_retried_and_the_schedule_continues() {
 
 #[tokio::test(start_paused = true)]
 async fn one_request_stops_the_executions_on_all_workers() {
-    let cluster = JobCluster::start(2).await;
+    let cluster = start_cluster(2).await;
     let (workers, jobs) = (HangingWorkers::start(&cluster), operator(&cluster));
     let id = apply(&jobs, every("5s", "AT_MOST_ONCE")).await;
     sleep(47 * SECOND).await;
@@ -85,7 +88,7 @@ async fn one_request_stops_the_executions_on_all_workers() {
 #[tokio::test(start_paused = true)]
 async fn pending_retry_is_dropped() {
     for is_paused in [false, true] {
-        let cluster = JobCluster::start(3).await;
+        let cluster = start_cluster(3).await;
         let (id, jobs) = (claimed_job(&cluster).await, operator(&cluster));
         let finish = jobs.job(id).finish(CLAIM, tick(1), failed().into()).await;
         assert!(finish.unwrap());
@@ -102,7 +105,7 @@ async fn pending_retry_is_dropped() {
 
 #[tokio::test(start_paused = true)]
 async fn execution_of_a_dead_worker_is_not_retried_even_if_the_operator_is_gone() {
-    let cluster = JobCluster::start(4).await;
+    let cluster = start_cluster(4).await;
     let (id, jobs) = (claimed_job(&cluster).await, operator(&cluster));
     assert!(timeout(SECOND, jobs.stop(id)).await.is_err());
     assert_not_retried(&jobs, id).await;
@@ -110,7 +113,7 @@ async fn execution_of_a_dead_worker_is_not_retried_even_if_the_operator_is_gone(
 
 #[tokio::test(start_paused = true)]
 async fn worker_that_ignores_the_request_is_named_and_still_excludes_other_ticks() {
-    let cluster = JobCluster::start(5).await;
+    let cluster = start_cluster(5).await;
     let (id, jobs) = (claimed_job(&cluster).await, operator(&cluster));
     let result = tokio::select! {
         result = jobs.stop(id) => result,
@@ -126,7 +129,7 @@ async fn worker_that_ignores_the_request_is_named_and_still_excludes_other_ticks
 
 #[tokio::test(start_paused = true)]
 async fn deletion_does_not_wait_forever_for_a_worker_that_ignores_it() {
-    let cluster = JobCluster::start(6).await;
+    let cluster = start_cluster(6).await;
     let (id, jobs) = (claimed_job(&cluster).await, operator(&cluster));
     tokio::select! {
         result = timeout(30 * SECOND, jobs.delete(id)) => result.unwrap().unwrap(),
@@ -138,7 +141,7 @@ async fn deletion_does_not_wait_forever_for_a_worker_that_ignores_it() {
 /// A job that deletes itself is stopped while its request is waiting.
 #[tokio::test(start_paused = true)]
 async fn deletion_completes_without_its_caller() {
-    let cluster = JobCluster::start(7).await;
+    let cluster = start_cluster(7).await;
     let (id, jobs) = (claimed_job(&cluster).await, operator(&cluster));
     assert!(timeout(SECOND, jobs.delete(id)).await.is_err());
     assert!(status(&jobs, id).await.is_paused());
@@ -151,7 +154,7 @@ async fn deletion_completes_without_its_caller() {
 /// A client of 0.1.2 deletes a job without stopping it first.
 #[tokio::test(start_paused = true)]
 async fn worker_ends_the_execution_of_a_job_that_is_gone() {
-    let cluster = JobCluster::start(8).await;
+    let cluster = start_cluster(8).await;
     let (workers, jobs) = (HangingWorkers::start(&cluster), operator(&cluster));
     let id = apply(&jobs, every("5s", "AT_LEAST_ONCE")).await;
     sleep(10 * SECOND).await;

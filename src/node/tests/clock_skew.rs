@@ -7,7 +7,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use tokio::time::{Instant, sleep};
 
 use super::super::Network;
-use super::machines::{addr_of, raft};
+use super::machines::{raft, settings};
 use super::tuned::TunedCluster;
 use crate::clock::Clock;
 use crate::engine::raft::Raft;
@@ -28,10 +28,8 @@ async fn start_skewable_voters(net: &SimNet) -> Vec<(Network, Arc<AtomicU64>)> {
             let ahead_ms = days.load(Ordering::Relaxed) * DAY_MS;
             NOW_MS + ahead_ms + started_at.elapsed().as_millis() as u64
         });
-        let node = Network::builder("test")
-            .voters("abc".chars().map(|name| (name, addr_of(name).to_string())))
+        let node = settings("abc")
             .name(name)
-            .secret("a secret of the tests")
             .in_memory()
             .clock(clock)
             .simulated(net);
@@ -92,11 +90,9 @@ async fn leader_retries_failed_clock_comparison_promptly() {
     // Slow enough for the clock query to time out, but fast enough for an election.
     const SLOW_DELAY: Duration = Duration::from_millis(1_100);
     let net = SimNet::new(1);
-    let list = "abc".chars().map(|name| (name, addr_of(name).to_string()));
     let mut nodes = Vec::new();
     for name in "abc".chars() {
-        let node = Network::builder("test").voters(list.clone()).name(name);
-        let node = node.secret("a secret of the tests").in_memory();
+        let node = settings("abc").name(name).in_memory();
         let node = node.round_trip_ms(2_500).simulated(&net);
         nodes.push(node.start().await.unwrap());
     }

@@ -1,37 +1,33 @@
-//! A test fixture of simulated voters whose disks outlive their processes.
+//! What the tests of this crate add to [`SimCluster`]: default settings, faults and waits.
 
-use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep, timeout};
 
-use super::super::{MembersError, Network, NetworkError};
+use super::super::{MembersError, Network, NetworkBuilder, NetworkError};
+use crate::clock::Clock;
 use crate::engine::raft::Raft;
 use crate::engine::storage::SimDisk;
 use crate::engine::transport::sim::SimNet;
 use crate::once::Once;
-
-/// Simulated voters, each named by a letter.
-pub(crate) struct SimCluster {
-    pub(crate) net: SimNet,
-    seed: u64,
-    pub(crate) disks: BTreeMap<char, SimDisk>,
-    pub(crate) nodes: BTreeMap<char, Network>,
-}
+pub(crate) use crate::testing::sim_cluster::SimCluster;
 
 pub(crate) fn addr_of(name: char) -> SocketAddr {
     SocketAddr::from(([127, 0, 0, 1], name as u16))
 }
 
+/// Returns the settings that all nodes share. Each letter of `listed` is a voter.
+pub(crate) fn settings(listed: &str) -> NetworkBuilder {
+    let voters = listed.chars().map(|name| (name, addr_of(name).to_string()));
+    Network::builder("test")
+        .voters(voters)
+        .secret("a secret of the tests")
+}
+
 impl SimCluster {
-    pub(super) fn new(seed: u64) -> Self {
-        Self {
-            net: SimNet::new(seed),
-            seed,
-            disks: BTreeMap::new(),
-            nodes: BTreeMap::new(),
-        }
+    pub(crate) fn new(seed: u64) -> Self {
+        Self::on(SimNet::new(seed), Clock::default(), seed)
     }
 
     /// Bootstraps a cluster of these voters, and waits until all can write.
@@ -56,20 +52,12 @@ impl SimCluster {
         name: char,
         listed: &str,
     ) -> Result<Network, NetworkError> {
-        self.seed += 1;
-        let new_disk = SimDisk::new(self.seed);
-        let disk = self.disks.entry(name).or_insert(new_disk);
-        let listed = listed.chars();
-        let listed = listed.map(|name| (name.to_string(), addr_of(name).to_string()));
-        let node = Network::builder("test")
-            .voters(listed)
-            .name(name)
-            .secret("a secret of the tests")
-            .on_disk(disk)
-            .simulated(&self.net);
-        let node = node.start().await?;
-        self.nodes.insert(name, node.clone());
-        Ok(node)
+        let settings = settings(listed).clock(self.clock.clone());
+        self.start_with(name, settings).await
+    }
+
+    pub(crate) fn node(&self, name: char) -> &Network {
+        &self.nodes[&name]
     }
 
     pub(crate) async fn ready(&self, name: char) {
@@ -77,23 +65,9 @@ impl SimCluster {
         assert_eq!(ready, Ok(true), "{:#?}", self.nodes[&name].status());
     }
 
-    fn stop_process(&mut self, name: char) {
-        self.net.kill(addr_of(name));
-        if let Some(node) = self.nodes.remove(&name) {
-            node.stop_token().cancel();
-        }
-    }
-
-    pub(crate) fn kill(&mut self, name: char) {
-        self.stop_process(name);
-        let disk = self.disks[&name].kill();
-        self.disks.insert(name, disk);
-    }
-
-    pub(super) fn cut_power(&mut self, name: char) {
-        self.stop_process(name);
-        let disk = self.disks[&name].cut_power();
-        self.disks.insert(name, disk);
+    /// Crashes a voter's machine, which may lose the pages that were not fsynced.
+    pub(crate) fn cut_power(&mut self, name: char) {
+        self.crash(name, SimDisk::cut_power);
     }
 
     pub(super) fn lose_disk(&mut self, name: char) {

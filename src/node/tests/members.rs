@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
 use super::super::{MemberRole, MembersError, MembersRefused, Network, NetworkError};
-use super::machines::{SimCluster, addr_of, raft};
+use super::machines::{SimCluster, addr_of, raft, settings};
 use crate::engine::raft::RaftStatus;
 use crate::engine::storage::SimDisk;
 use crate::once::Once;
@@ -431,12 +431,9 @@ async fn two_disks_under_one_name_are_not_swapped_while_both_run() {
     let old = cluster.nodes.remove(&'c').unwrap();
     let disk = cluster.disks.remove(&'c').unwrap();
     // Simulate another machine by binding a different address.
-    let listed = "abc".chars().map(|name| (name, addr_of(name).to_string()));
-    let other = Network::builder("test")
-        .voters(listed)
+    let other = settings("abc")
         .name("c")
         .bind(addr_of('x'))
-        .secret("a secret of the tests")
         .in_memory()
         .simulated(&cluster.net);
     let _other = other.start().await.unwrap();

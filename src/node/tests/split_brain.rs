@@ -5,16 +5,13 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::super::{MembersError, Network};
-use super::machines::{SimCluster, addr_of, raft};
+use super::machines::{SimCluster, raft, settings};
 use crate::engine::peer::Ticket;
 use crate::once::{Error, Once};
 
 /// Creates an application ticket that lists these voters.
 fn ticket(names: &str) -> Ticket {
-    let list = names.chars();
-    let list = list.map(|name| (name, addr_of(name).to_string()));
-    let builder = Network::builder("test").voters(list);
-    builder.secret("a secret of the tests").ticket().unwrap()
+    settings(names).ticket().unwrap()
 }
 
 async fn join(cluster: &SimCluster, names: &str) -> Network {

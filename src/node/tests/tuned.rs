@@ -1,4 +1,4 @@
-//! A test fixture of voters with custom settings, for tests that call their servers directly.
+//! A [`SimCluster`] with custom settings, for tests that call its servers directly.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -6,22 +6,16 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 use super::super::{Network, NetworkBuilder};
-use super::machines::{SimCluster, addr_of, raft};
-use crate::clock::Clock;
+use super::machines::{SimCluster, addr_of, raft, settings};
 use crate::engine::protocol::{RequestBody, Response};
 use crate::engine::raft::Raft;
 use crate::engine::server::Server;
 use crate::engine::state_machine::Command;
 use crate::engine::storage::SimDisk;
+pub(crate) use crate::testing::sim_cluster::clock_from;
 
 /// The wall-clock time at which the voters start.
 pub(crate) const START_MS: u64 = 1_704_067_200_000;
-
-/// Returns a wall clock that starts at `ms` and follows tokio's paused time.
-pub(crate) fn clock_from(ms: u64) -> Clock {
-    let started_at = Instant::now();
-    Clock::new(move || ms + started_at.elapsed().as_millis() as u64)
-}
 
 impl Network {
     /// Returns this node's server, if it is a voter.
@@ -78,14 +72,8 @@ impl TunedCluster {
         listed: &str,
         tune: impl FnOnce(NetworkBuilder) -> NetworkBuilder,
     ) {
-        let node = Network::builder("test")
-            .voters(listed.chars().map(|name| (name, addr_of(name).to_string())))
-            .name(name)
-            .secret("a secret of the tests")
-            .clock(clock_from(START_MS))
-            .on_disk(self.disk(name))
-            .simulated(&self.0.net);
-        self.0.nodes.insert(name, tune(node).start().await.unwrap());
+        let settings = tune(settings(listed).clock(clock_from(START_MS)));
+        self.0.start_with(name, settings).await.unwrap();
     }
 
     /// Waits for the clock comparison and the feature level raise that follow a start.
@@ -97,7 +85,7 @@ impl TunedCluster {
     }
 
     pub(crate) fn node(&self, name: char) -> &Network {
-        &self.0.nodes[&name]
+        self.0.node(name)
     }
 
     pub(crate) fn server(&self, name: char) -> &Arc<Server> {

@@ -25,7 +25,10 @@ async fn new_cluster_starts_at_level_of_its_voters() {
             .await
             .expect("a new cluster raises its level without finalize_upgrade");
         let levels: Vec<_> = status.voters.into_iter().collect();
-        assert_eq!(levels, NAMES.map(|name| (name.to_string(), Some(LEVEL))));
+        assert_eq!(
+            levels,
+            ["a", "b", "c"].map(|name| (name.to_string(), Some(LEVEL)))
+        );
     }
 }
 

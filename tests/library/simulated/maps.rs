@@ -6,7 +6,6 @@ use std::collections::BTreeMap;
 use crate::support::simulated::*;
 use futures::future::join_all;
 use futures::{StreamExt, TryStreamExt};
-use raft_once::testing::SimNet;
 use raft_once::{
     Changes, Claim, ClaimError, EncodeError, Error, InitError, Network, OnceMap, OnceMapReader,
     OnceMapWriter, ReadError, Version,
@@ -307,8 +306,7 @@ async fn a_minority_claims_nothing_and_its_pending_claim_is_the_same_later() {
 
 #[tokio::test(start_paused = true)]
 async fn bad_keys_and_values_are_handed_back_and_other_types_are_errors() {
-    let net = SimNet::new(9);
-    let cluster = Cluster::start_on(net, 1).await;
+    let cluster = Cluster::start(9, 1).await;
     let node = &cluster.voters[0];
     let map = OnceMap::<String, String>::writer(node, "strings");
     let long = "k".repeat(2_000);
