@@ -58,7 +58,7 @@ pub const TARGETS: &[Target] = &[
     target("identity", peer::fuzzing::identity, DECODER_BYTES_MAX),
     target("ticket", peer::fuzzing::ticket, DECODER_BYTES_MAX),
     target("requests", server::fuzzing::requests, DECODER_BYTES_MAX),
-    target("answers", server::fuzzing::responses, DECODER_BYTES_MAX),
+    target("responses", server::fuzzing::responses, DECODER_BYTES_MAX),
     target("raft", raft::fuzzing::messages, DECODER_BYTES_MAX),
     target("log_recovery", log_recovery, 2 * BASE_BYTES),
     target(

@@ -29,7 +29,7 @@ pub(super) fn for_target(target: &str) -> Vec<Vec<u8>> {
     match target {
         "frame" => draw_samples(frame),
         "requests" => draw_samples(requests),
-        "answers" => draw_samples(response),
+        "responses" => draw_samples(response),
         "value" => draw_samples(value),
         // The input is a script, and any bytes form a valid one.
         "log_recovery" => draw_samples(|rng| generate::bytes(rng, 200)),

@@ -53,7 +53,7 @@ fn message_samples_decode() {
         let length = usize::from(u16::from_le_bytes([sample[0], sample[1]]));
         assert!(Request::decode(&sample[2..][..length]).is_ok());
     }
-    for sample in samples::for_target("answers") {
+    for sample in samples::for_target("responses") {
         let decodes = Response::decode(&sample).is_ok()
             || WatchUpdate::decode(&sample).is_ok()
             || WatchRequest::decode(&sample).is_ok();
@@ -147,7 +147,7 @@ fn job_with_empty_schedule_is_rejected() {
     let page = b"020801010101fb0000000101010101010101010101000101010101010101\
         010128010101010000000000000101010001014242424242010101000101\
         0103010101010100000101010101010101010101010101010101";
-    let target = TARGETS.iter().find(|target| target.name == "answers");
+    let target = TARGETS.iter().find(|target| target.name == "responses");
     run(
         target.unwrap(),
         &data_encoding::HEXLOWER.decode(page).unwrap(),
