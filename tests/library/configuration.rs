@@ -1,5 +1,5 @@
-//! What is given wrongly is refused before anything is sent, in words that say what was wrong and
-//! what to do; and nothing that was there is lost.
+//! An invalid configuration is refused before anything is sent or stored, with an error that says
+//! what is wrong and how to fix it.
 
 use std::net::UdpSocket;
 
@@ -15,54 +15,57 @@ use crate::support::wait::{finish, until_async};
 
 const OTHER_SECRET: &str = "2c26b46b68ffc68ff99b453c1d30413413422d706483bfa0f98a5e886266e7ae";
 
-fn three() -> [(&'static str, String); 3] {
+fn three_voters() -> [(&'static str, String); 3] {
     ["a", "b", "c"].map(|name| (name, free_addr()))
 }
 
-/// Starts, and expects an error that has all these words.
-async fn refused(builder: NetworkBuilder, words: &[&str]) -> NetworkError {
+/// Starts the node, and expects an error that contains all `phrases`.
+async fn refused(builder: NetworkBuilder, phrases: &[&str]) -> NetworkError {
     let error = match finish("an error", builder.start()).await {
         Ok(network) => panic!("{network:?} started"),
         Err(error) => error,
     };
     let text = error.to_string();
-    for word in words {
-        assert!(text.contains(word), "{word:?} is not in: {text}");
+    for phrase in phrases {
+        assert!(text.contains(phrase), "{phrase:?} is not in: {text}");
     }
     // `main` and `unwrap` print this.
     assert_eq!(format!("{error:?}"), text);
     error
 }
 
-/// Waits for what a node says of a voter that it cannot link, and expects all these words in it.
-async fn trouble(network: &Network, voter: &str, words: &[&str]) {
-    let said = || {
+/// Waits until the node reports a connection error for `voter` that contains all `phrases`.
+async fn expect_voter_error(network: &Network, voter: &str, phrases: &[&str]) {
+    let voter_error = || {
         let status = network.status();
         let voter = status.voters.into_iter().find(|v| v.name == voter).unwrap();
         assert!(!voter.linked);
         voter.error
     };
-    until_async(format!("trouble with {voter}"), || said().is_some()).await;
-    // The first reason may be one of the moment.
+    until_async(format!("an error for {voter}"), || voter_error().is_some()).await;
+    // The first error may be a transient one.
     let deadline = tokio::time::Instant::now() + std::time::Duration::from_secs(15);
     loop {
-        let text = said().unwrap_or_default();
-        let missing: Vec<_> = words.iter().filter(|word| !text.contains(**word)).collect();
+        let text = voter_error().unwrap_or_default();
+        let missing: Vec<_> = phrases
+            .iter()
+            .filter(|phrase| !text.contains(**phrase))
+            .collect();
         if missing.is_empty() {
             return;
         }
         assert!(
             tokio::time::Instant::now() < deadline,
-            "{missing:?} missing in what is said of {voter}: {text:?}"
+            "{missing:?} missing in the error for {voter}: {text:?}"
         );
         tokio::time::sleep(std::time::Duration::from_millis(50)).await;
     }
 }
 
 #[tokio::test]
-async fn a_voter_that_is_not_in_the_voter_list() {
+async fn voter_missing_from_the_voter_list_is_refused() {
     let builder = Network::builder("bad")
-        .voters(three())
+        .voters(three_voters())
         .name("d")
         .in_memory();
     let error = refused(
@@ -74,17 +77,17 @@ async fn a_voter_that_is_not_in_the_voter_list() {
 }
 
 #[tokio::test]
-async fn an_voter_list_that_makes_no_sense() {
-    let of = |count: usize| {
+async fn invalid_voter_list_is_refused() {
+    let with_voters = |count: usize| {
         let voters = (0..count).map(|n| (format!("v{n}"), format!("127.0.0.1:{}", 7_000 + n)));
         Network::builder("bad")
             .voters(voters.collect::<Vec<_>>())
             .name("v0")
             .in_memory()
     };
-    refused(of(0), &["empty", "1, 3 or 5"]).await;
+    refused(with_voters(0), &["empty", "1, 3 or 5"]).await;
     refused(
-        of(2),
+        with_voters(2),
         &[
             "list of 2 voters",
             "no more failures than one of 1",
@@ -93,7 +96,7 @@ async fn an_voter_list_that_makes_no_sense() {
     )
     .await;
     refused(
-        of(4),
+        with_voters(4),
         &[
             "list of 4 voters",
             "no more failures than one of 3",
@@ -102,7 +105,7 @@ async fn an_voter_list_that_makes_no_sense() {
     )
     .await;
     for count in [6, 7] {
-        let error = refused(of(count), &["too large", "observers", "1, 3 or 5"]).await;
+        let error = refused(with_voters(count), &["too large", "observers", "1, 3 or 5"]).await;
         let expected = VoterListError::TooLarge { voters: count };
         assert!(matches!(error, NetworkError::VoterList(error) if error == expected));
     }
@@ -158,7 +161,7 @@ async fn address_that_does_not_parse_is_refused_for_every_voter() {
         ("under the bridge:7400", "no host name has"),
     ] {
         for own in [true, false] {
-            let mut voters = three();
+            let mut voters = three_voters();
             voters[if own { 0 } else { 1 }].1 = bad.into();
             let builder = Network::builder("bad").voters(voters).name("a").in_memory();
             let name = if own { "\"a\"" } else { "\"b\"" };
@@ -168,27 +171,27 @@ async fn address_that_does_not_parse_is_refused_for_every_voter() {
 }
 
 #[tokio::test]
-async fn an_own_address_that_does_not_resolve_is_refused() {
-    let mut voters = three();
+async fn own_address_that_does_not_resolve_is_refused() {
+    let mut voters = three_voters();
     voters[0].1 = "no-such-host.invalid:7400".into();
     let builder = Network::builder("bad").voters(voters).name("a").in_memory();
-    let words = [
+    let phrases = [
         "no-such-host.invalid:7400",
         "cannot resolve",
         "check the address",
     ];
-    let error = refused(builder, &words).await;
+    let error = refused(builder, &phrases).await;
     assert!(matches!(error, NetworkError::Resolve { .. }), "{error:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_peers_address_that_does_not_resolve_is_told_by_a_node_that_starts() {
-    let mut voters = three();
+async fn unresolvable_peer_address_is_reported_in_the_status() {
+    let mut voters = three_voters();
     voters[1].1 = "no-such-host.invalid:7400".into();
     let builder = Network::builder("bad").voters(voters).name("a").in_memory();
-    // Bound by itself, since the voters are not all on loopback; its own address still is.
+    // The node binds its own address, which is on loopback although not all voters are.
     let network = finish("the start", builder.start()).await.unwrap();
-    trouble(&network, "b", &["no-such-host.invalid:7400"]).await;
+    expect_voter_error(&network, "b", &["no-such-host.invalid:7400"]).await;
     assert!(!network.status().is_connected);
     network.shutdown().await;
 }
@@ -210,13 +213,13 @@ async fn without_a_secret_nothing_but_loopback_is_bound_and_nothing_is_sent() {
         if let Some(voter) = voter {
             builder = builder.name(voter);
         }
-        let words = [
+        let phrases = [
             "0.0.0.0:0",
             "needs a secret",
             "Secret::generate()",
             "loopback",
         ];
-        let error = refused(builder, &words).await;
+        let error = refused(builder, &phrases).await;
         assert!(matches!(error, NetworkError::SecretMissing { addr } if addr == open));
     }
     for peer in &peers {
@@ -227,10 +230,10 @@ async fn without_a_secret_nothing_but_loopback_is_bound_and_nothing_is_sent() {
 }
 
 #[tokio::test]
-async fn a_secret_that_is_too_weak() {
+async fn weak_secret_is_refused() {
     let with = |secret: &str| {
         Network::builder("bad")
-            .voters(three())
+            .voters(three_voters())
             .name("a")
             .in_memory()
             .secret(secret)
@@ -247,10 +250,10 @@ async fn a_secret_that_is_too_weak() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nodes_with_different_secrets_do_not_link_and_say_why() {
-    let voters = three();
+async fn nodes_with_different_secrets_do_not_connect_and_report_why() {
+    let voters = three_voters();
     let start = async |name: &str, secret: &str| {
-        // The first write waits until the network has begun.
+        // The first write waits for bootstrap.
         let write_timeout_ms = if secret == SECRET { 30_000 } else { 1_000 };
         let builder = Network::builder("secrets")
             .voters(voters.clone())
@@ -264,53 +267,55 @@ async fn nodes_with_different_secrets_do_not_link_and_say_why() {
     };
     let right = [start("a", SECRET).await, start("b", SECRET).await];
     let wrong = start("c", OTHER_SECRET).await;
-    let words = ["secret"];
-    trouble(&wrong, "a", &words).await;
-    trouble(&wrong, "b", &words).await;
-    trouble(&right[0], "c", &words).await;
-    trouble(&right[1], "c", &words).await;
+    let phrases = ["secret"];
+    expect_voter_error(&wrong, "a", &phrases).await;
+    expect_voter_error(&wrong, "b", &phrases).await;
+    expect_voter_error(&right[0], "c", &phrases).await;
+    expect_voter_error(&right[1], "c", &phrases).await;
     let write = Once::<u64>::writer(&wrong, "cell").write(1).await;
     assert!(matches!(write, Err(Error::Offline(1))), "{write:?}");
 
-    // Stopped and given the right one, it is one of them, and all is well.
+    // Restarted with the right secret, the voter joins.
     wrong.shutdown().await;
-    let mended = start("c", SECRET).await;
-    for network in [&right[0], &right[1], &mended] {
-        until_async("all are linked", || {
+    let corrected = start("c", SECRET).await;
+    for network in [&right[0], &right[1], &corrected] {
+        until_async("all are connected", || {
             network.status().voters.iter().all(|v| v.linked)
         })
         .await;
     }
-    let cell = Once::<u64>::writer(&mended, "cell");
+    let cell = Once::<u64>::writer(&corrected, "cell");
     finish("the write", cell.write(2)).await.unwrap();
     assert_eq!(cell.read(), Some(2));
-    for network in right.into_iter().chain([mended]) {
+    for network in right.into_iter().chain([corrected]) {
         network.shutdown().await;
     }
 }
 
 #[tokio::test]
-async fn storage_given_to_the_wrong_kind_of_node_or_not_at_all() {
-    let builder = Network::builder("bad").voters(three()).name("a");
+async fn voter_without_storage_and_observer_with_storage_are_refused() {
+    let builder = Network::builder("bad").voters(three_voters()).name("a");
     let error = refused(builder, &["\"a\"", "data_dir", "in_memory()"]).await;
     assert!(matches!(error, NetworkError::NoStorage { .. }), "{error:?}");
 
     let dir = tempfile::tempdir().unwrap();
-    let kept = dir.path().join("kept");
-    let builder = Network::builder("bad").voters(three()).data_dir(&kept);
+    let data_dir = dir.path().join("kept");
+    let builder = Network::builder("bad")
+        .voters(three_voters())
+        .data_dir(&data_dir);
     let error = refused(builder, &["observer", "remove data_dir", "name the voter"]).await;
     assert!(
         matches!(error, NetworkError::StorageOfObserver),
         "{error:?}"
     );
     assert!(
-        !kept.exists(),
+        !data_dir.exists(),
         "something was made for a node that did not start"
     );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_address_in_use_is_named_and_the_disk_stays_free() {
+async fn address_in_use_is_reported_and_the_data_directory_stays_unlocked() {
     let taken = UdpSocket::bind(free_addr()).unwrap();
     let addr = taken.local_addr().unwrap();
     let dir = tempfile::tempdir().unwrap();
@@ -336,7 +341,7 @@ async fn an_address_in_use_is_named_and_the_disk_stays_free() {
 }
 
 #[tokio::test]
-async fn a_ticket_that_is_empty_damaged_or_something_else() {
+async fn empty_corrupt_or_foreign_text_is_not_a_ticket() {
     let network = Network::new("tickets").await.unwrap();
     let good = network.ticket().to_string();
     assert!(good.parse::<Ticket>().is_ok());
@@ -353,9 +358,9 @@ async fn a_ticket_that_is_empty_damaged_or_something_else() {
         .unwrap();
     swapped.swap(at, at + 1);
     let swapped = String::from_utf8(swapped).unwrap();
-    for damaged in [half, &swapped, "once1", &format!("{good}a")] {
-        let error = parsed(damaged);
-        assert_eq!(error, TicketError::Damaged, "{damaged}");
+    for corrupt in [half, &swapped, "once1", &format!("{good}a")] {
+        let error = parsed(corrupt);
+        assert_eq!(error, TicketError::Damaged, "{corrupt}");
         assert!(error.to_string().contains("copy it again"), "{error}");
     }
     assert!(matches!(
@@ -366,7 +371,7 @@ async fn a_ticket_that_is_empty_damaged_or_something_else() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_ticket_made_with_another_secret_does_not_admit_and_status_says_why() {
+async fn ticket_for_another_secret_is_refused_and_the_status_reports_why() {
     let addr = free_addr();
     let start = async |secret: &str| {
         let builder = Network::builder("tickets")
@@ -382,7 +387,7 @@ async fn a_ticket_made_with_another_secret_does_not_admit_and_status_says_why() 
     let network = start(SECRET).await;
 
     let observer = finish("joining", Network::join(&stale)).await.unwrap();
-    trouble(&observer, "a", &["secret", "ticket"]).await;
+    expect_voter_error(&observer, "a", &["secret", "ticket"]).await;
     assert!(!observer.status().is_connected);
     assert_eq!(network.status().observers, 0);
     observer.shutdown().await;
@@ -396,7 +401,7 @@ async fn a_ticket_made_with_another_secret_does_not_admit_and_status_says_why() 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_value_that_is_too_large_is_handed_back_and_the_cell_lives_on() {
+async fn oversized_value_is_returned_and_the_cell_stays_usable() {
     let network = Network::new("large").await.unwrap();
     let observer = Network::join(network.ticket()).await.unwrap();
     let small = OnceConfig::new().value_bytes_max(100);
@@ -406,10 +411,10 @@ async fn a_value_that_is_too_large_is_handed_back_and_the_cell_lives_on() {
             let cell = Once::<String>::writer_with_config(node, format!("cell-{limit}"), config);
             let version = cell.version();
             let value = "x".repeat(limit);
-            let Err(Error::Encoding(back, error)) = cell.write(value.clone()).await else {
+            let Err(Error::Encoding(returned, error)) = cell.write(value.clone()).await else {
                 panic!("a value of more than {limit} bytes was taken");
             };
-            assert_eq!(back, value);
+            assert_eq!(returned, value);
             assert_eq!(error, EncodeError::TooLarge { bytes_max: limit });
             let text = error.to_string();
             assert!(text.contains(&limit.to_string()), "{text}");
@@ -417,7 +422,7 @@ async fn a_value_that_is_too_large_is_handed_back_and_the_cell_lives_on() {
             assert_eq!(cell.version(), version, "something was sent");
         }
     }
-    // What just fits is written and read elsewhere, whole.
+    // A value just below the limit reaches another node intact.
     let fits = "x".repeat(mib - 8);
     let cell = Once::<String>::writer(&observer, format!("cell-{mib}"));
     finish("the write", cell.write(fits.clone())).await.unwrap();
@@ -451,7 +456,9 @@ async fn join_reads_the_relay_from_the_environment() {
         assert!(Finished::run(&mut child).expect(0).contains("1 passed"));
         return;
     }
-    let cluster = Network::builder("test").voters(three()).secret(SECRET);
+    let cluster = Network::builder("test")
+        .voters(three_voters())
+        .secret(SECRET);
     let ticket = cluster.ticket().unwrap();
     let briefly = Network::join_briefly(&ticket, std::time::Duration::ZERO).await;
     for joined in [Network::join(&ticket).await, briefly] {

@@ -27,11 +27,11 @@ pub const NAMES: [&str; 5] = ["a", "b", "c", "d", "e"];
 pub const SECRET: &str = "the secret of every simulated cluster";
 pub const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A cut link is noticed after 1.5 s.
-pub const SILENCE: Duration = Duration::from_millis(1_500);
+/// The time after which both ends notice that their connection is cut.
+pub const IDLE_TIMEOUT: Duration = Duration::from_millis(1_500);
 
-/// What any single thing may take when nothing stands in its way, in simulated time.
-pub const PATIENCE: Duration = Duration::from_secs(30);
+/// The simulated time that any one step may take while no fault is in its way.
+pub const STEP_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub fn ms(ms: u64) -> Duration {
     Duration::from_millis(ms)
@@ -42,16 +42,16 @@ pub fn addr(n: usize) -> SocketAddr {
     SocketAddr::from(([127, 0, 0, 1], 7400 + n as u16))
 }
 
-/// The names and addresses of `count` voters.
+/// Returns the names and addresses of `count` voters.
 pub fn voter_list(count: usize) -> Vec<(&'static str, String)> {
     (0..count)
         .map(|n| (NAMES[n], addr(n).to_string()))
         .collect()
 }
 
-/// Voter `name` on `net`, to be finished by the test: the list of voters is missing.
+/// Returns a builder for an in-memory voter, to which the test adds the voter list.
 pub fn voter(net: &SimNet, name: &str) -> NetworkBuilder {
-    fail_on_panics_of_the_library();
+    exit_on_library_panic();
     Network::builder("test")
         .name(name)
         .secret(SECRET)
@@ -65,42 +65,42 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// `count` voters that are all linked and may vote.
+    /// Starts `count` voters, and waits until all are connected and may vote.
     pub async fn start(seed: u64, count: usize) -> Self {
-        fail_on_panics_of_the_library();
-        end_if_time_stands_still();
+        exit_on_library_panic();
+        exit_if_time_stalls();
         let net = SimNet::new(seed);
         let started = testing::Cluster::start_on(net.clone(), count);
-        let started = within("the voters are ready", PATIENCE, started).await;
+        let started = within("the voters are ready", STEP_TIMEOUT, started).await;
         let voters = started.expect("the voters start").voters().to_vec();
         let this = Self { net, voters };
-        this.all_linked().await;
+        this.all_connected().await;
         this
     }
 
-    /// An observer that joined by a ticket of voter `n`, may do everything, and is linked to all
-    /// voters.
+    /// Starts an observer with an admin ticket from voter `n`, and waits until it is connected to
+    /// all voters.
     pub async fn observer(&self, n: usize) -> Network {
         let ticket = self.voters[n].ticket_for(TicketScope::admin()).unwrap();
         let joined = Network::join_simulated(ticket, &self.net).await;
         let observer = joined.expect("a simulated observer joins");
-        eventually("the observer is linked to all voters", || {
+        eventually("the observer is connected to all voters", || {
             observer.status().voters.iter().all(|voter| voter.linked)
         })
         .await;
         observer
     }
 
-    /// All voters and a new observer, the last one.
-    pub async fn and_observer(&self) -> Vec<Network> {
+    /// Returns all voters, followed by a new observer.
+    pub async fn with_observer(&self) -> Vec<Network> {
         let mut nodes = self.voters.clone();
         nodes.push(self.observer(0).await);
         nodes
     }
 
-    /// All voters are linked with each other, and may vote.
-    pub async fn all_linked(&self) {
-        eventually("all voters are linked and may vote", || {
+    /// Waits until all voters are connected to each other and may vote.
+    pub async fn all_connected(&self) {
+        eventually("all voters are connected and may vote", || {
             self.voters.iter().all(|node| {
                 let status = node.status();
                 status.waiting_for.is_empty() && status.voters.iter().all(|voter| voter.linked)
@@ -109,26 +109,22 @@ impl Cluster {
         .await;
     }
 
-    /// Makes voter `leader` lead: another leader is cut off until the rest elects a new one.
-    pub async fn led_by(&self, leader: usize) {
+    /// Makes voter `leader` the Raft leader, by isolating each other leader until it is replaced.
+    pub async fn elect(&self, leader: usize) {
         let wanted = self.voters[leader].node_id();
         loop {
-            let leads = self.one_leader().await;
-            if leads == wanted {
+            let current = self.leader().await;
+            if current == wanted {
                 return;
             }
-            let leads = |node: &&Network| node.node_id() == leads;
-            let leads = self.voters.iter().find(leads).expect("a voter leads");
-            self.net.isolate(leads.local_addr());
-            let others = || {
-                self.voters
-                    .iter()
-                    .filter(|node| node.node_id() != leads.node_id())
-            };
+            let is_leader = |node: &&Network| node.node_id() == current;
+            let old = self.voters.iter().find(is_leader).expect("a voter leads");
+            self.net.isolate(old.local_addr());
+            let others = || self.voters.iter().filter(|node| node.node_id() != current);
             eventually("the others have another leader", || {
                 others().all(|node| {
                     let leader = node.status().leader;
-                    leader.is_some_and(|leader| leader != leads.node_id())
+                    leader.is_some_and(|leader| leader != current)
                 })
             })
             .await;
@@ -136,25 +132,25 @@ impl Cluster {
         }
     }
 
-    /// The leader, as soon as all voters name the same one.
-    pub async fn one_leader(&self) -> NodeId {
-        let named = || -> BTreeSet<_> {
+    /// Waits until all voters report the same Raft leader, and returns it.
+    pub async fn leader(&self) -> NodeId {
+        let leaders = || -> BTreeSet<_> {
             self.voters
                 .iter()
                 .map(|node| node.status().leader)
                 .collect()
         };
         eventually("all voters have one leader", || {
-            named().len() == 1 && !named().contains(&None)
+            leaders().len() == 1 && !leaders().contains(&None)
         })
         .await;
-        named().pop_first().flatten().expect("a leader")
+        leaders().pop_first().flatten().expect("a leader")
     }
 
-    /// Mends everything and waits until all voters have noticed.
+    /// Heals all partitions, and waits until the voters have reconnected.
     pub async fn heal(&self) {
         self.net.heal_all();
-        self.all_linked().await;
+        self.all_connected().await;
     }
 
     /// Cuts voters `a` and `b` from each other, both ways.
@@ -163,7 +159,7 @@ impl Cluster {
     }
 
     /// Cuts every node in `some` from every one in `others`.
-    pub fn cut_between(&self, some: &[&Network], others: &[&Network]) {
+    pub fn partition(&self, some: &[&Network], others: &[&Network]) {
         for one in some {
             for other in others {
                 self.net.cut(one.local_addr(), other.local_addr());
@@ -171,15 +167,15 @@ impl Cluster {
         }
     }
 
-    /// What voter `a` says of voter `b`.
-    pub fn seen(&self, a: usize, b: usize) -> VoterStatus {
-        seen(&self.voters[a], NAMES[b])
+    /// Returns the status of voter `b` as voter `a` reports it.
+    pub fn voter_status(&self, a: usize, b: usize) -> VoterStatus {
+        voter_status(&self.voters[a], NAMES[b])
     }
 
-    /// Voters `a` and `b` have both noticed that they are cut from each other.
-    pub async fn noticed(&self, a: usize, b: usize) {
+    /// Waits until voters `a` and `b` both report that they are disconnected.
+    pub async fn disconnected(&self, a: usize, b: usize) {
         eventually("both ends noticed the cut", || {
-            !self.seen(a, b).linked && !self.seen(b, a).linked
+            !self.voter_status(a, b).linked && !self.voter_status(b, a).linked
         })
         .await;
     }
@@ -191,14 +187,14 @@ impl Cluster {
     }
 }
 
-/// What `node` says of the voter called `name`.
-pub fn seen(node: &Network, name: &str) -> VoterStatus {
+/// Returns the status of voter `name` as `node` reports it.
+pub fn voter_status(node: &Network, name: &str) -> VoterStatus {
     let voters = node.status().voters;
     let voter = voters.into_iter().find(|voter| voter.name == name);
-    voter.expect("a voter of the voter_list")
+    voter.expect("a voter in the voter list")
 }
 
-/// A handle of the cell `id` on every node.
+/// Opens the cell `id` on every node.
 pub fn writers(nodes: &[Network], id: &str) -> Vec<OnceWriter<u32>> {
     nodes.iter().map(|node| Once::writer(node, id)).collect()
 }
@@ -215,20 +211,20 @@ pub async fn all_online<const W: bool>(cells: &[Once<u32, W>]) {
     for (n, cell) in cells.iter().enumerate() {
         within(
             &format!("handle {n} is online"),
-            PATIENCE,
+            STEP_TIMEOUT,
             cell.when().online(),
         )
         .await;
     }
 }
 
-/// Waits until the cell is decided on all of these, and returns the value, which is one.
-pub async fn agreed<const W: bool>(cells: &[Once<u32, W>]) -> u32 {
+/// Waits until all handles have the same decision, and returns its value.
+pub async fn agreed_value<const W: bool>(cells: &[Once<u32, W>]) -> u32 {
     let mut values = Vec::new();
     for (n, cell) in cells.iter().enumerate() {
         let what = format!("handle {n} learns the value");
         values.push(
-            within(&what, PATIENCE, cell.await_value())
+            within(&what, STEP_TIMEOUT, cell.await_value())
                 .await
                 .expect("a value"),
         );
@@ -251,11 +247,11 @@ pub async fn agreed<const W: bool>(cells: &[Once<u32, W>]) -> u32 {
     values[0]
 }
 
-/// Waits until `check` succeeds, for at most [`PATIENCE`] of simulated time.
+/// Waits until `check` succeeds, for at most [`STEP_TIMEOUT`] of simulated time.
 pub async fn eventually(what: &str, check: impl FnMut() -> bool) {
     let polling = Polling {
         interval: ms(5),
-        timeout: PATIENCE,
+        timeout: STEP_TIMEOUT,
     };
     polling.until_async(what, check).await;
 }
@@ -266,8 +262,8 @@ pub fn for_seeds<Fut>(seeds: impl IntoIterator<Item = u64>, test: impl Fn(u64) -
 where
     Fut: Future<Output = ()>,
 {
-    struct Named(u64);
-    impl Drop for Named {
+    struct SeedReporter(u64);
+    impl Drop for SeedReporter {
         fn drop(&mut self) {
             if std::thread::panicking() {
                 eprintln!("seed {} failed", self.0);
@@ -275,7 +271,7 @@ where
         }
     }
     for seed in seeds {
-        let _named = Named(seed);
+        let _reporter = SeedReporter(seed);
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .start_paused(true)
@@ -285,19 +281,19 @@ where
     }
 }
 
-/// A panic in a task of the library is nobody's result and would pass unseen, above all the one
-/// that says "agreement broken". It ends the test process instead.
-fn fail_on_panics_of_the_library() {
+/// Exits the test process if a task of the library panics. No test awaits those tasks, so even a
+/// violation of agreement would otherwise go unnoticed.
+fn exit_on_library_panic() {
     static HOOK: Hook = Hook::new();
     HOOK.call_once(|| {
-        let usual = std::panic::take_hook();
+        let default_hook = std::panic::take_hook();
         std::panic::set_hook(Box::new(move |panic: &PanicHookInfo<'_>| {
-            usual(panic);
-            let of_a_test = panic
+            default_hook(panic);
+            let is_in_test = panic
                 .location()
                 .is_some_and(|at| at.file().contains("tests/"));
-            if !of_a_test {
-                // Not by `eprintln!`, whose output is held back and would be lost with the process.
+            if !is_in_test {
+                // The output of `eprintln!` is captured, and would be lost with the process.
                 let test = test_name();
                 let _ = writeln!(std::io::stderr(), "the library panicked in {test}: {panic}");
                 std::process::exit(101);
@@ -306,27 +302,26 @@ fn fail_on_panics_of_the_library() {
     });
 }
 
-/// A task of the library that spins without ever waiting stops the simulated clock, so that no
-/// deadline comes. It ends the test process, instead of hanging it, when nothing else of this
-/// test was run for a minute.
-fn end_if_time_stands_still() {
-    let beats = Arc::new(AtomicU64::new(0));
-    let (watched, test): (Weak<AtomicU64>, _) = (Arc::downgrade(&beats), test_name());
+/// Exits the test process if simulated time has not advanced for a real minute. A busy loop in the
+/// library stops the paused clock, so that no timeout would end the test.
+fn exit_if_time_stalls() {
+    let ticks = Arc::new(AtomicU64::new(0));
+    let (watched, test): (Weak<AtomicU64>, _) = (Arc::downgrade(&ticks), test_name());
     tokio::spawn(async move {
         loop {
             tokio::time::sleep(Duration::from_secs(1)).await;
-            beats.fetch_add(1, Ordering::Relaxed);
+            ticks.fetch_add(1, Ordering::Relaxed);
         }
     });
     std::thread::spawn(move || {
-        let (mut last, mut still) = (0, 0);
-        while let Some(beats) = watched.upgrade() {
-            let now = beats.load(Ordering::Relaxed);
-            drop(beats);
-            still = if now == last { still + 1 } else { 0 };
+        let (mut last, mut stalled_secs) = (0, 0);
+        while let Some(ticks) = watched.upgrade() {
+            let now = ticks.load(Ordering::Relaxed);
+            drop(ticks);
+            stalled_secs = if now == last { stalled_secs + 1 } else { 0 };
             last = now;
-            if still == 60 {
-                let _ = writeln!(std::io::stderr(), "simulated time stands still in {test}");
+            if stalled_secs == 60 {
+                let _ = writeln!(std::io::stderr(), "simulated time has stalled in {test}");
                 std::process::exit(101);
             }
             std::thread::sleep(Duration::from_secs(1));

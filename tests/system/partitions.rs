@@ -282,7 +282,7 @@ fn two_voters_that_only_see_the_third_still_write() {
         }
         for n in 0..3 {
             for at in 0..4 {
-                let ignored = lab.nodes[at].answered(&["write", &old(n), "after"]);
+                let ignored = lab.nodes[at].call_until_confirmed(&["write", &old(n), "after"]);
                 assert_eq!(ignored[0], "ok", "{} at node {at}: {ignored:?}", old(n));
             }
             lab.all_read(&old(n), "before");

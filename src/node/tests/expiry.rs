@@ -1,4 +1,4 @@
-//! Tests of expiring maps that need wrong clocks, raw requests or a look at the log.
+//! Tests of expiring maps that need clock skew, raw requests or access to the log.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};

@@ -1,4 +1,4 @@
-//! A node that cannot tell does not give a permanent answer.
+//! A node does not report a permanent refusal while the cause may be temporary.
 
 use std::time::Duration;
 

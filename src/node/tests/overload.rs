@@ -50,7 +50,7 @@ async fn call(node: &Network, kind: &str, number: usize) -> bool {
 }
 
 #[tokio::test(start_paused = true)]
-async fn calls_past_the_bound_fail_quickly_and_the_status_says_why() {
+async fn calls_past_the_bound_fail_quickly_and_the_status_reports_why() {
     let voters = TunedCluster::voters("abc").await;
     voters.set_delay(Duration::from_millis(20));
     let node = voters.node('a');

@@ -148,7 +148,7 @@ async fn slow_write_of_an_observer_is_sent_once() {
 
 /// The ping is sent 150 ms after the write and fails 250 ms later.
 #[tokio::test(start_paused = true)]
-async fn observer_hedges_a_write_to_a_silent_leader_after_one_ping() {
+async fn observer_hedges_a_write_to_an_unresponsive_leader_after_one_ping() {
     let net = SimNet::new(1);
     let (nodes, observer) = voters_and_observer(&net).await;
     let is_leader = |node: &&Network| node.status().leader == Some(node.node_id());

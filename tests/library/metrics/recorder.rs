@@ -8,7 +8,7 @@ use metrics::{
     Recorder, SharedString, Unit,
 };
 
-/// One series. Gauges change by steps, and histograms keep each value.
+/// One time series. A gauge records its changes, and a histogram each sample.
 #[derive(Default)]
 pub struct Series(Mutex<Vec<f64>>);
 
@@ -32,7 +32,7 @@ impl CounterFn for Series {
     }
 
     fn absolute(&self, value: u64) {
-        panic!("set to {value}: nobody else counts");
+        panic!("set to {value}: a counter must only be incremented");
     }
 }
 
@@ -56,19 +56,19 @@ impl HistogramFn for Series {
     }
 }
 
-/// By name and labels, as `name{node="a",..}`.
+/// Time series by name and labels, as `name{node="a",...}`.
 #[derive(Default)]
-pub struct Kept {
+pub struct MemoryRecorder {
     series: Mutex<BTreeMap<String, Arc<Series>>>,
     described: Mutex<BTreeSet<String>>,
     registered: Mutex<BTreeSet<String>>,
 }
 
-impl Kept {
+impl MemoryRecorder {
     fn add(&self, key: &Key) -> Arc<Series> {
         self.registered.lock().unwrap().insert(key.name().into());
         let mut series = self.series.lock().unwrap();
-        series.entry(named(key)).or_default().clone()
+        series.entry(series_name(key)).or_default().clone()
     }
 
     fn describe(&self, name: &KeyName, unit: Option<Unit>, text: &SharedString) {
@@ -77,8 +77,8 @@ impl Kept {
         self.described.lock().unwrap().insert(name.as_str().into());
     }
 
-    /// Of a node of the network `test`.
-    pub fn of(&self, name: &str, node: &str, label: Option<(&str, &str)>) -> Arc<Series> {
+    /// Returns a time series of a node in the cluster `test`.
+    pub fn series(&self, name: &str, node: &str, label: Option<(&str, &str)>) -> Arc<Series> {
         let mut labels = vec![("network", "test"), ("node", node)];
         labels.extend(label);
         let labels = labels.into_iter();
@@ -87,9 +87,9 @@ impl Kept {
             .collect();
         let key = Key::from_parts(name.to_owned(), labels);
         let series = self.series.lock().unwrap();
-        let found = series.get(&named(&key));
+        let found = series.get(&series_name(&key));
         found
-            .unwrap_or_else(|| panic!("no {}", named(&key)))
+            .unwrap_or_else(|| panic!("no {}", series_name(&key)))
             .clone()
     }
 
@@ -97,8 +97,8 @@ impl Kept {
         self.series.lock().unwrap().clone()
     }
 
-    /// What has a description and no value, or a value and no description.
-    pub fn halves(&self) -> Vec<String> {
+    /// Returns the metrics that are described but not registered, or the reverse.
+    pub fn unmatched(&self) -> Vec<String> {
         let described = self.described.lock().unwrap();
         let registered = self.registered.lock().unwrap();
         described
@@ -108,14 +108,14 @@ impl Kept {
     }
 }
 
-fn named(key: &Key) -> String {
+fn series_name(key: &Key) -> String {
     let labels = key.labels().map(|l| format!("{}={:?}", l.key(), l.value()));
     let labels: BTreeSet<_> = labels.collect();
     let labels: Vec<_> = labels.into_iter().collect();
     format!("{}{{{}}}", key.name(), labels.join(","))
 }
 
-impl Recorder for Kept {
+impl Recorder for MemoryRecorder {
     fn describe_counter(&self, name: KeyName, unit: Option<Unit>, text: SharedString) {
         self.describe(&name, unit, &text);
     }

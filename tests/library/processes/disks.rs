@@ -1,5 +1,5 @@
-//! Data directories: in use, unwritable, of another, lost, put back from a copy, made from a backup,
-//! and used again.
+//! Data directories that are locked, unwritable, another voter's, lost, rolled back, restored from
+//! a backup or reused.
 
 use std::path::Path;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use crate::support::ports::free_addr;
 use crate::support::process::{Cluster, Node, SECRET, Spec};
 use crate::support::wait::{finish, until, until_async};
 
-/// The only voter of a network, on this disk.
+/// Returns a builder for the only voter of a cluster, with this data directory.
 fn solo(addr: &str, dir: &Path) -> NetworkBuilder {
     Network::builder("solo")
         .voters([("a", addr)])
@@ -27,7 +27,7 @@ async fn refused(builder: NetworkBuilder) -> NetworkError {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_directory_that_another_process_uses_is_refused_until_that_is_gone() {
+async fn directory_in_use_by_another_process_is_refused_until_it_exits() {
     let dir = tempfile::tempdir().unwrap();
     let other = Node::spawn(&Spec {
         network: "solo".into(),
@@ -37,20 +37,26 @@ async fn a_directory_that_another_process_uses_is_refused_until_that_is_gone() {
         ..Spec::default()
     });
     other.ready();
-    assert_eq!(other.answered(&["write", "cell", "theirs"])[0], "ok");
+    assert_eq!(
+        other.call_until_confirmed(&["write", "cell", "theirs"])[0],
+        "ok"
+    );
 
     let error = refused(solo("127.0.0.1:0", dir.path())).await;
     let text = error.to_string();
     assert!(
-        matches!(&error, NetworkError::DataDirInUse { dir: named } if named == dir.path()),
+        matches!(&error, NetworkError::DataDirInUse { dir: reported } if reported == dir.path()),
         "{error:?}"
     );
     assert!(text.contains(dir.path().to_str().unwrap()), "{text}");
     assert!(text.contains("in use"), "{text}");
-    // It was only looked at.
-    assert_eq!(other.answered(&["write", "other", "theirs"])[0], "ok");
+    // The refused start has not disturbed the other process.
+    assert_eq!(
+        other.call_until_confirmed(&["write", "other", "theirs"])[0],
+        "ok"
+    );
 
-    // A lock dies with its process, whatever that had no time for.
+    // The lock is released even if its process is killed.
     other.kill();
     let network = solo("127.0.0.1:0", dir.path()).start().await.unwrap();
     for cell in ["cell", "other"] {
@@ -61,7 +67,8 @@ async fn a_directory_that_another_process_uses_is_refused_until_that_is_gone() {
     network.shutdown().await;
 }
 
-/// A restore that was killed leaves this. The only voter would begin an empty network.
+/// A killed restore leaves such a directory, from which a sole voter would bootstrap an empty
+/// cluster.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn data_without_an_identity_is_refused() {
     let dir = tempfile::tempdir().unwrap();
@@ -75,7 +82,7 @@ async fn data_without_an_identity_is_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_directory_that_another_node_of_this_process_uses_is_refused() {
+async fn directory_that_another_node_of_this_process_uses_is_refused() {
     let dir = tempfile::tempdir().unwrap();
     let first = solo("127.0.0.1:0", dir.path()).start().await.unwrap();
     let cell = Once::<u64>::writer(&first, "cell");
@@ -96,11 +103,11 @@ async fn a_directory_that_another_node_of_this_process_uses_is_refused() {
 }
 
 #[tokio::test]
-async fn a_directory_that_cannot_be_written_is_refused_by_its_name() {
+async fn unwritable_directory_is_refused_and_named() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("a-file");
-    std::fs::write(&file, "not a folder").unwrap();
-    // These stop root, too.
+    std::fs::write(&file, "not a directory").unwrap();
+    // These paths are unwritable even for root.
     for bad in [file.join("below"), file.clone(), "/proc/raft-once".into()] {
         let error = refused(solo("127.0.0.1:0", &bad)).await;
         assert!(
@@ -111,11 +118,11 @@ async fn a_directory_that_cannot_be_written_is_refused_by_its_name() {
         assert!(text.contains(bad.to_str().unwrap()), "{text}");
         assert!(text.contains("check who owns it"), "{text}");
     }
-    assert_eq!(std::fs::read_to_string(&file).unwrap(), "not a folder");
+    assert_eq!(std::fs::read_to_string(&file).unwrap(), "not a directory");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_directory_of_another_voter_or_network_is_refused_and_left_as_it_was() {
+async fn directory_of_another_voter_or_cluster_is_refused_and_unchanged() {
     let dir = tempfile::tempdir().unwrap();
     let network = solo("127.0.0.1:0", dir.path()).start().await.unwrap();
     Once::<u64>::writer(&network, "cell")
@@ -156,9 +163,9 @@ async fn a_directory_of_another_voter_or_network_is_refused_and_left_as_it_was()
     network.shutdown().await;
 }
 
-/// Who the voters are is in the log.
+/// The membership is stored in the log.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_list_of_a_later_start_does_not_change_the_network() {
+async fn voter_list_at_a_restart_does_not_change_the_membership() {
     let dir = tempfile::tempdir().unwrap();
     let network = solo("127.0.0.1:0", dir.path()).start().await.unwrap();
     let cell = Once::<u64>::writer(&network, "cell");
@@ -171,7 +178,7 @@ async fn the_list_of_a_later_start_does_not_change_the_network() {
         ("c", free_addr()),
     ]);
     let network = longer.start().await.unwrap();
-    // It needs nobody else for that.
+    // The voter is still a quorum by itself.
     let other = Once::<u64>::writer(&network, "other");
     finish("a write", other.write(1)).await.unwrap();
     let cell = Once::<u64>::reader(&network, "cell");
@@ -179,24 +186,27 @@ async fn the_list_of_a_later_start_does_not_change_the_network() {
     network.shutdown().await;
 }
 
-/// Waits until `node` does not count on a voter, and gives this reason for it.
-fn told(node: &Node, voter: &str, reason: &str) {
-    let mut trouble = String::new();
-    until(format!("{} says of {voter}: {reason:?}", node.name), || {
-        let (linked, text) = node.status().voters[voter].clone();
-        trouble = text;
-        !linked && trouble.contains(reason)
-    });
+/// Waits until `node` reports `voter` as disconnected for this reason, and expects a remedy.
+fn expect_refusal(node: &Node, voter: &str, reason: &str) {
+    let mut error = String::new();
+    until(
+        format!("{} reports for {voter}: {reason:?}", node.name),
+        || {
+            let (is_connected, text) = node.status().voters[voter].clone();
+            error = text;
+            !is_connected && error.contains(reason)
+        },
+    );
     let remedy = ["once members replace", "empty its data directory"];
     assert!(
-        remedy.iter().any(|words| trouble.contains(words)),
-        "{} says of {voter} what is wrong, and not what to do: {trouble}",
+        remedy.iter().any(|phrase| error.contains(phrase)),
+        "{} reports no remedy for {voter}: {error}",
         node.name
     );
 }
 
-/// It neither votes nor says anything that the others have not decided.
-fn takes_no_part(node: &Node) {
+/// Asserts that the node can neither write nor read linearizably.
+fn assert_excluded(node: &Node) {
     let status = node.status();
     assert!(!status.is_connected, "{status:?}");
     assert_eq!(
@@ -220,7 +230,7 @@ fn copy_dir(from: &Path, to: &Path) {
 }
 
 #[test]
-fn a_voter_with_an_empty_disk_takes_no_part_until_its_data_is_back() {
+fn voter_with_an_empty_disk_is_excluded_until_its_data_is_back() {
     let mut cluster = Cluster::new("wiped");
     cluster.spec.write_timeout_ms = Some(2_000);
     cluster.start_all([0, 1, 2]);
@@ -235,7 +245,7 @@ fn a_voter_with_an_empty_disk_takes_no_part_until_its_data_is_back() {
     cluster.start(2);
 
     let mut waiting_for = String::new();
-    until("c says what it waits for", || {
+    until("c reports what it waits for", || {
         waiting_for = cluster.node(2).status().waiting_for;
         waiting_for.contains("was bootstrapped with a, b, and")
     });
@@ -243,15 +253,15 @@ fn a_voter_with_an_empty_disk_takes_no_part_until_its_data_is_back() {
         waiting_for.contains("restore its original disk or run `once members replace c`"),
         "{waiting_for}"
     );
-    takes_no_part(cluster.node(2));
+    assert_excluded(cluster.node(2));
 
-    // The others go on, and know it after a restart, too.
+    // The others continue, and still refuse it after a restart.
     assert_eq!(cluster.node(1).claim("next", "on")[0], "won");
     cluster.end(0);
     cluster.start(0);
     cluster.node(0).linked_to(&["b"]);
     for at in [0, 1] {
-        told(cluster.node(at), "c", "its data directory is empty");
+        expect_refusal(cluster.node(at), "c", "its data directory is empty");
         assert_eq!(cluster.node(at).linear("cell"), ["some", "kept"]);
         assert_eq!(cluster.node(at).linear("next"), ["some", "on"]);
     }
@@ -260,14 +270,14 @@ fn a_voter_with_an_empty_disk_takes_no_part_until_its_data_is_back() {
     std::fs::remove_dir_all(&dir).unwrap();
     std::fs::rename(&aside, &dir).unwrap();
     cluster.start_all([2, 0, 1]);
-    // It votes: without it there would be no majority.
+    // With `a` killed, a quorum needs its vote.
     cluster.kill(0);
     assert_eq!(cluster.node(2).claim("last", "with c")[0], "won");
     assert_eq!(cluster.node(2).linear("next"), ["some", "on"]);
 }
 
 #[test]
-fn a_disk_that_was_put_back_from_a_copy_is_refused_and_the_others_go_on() {
+fn stale_copy_of_a_disk_is_refused_and_the_others_continue() {
     let mut cluster = Cluster::new("restored");
     cluster.spec.write_timeout_ms = Some(2_000);
     cluster.start_all([0, 1, 2]);
@@ -285,7 +295,7 @@ fn a_disk_that_was_put_back_from_a_copy_is_refused_and_the_others_go_on() {
     for cell in ["one", "two", "three"] {
         assert_eq!(cluster.node(2).claim(cell, "later")[0], "won");
     }
-    // Each of the others learns how far this disk is, at the latest when they link.
+    // The others learn this disk's position at the latest when they connect.
     cluster.kill(2);
     cluster.start_all([2, 0, 1]);
     cluster.kill(2);
@@ -294,23 +304,23 @@ fn a_disk_that_was_put_back_from_a_copy_is_refused_and_the_others_go_on() {
     cluster.start(2);
 
     let reason = "is an old copy";
-    told(cluster.node(2), "a", reason);
-    told(cluster.node(2), "b", reason);
-    takes_no_part(cluster.node(2));
-    // The others go on, and remember over a restart.
+    expect_refusal(cluster.node(2), "a", reason);
+    expect_refusal(cluster.node(2), "b", reason);
+    assert_excluded(cluster.node(2));
+    // The others continue, and still refuse it after a restart.
     assert_eq!(cluster.node(1).claim("next", "on")[0], "won");
     cluster.end(0);
     cluster.start(0);
     cluster.node(0).linked_to(&["b"]);
     for at in [0, 1] {
-        told(cluster.node(at), "c", reason);
+        expect_refusal(cluster.node(at), "c", reason);
         assert_eq!(cluster.node(at).linear("three"), ["some", "later"]);
         assert_eq!(cluster.node(at).linear("next"), ["some", "on"]);
     }
 }
 
 #[test]
-fn a_second_process_with_a_copy_of_the_data_is_refused_and_the_first_goes_on() {
+fn cloned_voter_is_refused_and_the_original_continues() {
     let mut cluster = Cluster::new("cloned");
     cluster.spec.write_timeout_ms = Some(2_000);
     cluster.start_all([0, 1, 2]);
@@ -326,19 +336,19 @@ fn a_second_process_with_a_copy_of_the_data_is_refused_and_the_first_goes_on() {
         ..cluster.spec.clone()
     });
     clone.ready();
-    // Whether a peer notices first that the first process lives, or that its disk knows more.
-    told(&clone, "a", "copy");
-    told(&clone, "b", "copy");
-    takes_no_part(&clone);
+    // A peer may first notice either that the original still runs or that its disk is ahead.
+    expect_refusal(&clone, "a", "copy");
+    expect_refusal(&clone, "b", "copy");
+    assert_excluded(&clone);
 
     cluster.node(2).linked_to(&["a", "b"]);
     cluster.kill(0);
     assert_eq!(cluster.node(2).claim("next", "with c")[0], "won");
-    takes_no_part(&clone);
+    assert_excluded(&clone);
 }
 
 #[test]
-fn after_an_orderly_shutdown_of_all_every_value_is_there() {
+fn values_survive_a_graceful_shutdown_of_all_voters() {
     let mut cluster = Cluster::new("orderly");
     cluster.start_all([0, 1, 2]);
     let mut versions = Vec::new();
@@ -361,7 +371,7 @@ fn after_an_orderly_shutdown_of_all_every_value_is_there() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn shutdown_and_start_in_the_same_place_at_once_twenty_times_in_a_row() {
+async fn voter_restarts_immediately_on_the_same_port_and_disk_twenty_times() {
     let mut cluster = Cluster::new("again");
     let dir = cluster.data_dir(2);
     cluster.spawn(0);
@@ -378,7 +388,7 @@ async fn shutdown_and_start_in_the_same_place_at_once_twenty_times_in_a_row() {
     for round in 0..20_u64 {
         let network = finish("the start", builder.clone().start()).await;
         let network = network.unwrap_or_else(|error| panic!("round {round}: {error}"));
-        until_async(format!("c is in touch in round {round}"), || {
+        until_async(format!("c is connected in round {round}"), || {
             network.status().is_connected
         })
         .await;
@@ -396,7 +406,7 @@ async fn shutdown_and_start_in_the_same_place_at_once_twenty_times_in_a_row() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_backup_becomes_a_new_network_with_the_same_values() {
+async fn backup_restores_to_a_new_cluster_with_the_same_values() {
     let dir = tempfile::tempdir().unwrap();
     let [data, restored] = ["data", "restored"].map(|name| dir.path().join(name));
     let network = solo("127.0.0.1:0", &data).start().await.unwrap();
@@ -414,7 +424,7 @@ async fn a_backup_becomes_a_new_network_with_the_same_values() {
     assert_eq!((&*saved.network, saved.decided), ("solo", 1));
     write("after").await;
     network.shutdown().await;
-    // Of a voter that does not run, it has all.
+    // The backup of a stopped voter has every write.
     let stopped = tempfile::tempfile().unwrap();
     let all = backup::save_stopped(&data, &stopped).await.unwrap();
     assert_eq!(all.decided, 2);
@@ -426,7 +436,7 @@ async fn a_backup_becomes_a_new_network_with_the_same_values() {
     let network = solo("127.0.0.1:0", &restored).start().await.unwrap();
     let read = async |cell: &str| {
         let cell = Once::<String>::reader(&network, cell);
-        finish("an answer", cell.read_linearizable()).await.unwrap()
+        finish("a read", cell.read_linearizable()).await.unwrap()
     };
     assert_eq!(read("before").await.as_deref(), Some("a value"));
     assert_eq!(read("after").await, None);

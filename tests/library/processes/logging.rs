@@ -1,4 +1,4 @@
-//! What is logged: only leader changes while all is well; at `debug`, the way of every proposal.
+//! A healthy cluster logs only leader changes. At `debug`, every proposal can be traced.
 
 use std::io::Write;
 use std::sync::{Arc, Mutex};
@@ -8,24 +8,27 @@ use crate::support::process::{Cluster, Node, SECRET};
 use crate::support::wait::until;
 use raft_once::{Network, Once};
 
-fn well(name: &str, log: &str) {
-    // On a slow machine the voters may not find each other within a second, and say so.
-    let waits = "not serving yet: every voter must be reachable to bootstrap";
-    let expected = [waits, "slow fsync", "new Raft leader"];
+fn assert_quiet(name: &str, log: &str) {
+    // On a slow machine, the voters may need more than a second to connect, which they log.
+    let bootstrap_wait = "not serving yet: every voter must be reachable to bootstrap";
+    let expected = [bootstrap_wait, "slow fsync", "new Raft leader"];
     let is_expected = |line: &&str| expected.iter().any(|text| line.contains(text));
-    let said: Vec<_> = log.lines().filter(|line| !is_expected(line)).collect();
-    // Also that of dependencies: an operator reads one log.
-    assert!(said.is_empty(), "{name} logs while all is well:\n{log}");
+    let unexpected: Vec<_> = log.lines().filter(|line| !is_expected(line)).collect();
+    // This includes the output of dependencies, because an operator reads one log.
+    assert!(
+        unexpected.is_empty(),
+        "{name} logs although it is healthy:\n{log}"
+    );
 }
 
 #[test]
-fn at_info_nothing_is_logged_while_all_is_well() {
+fn healthy_cluster_logs_nothing_at_info() {
     let mut cluster = Cluster::new("quiet");
     cluster.spec.log = Some("info".into());
     cluster.spec.write_timeout_ms = Some(30_000);
     cluster.start_all([0, 1, 2]);
     let observer = cluster.observer();
-    let everybody = |cluster: &Cluster, observer: &Node, round: usize| {
+    let use_all_nodes = |cluster: &Cluster, observer: &Node, round: usize| {
         for (at, node) in cluster.up().chain([observer]).enumerate() {
             let cell = format!("cell-{round}-{at}");
             assert_eq!(node.call(&["claim", &cell, "value"])[0], "won");
@@ -39,31 +42,33 @@ fn at_info_nothing_is_logged_while_all_is_well() {
             }
         }
     };
-    everybody(&cluster, &observer, 0);
-    // An orderly restart of one, and all go on.
+    use_all_nodes(&cluster, &observer, 0);
+    // A graceful restart of one voter logs no warning either.
     let log = cluster.end(1);
-    well("a voter that was shut down", &log);
+    assert_quiet("a voter that was shut down", &log);
     cluster.start_all([0, 1, 2]);
     observer.linked_to(&["a", "b", "c"]);
-    everybody(&cluster, &observer, 1);
+    use_all_nodes(&cluster, &observer, 1);
 
-    well("the observer", &observer.end());
+    assert_quiet("the observer", &observer.end());
     for (at, name) in ["a", "b", "c"].into_iter().enumerate() {
-        well(name, &cluster.end(at));
+        assert_quiet(name, &cluster.end(at));
     }
 }
 
-/// Its files stay open, so all else looks well until it writes a new one.
+/// Its files stay open, so the voter seems healthy until it creates a new one.
 #[test]
-fn voter_whose_data_directory_was_deleted_says_so() {
+fn voter_logs_that_its_data_directory_was_deleted() {
     let mut cluster = Cluster::new("deleted");
     cluster.start_all([0, 1, 2]);
     std::fs::remove_dir_all(cluster.data_dir(0)).unwrap();
-    let said = "the data directory was deleted or moved";
-    until("the voter says so", || cluster.node(0).log().contains(said));
+    let expected = "the data directory was deleted or moved";
+    until("the voter logs the error", || {
+        cluster.node(0).log().contains(expected)
+    });
 }
 
-/// What a program logs that ends, or drops its network, without a shutdown.
+/// Returns the log of a program that exits, or drops its `Network`, without a shutdown.
 fn logged_when_dropped(before_the_runtime: bool) -> String {
     #[derive(Clone, Default)]
     struct Log(Arc<Mutex<Vec<u8>>>);
@@ -110,23 +115,23 @@ fn logged_when_dropped(before_the_runtime: bool) -> String {
 }
 
 #[test]
-fn a_network_that_is_dropped_logs_nothing() {
+fn network_that_is_dropped_logs_nothing() {
     for before_the_runtime in [true, false] {
-        well(
+        assert_quiet(
             "a dropped network",
             &logged_when_dropped(before_the_runtime),
         );
     }
 }
 
-/// The value of a field of an event.
+/// Returns the value of a field in a log line.
 fn field<'a>(line: &'a str, name: &str) -> Option<&'a str> {
     let at = line.find(&format!("{name}="))? + name.len() + 1;
     line[at..].split_whitespace().next()
 }
 
 #[test]
-fn at_debug_a_proposal_can_be_followed_through_all_nodes() {
+fn proposal_can_be_traced_through_all_nodes_at_debug() {
     let mut cluster = Cluster::new("followed");
     cluster.spec.log = Some("raft_once=debug".into());
     cluster.spec.write_timeout_ms = Some(30_000);
@@ -147,7 +152,7 @@ fn at_debug_a_proposal_can_be_followed_through_all_nodes() {
     let client = observer.log();
     let proposed = of_group(&client, "proposed");
     assert_eq!(proposed.len(), 1, "{proposed:?} in:\n{client}");
-    // It names the proposal; the same name is in what every later node says of it.
+    // The line has the proposal's ID, which every other node logs too.
     let ids: Vec<&str> = proposed[0]
         .split(|c: char| !c.is_ascii_alphanumeric())
         .filter(|word| word.len() >= 8 && word.bytes().all(|b| b.is_ascii_hexdigit()))
@@ -157,11 +162,14 @@ fn at_debug_a_proposal_can_be_followed_through_all_nodes() {
     let same = |line: &String| ids.iter().any(|id| line.contains(id));
 
     let voters: Vec<String> = cluster.up().map(Node::log).collect();
-    let asked: Vec<String> = voters
+    let requested: Vec<String> = voters
         .iter()
         .flat_map(|log| of_group(log, "asked to commit"))
         .collect();
-    assert!(asked.iter().any(same), "{ids:?} is not in: {asked:?}");
+    assert!(
+        requested.iter().any(same),
+        "{ids:?} is not in: {requested:?}"
+    );
     let committed = of_group(&client, "committed");
     assert!(
         committed.iter().any(same),
@@ -173,7 +181,7 @@ fn at_debug_a_proposal_can_be_followed_through_all_nodes() {
     for (at, name) in ["a", "b", "c"].into_iter().enumerate() {
         let mut applied = Vec::new();
         until(
-            format!("{name} says that it applied version {version}"),
+            format!("{name} logs that it applied version {version}"),
             || {
                 applied = of_group(&cluster.node(at).log(), "applied");
                 applied

@@ -1,4 +1,4 @@
-//! Voters whose disks are lost get new ones, while others write.
+//! Voters that lose their disks are replaced under write load.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
@@ -6,25 +6,28 @@ use std::time::Instant;
 use crate::support::process::{Cluster, Node};
 use crate::support::wait::until;
 
-/// Cells that are there before the first disk is lost.
+/// The number of cells that exist before the first disk is lost.
 const CELLS: usize = 1_000;
 
 /// How many disks are lost: `RAFT_ONCE_WIPES`, or this.
 const WIPES: usize = 6;
 
-/// Writes new cells until it is told to stop. Returns how many were acknowledged.
-fn write_on(observer: &Node, stop: &AtomicBool) -> usize {
+/// Writes new cells until `stop` is set, and returns how many were acknowledged.
+fn write_until_stopped(observer: &Node, stop: &AtomicBool) -> usize {
     let mut written = 0;
     while !stop.load(Ordering::Relaxed) {
         let cell = format!("load-{written}");
-        assert_eq!(observer.answered(&["write", &cell, &cell])[0], "ok");
+        assert_eq!(
+            observer.call_until_confirmed(&["write", &cell, &cell])[0],
+            "ok"
+        );
         written += 1;
     }
     written
 }
 
 #[test]
-fn disks_are_lost_one_after_the_other_and_no_write_is() {
+fn replacing_each_disk_in_turn_loses_no_write() {
     let wipes = std::env::var("RAFT_ONCE_WIPES").ok();
     let wipes = wipes.map_or(WIPES, |wipes| wipes.parse().expect("a number"));
     let mut cluster = Cluster::new("wiped");
@@ -37,7 +40,7 @@ fn disks_are_lost_one_after_the_other_and_no_write_is() {
     }
     let stop = AtomicBool::new(false);
     let (written, slowest) = std::thread::scope(|scope| {
-        let load = scope.spawn(|| write_on(&observer, &stop));
+        let load = scope.spawn(|| write_until_stopped(&observer, &stop));
         let mut slowest = 0;
         for wipe in 0..wipes {
             let (at, name) = (wipe % 3, ["a", "b", "c"][wipe % 3]);
@@ -48,13 +51,13 @@ fn disks_are_lost_one_after_the_other_and_no_write_is() {
                 let waiting_for = cluster.node(at).status().waiting_for;
                 waiting_for.contains("once members replace")
             });
-            let began = Instant::now();
+            let started_at = Instant::now();
             let replaced = cluster.node((at + 1) % 3).call(&["replace", name]);
             assert_eq!(replaced, ["ok", "3"], "wipe {wipe}");
             until(format!("{name} votes"), || {
                 cluster.node(at).status().is_connected
             });
-            slowest = slowest.max(began.elapsed().as_millis());
+            slowest = slowest.max(started_at.elapsed().as_millis());
         }
         stop.store(true, Ordering::Relaxed);
         (load.join().unwrap(), slowest)
@@ -71,8 +74,8 @@ fn disks_are_lost_one_after_the_other_and_no_write_is() {
             assert_eq!(value, ["some", cell]);
         }
         let load: Vec<_> = (0..written).map(|cell| format!("load-{cell}")).collect();
-        for some in load.chunks(CELLS) {
-            for (cell, value) in some.iter().zip(reads(some)) {
+        for chunk in load.chunks(CELLS) {
+            for (cell, value) in chunk.iter().zip(reads(chunk)) {
                 assert_eq!(value, ["some", cell]);
             }
         }

@@ -1,4 +1,4 @@
-//! Voters that have met many nodes bind their sockets anew, and nobody loses anything.
+//! Voters rebind their sockets after many connections, without disturbing any client.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -9,8 +9,8 @@ use crate::support::wait::{finish, until_async};
 use raft_once::lease::Leases;
 use raft_once::{Network, Once};
 
-/// After so many accepted connections a voter binds anew. Voters and the observers that stay need a
-/// few of them.
+/// A voter rebinds after this many accepted connections. The voters and the long-lived observers
+/// use a few of them.
 const ACCEPTED_MAX: usize = 15;
 
 async fn voters() -> Vec<Network> {
@@ -34,33 +34,33 @@ async fn join(node: &Network) -> Network {
         .unwrap()
 }
 
-/// Writes one cell after the other until it is told to stop. No write may fail.
-async fn keep_writing(node: Network, ends: Arc<AtomicBool>, written: Arc<AtomicU64>) {
-    while !ends.load(Ordering::Relaxed) {
+/// Writes new cells until `stop` is set. No write may fail.
+async fn keep_writing(node: Network, stop: Arc<AtomicBool>, written: Arc<AtomicU64>) {
+    while !stop.load(Ordering::Relaxed) {
         let n = written.load(Ordering::Relaxed);
         let cell = Once::<u64>::writer(&node, format!("{} {n}", node.node_id()));
-        cell.write(n).await.expect("a majority is up");
+        cell.write(n).await.expect("a quorum is up");
         written.fetch_add(1, Ordering::Relaxed);
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn writes_leases_and_waiting_programs_go_on_while_all_voters_bind_anew() {
+async fn writes_leases_and_waiters_survive_a_rebind_of_all_voters() {
     let nodes = voters().await;
     for node in &nodes {
-        finish("a majority", node.ready()).await;
-        let are_linked = || node.status().voters.iter().all(|voter| voter.linked);
-        until_async("the voters are linked", are_linked).await;
+        finish("a quorum", node.ready()).await;
+        let is_connected = || node.status().voters.iter().all(|voter| voter.linked);
+        until_async("the voters are connected", is_connected).await;
     }
     let (holder, waiter) = (join(&nodes[0]).await, join(&nodes[1]).await);
     let lease = Leases::new(&holder, "tests").acquire("held").await.unwrap();
     let awaited = Once::<u64>::reader(&waiter, "awaited");
     let waiting = tokio::spawn(async move { awaited.wait().await.copied() });
 
-    let (ends, written) = (Arc::<AtomicBool>::default(), Arc::<AtomicU64>::default());
+    let (stop, written) = (Arc::<AtomicBool>::default(), Arc::<AtomicU64>::default());
     let writers = [nodes[0].clone(), nodes[2].clone(), holder.clone()];
     let writing =
-        writers.map(|node| tokio::spawn(keep_writing(node, ends.clone(), written.clone())));
+        writers.map(|node| tokio::spawn(keep_writing(node, stop.clone(), written.clone())));
 
     let lost = || {
         nodes
@@ -68,32 +68,32 @@ async fn writes_leases_and_waiting_programs_go_on_while_all_voters_bind_anew() {
             .map(|node| node.status().metrics.voter_links_lost)
     };
     let first: Vec<_> = lost().collect();
-    // A voter loses two links when it binds anew, and one for each other voter that does.
-    let have_all = || lost().zip(&first).all(|(lost, first)| lost >= first + 4);
-    while !have_all() {
-        let newcomer = join(&nodes[0]).await;
-        let cell = Once::<u64>::writer(&newcomer, "of a newcomer");
+    // A voter loses two connections when it rebinds, and one for each other voter that does.
+    let have_all_rebound = || lost().zip(&first).all(|(lost, first)| lost >= first + 4);
+    while !have_all_rebound() {
+        let observer = join(&nodes[0]).await;
+        let cell = Once::<u64>::writer(&observer, "of a newcomer");
         finish("its write", cell.write(1)).await.unwrap();
-        until_async("it is linked to all", || {
-            newcomer.status().voters.iter().all(|voter| voter.linked)
+        until_async("it is connected to all", || {
+            observer.status().voters.iter().all(|voter| voter.linked)
         })
         .await;
-        newcomer.shutdown().await;
+        observer.shutdown().await;
     }
     let before = written.load(Ordering::Relaxed);
-    until_async("writes go on", || {
+    until_async("writes continue", || {
         written.load(Ordering::Relaxed) > before + 10
     })
     .await;
-    ends.store(true, Ordering::Relaxed);
+    stop.store(true, Ordering::Relaxed);
     for writing in writing {
         finish("the last write", writing).await.unwrap();
     }
     assert!(lease.is_held());
     let cell = Once::<u64>::writer(&nodes[1], "awaited");
     cell.write(7).await.unwrap();
-    let told = finish("the news", waiting).await.unwrap();
-    assert_eq!(told, Ok(7));
+    let received = finish("the notification", waiting).await.unwrap();
+    assert_eq!(received, Ok(7));
     for node in nodes.iter().chain([&holder, &waiter]) {
         finish("the shutdown", node.shutdown()).await;
     }

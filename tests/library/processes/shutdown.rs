@@ -1,4 +1,4 @@
-//! Nothing of a node outlives its shutdown, also if handles on it are still held.
+//! A shutdown frees all of a node's resources, even if handles to it still exist.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -12,10 +12,10 @@ use crate::support::ports::free_addr;
 use crate::support::process::{SECRET, alone};
 use crate::support::wait::{finish, until_async};
 
-/// What the open files of this process are called.
+/// Returns the paths of this process's open files.
 fn open_files() -> Vec<String> {
     let fds = fs::read_dir("/proc/self/fd").expect("there is /proc");
-    // One that is closed meanwhile has no name.
+    // A file that is closed meanwhile has no path.
     let names = fds.filter_map(|fd| fs::read_link(fd.ok()?.path()).ok());
     names.map(|name| name.display().to_string()).collect()
 }
@@ -35,8 +35,8 @@ fn has_socket(addr: SocketAddr) -> bool {
     let inodes: BTreeSet<String> = table
         .lines()
         .map(|line| line.split_whitespace().collect::<Vec<_>>())
-        .filter(|words| words.get(1).is_some_and(|local| local.ends_with(&port)))
-        .map(|words| format!("socket:[{}]", words[9]))
+        .filter(|columns| columns.get(1).is_some_and(|local| local.ends_with(&port)))
+        .map(|columns| format!("socket:[{}]", columns[9]))
         .collect();
     open_files().iter().any(|name| inodes.contains(name))
 }
@@ -54,8 +54,9 @@ fn tasks() -> usize {
     Handle::current().metrics().num_alive_tasks()
 }
 
-/// Three voters in this process, the first of which is the one to look at.
-async fn three(dir: &Path) -> ([Network; 3], NetworkBuilder) {
+/// Starts three voters in this process. Also returns the builder of the first, which is the one
+/// under test.
+async fn start_voters(dir: &Path) -> ([Network; 3], NetworkBuilder) {
     let voters = ["a", "b", "c"].map(|name| (name, free_addr()));
     let builder = Network::builder("ending")
         .voters(voters)
@@ -67,7 +68,7 @@ async fn three(dir: &Path) -> ([Network; 3], NetworkBuilder) {
     };
     let nodes = [start("a").await, start("b").await, start("c").await];
     for node in &nodes {
-        until_async("all are linked", || {
+        until_async("all are connected", || {
             node.status().voters.iter().all(|v| v.linked)
         })
         .await;
@@ -87,7 +88,7 @@ fn no_task_thread_socket_or_file_outlives_shutdown() {
         .build()
         .unwrap();
     runtime.block_on(async {
-        // What is made once per process is made before anything is counted.
+        // Initializes process-wide state before anything is counted.
         let warm = Network::new("warm").await.unwrap();
         Once::<u64>::writer(&warm, "cell").write(1).await.unwrap();
         warm.shutdown().await;
@@ -96,7 +97,7 @@ fn no_task_thread_socket_or_file_outlives_shutdown() {
         let (tasks_before, threads_before) = (tasks(), threads().len());
 
         let dir = tempfile::tempdir().unwrap();
-        let (nodes, _) = three(dir.path()).await;
+        let (nodes, _) = start_voters(dir.path()).await;
         let observer = finish("joining", Network::join(nodes[0].ticket()))
             .await
             .unwrap();
@@ -121,7 +122,7 @@ fn no_task_thread_socket_or_file_outlives_shutdown() {
 
         for (node, addr) in nodes.iter().chain([&observer]).zip(&addrs) {
             finish("the shutdown", node.shutdown()).await;
-            // At once, not some time later.
+            // The socket is closed by the time that `shutdown` returns.
             assert!(!has_socket(*addr), "the socket at {addr} outlives shutdown");
             UdpSocket::bind(addr).unwrap_or_else(|error| panic!("{addr}: {error}"));
         }
@@ -156,7 +157,7 @@ fn no_task_thread_socket_or_file_outlives_shutdown() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn port_and_disk_are_free_the_moment_shutdown_returns() {
     let dir = tempfile::tempdir().unwrap();
-    let (nodes, builder) = three(dir.path()).await;
+    let (nodes, builder) = start_voters(dir.path()).await;
     let cell = Once::<u64>::writer(&nodes[0], "cell");
     finish("a write", cell.write(42)).await.unwrap();
     let addr = nodes[0].local_addr();
@@ -167,40 +168,40 @@ async fn port_and_disk_are_free_the_moment_shutdown_returns() {
     assert!(left.is_empty(), "files outlive shutdown: {left:?}");
     assert!(!has_socket(addr));
     drop(UdpSocket::bind(addr).unwrap());
-    let again = finish("the start", builder.start()).await.unwrap();
-    assert_eq!(again.local_addr(), addr);
-    let there = Once::<u64>::reader(&again, "cell");
+    let restarted = finish("the start", builder.start()).await.unwrap();
+    assert_eq!(restarted.local_addr(), addr);
+    let there = Once::<u64>::reader(&restarted, "cell");
     assert_eq!(finish("the value", there.await_value()).await, Ok(42));
     assert_eq!(cell.read(), Some(42));
-    for node in [&again, &nodes[1], &nodes[2]] {
+    for node in [&restarted, &nodes[1], &nodes[2]] {
         node.shutdown().await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn shutdown_with_everybody_else_gone_returns_and_frees_all() {
+async fn concurrent_shutdown_of_all_voters_returns_and_frees_everything() {
     let dir = tempfile::tempdir().unwrap();
-    let (nodes, builder) = three(dir.path()).await;
+    let (nodes, builder) = start_voters(dir.path()).await;
     let cell = Once::<u64>::writer(&nodes[0], "cell");
     finish("a write", cell.write(42)).await.unwrap();
-    // All at once: nobody is left to hand anything over to.
+    // All shut down concurrently, so no voter is left to take over as leader.
     let all = futures::future::join_all(nodes.iter().map(raft_once::Network::shutdown));
     finish("the shutdowns", all).await;
     let left = files_below(dir.path());
     assert!(left.is_empty(), "files outlive shutdown: {left:?}");
-    let again = finish("the start", builder.start()).await.unwrap();
-    finish("the shutdown", again.shutdown()).await;
-    // Twice, and from two tasks at once, does no harm.
-    let clone = again.clone();
+    let restarted = finish("the start", builder.start()).await.unwrap();
+    finish("the shutdown", restarted.shutdown()).await;
+    // A repeated or concurrent shutdown is harmless.
+    let clone = restarted.clone();
     finish(
         "the shutdown",
-        futures::future::join(again.shutdown(), clone.shutdown()),
+        futures::future::join(restarted.shutdown(), clone.shutdown()),
     )
     .await;
 }
 
 #[test]
-fn a_network_that_is_only_dropped_ends_too() {
+fn dropped_network_frees_its_resources() {
     if !alone() {
         return;
     }
@@ -212,7 +213,7 @@ fn a_network_that_is_only_dropped_ends_too() {
     runtime.block_on(async {
         let dir = tempfile::tempdir().unwrap();
         let before = tasks();
-        let (nodes, builder) = three(dir.path()).await;
+        let (nodes, builder) = start_voters(dir.path()).await;
         let addrs: Vec<_> = nodes.iter().map(raft_once::Network::local_addr).collect();
         let cell = Once::<u64>::writer(&nodes[0], "cell");
         finish("a write", cell.write(42)).await.unwrap();
@@ -243,15 +244,15 @@ fn a_network_that_is_only_dropped_ends_too() {
             tasks() <= before
         })
         .await;
-        let again = finish("the start", builder.start()).await.unwrap();
-        again.shutdown().await;
+        let restarted = finish("the start", builder.start()).await.unwrap();
+        restarted.shutdown().await;
     });
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn after_shutdown_reads_answer_and_nothing_else_hangs() {
+async fn after_shutdown_reads_succeed_and_nothing_hangs() {
     let dir = tempfile::tempdir().unwrap();
-    let (nodes, _) = three(dir.path()).await;
+    let (nodes, _) = start_voters(dir.path()).await;
     let observer = finish("joining", Network::join(nodes[0].ticket()))
         .await
         .unwrap();
@@ -265,7 +266,7 @@ async fn after_shutdown_reads_answer_and_nothing_else_hangs() {
         tokio::task::yield_now().await;
         finish("the shutdown", node.shutdown()).await;
 
-        let ended = finish("a wait that was under way", waiting).await.unwrap();
+        let ended = finish("a pending wait", waiting).await.unwrap();
         assert_eq!(ended, Err(ReadError::NetworkDown));
         assert_eq!(
             finish("an observer", updated).await.unwrap(),
@@ -295,7 +296,7 @@ async fn after_shutdown_reads_answer_and_nothing_else_hangs() {
         .await;
         let text = Error::<u64>::NetworkDown.to_string();
         assert!(text.contains("start a new one"), "{text}");
-        // Status still answers.
+        // The status is still available.
         assert_eq!(node.status().network, "ending");
     }
     nodes[1].shutdown().await;

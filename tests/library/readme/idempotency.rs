@@ -62,7 +62,7 @@ struct Service {
 impl Service {
     /// Starts three replicas, and waits until each has served a request.
     fn start() -> (Self, [Server; 3]) {
-        let (dir, voters) = (replica::folder(), replica::voters(&NAMES));
+        let (dir, voters) = (replica::temp_dir(), replica::voters(&NAMES));
         let servers = NAMES.map(|name| Server::start(name, &voters, dir.path()));
         for server in &servers {
             // A new cluster refuses until it has raised its feature level.
@@ -101,7 +101,7 @@ struct Server {
 impl Server {
     fn start(name: &str, voters: &str, dir: &Path) -> Self {
         let replica = Replica::start(name, voters, dir);
-        let addr = replica.says("HTTP at ");
+        let addr = replica.wait_for_line("HTTP at ");
         Self { replica, addr }
     }
 
@@ -135,7 +135,7 @@ impl Server {
 
     fn terminate(&self) {
         kill_process(Pid::from_child(&self.replica.process), Signal::TERM).unwrap();
-        self.replica.says("draining");
+        self.replica.wait_for_line("draining");
     }
 
     fn expect_clean_exit(&mut self) {
@@ -167,7 +167,7 @@ fn disconnect(stream: TcpStream) {
 
 #[test]
 fn duplicates_get_the_first_response_and_other_requests_are_refused() {
-    if replica::is_one() {
+    if replica::is_child() {
         return example::main().unwrap();
     }
     let (_service, [a, b, c]) = Service::start();
@@ -187,7 +187,7 @@ fn duplicates_get_the_first_response_and_other_requests_are_refused() {
 
 #[test]
 fn concurrent_duplicates_get_409_until_the_first_charge_ends() {
-    if replica::is_one() {
+    if replica::is_child() {
         return example::serve(DAY, charge).unwrap();
     }
     let (service, [a, b, c]) = Service::start();
@@ -206,7 +206,7 @@ fn concurrent_duplicates_get_409_until_the_first_charge_ends() {
 
 #[test]
 fn charge_survives_a_disconnect() {
-    if replica::is_one() {
+    if replica::is_child() {
         return example::serve(DAY, charge).unwrap();
     }
     let (service, [a, b, _c]) = Service::start();
@@ -219,7 +219,7 @@ fn charge_survives_a_disconnect() {
 
 #[test]
 fn shutdown_waits_for_the_charge_of_a_disconnected_client() {
-    if replica::is_one() {
+    if replica::is_child() {
         return example::serve(DAY, charge).unwrap();
     }
     let (service, [mut a, b, _c]) = Service::start();
@@ -234,7 +234,7 @@ fn shutdown_waits_for_the_charge_of_a_disconnected_client() {
 /// The charge never ends, so the test waits for the example's drain timeout.
 #[test]
 fn replica_without_a_quorum_replays_responses_and_still_exits() {
-    if replica::is_one() {
+    if replica::is_child() {
         return example::serve(DAY, charge).unwrap();
     }
     let (service, [mut a, b, c]) = Service::start();
@@ -255,7 +255,7 @@ fn replica_without_a_quorum_replays_responses_and_still_exits() {
 
 #[test]
 fn response_survives_the_replica_that_sent_it() {
-    if replica::is_one() {
+    if replica::is_child() {
         return example::serve(DAY, charge).unwrap();
     }
     let (service, [a, b, c]) = Service::start();
@@ -270,7 +270,7 @@ fn response_survives_the_replica_that_sent_it() {
 /// This is the gap that the example documents. The test waits for the dead replica's lease.
 #[test]
 fn charge_is_repeated_if_its_replica_dies_before_the_commit() {
-    if replica::is_one() {
+    if replica::is_child() {
         return example::serve(DAY, charge).unwrap();
     }
     let (service, [a, b, c]) = Service::start();
@@ -286,7 +286,7 @@ fn charge_is_repeated_if_its_replica_dies_before_the_commit() {
 
 #[test]
 fn only_a_failed_charge_is_repeated() {
-    if replica::is_one() {
+    if replica::is_child() {
         return example::serve(DAY, charge).unwrap();
     }
     let (service, [a, b, _c]) = Service::start();
@@ -301,7 +301,7 @@ fn only_a_failed_charge_is_repeated() {
 
 #[test]
 fn expired_key_serves_another_request() {
-    if replica::is_one() {
+    if replica::is_child() {
         return example::serve(Duration::from_secs(1), charge).unwrap();
     }
     let (_service, [a, b, _c]) = Service::start();

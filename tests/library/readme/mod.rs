@@ -51,15 +51,15 @@ mod first {
     }
 
     #[test]
-    fn the_seed_is_the_same_after_a_restart() {
-        if replica::is_one() {
+    fn seed_is_the_same_after_a_restart() {
+        if replica::is_child() {
             return sample::run();
         }
-        let folder = replica::folder();
+        let dir = replica::temp_dir();
         let voters = replica::voters(&["a"]);
         let mut seeds = (0..2).map(|_| {
-            let program = Replica::start("a", &voters, folder.path());
-            program.says("the seed is ")
+            let program = Replica::start("a", &voters, dir.path());
+            program.wait_for_line("the seed is ")
         });
         let first = seeds.next().unwrap();
         assert!(first.parse::<u64>().is_ok(), "{first}");
@@ -94,7 +94,7 @@ mod tasks {
     use raft_once::task::{Ran, State};
 
     #[tokio::test]
-    async fn a_replica_serves_after_a_migration_that_has_succeeded() {
+    async fn replica_serves_after_a_migration_that_has_succeeded() {
         let dir = tempfile::tempdir().unwrap();
         let mut attempts = Vec::new();
         for _ in 0..2 {

@@ -1,5 +1,5 @@
-//! A program of the README as a process of its own, since it reads its environment. A test starts
-//! itself once more, and then runs the program.
+//! Runs a sample as a child process, because it reads its environment. The child is the same test,
+//! started again, which then runs the sample.
 
 use std::fs::OpenOptions;
 use std::io::{BufRead, BufReader, Write};
@@ -18,7 +18,7 @@ use crate::support::wait::HANG_TIMEOUT;
 const VOTERS: &str = "RAFT_ONCE_VOTERS";
 
 /// Whether this process is to run the program.
-pub fn is_one() -> bool {
+pub fn is_child() -> bool {
     std::env::var_os(VOTERS).is_some()
 }
 
@@ -28,15 +28,15 @@ pub fn voters(names: &[&str]) -> String {
     voters.collect::<Vec<_>>().join(",")
 }
 
-/// A folder for replicas, with a file `secret` that nobody else can read.
-pub fn folder() -> TempDir {
-    let folder = tempfile::tempdir().unwrap();
+/// Creates a directory for replicas, with a file `secret` that only its owner can read.
+pub fn temp_dir() -> TempDir {
+    let dir = tempfile::tempdir().unwrap();
     let mut options = OpenOptions::new();
     let file = options.write(true).create_new(true).mode(0o600);
-    let mut file = file.open(folder.path().join("secret")).unwrap();
+    let mut file = file.open(dir.path().join("secret")).unwrap();
     file.write_all(Secret::generate().to_hex().as_bytes())
         .unwrap();
-    folder
+    dir
 }
 
 pub struct Replica {
@@ -45,44 +45,44 @@ pub struct Replica {
 }
 
 impl Replica {
-    /// `folder` is for the data of all replicas, and has their `secret`.
-    pub fn start(name: &str, voters: &str, folder: &Path) -> Self {
-        assert!(!is_one(), "a replica must run its program, not the test");
+    /// Starts a replica. `dir` holds the data of all replicas and their `secret`.
+    pub fn start(name: &str, voters: &str, dir: &Path) -> Self {
+        assert!(!is_child(), "a replica must run its program, not the test");
         let mut process = Command::new(std::env::current_exe().unwrap())
             .args([&current_test(), "--exact", "--nocapture"])
             .env(VOTERS, voters)
             .env("RAFT_ONCE_NAME", name)
-            .env("RAFT_ONCE_DATA_DIR", folder.join(name))
-            .env("RAFT_ONCE_SECRET_FILE", folder.join("secret"))
+            .env("RAFT_ONCE_DATA_DIR", dir.join(name))
+            .env("RAFT_ONCE_SECRET_FILE", dir.join("secret"))
             .env("HTTP", "127.0.0.1:0")
             .stdout(Stdio::piped())
             .spawn()
             .unwrap();
-        let (said, lines) = channel();
+        let (lines_tx, lines) = channel();
         let stdout = BufReader::new(process.stdout.take().unwrap());
         std::thread::spawn(move || {
-            // Nobody listens any more when the test has ended.
+            // The receiver is gone once the test has ended.
             stdout
                 .lines()
                 .map_while(Result::ok)
-                .try_for_each(|line| said.send(line).ok())
+                .try_for_each(|line| lines_tx.send(line).ok())
         });
         Self { process, lines }
     }
 
     /// Waits for a line with this text, and returns what follows the text.
-    pub fn says(&self, text: &str) -> String {
+    pub fn wait_for_line(&self, text: &str) -> String {
         loop {
             let line = self.lines.recv_timeout(HANG_TIMEOUT);
-            let line = line.unwrap_or_else(|error| panic!("nothing says {text:?}: {error}"));
+            let line = line.unwrap_or_else(|error| panic!("no line has {text:?}: {error}"));
             if let Some((_, rest)) = line.split_once(text) {
                 return rest.to_owned();
             }
         }
     }
 
-    /// All that it has said since the last call, without waiting.
-    pub fn said(&self) -> Vec<String> {
+    /// Returns the lines printed since the last call, without waiting.
+    pub fn new_lines(&self) -> Vec<String> {
         self.lines.try_iter().collect()
     }
 }

@@ -23,18 +23,18 @@ struct Running {
 
 impl Running {
     fn new(replica: Replica) -> Self {
-        let addr = replica.says("HTTP at ");
+        let addr = replica.wait_for_line("HTTP at ");
         Self { replica, addr }
     }
 
-    /// The status and the body of an answer; nothing if there is none.
+    /// Returns the status and the body of the response, or `None` if there is none.
     fn get(&self, path: &str) -> Option<(u16, String)> {
         let mut stream = TcpStream::connect(&self.addr).ok()?;
         let request = format!("GET {path} HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n");
         stream.write_all(request.as_bytes()).ok()?;
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer).ok()?;
-        let (head, body) = answer.split_once("\r\n\r\n")?;
+        let mut response = String::new();
+        stream.read_to_string(&mut response).ok()?;
+        let (head, body) = response.split_once("\r\n\r\n")?;
         let status = head.split(' ').nth(1)?.parse().ok()?;
         Some((status, body.to_owned()))
     }
@@ -45,7 +45,7 @@ impl Running {
         shards.filter_map(|shard| shard.parse().ok()).collect()
     }
 
-    /// Stops it in order, as Kubernetes does.
+    /// Stops the replica gracefully, as Kubernetes does.
     fn stop(mut self) -> ExitStatus {
         let pid = Pid::from_child(&self.replica.process);
         kill_process(pid, Signal::TERM).unwrap();
@@ -62,8 +62,8 @@ fn are_divided(replicas: &[&Running]) -> bool {
     all.len() == 64 && shards.iter().all(is_fair)
 }
 
-/// What a script prints that uses the command, with a ticket for these voters.
-fn with_once(folder: &Path, voters: &str, script: &str) -> String {
+/// Runs a script that uses `once` with a ticket for these voters, and returns its output.
+fn with_once(dir: &Path, voters: &str, script: &str) -> String {
     let once = env!("CARGO_BIN_EXE_once");
     let script = format!(
         "umask 077; export ONCE_VOTERS={voters} ONCE_SECRET_FILE=secret ONCE_STATE_DIR=state
@@ -73,18 +73,18 @@ fn with_once(folder: &Path, voters: &str, script: &str) -> String {
     );
     let mut shell = Command::new("sh");
     let shell = shell.args(["-c", &script]).env("ONCE", once);
-    let ended = shell.current_dir(folder).output().unwrap();
+    let ended = shell.current_dir(dir).output().unwrap();
     assert!(ended.status.success(), "{ended:?}");
     String::from_utf8_lossy(&ended.stdout).into()
 }
 
 #[test]
 fn three_replicas_migrate_once_and_share_the_shards() {
-    if replica::is_one() {
+    if replica::is_child() {
         return example::main().unwrap();
     }
-    let (folder, voters) = (replica::folder(), voters(&NAMES));
-    let start = |name: &str| Running::new(Replica::start(name, &voters, folder.path()));
+    let (dir, voters) = (replica::temp_dir(), voters(&NAMES));
+    let start = |name: &str| Running::new(Replica::start(name, &voters, dir.path()));
     let [a, b, c] = NAMES.map(start);
     for replica in [&a, &b, &c] {
         assert_eq!(replica.get("/livez").unwrap().0, 200);
@@ -95,20 +95,21 @@ fn three_replicas_migrate_once_and_share_the_shards() {
         });
     }
     let migrated = |replica: &Running| {
-        let said = replica.replica.said();
-        said.iter()
+        let lines = replica.replica.new_lines();
+        lines
+            .iter()
             .filter(|line| line.contains("migrating"))
             .count()
     };
     assert_eq!([&a, &b, &c].map(migrated).iter().sum::<usize>(), 1);
-    let listed = with_once(folder.path(), &voters, "once list -o name");
+    let listed = with_once(dir.path(), &voters, "once list -o name");
     assert_eq!(listed, "once/migrate to 7\n");
     until("the shards are divided", || are_divided(&[&a, &b, &c]));
 
-    // One dies, and the others go on with its shards.
+    // One dies, and the others take over its shards.
     drop(b);
     until("two have all shards", || are_divided(&[&a, &c]));
-    // One stops in order: its shards are free at once.
+    // A graceful shutdown frees the replica's shards immediately.
     assert!(c.stop().success());
     let (b, c) = (start("b"), start("c"));
     until("the shards are divided again", || {
@@ -119,21 +120,22 @@ fn three_replicas_migrate_once_and_share_the_shards() {
 
 #[test]
 fn replica_stays_a_voter_after_a_failed_migration_and_serves_after_the_reset() {
-    if replica::is_one() {
+    if replica::is_child() {
         return example::main().unwrap();
     }
-    let (folder, voters) = (replica::folder(), voters(&["a"]));
+    let (dir, voters) = (replica::temp_dir(), voters(&["a"]));
     // As docs/library.md says, `once serve` can stand in for the service.
     let fail = "\"$ONCE\" serve --voter a --data-dir a &
         once run 'migrate to 7' --answer-within 2m -- false
         kill $!; wait";
-    with_once(folder.path(), &voters, fail);
-    let a = Running::new(Replica::start("a", &voters, folder.path()));
+    with_once(dir.path(), &voters, fail);
+    let a = Running::new(Replica::start("a", &voters, dir.path()));
     for _ in 0..2 {
-        a.replica.says("not ready: migrate to 7 has failed");
+        a.replica
+            .wait_for_line("not ready: migrate to 7 has failed");
     }
     assert_eq!(a.get("/readyz").unwrap().0, 503);
-    with_once(folder.path(), &voters, "once reset 'migrate to 7'");
-    a.replica.says("migrating");
+    with_once(dir.path(), &voters, "once reset 'migrate to 7'");
+    a.replica.wait_for_line("migrating");
     until("it is ready", || a.get("/readyz").unwrap().0 == 200);
 }

@@ -31,7 +31,7 @@ async fn lone_call_takes_one_round_trip_to_the_leader_and_one_to_a_follower() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn burst_on_a_long_link_succeeds_within_a_few_round_trips() {
+async fn burst_with_high_latency_succeeds_within_a_few_round_trips() {
     let cluster = Cluster::start(3).await.unwrap();
     cluster.net().set_delay(ms(150), ms(150));
     sleep(ms(10_000)).await;

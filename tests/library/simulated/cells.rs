@@ -1,4 +1,4 @@
-//! What a write-once cell is, on voters and observers.
+//! The semantics of a write-once cell, on voters and observers.
 
 use crate::support::simulated::*;
 use futures::future::join_all;
@@ -23,9 +23,9 @@ fn assert_empty(cell: &OnceWriter<u32>) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_first_write_stays_and_later_ones_only_advance_the_version() {
+async fn first_write_stays_and_later_ones_only_advance_the_version() {
     let cluster = Cluster::start(1, 3).await;
-    let nodes = cluster.and_observer().await;
+    let nodes = cluster.with_observer().await;
     for (first, _) in nodes.iter().enumerate() {
         let cells = writers(&nodes, &format!("written first by node {first}"));
         all_online(&cells).await;
@@ -50,7 +50,7 @@ async fn the_first_write_stays_and_later_ones_only_advance_the_version() {
         }
         for cell in &cells {
             let reached = cell.when().reaches(version);
-            within("every node sees the last write", PATIENCE, reached).await;
+            within("every node sees the last write", STEP_TIMEOUT, reached).await;
             assert_set(cell, 7);
             assert_eq!(cell.version(), version);
             let decision = cell.decision().unwrap();
@@ -63,21 +63,21 @@ async fn the_first_write_stays_and_later_ones_only_advance_the_version() {
 #[tokio::test(start_paused = true)]
 async fn set_decides_like_write() {
     let cluster = Cluster::start(1, 3).await;
-    let nodes = cluster.and_observer().await;
+    let nodes = cluster.with_observer().await;
     for (n, _) in nodes.iter().enumerate() {
         let cells = writers(&nodes, &format!("set by node {n}"));
         let version = cells[n].set(3).await.unwrap();
         assert_set(&cells[n], 3);
-        assert_eq!(agreed(&cells).await, 3);
+        assert_eq!(agreed_value(&cells).await, 3);
         assert_eq!(cells[n].decision().unwrap().version, version);
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn of_writers_on_all_nodes_one_wins_and_all_nodes_are_equal() {
+async fn one_of_many_writers_wins_and_all_nodes_agree() {
     let cluster = Cluster::start(1, 3).await;
     cluster.net.set_delay(ms(1), ms(20));
-    let nodes = cluster.and_observer().await;
+    let nodes = cluster.with_observer().await;
     for round in 0..10 {
         let cells = writers(&nodes, &format!("contended {round}"));
         let writes = (0..16_u32).map(|n| {
@@ -86,7 +86,7 @@ async fn of_writers_on_all_nodes_one_wins_and_all_nodes_are_equal() {
         });
         let written = join_all(writes).await;
         let written: Vec<(u32, Version)> = written.into_iter().map(Result::unwrap).collect();
-        let value = agreed(&cells).await;
+        let value = agreed_value(&cells).await;
         let decided = cells[0].decision().unwrap();
         let winner = nodes
             .iter()
@@ -107,7 +107,7 @@ async fn of_writers_on_all_nodes_one_wins_and_all_nodes_are_equal() {
 async fn late_reader_catches_up() {
     let cluster = Cluster::start(1, 3).await;
     cluster.net.set_delay(ms(1), ms(5));
-    let nodes = cluster.and_observer().await;
+    let nodes = cluster.with_observer().await;
     let version = {
         let early = Once::<u32>::writer(&nodes[1], "seed");
         early.write(7).await.unwrap();
@@ -117,8 +117,13 @@ async fn late_reader_catches_up() {
     let late = cluster.observer(2).await;
     for node in nodes.iter().chain([&late]) {
         let reader = OnceReader::<u32>::reader(node, "seed");
-        within("a late reader is online", PATIENCE, reader.when().online()).await;
-        // Online means: all that was committed before is known.
+        within(
+            "a late reader is online",
+            STEP_TIMEOUT,
+            reader.when().online(),
+        )
+        .await;
+        // An online handle has every earlier commit.
         assert_eq!(reader.read(), Some(7));
         assert_eq!(reader.version(), version);
         assert_eq!(reader.await_value().now_or_never(), Some(Ok(7)));
@@ -126,7 +131,7 @@ async fn late_reader_catches_up() {
     let mut version = version;
     for node in nodes.iter().chain([&late]) {
         let writer = Once::<u32>::writer(node, "seed");
-        // Not online yet, and it does not know that it is late.
+        // The handle is not online yet, and does not know the decision.
         let later = writer.write(9).await.unwrap();
         assert!(later > version);
         version = later;
@@ -135,10 +140,10 @@ async fn late_reader_catches_up() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_handle_reads_its_own_write_at_once() {
+async fn handle_reads_its_own_write_immediately() {
     let cluster = Cluster::start(1, 3).await;
     cluster.net.set_delay(ms(1), ms(30));
-    let nodes = cluster.and_observer().await;
+    let nodes = cluster.with_observer().await;
     for (n, node) in nodes.iter().enumerate() {
         let cell = Once::<u32>::writer(node, format!("own {n}"));
         let other_handle = Once::<u32>::reader(node, format!("own {n}"));
@@ -152,10 +157,10 @@ async fn a_handle_reads_its_own_write_at_once() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn waiting_ends_with_the_decision_and_at_once_after_it() {
+async fn wait_ends_with_the_decision_and_returns_immediately_after_it() {
     let cluster = Cluster::start(1, 3).await;
     cluster.net.set_delay(ms(1), ms(5));
-    let nodes = cluster.and_observer().await;
+    let nodes = cluster.with_observer().await;
     for (writer, _) in nodes.iter().enumerate() {
         let id = format!("awaited, written by {writer}");
         let cells = writers(&nodes, &id);
@@ -175,7 +180,7 @@ async fn waiting_ends_with_the_decision_and_at_once_after_it() {
             "nothing is decided"
         );
         cells[writer].write(5).await.unwrap();
-        for value in within("all that waited", PATIENCE, join_all(waiting)).await {
+        for value in within("all waiters", STEP_TIMEOUT, join_all(waiting)).await {
             assert_eq!(value.unwrap(), Ok(5));
         }
         for cell in &cells {
@@ -188,7 +193,7 @@ async fn waiting_ends_with_the_decision_and_at_once_after_it() {
 #[tokio::test(start_paused = true)]
 async fn ids_and_types_make_separate_cells() {
     let cluster = Cluster::start(1, 3).await;
-    let nodes = cluster.and_observer().await;
+    let nodes = cluster.with_observer().await;
     for node in &nodes {
         let number = Once::<u32>::writer(node, "shared id");
         let text = Once::<String>::writer(node, "shared id");
@@ -203,7 +208,7 @@ async fn ids_and_types_make_separate_cells() {
         .map(|node| Once::writer(node, "shared id"))
         .collect();
     numbers[0].write(1).await.unwrap();
-    assert_eq!(agreed(&numbers).await, 1);
+    assert_eq!(agreed_value(&numbers).await, 1);
     for cell in &texts {
         assert_eq!(cell.read_linearizable().await, Ok(None));
     }
@@ -213,11 +218,11 @@ async fn ids_and_types_make_separate_cells() {
     texts[3].write("one".into()).await.unwrap();
     others[1].write(2).await.unwrap();
     for text in &texts {
-        let value = within("the text arrives", PATIENCE, text.await_value()).await;
+        let value = within("the text arrives", STEP_TIMEOUT, text.await_value()).await;
         assert_eq!(value.as_deref(), Ok("one"));
     }
-    assert_eq!(agreed(&others).await, 2);
-    assert_eq!(agreed(&numbers).await, 1);
+    assert_eq!(agreed_value(&others).await, 2);
+    assert_eq!(agreed_value(&numbers).await, 1);
 }
 
 mod before {
@@ -233,9 +238,9 @@ mod after {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_type_name_makes_one_cell_of_two_type_paths() {
+async fn type_name_makes_one_cell_of_two_type_paths() {
     let cluster = Cluster::start(1, 3).await;
-    let nodes = cluster.and_observer().await;
+    let nodes = cluster.with_observer().await;
     let named = || OnceConfig::new().type_name("orders.Seed.v1");
     let (old, new) = (&nodes[0], &nodes[3]);
 
@@ -257,27 +262,27 @@ async fn a_type_name_makes_one_cell_of_two_type_paths() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_cell_needs_no_handle_on_any_voter() {
+async fn cell_needs_no_handle_on_any_voter() {
     let cluster = Cluster::start(1, 3).await;
     cluster.net.set_delay(ms(1), ms(5));
     let (one, two) = (cluster.observer(0).await, cluster.observer(1).await);
     let written = Once::<u32>::writer(&one, "of observers");
-    let followed = Once::<u32>::writer(&two, "of observers");
-    within("online", PATIENCE, followed.when().online()).await;
-    assert_eq!(followed.read_linearizable().await, Ok(None));
-    let waiting = followed.clone();
+    let watched = Once::<u32>::writer(&two, "of observers");
+    within("online", STEP_TIMEOUT, watched.when().online()).await;
+    assert_eq!(watched.read_linearizable().await, Ok(None));
+    let waiting = watched.clone();
     let waiting = tokio::spawn(async move { waiting.await_value().await });
     let first = written.write(4).await.unwrap();
-    let value = within("the other observer learns it", PATIENCE, waiting).await;
+    let value = within("the other observer learns it", STEP_TIMEOUT, waiting).await;
     assert_eq!(value.unwrap(), Ok(4));
-    assert!(followed.write(5).await.unwrap() > first);
+    assert!(watched.write(5).await.unwrap() > first);
     assert!(!written.claim(6).await.unwrap().is_won());
     // It outlives both of them.
     one.shutdown().await;
     two.shutdown().await;
     let third = cluster.observer(2).await;
     let late = Once::<u32>::reader(&third, "of observers");
-    let value = within("a third one learns it", PATIENCE, late.await_value()).await;
+    let value = within("a third one learns it", STEP_TIMEOUT, late.await_value()).await;
     assert_eq!(value, Ok(4));
 }
 
@@ -286,13 +291,13 @@ async fn one_three_and_five_voters_decide() {
     for count in [1, 3, 5] {
         let cluster = Cluster::start(1, count).await;
         cluster.net.set_delay(ms(1), ms(5));
-        let nodes = cluster.and_observer().await;
+        let nodes = cluster.with_observer().await;
         assert_eq!(nodes[0].status().voters.len(), count);
         for (n, _) in nodes.iter().enumerate() {
             let cells = writers(&nodes, &format!("written by {n}"));
             let first = cells[n].write(n as u32).await.unwrap();
             assert!(cells[(n + 1) % nodes.len()].write(99).await.unwrap() > first);
-            assert_eq!(agreed(&cells).await, n as u32);
+            assert_eq!(agreed_value(&cells).await, n as u32);
         }
         nodes[count].shutdown().await;
         cluster.shutdown().await;
@@ -300,10 +305,10 @@ async fn one_three_and_five_voters_decide() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_cell_outlives_the_orderly_stop_of_any_voter() {
+async fn cell_survives_a_graceful_shutdown_of_any_voter() {
     for gone in 0..3 {
         let cluster = Cluster::start(1, 3).await;
-        let nodes = cluster.and_observer().await;
+        let nodes = cluster.with_observer().await;
         let cells = writers(&nodes, "seed");
         let rest: Vec<Network> = (0..4)
             .filter(|n| *n != gone)
@@ -317,7 +322,7 @@ async fn a_cell_outlives_the_orderly_stop_of_any_voter() {
             "known here, also after shutdown"
         );
         let rest = writers(&rest, "seed");
-        assert_eq!(agreed(&rest).await, 3);
+        assert_eq!(agreed_value(&rest).await, 3);
         for cell in &rest {
             cell.write(4).await.unwrap();
             assert_set(cell, 3);
@@ -329,7 +334,7 @@ async fn a_cell_outlives_the_orderly_stop_of_any_voter() {
 async fn decided_cells_are_listed_by_id_whatever_their_types_are() {
     let cluster = Cluster::start(14, 3).await;
     let node = cluster.observer(0).await;
-    // More than a page has.
+    // More cells than one page holds.
     for number in 0..600 {
         let cell = Once::<u32>::writer(&node, format!("many/{number:03}"));
         cell.write(number).await.unwrap();

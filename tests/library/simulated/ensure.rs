@@ -1,4 +1,4 @@
-//! `Task::ensure`: a program goes on only if the task has succeeded.
+//! `Task::ensure`: a program continues only if the task has succeeded.
 
 use std::time::{Duration, SystemTime};
 
@@ -13,21 +13,26 @@ fn task(node: &Network, name: &str) -> Task {
 
 async fn ensure(node: &Network, name: &str, result: Result<(), &str>) -> Result<(), String> {
     let task = task(node, name);
-    let ensured = within("the call ends", PATIENCE, task.ensure(|_| async { result })).await;
+    let ensured = within(
+        "the call ends",
+        STEP_TIMEOUT,
+        task.ensure(|_| async { result }),
+    )
+    .await;
     ensured.map_err(|error| error.to_string())
 }
 
-/// Where the action must not start.
+/// Calls `ensure` with an action that must not start.
 async fn ensure_without_start(node: &Network, name: &str) -> Result<(), EnsureError<String>> {
     let task = task(node, name).wait_at_most(ms(10));
     let ensured = task.ensure(|_| async { panic!("it was started") as Result<(), String> });
-    within("the call ends", PATIENCE, ensured).await
+    within("the call ends", STEP_TIMEOUT, ensured).await
 }
 
 #[tokio::test(start_paused = true)]
 async fn all_nodes_learn_whether_the_task_has_succeeded() {
     let cluster = Cluster::start(1, 3).await;
-    let nodes = cluster.and_observer().await;
+    let nodes = cluster.with_observer().await;
     assert_eq!(ensure(&nodes[0], "good", Ok(())).await, Ok(()));
     let error = ensure(&nodes[0], "bad", Err("no disk")).await.unwrap_err();
     assert_eq!(
@@ -44,10 +49,10 @@ async fn all_nodes_learn_whether_the_task_has_succeeded() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_voter_without_a_majority_knows_what_had_succeeded() {
+async fn voter_without_a_quorum_knows_what_had_succeeded() {
     let cluster = Cluster::start(2, 3).await;
     ensure(&cluster.voters[0], "good", Ok(())).await.unwrap();
-    // A read through the last voter: it has applied the outcome then.
+    // After this read, the last voter has applied the outcome.
     let last = &cluster.voters[2];
     ensure_without_start(last, "good").await.unwrap();
     cluster.net.isolate(last.local_addr());
@@ -59,13 +64,13 @@ async fn a_voter_without_a_majority_knows_what_had_succeeded() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn success_whose_ttl_is_over_does_not_count_without_a_majority() {
+async fn expired_success_does_not_count_without_a_quorum() {
     let cluster = Cluster::start(8, 3).await;
     let brief = task(&cluster.voters[0], "brief").ttl(Duration::ZERO);
     let ensured = brief.ensure(|_| async { Ok::<_, String>(()) }).await;
     ensured.unwrap();
     ensure(&cluster.voters[0], "later", Ok(())).await.unwrap();
-    // It has applied both then.
+    // After this read, the last voter has applied both outcomes.
     let last = &cluster.voters[2];
     ensure_without_start(last, "later").await.unwrap();
     cluster.net.isolate(last.local_addr());
@@ -76,7 +81,7 @@ async fn success_whose_ttl_is_over_does_not_count_without_a_majority() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_first_replica_waits_for_voters_that_start_minutes_later() {
+async fn first_replica_waits_for_voters_that_start_minutes_later() {
     let net = SimNet::new(4);
     let start = async |name: &str| {
         let builder = voter(&net, name).voters(voter_list(3)).in_memory();
@@ -85,19 +90,19 @@ async fn the_first_replica_waits_for_voters_that_start_minutes_later() {
     let first = start("a").await;
     let ensured = ensure(&first, "migrate", Ok(()));
     let others = async {
-        tokio::time::sleep(2 * PATIENCE / 3).await;
+        tokio::time::sleep(2 * STEP_TIMEOUT / 3).await;
         (start("b").await, start("c").await)
     };
     let (ensured, _others) = tokio::join!(ensured, others);
     assert_eq!(ensured, Ok(()));
 }
 
-/// The leader asks, and looks at the task while it still reaches the others.
+/// The claimant is the Raft leader, and reads the task while it still reaches the other voters.
 #[tokio::test(start_paused = true)]
-async fn claim_in_doubt_is_asked_about_until_a_majority_answers() {
+async fn claim_in_doubt_is_retried_until_a_quorum_responds() {
     let cluster = Cluster::start(6, 3).await;
     for after in (12..24).map(ms) {
-        let leader = cluster.one_leader().await;
+        let leader = cluster.leader().await;
         let is_leader = |voter: &Network| voter.node_id() == leader;
         let leader = cluster.voters.iter().position(is_leader).unwrap();
         let name = format!("cut after {after:?}");
@@ -130,7 +135,7 @@ async fn outcome_is_recorded_after_an_outage_of_minutes() {
             tokio::time::sleep(ms(100)).await;
         }
     };
-    within("the outcome is recorded", PATIENCE, recorded).await;
+    within("the outcome is recorded", STEP_TIMEOUT, recorded).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -145,11 +150,11 @@ async fn node_with_an_expired_ticket_does_not_wait() {
 
 /// In real time: simulated time does not wait for the real disk.
 #[tokio::test]
-async fn a_voter_that_starts_in_an_outage_knows_what_had_succeeded() {
-    let (net, folder) = (SimNet::new(3), tempfile::tempdir().unwrap());
+async fn voter_that_starts_in_an_outage_knows_what_had_succeeded() {
+    let (net, dir) = (SimNet::new(3), tempfile::tempdir().unwrap());
     let start = async |name: &str| {
         let builder = voter(&net, name).voters(voter_list(3));
-        let builder = builder.data_dir(folder.path().join(name));
+        let builder = builder.data_dir(dir.path().join(name));
         builder.start().await.expect("a voter starts")
     };
     let mut voters = Vec::new();
@@ -157,7 +162,7 @@ async fn a_voter_that_starts_in_an_outage_knows_what_had_succeeded() {
         voters.push(start(name).await);
     }
     for voter in &voters {
-        assert!(within("the voter is ready", PATIENCE, voter.ready()).await);
+        assert!(within("the voter is ready", STEP_TIMEOUT, voter.ready()).await);
         assert!(voter.can_write());
         ensure(voter, "good", Ok(())).await.unwrap();
     }
@@ -171,7 +176,7 @@ async fn a_voter_that_starts_in_an_outage_knows_what_had_succeeded() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn action_that_failed_is_tried_again_after_an_outage() {
+async fn failed_action_is_retried_after_an_outage() {
     let cluster = Cluster::start(9, 3).await;
     let task = task(&cluster.voters[0], "migrate").at_least_once();
     let mut attempts = 0;
@@ -193,7 +198,7 @@ async fn action_that_failed_is_tried_again_after_an_outage() {
             Ok(())
         }
     });
-    within("the action succeeds", 4 * PATIENCE, ensured)
+    within("the action succeeds", 4 * STEP_TIMEOUT, ensured)
         .await
         .unwrap();
     assert_eq!(attempts, 2);
@@ -205,14 +210,14 @@ async fn error_of_the_action_is_returned_when_the_wait_for_a_retry_is_over() {
     let task = task(&cluster.voters[0], "migrate").at_least_once();
     let task = task.wait_at_most(Duration::from_secs(3));
     let ensured = task.ensure(|_| async { Err::<(), _>("it always fails") });
-    let ensured = within("the call ends", PATIENCE, ensured).await;
+    let ensured = within("the call ends", STEP_TIMEOUT, ensured).await;
     assert!(
         matches!(ensured, Err(EnsureError::Failed(_))),
         "{ensured:?}"
     );
 }
 
-/// As a service does: it opens its tasks while the first start still waits for the other voters.
+/// A service opens its tasks while bootstrap still waits for the other voters.
 #[tokio::test(start_paused = true)]
 async fn task_that_is_opened_at_the_start_runs_in_the_name_of_the_voter() {
     let net = SimNet::new(1);
@@ -227,7 +232,9 @@ async fn task_that_is_opened_at_the_start_runs_in_the_name_of_the_voter() {
     let early = task(&first, "early");
     let _others = [start("b").await, start("c").await];
     let ensured = early.ensure(|_| async { Ok::<_, String>(()) });
-    within("the call ends", PATIENCE, ensured).await.unwrap();
+    within("the call ends", STEP_TIMEOUT, ensured)
+        .await
+        .unwrap();
     let status = early.status().await.unwrap().unwrap();
     assert_eq!(status.executor.as_deref(), Some("a"));
 }

@@ -141,7 +141,7 @@ async fn success_is_stored_despite_a_cancellation_and_a_short_outage() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn decided_cell_and_slot_answer_after_a_restart_during_an_outage() {
+async fn decided_cell_and_slot_are_readable_after_a_restart_during_an_outage() {
     let mut cluster = Cluster::start(3).await.unwrap();
     call(cluster.voter(0), async { Ok(1) })
         .await

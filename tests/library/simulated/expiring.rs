@@ -9,7 +9,7 @@ use raft_once::testing::Cluster;
 use raft_once::{Claim, ClaimError, Network, OnceMap, ReadError};
 use tokio::time::{Instant, sleep, sleep_until};
 
-use crate::support::simulated::{PATIENCE, ms, within};
+use crate::support::simulated::{STEP_TIMEOUT, ms, within};
 
 const TTL: Duration = Duration::from_secs(60);
 
@@ -171,7 +171,7 @@ async fn duplicates_wait_for_one_initializer_per_ttl() {
         sleep(TTL + MARGIN).await;
     }
     assert_eq!(maps[3].get_or_init(7, init).await.unwrap(), 3);
-    assert_eq!(within("the wait ends", PATIENCE, waiting).await, Ok(3));
+    assert_eq!(within("the wait ends", STEP_TIMEOUT, waiting).await, Ok(3));
 }
 
 #[tokio::test(start_paused = true)]

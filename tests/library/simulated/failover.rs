@@ -1,4 +1,4 @@
-//! What a leader costs that is killed or cut off.
+//! Failover after the Raft leader is killed or partitioned.
 
 use crate::support::simulated::*;
 use raft_once::Once;
@@ -8,8 +8,8 @@ async fn after_a_leader_is_killed_the_next_write_takes_less_than_a_second() {
     let leader = 0;
     for writer in 1..4 {
         let mut cluster = Cluster::start(1, 3).await;
-        cluster.led_by(leader).await;
-        let mut nodes = cluster.and_observer().await;
+        cluster.elect(leader).await;
+        let mut nodes = cluster.with_observer().await;
         let cells = writers(&nodes[writer..=writer], "cell");
         cells[0].write(1).await.unwrap();
         cluster.net.kill(addr(leader));
@@ -21,35 +21,35 @@ async fn after_a_leader_is_killed_the_next_write_takes_less_than_a_second() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_leader_whose_answers_are_lost_is_replaced() {
+async fn leader_that_receives_no_responses_is_replaced() {
     for leader in 0..3 {
         let cluster = Cluster::start(1, 3).await;
-        cluster.led_by(leader).await;
+        cluster.elect(leader).await;
         let others = (0..3).filter(|other| *other != leader);
         for other in others.clone() {
             cluster.net.drop_replies(addr(other), addr(leader));
         }
         for other in others {
             let cells = writers(&cluster.voters[other..=other], "cell");
-            cells[0].write(1).await.expect("a majority is connected");
+            cells[0].write(1).await.expect("a quorum is connected");
         }
         let cells = writers(&cluster.voters, "cell");
         cluster.heal().await;
-        assert_eq!(agreed(&cells).await, 1);
+        assert_eq!(agreed_value(&cells).await, 1);
     }
 }
 
-/// The follower that answers it is no majority.
+/// The leader and the one follower that it reaches are not a quorum.
 #[tokio::test(start_paused = true)]
 async fn leader_that_reaches_one_of_five_lets_the_others_elect_a_leader() {
     let cluster = Cluster::start(40, 5).await;
-    cluster.led_by(0).await;
+    cluster.elect(0).await;
     cluster.net.isolate(addr(4));
     cluster.net.cut(addr(0), addr(2));
     cluster.net.cut(addr(0), addr(3));
     let cell = Once::<u64>::writer(&cluster.voters[2], "cell");
     let written = async { while cell.write(1).await.is_err() {} };
-    within("the majority writes", PATIENCE, written).await;
+    within("the majority writes", STEP_TIMEOUT, written).await;
 }
 
 #[tokio::test(start_paused = true)]

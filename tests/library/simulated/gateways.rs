@@ -1,4 +1,4 @@
-//! A service that answers for clients without a node: it checks their tickets, and holds their leases.
+//! A gateway for clients without a node, which checks their tickets and holds their leases.
 
 use std::time::{Duration, SystemTime};
 
@@ -14,7 +14,7 @@ fn client(node: &Network, id: &str) -> RemoteHolder {
 }
 
 #[tokio::test(start_paused = true)]
-async fn client_keeps_its_lease_at_any_node_until_it_falls_silent() {
+async fn client_keeps_its_lease_at_any_node_until_it_stops_renewing() {
     let cluster = Cluster::start(1, 3).await;
     let with_secret = Network::builder("test")
         .secret(SECRET)
@@ -36,7 +36,7 @@ async fn client_keeps_its_lease_at_any_node_until_it_falls_silent() {
     assert_eq!(leases.holder("a").await.unwrap(), first.holder);
     assert!(!next.is_finished());
 
-    let next = within("the lease is free", PATIENCE, next).await;
+    let next = within("the lease is free", STEP_TIMEOUT, next).await;
     assert_eq!(next.unwrap(), Ok(None));
     let second = client(&nodes[1], "bob").hold("a").await.unwrap();
     assert!(second.is_mine);
@@ -44,17 +44,18 @@ async fn client_keeps_its_lease_at_any_node_until_it_falls_silent() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn node_with_a_ticket_hears_that_it_needs_the_secret() {
+async fn node_with_a_ticket_cannot_hold_remote_leases_without_the_secret() {
     let cluster = Cluster::start(1, 1).await;
     let ann = client(&cluster.observer(0).await, "ann");
     for refused in [ann.hold("a").await, ann.release("a").await] {
-        let is_told = matches!(&refused, Err(LeaseError::Invalid(why)) if why.contains("secret"));
-        assert!(is_told, "{refused:?}");
+        let names_the_secret =
+            matches!(&refused, Err(LeaseError::Invalid(reason)) if reason.contains("secret"));
+        assert!(names_the_secret, "{refused:?}");
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn voter_says_why_it_refuses_a_ticket() {
+async fn voter_reports_why_it_refuses_a_ticket() {
     let cluster = Cluster::start(1, 3).await;
     let (node, observer) = (&cluster.voters[0], cluster.observer(0).await);
     let web = node.ticket_for(TicketScope::run().name("web")).unwrap();

@@ -1,4 +1,4 @@
-//! Initialising a cell with a closure.
+//! Initializing a cell with a closure.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -8,10 +8,10 @@ use futures::future::join_all;
 use raft_once::{ClaimError, InitError, Once, OnceMap, Version, testing};
 
 #[tokio::test(start_paused = true)]
-async fn the_closure_is_not_run_when_the_cell_is_set_anywhere() {
+async fn closure_is_not_run_when_the_cell_is_set_anywhere() {
     let cluster = Cluster::start(1, 3).await;
     cluster.net.set_delay(ms(1), ms(5));
-    let nodes = cluster.and_observer().await;
+    let nodes = cluster.with_observer().await;
     for (writer, _) in nodes.iter().enumerate() {
         let id = format!("set by {writer}");
         Once::<u32>::writer(&nodes[writer], &id)
@@ -19,7 +19,7 @@ async fn the_closure_is_not_run_when_the_cell_is_set_anywhere() {
             .await
             .unwrap();
         for node in &nodes {
-            // A new handle, which knows nothing and must ask.
+            // A new handle has no cached value, and must query the cluster.
             let cell = Once::<u32>::writer(node, &id);
             let value = cell
                 .get_or_init(async || unreachable!("the cell is set"))
@@ -38,7 +38,7 @@ async fn the_closure_is_not_run_when_the_cell_is_set_anywhere() {
 async fn concurrent_callers_on_all_nodes_return_the_winner() {
     let cluster = Cluster::start(1, 3).await;
     cluster.net.set_delay(ms(1), ms(20));
-    let nodes = cluster.and_observer().await;
+    let nodes = cluster.with_observer().await;
     for round in 0..10_u32 {
         let cells = writers(&nodes, &format!("round {round}"));
         let running = [const { AtomicU32::new(0) }; 4];
@@ -47,7 +47,7 @@ async fn concurrent_callers_on_all_nodes_return_the_winner() {
             let running = &running[node];
             async move {
                 let init = async || {
-                    assert_eq!(running.fetch_add(1, Ordering::SeqCst), 0, "one a handle");
+                    assert_eq!(running.fetch_add(1, Ordering::SeqCst), 0, "one per handle");
                     tokio::time::sleep(ms(10)).await;
                     running.fetch_sub(1, Ordering::SeqCst);
                     n
@@ -55,16 +55,16 @@ async fn concurrent_callers_on_all_nodes_return_the_winner() {
                 *cell.get_or_init(init).await.unwrap()
             }
         });
-        let values = within("all calls", PATIENCE, join_all(calls)).await;
-        let winner = agreed(&cells).await;
+        let values = within("all calls", STEP_TIMEOUT, join_all(calls)).await;
+        let winner = agreed_value(&cells).await;
         assert_eq!(values, vec![winner; 16]);
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_failing_closure_leaves_the_cell_empty() {
+async fn failing_closure_leaves_the_cell_empty() {
     let cluster = Cluster::start(1, 3).await;
-    let nodes = cluster.and_observer().await;
+    let nodes = cluster.with_observer().await;
     let cells = writers(&nodes, "cell");
     for cell in &cells {
         let failed = cell.get_or_try_init(async || Err("no luck")).await;
@@ -76,15 +76,15 @@ async fn a_failing_closure_leaves_the_cell_empty() {
     }
     for cell in &cells {
         assert_eq!(cell.read_linearizable().await, Ok(None));
-        assert_eq!(cell.version(), Version::ZERO, "nothing was offered");
+        assert_eq!(cell.version(), Version::ZERO, "nothing was proposed");
     }
     let made = cells[3].get_or_try_init(async || Ok::<_, ()>(5)).await;
     assert_eq!(made.unwrap(), &5);
-    assert_eq!(agreed(&cells).await, 5);
+    assert_eq!(agreed_value(&cells).await, 5);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_failing_closure_lets_the_next_caller_try() {
+async fn failing_closure_lets_the_next_caller_try() {
     let cluster = Cluster::start(1, 3).await;
     let cell = Once::<u32>::writer(&cluster.voters[0], "cell");
     let tries = Arc::new(AtomicU32::new(0));
@@ -101,7 +101,7 @@ async fn a_failing_closure_lets_the_next_caller_try() {
             cell.get_or_try_init(init).await.copied()
         })
     });
-    let results = within("all calls", PATIENCE, join_all(calls)).await;
+    let results = within("all calls", STEP_TIMEOUT, join_all(calls)).await;
     let results = results.into_iter().map(Result::unwrap);
     let (made, failed): (Vec<_>, Vec<_>) = results.partition(Result::is_ok);
     assert_eq!(
@@ -113,28 +113,28 @@ async fn a_failing_closure_lets_the_next_caller_try() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_call_can_be_dropped_at_any_moment() {
+async fn call_can_be_dropped_at_any_moment() {
     let cluster = Cluster::start(1, 3).await;
     cluster.net.set_delay(ms(3), ms(3));
-    let nodes = cluster.and_observer().await;
+    let nodes = cluster.with_observer().await;
     let mut finished = 0;
     for node in 0..4 {
-        for moment in (0..60).step_by(2) {
-            let cells = writers(&nodes, &format!("node {node}, dropped after {moment} ms"));
+        for after_ms in (0..60).step_by(2) {
+            let cells = writers(&nodes, &format!("node {node}, dropped after {after_ms} ms"));
             let init = async || {
                 tokio::time::sleep(ms(5)).await;
                 1
             };
             let call = cells[node].get_or_init(init);
-            match tokio::time::timeout(ms(moment), call).await {
+            match tokio::time::timeout(ms(after_ms), call).await {
                 Ok(value) => {
                     assert_eq!(value.unwrap(), &1);
                     finished += 1;
                 }
-                // What it had offered may have won, or may still.
+                // The dropped call's proposal may have won, or may still win.
                 Err(_) => assert!(matches!(cells[node].read(), None | Some(1))),
             }
-            // Another one works: on the same handle, and on another node.
+            // A later call succeeds, on the same handle and on another node.
             let other = &cells[(node + 1) % 4];
             let both = async {
                 tokio::join!(
@@ -142,8 +142,8 @@ async fn a_call_can_be_dropped_at_any_moment() {
                     other.get_or_init(async || 3)
                 )
             };
-            let (here, there) = within("initialising after a drop", PATIENCE, both).await;
-            let value = agreed(&cells).await;
+            let (here, there) = within("initializing after a drop", STEP_TIMEOUT, both).await;
+            let value = agreed_value(&cells).await;
             assert!([1, 2, 3].contains(&value));
             assert_eq!((here.unwrap(), there.unwrap()), (&value, &value));
         }
@@ -155,9 +155,9 @@ async fn a_call_can_be_dropped_at_any_moment() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn those_who_wait_go_on_when_the_running_one_is_dropped() {
+async fn waiters_continue_when_the_running_initializer_is_dropped() {
     let cluster = Cluster::start(1, 3).await;
-    let nodes = cluster.and_observer().await;
+    let nodes = cluster.with_observer().await;
     for node in &nodes {
         let cell = Once::<u32>::writer(node, format!("{:?}", node.node_id()));
         let stuck = cell.clone();
@@ -180,16 +180,16 @@ async fn those_who_wait_go_on_when_the_running_one_is_dropped() {
             "one at a time"
         );
         stuck.abort();
-        let values = within("the others", PATIENCE, join_all(waiting)).await;
+        let values = within("the others", STEP_TIMEOUT, join_all(waiting)).await;
         let value = cell.read().unwrap();
         assert!(values.into_iter().all(|other| other.unwrap() == value));
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_running_closure_does_not_keep_others_from_the_decision() {
+async fn running_initializer_does_not_hide_the_decision_from_waiters() {
     let cluster = Cluster::start(1, 3).await;
-    let nodes = cluster.and_observer().await;
+    let nodes = cluster.with_observer().await;
     let cells = writers(&nodes, "cell");
     all_online(&cells).await;
     let stuck = cells[0].clone();
@@ -205,9 +205,7 @@ async fn a_running_closure_does_not_keep_others_from_the_decision() {
     tokio::time::sleep(ms(500)).await;
     cells[3].write(9).await.unwrap();
     assert_eq!(
-        within("the one that waits", PATIENCE, waiting)
-            .await
-            .unwrap(),
+        within("the waiter", STEP_TIMEOUT, waiting).await.unwrap(),
         9
     );
     assert!(!stuck.is_finished());
@@ -217,28 +215,28 @@ async fn a_running_closure_does_not_keep_others_from_the_decision() {
 #[tokio::test(start_paused = true)]
 async fn in_a_minority_the_closure_is_not_run() {
     let cluster = Cluster::start(1, 3).await;
-    let nodes = cluster.and_observer().await;
+    let nodes = cluster.with_observer().await;
     let cells = writers(&nodes, "cell");
     all_online(&cells).await;
-    for alone in [0, 1, 2, 3] {
-        cluster.net.isolate(nodes[alone].local_addr());
+    for isolated in [0, 1, 2, 3] {
+        cluster.net.isolate(nodes[isolated].local_addr());
         let started = tokio::time::Instant::now();
-        let init = async || unreachable!("nobody could be asked");
-        let result = cells[alone].get_or_init(init).await;
+        let init = async || unreachable!("there is no quorum");
+        let result = cells[isolated].get_or_init(init).await;
         assert!(matches!(result, Err(ClaimError::Unreached)), "{result:?}");
         assert!(started.elapsed() <= WRITE_TIMEOUT + ms(100));
         cluster.heal().await;
-        eventually("linked again", || {
+        eventually("the observer reconnects", || {
             nodes[3].status().voters.iter().all(|v| v.linked)
         })
         .await;
     }
     assert_eq!(cells[3].get_or_init(async || 1).await.unwrap(), &1);
-    assert_eq!(agreed(&cells).await, 1);
+    assert_eq!(agreed_value(&cells).await, 1);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_runs_one_initializer_however_many_handles_it_has() {
+async fn node_runs_one_initializer_however_many_handles_it_has() {
     let cluster = testing::Cluster::start(3).await.unwrap();
     let node = cluster.observer().await.unwrap();
     let runs = std::cell::Cell::new(0_u32);
@@ -271,7 +269,7 @@ async fn initializer_that_fails_after_another_node_has_won_returns_the_winner() 
 }
 
 #[tokio::test(start_paused = true)]
-async fn callers_on_one_node_time_out_side_by_side_even_beside_an_exclusive_one() {
+async fn callers_on_one_node_time_out_concurrently_even_beside_an_exclusive_one() {
     let cluster = testing::Cluster::start(3).await.unwrap();
     cluster.partition(&[0]);
     let cell = || Once::<u32>::writer(cluster.voter(0), "cell");

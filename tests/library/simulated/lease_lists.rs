@@ -33,5 +33,5 @@ async fn queues_are_listed_across_pages_in_linear_memory() {
     assert_eq!(waiting, waiters.len());
     // A list of waiters that was filtered out of a copy of all leases keeps that copy's allocation.
     let allocated: usize = queues.iter().map(|queue| queue.waiting.capacity()).sum();
-    assert!(allocated < LEASES, "room for {allocated} waiters");
+    assert!(allocated < LEASES, "capacity for {allocated} waiters");
 }

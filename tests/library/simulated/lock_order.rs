@@ -20,7 +20,7 @@ fn queued(node: &Network) -> Leases {
     Leases::new(node, "tests").ttl(TTL).in_order()
 }
 
-/// Starts a waiter that returns its fencing token, which tells when it was served.
+/// Starts a waiter that returns its fencing token, which shows when it was served.
 fn spawn_waiter(leases: Leases) -> tokio::task::JoinHandle<u64> {
     tokio::spawn(async move { leases.acquire("a").await.unwrap().token().as_u64() })
 }
@@ -31,7 +31,7 @@ fn spawn_waiter(leases: Leases) -> tokio::task::JoinHandle<u64> {
 fn waiters_are_served_in_the_order_of_their_calls() {
     for_seeds(0..4, async |seed| {
         let cluster = Cluster::start(seed, 3).await;
-        let nodes = cluster.and_observer().await;
+        let nodes = cluster.with_observer().await;
         cluster.net.set_delay(ms(1), ms(3));
         let held = queued(&nodes[0]).acquire("a").await.unwrap();
         let mut waiters = Vec::new();
@@ -41,7 +41,9 @@ fn waiters_are_served_in_the_order_of_their_calls() {
         }
         held.release().await.unwrap();
         let served = futures::future::try_join_all(waiters);
-        let tokens = within("all are served", PATIENCE, served).await.unwrap();
+        let tokens = within("all are served", STEP_TIMEOUT, served)
+            .await
+            .unwrap();
         assert!(tokens.is_sorted(), "{tokens:?}");
     });
 }
@@ -49,7 +51,7 @@ fn waiters_are_served_in_the_order_of_their_calls() {
 #[tokio::test(start_paused = true)]
 async fn burst_of_waiters_is_served_before_a_later_one() {
     let cluster = Cluster::start(1, 3).await;
-    let nodes = cluster.and_observer().await;
+    let nodes = cluster.with_observer().await;
     cluster.net.set_delay(ms(1), ms(3));
     let held = queued(&nodes[0]).acquire("a").await.unwrap();
     // More waiters than an empty queue has entry names.
@@ -59,7 +61,9 @@ async fn burst_of_waiters_is_served_before_a_later_one() {
     let late = spawn_waiter(queued(&nodes[0]));
     held.release().await.unwrap();
     let served = futures::future::try_join_all(burst);
-    let tokens = within("all are served", PATIENCE, served).await.unwrap();
+    let tokens = within("all are served", STEP_TIMEOUT, served)
+        .await
+        .unwrap();
     let late = late.await.unwrap();
     assert!(
         tokens.iter().all(|token| *token < late),
@@ -90,7 +94,7 @@ async fn drop_after(polls: usize, is_late: bool, future: impl Future) -> bool {
 #[tokio::test(start_paused = true)]
 async fn acquire_dropped_at_any_await_point_leaves_no_entry_or_lease() {
     let cluster = Cluster::start(2, 3).await;
-    let nodes = cluster.and_observer().await;
+    let nodes = cluster.with_observer().await;
     cluster.net.set_delay(ms(1), ms(3));
     let other = queued(&nodes[0]);
     for node in &nodes {
@@ -136,7 +140,9 @@ async fn waiter_whose_entry_expired_rejoins_at_the_back() {
     cluster.net.rejoin(observer.local_addr());
     held.release().await.unwrap();
     let served = futures::future::try_join(second, partitioned);
-    let (second, partitioned) = within("both are served", PATIENCE, served).await.unwrap();
+    let (second, partitioned) = within("both are served", STEP_TIMEOUT, served)
+        .await
+        .unwrap();
     assert!(second < partitioned);
 }
 

@@ -1,5 +1,5 @@
-//! A map of write-once slots: every slot is decided once, and all nodes see the same value. A node
-//! that follows the map misses none.
+//! A map of write-once slots: every slot is decided once, all nodes see the same value, and a
+//! subscriber misses no decision.
 
 use std::collections::BTreeMap;
 
@@ -19,27 +19,27 @@ fn open(node: &Network) -> Map {
 
 async fn online(node: &Network) -> Map {
     let map = open(node);
-    within("the map is online", PATIENCE, map.when().online()).await;
+    within("the map is online", STEP_TIMEOUT, map.when().online()).await;
     map
 }
 
 /// The next `count` keys of a stream.
 async fn next_keys(changes: &mut Changes<u64, String>, count: usize) -> Vec<u64> {
     let taken = changes.take(count).map_ok(|change| change.key);
-    let keys = within("the changes come", PATIENCE, taken.try_collect()).await;
-    keys.expect("the network is up")
+    let keys = within("the changes come", STEP_TIMEOUT, taken.try_collect()).await;
+    keys.expect("the node is running")
 }
 
 async fn contents(map: &OnceMapReader<u64, String>) -> Vec<(u64, String)> {
     let entries = map.iter().try_collect();
-    let entries = within("the map is read", PATIENCE, entries).await;
-    entries.expect("a voter answers")
+    let entries = within("the map is read", STEP_TIMEOUT, entries).await;
+    entries.expect("a voter responds")
 }
 
 #[tokio::test(start_paused = true)]
-async fn of_many_claimants_on_all_nodes_one_wins_each_slot() {
+async fn one_of_many_claimants_wins_each_slot() {
     let cluster = Cluster::start(1, 3).await;
-    let nodes = cluster.and_observer().await;
+    let nodes = cluster.with_observer().await;
     let maps = join_all(nodes.iter().map(online)).await;
     const KEYS: u64 = 40;
     let claims = maps.iter().enumerate().flat_map(|(n, map)| {
@@ -52,7 +52,7 @@ async fn of_many_claimants_on_all_nodes_one_wins_each_slot() {
             )
         })
     });
-    let claims = within("all claims are answered", PATIENCE, join_all(claims)).await;
+    let claims = within("all claims return", STEP_TIMEOUT, join_all(claims)).await;
     let mut winners = BTreeMap::new();
     for (key, value, claim) in &claims {
         if let Claim::Won(version) = claim {
@@ -82,9 +82,9 @@ async fn of_many_claimants_on_all_nodes_one_wins_each_slot() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_a_handle_has_won_it_reads_on_any_node() {
+async fn handle_reads_its_own_claims_on_any_node() {
     let cluster = Cluster::start(2, 3).await;
-    for (n, node) in cluster.and_observer().await.iter().enumerate() {
+    for (n, node) in cluster.with_observer().await.iter().enumerate() {
         let map = online(node).await;
         for key in 0..20 {
             let key = 100 * n as u64 + key;
@@ -101,9 +101,9 @@ async fn what_a_handle_has_won_it_reads_on_any_node() {
 #[tokio::test(start_paused = true)]
 async fn every_stream_has_every_decision_once_and_in_order() {
     let cluster = Cluster::start(3, 3).await;
-    let nodes = cluster.and_observer().await;
+    let nodes = cluster.with_observer().await;
     let maps = join_all(nodes.iter().map(online)).await;
-    // Streams begun before, in the middle and after; of all and of a part.
+    // Streams start before, during and after the writes, for all keys or for a range.
     let mut early: Vec<_> = maps.iter().map(|map| map.changes(..)).collect();
     let mut part: Vec<_> = maps.iter().map(|map| map.changes(100..200)).collect();
     const KEYS: u64 = 300;
@@ -111,7 +111,7 @@ async fn every_stream_has_every_decision_once_and_in_order() {
         let map = &maps[key as usize % maps.len()];
         async move { map.write(key, format!("{key}")).await.expect("written") }
     });
-    within("all are written", PATIENCE, join_all(writes)).await;
+    within("all are written", STEP_TIMEOUT, join_all(writes)).await;
     let order = next_keys(&mut early[0], KEYS as usize).await;
     let mut sorted = order.clone();
     sorted.sort_unstable();
@@ -127,16 +127,16 @@ async fn every_stream_has_every_decision_once_and_in_order() {
     for changes in &mut part {
         assert_eq!(next_keys(changes, 100).await, of_part);
     }
-    // One that goes on behind a version begins with the next.
+    // A stream that resumes after a version starts with the next decision.
     let mut changes = maps[3].changes(..);
-    let middle = within("a change", PATIENCE, changes.by_ref().skip(99).next()).await;
+    let middle = within("a change", STEP_TIMEOUT, changes.by_ref().skip(99).next()).await;
     let middle = middle.unwrap().unwrap();
     assert_eq!(middle.key, order[99]);
     assert_eq!(middle.decision.version, middle.version);
     let mut rest = maps[1].changes_since(middle.version, ..);
     assert_eq!(next_keys(&mut rest, 200).await, order[100..]);
     assert_eq!(next_keys(&mut changes, 200).await, order[100..]);
-    // All of them are at the end, and hear of what comes next.
+    // All streams have caught up, and receive the next decision.
     maps[0].write(KEYS, "last".into()).await.unwrap();
     for changes in early.iter_mut().chain([&mut changes, &mut rest]) {
         assert_eq!(next_keys(changes, 1).await, [KEYS]);
@@ -144,7 +144,7 @@ async fn every_stream_has_every_decision_once_and_in_order() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_stream_goes_on_at_another_voter_and_misses_nothing() {
+async fn stream_resumes_at_another_voter_and_misses_nothing() {
     let cluster = Cluster::start(4, 3).await;
     let observer = cluster.observer(0).await;
     let (writer, reader) = (online(&cluster.voters[0]).await, online(&observer).await);
@@ -153,8 +153,9 @@ async fn a_stream_goes_on_at_another_voter_and_misses_nothing() {
     let mut seen = Vec::new();
     for round in 0..12_u64 {
         let voter = round as usize % 3;
-        // One voter is away from all others, the writer's too: it is offline then.
-        cluster.cut_between(
+        // One voter is partitioned from all other nodes. If it is the writer's, the writer is
+        // offline.
+        cluster.partition(
             &[&cluster.voters[voter]],
             &[
                 &cluster.voters[(voter + 1) % 3],
@@ -184,11 +185,11 @@ async fn a_stream_goes_on_at_another_voter_and_misses_nothing() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_voter_that_was_away_for_long_gets_all_slots() {
+async fn voter_gets_all_slots_after_a_long_partition() {
     let cluster = Cluster::start(5, 3).await;
     let maps = join_all(cluster.voters.iter().map(online)).await;
     maps[0].write(0, "before".into()).await.unwrap();
-    cluster.cut_between(
+    cluster.partition(
         &[&cluster.voters[2]],
         &[&cluster.voters[0], &cluster.voters[1]],
     );
@@ -196,7 +197,7 @@ async fn a_voter_that_was_away_for_long_gets_all_slots() {
     for block in 0..KEYS / 100 {
         let keys = 100 * block + 1..=100 * block + 100;
         let writes = keys.map(|key| maps[0].write(key, format!("{key}")));
-        for written in within("written", PATIENCE, join_all(writes)).await {
+        for written in within("written", STEP_TIMEOUT, join_all(writes)).await {
             written.unwrap();
         }
     }
@@ -206,14 +207,14 @@ async fn a_voter_that_was_away_for_long_gets_all_slots() {
     keys.sort_unstable();
     assert!(keys.into_iter().eq(0..=KEYS));
     assert_eq!(maps[2].len().await, Ok(KEYS + 1));
-    // It counts as a voter: with it, and without another one, writes go on.
-    cluster.cut_between(
+    // The voter counts toward a quorum, so writes continue without another one.
+    cluster.partition(
         &[&cluster.voters[1]],
         &[&cluster.voters[0], &cluster.voters[2]],
     );
     let next = within(
         "a write",
-        PATIENCE,
+        STEP_TIMEOUT,
         maps[2].claim(KEYS + 1, "next".to_string()),
     )
     .await;
@@ -223,7 +224,7 @@ async fn a_voter_that_was_away_for_long_gets_all_slots() {
 #[tokio::test(start_paused = true)]
 async fn waiter_for_a_key_learns_of_this_key_only() {
     let cluster = Cluster::start(6, 3).await;
-    let nodes = cluster.and_observer().await;
+    let nodes = cluster.with_observer().await;
     let maps = join_all(nodes.iter().map(online)).await;
     let waits: Vec<_> = maps
         .iter()
@@ -234,13 +235,13 @@ async fn waiter_for_a_key_learns_of_this_key_only() {
         maps[1].write(key, format!("value {key}")).await.unwrap();
     }
     for (n, waited) in waits.into_iter().enumerate() {
-        let value = within("the wait ends", PATIENCE, waited).await.unwrap();
+        let value = within("the wait ends", STEP_TIMEOUT, waited).await.unwrap();
         assert_eq!(value, Ok(format!("value {}", n % 50)));
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn one_initialiser_runs_at_a_time_and_none_where_there_is_a_value() {
+async fn one_initializer_runs_at_a_time_and_none_for_a_decided_slot() {
     let cluster = Cluster::start(7, 3).await;
     let map = online(&cluster.voters[1]).await;
     let failed = map
@@ -265,18 +266,18 @@ async fn one_initialiser_runs_at_a_time_and_none_where_there_is_a_value() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_minority_claims_nothing_and_its_pending_claim_is_the_same_later() {
+async fn minority_claims_nothing_and_its_pending_claim_is_the_same_later() {
     let cluster = Cluster::start(8, 3).await;
     let maps = join_all(cluster.voters.iter().map(online)).await;
     maps[0].write(1, "known".into()).await.unwrap();
     assert_eq!(maps[2].wait(&1).await, Ok("known".into()));
-    cluster.cut_between(
+    cluster.partition(
         &[&cluster.voters[2]],
         &[&cluster.voters[0], &cluster.voters[1]],
     );
     let pending = match maps[2].claim(2, "two".to_string()).await {
         Err(ClaimError::Offline(pending)) => pending,
-        other => panic!("nobody could confirm this: {other:?}"),
+        other => panic!("no quorum could confirm this: {other:?}"),
     };
     assert_eq!(
         maps[2].get(&1).await,
@@ -294,7 +295,7 @@ async fn a_minority_claims_nothing_and_its_pending_claim_is_the_same_later() {
             .is_won()
     );
     cluster.heal().await;
-    match within("an answer", PATIENCE, maps[2].claim(2, pending)).await {
+    match within("the retry", STEP_TIMEOUT, maps[2].claim(2, pending)).await {
         Ok(Claim::Lost {
             winner, offered, ..
         }) => {
@@ -305,7 +306,7 @@ async fn a_minority_claims_nothing_and_its_pending_claim_is_the_same_later() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn bad_keys_and_values_are_handed_back_and_other_types_are_errors() {
+async fn bad_keys_and_values_are_returned_and_other_types_are_errors() {
     let cluster = Cluster::start(9, 1).await;
     let node = &cluster.voters[0];
     let map = OnceMap::<String, String>::writer(node, "strings");
@@ -327,7 +328,7 @@ async fn bad_keys_and_values_are_handed_back_and_other_types_are_errors() {
         Err(Error::Encoding(_, EncodeError::TooLarge { .. }))
     ));
 
-    // The same map, taken for another: its name says nothing of types.
+    // An explicit type name lets the same map be opened with other types.
     let named = || raft_once::OnceConfig::new().type_name("v1");
     let texts = OnceMap::<String, String>::writer_with_config(node, "named", named());
     texts.write("a".into(), "text".into()).await.unwrap();
@@ -361,10 +362,10 @@ async fn nothing_hangs_after_shutdown() {
     tokio::task::yield_now().await;
     cluster.voters[0].shutdown().await;
     assert_eq!(
-        within("it ends", PATIENCE, waiting).await.unwrap(),
+        within("it ends", STEP_TIMEOUT, waiting).await.unwrap(),
         Err(ReadError::NetworkDown)
     );
-    let (last, none) = within("it ends", PATIENCE, next).await.unwrap();
+    let (last, none) = within("it ends", STEP_TIMEOUT, next).await.unwrap();
     assert_eq!((last, none), (Some(Err(ReadError::NetworkDown)), None));
     assert!(matches!(
         map.write(3, "three".into()).await,
@@ -376,20 +377,21 @@ async fn nothing_hangs_after_shutdown() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn voter_that_was_away_lists_all_that_was_decided_meanwhile() {
+async fn voter_lists_all_slots_that_were_decided_during_its_partition() {
     let cluster = Cluster::start(20, 3).await;
-    cluster.led_by(1).await;
-    let (away, there) = (open(&cluster.voters[0]), online(&cluster.voters[1]).await);
+    cluster.elect(1).await;
+    let (isolated, writer_side) = (open(&cluster.voters[0]), online(&cluster.voters[1]).await);
     cluster.net.isolate(addr(0));
     for key in 0..100 {
-        there.write(key, "x".repeat(1_000)).await.unwrap();
+        writer_side.write(key, "x".repeat(1_000)).await.unwrap();
     }
-    // What it lacks takes a second to arrive.
+    // The missing entries take a second to arrive.
     cluster.net.set_bytes_per_ms(100);
     cluster.net.rejoin(addr(0));
-    let is_linked = || cluster.voters[0].status().leader.is_some() && cluster.voters[0].can_write();
-    eventually("it hears the leader", is_linked).await;
-    let all: Vec<_> = away.iter().try_collect().await.unwrap();
+    let is_connected =
+        || cluster.voters[0].status().leader.is_some() && cluster.voters[0].can_write();
+    eventually("it is connected to the leader", is_connected).await;
+    let all: Vec<_> = isolated.iter().try_collect().await.unwrap();
     assert_eq!(all.len(), 100);
 }
 

@@ -1,4 +1,4 @@
-//! What is promised while some nodes cannot see others.
+//! The guarantees during network partitions.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -36,18 +36,18 @@ impl Witness {
         Self { seen, task }
     }
 
-    /// Nobody ever read anything but `value`.
+    /// Asserts that no handle ever returned anything but `value`.
     fn saw_only(self, value: u32) {
         self.task.abort();
         assert_eq!(*self.seen.lock().unwrap(), BTreeSet::from([value]));
     }
 }
 
-/// A write that must come back as `Offline`, with its value and in time.
+/// Makes a write that must fail with `Offline` in time, and return its value.
 async fn refused(cell: &OnceWriter<u32>, value: u32) {
     let started = Instant::now();
     match cell.write(value).await {
-        Err(Error::Offline(back)) => assert_eq!(back, value),
+        Err(Error::Offline(returned)) => assert_eq!(returned, value),
         other => panic!("a minority cannot decide: {other:?}"),
     }
     let took = started.elapsed();
@@ -55,34 +55,34 @@ async fn refused(cell: &OnceWriter<u32>, value: u32) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_minority_hands_the_value_back_and_the_majority_decides() {
-    for alone in 0..3 {
+async fn minority_returns_the_value_and_the_majority_decides() {
+    for isolated in 0..3 {
         for noticed in [false, true] {
             let cluster = Cluster::start(1, 3).await;
-            let nodes = cluster.and_observer().await;
+            let nodes = cluster.with_observer().await;
             let cells = writers(&nodes, "cell");
             all_online(&cells).await;
             let witness = Witness::of(&cells);
-            cluster.net.isolate(addr(alone));
+            cluster.net.isolate(addr(isolated));
             if noticed {
-                cluster.noticed(alone, (alone + 1) % 3).await;
-                cluster.noticed(alone, (alone + 2) % 3).await;
+                cluster.disconnected(isolated, (isolated + 1) % 3).await;
+                cluster.disconnected(isolated, (isolated + 2) % 3).await;
             }
-            let (minority, majority) = (&cells[alone], &cells[(alone + 1) % 3]);
+            let (minority, majority) = (&cells[isolated], &cells[(isolated + 1) % 3]);
             let ((), decided) = tokio::join!(refused(minority, 1), majority.write(2));
             decided.expect("the majority decides");
             refused(minority, 3).await;
             let rest: Vec<_> = (0..4)
-                .filter(|n| *n != alone)
+                .filter(|n| *n != isolated)
                 .map(|n| cells[n].clone())
                 .collect();
-            assert_eq!(agreed(&rest).await, 2);
+            assert_eq!(agreed_value(&rest).await, 2);
             assert!(minority.is_none(), "it cannot know");
             assert_eq!(minority.read_linearizable().await, Err(ReadError::Offline));
             cluster.heal().await;
-            assert_eq!(agreed(&cells).await, 2);
-            minority.write(4).await.expect("in touch again");
-            assert_eq!(agreed(&cells).await, 2);
+            assert_eq!(agreed_value(&cells).await, 2);
+            minority.write(4).await.expect("the partition has healed");
+            assert_eq!(agreed_value(&cells).await, 2);
             witness.saw_only(2);
         }
     }
@@ -105,31 +105,31 @@ async fn two_of_five_decide_nothing_and_three_do() {
         let (_, written) = tokio::join!(minority, majority);
         assert!(written.iter().all(Result::is_ok), "{written:?}");
         cluster.heal().await;
-        let value = agreed(&cells).await;
+        let value = agreed_value(&cells).await;
         assert!(many.contains(&(value as usize)));
         witness.saw_only(value);
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn writes_on_both_sides_of_a_cut_never_make_two_values() {
-    for (side, moment) in [0, 1, 2].into_iter().flat_map(|side| {
+async fn writes_on_both_sides_of_a_partition_never_decide_two_values() {
+    for (side, after_ms) in [0, 1, 2].into_iter().flat_map(|side| {
         [0, 10, 30, 50, 70, 90, 120]
             .into_iter()
-            .map(move |moment| (side, moment))
+            .map(move |after_ms| (side, after_ms))
     }) {
         let cluster = Cluster::start(1, 3).await;
         cluster.net.set_delay(ms(10), ms(10));
-        let nodes = cluster.and_observer().await;
+        let nodes = cluster.with_observer().await;
         let cells = writers(&nodes, "cell");
         all_online(&cells).await;
         let witness = Witness::of(&cells);
-        // Both are under way when the cut comes.
+        // Both writes are in flight when the partition starts.
         let writes = [side, (side + 1) % 3].map(|n| {
             let cell = cells[n].clone();
             tokio::spawn(async move { cell.write(n as u32).await })
         });
-        tokio::time::sleep(ms(moment)).await;
+        tokio::time::sleep(ms(after_ms)).await;
         cluster.net.isolate(addr(side));
         let [one, other] = writes;
         let one = within("the minority's write ends", WRITE_TIMEOUT + ms(500), one)
@@ -141,15 +141,15 @@ async fn writes_on_both_sides_of_a_cut_never_make_two_values() {
         other.expect("the majority's write is acknowledged");
         assert!(matches!(one, Ok(_) | Err(Error::Offline(_))), "{one:?}");
         cluster.heal().await;
-        let value = agreed(&cells).await;
+        let value = agreed_value(&cells).await;
         assert!(value == side as u32 || value == (side as u32 + 1) % 3);
         witness.saw_only(value);
     }
 }
 
-/// Everyone writes, at once and then one by one, and everyone reads the same. `cells` is what the
-/// nodes have of one cell.
-async fn everyone_writes_and_agrees(cells: &[OnceWriter<u32>]) -> u32 {
+/// Writes through all handles of one cell, concurrently and then one at a time, and asserts that
+/// all read the same value.
+async fn write_on_all_and_agree(cells: &[OnceWriter<u32>]) -> u32 {
     let witness = Witness::of(cells);
     let waiting: Vec<_> = cells
         .iter()
@@ -169,76 +169,76 @@ async fn everyone_writes_and_agrees(cells: &[OnceWriter<u32>]) -> u32 {
         let written = cell.write(50).await;
         written.unwrap_or_else(|error| panic!("node {n} writes, alone: {error:?}"));
     }
-    let value = agreed(cells).await;
-    for learned in within("all that waited", PATIENCE, join_all(waiting)).await {
+    let value = agreed_value(cells).await;
+    for learned in within("all waiters", STEP_TIMEOUT, join_all(waiting)).await {
         assert_eq!(learned.unwrap(), Ok(value));
     }
     witness.saw_only(value);
     value
 }
 
-async fn writes_around_a_gap(leader: usize) {
+async fn write_during_partial_partition(leader: usize) {
     for (a, b) in PAIRS {
         for noticed in [false, true] {
             let cluster = Cluster::start(1, 3).await;
-            cluster.led_by(leader).await;
-            let nodes = cluster.and_observer().await;
+            cluster.elect(leader).await;
+            let nodes = cluster.with_observer().await;
             let decided = writers(&nodes, "decided");
             let fresh = writers(&nodes, "fresh");
             all_online(&decided).await;
             all_online(&fresh).await;
             decided[0].write(99).await.unwrap();
-            assert_eq!(agreed(&decided).await, 99);
+            assert_eq!(agreed_value(&decided).await, 99);
 
             cluster.cut(a, b);
             if noticed {
-                cluster.noticed(a, b).await;
+                cluster.disconnected(a, b).await;
             }
-            assert_eq!(everyone_writes_and_agrees(&decided).await, 99);
-            assert!(everyone_writes_and_agrees(&fresh).await < 4);
+            assert_eq!(write_on_all_and_agree(&decided).await, 99);
+            assert!(write_on_all_and_agree(&fresh).await < 4);
             // A cell that was opened during the cut.
             let late = writers(&nodes, "late");
-            everyone_writes_and_agrees(&late).await;
+            write_on_all_and_agree(&late).await;
             cluster.heal().await;
             for cells in [&decided, &fresh, &late] {
-                everyone_writes_again(cells).await;
+                rewrite_on_all(cells).await;
             }
         }
     }
 }
 
-async fn everyone_writes_again(cells: &[OnceWriter<u32>]) {
-    let value = agreed(cells).await;
+async fn rewrite_on_all(cells: &[OnceWriter<u32>]) {
+    let value = agreed_value(cells).await;
     for cell in cells {
-        cell.write(60).await.expect("all is well");
+        cell.write(60).await.expect("the cluster is healthy");
     }
-    assert_eq!(agreed(cells).await, value);
+    assert_eq!(agreed_value(cells).await, value);
 }
 
 #[tokio::test(start_paused = true)]
-async fn two_voters_that_do_not_see_each_other_still_write_when_the_first_leads() {
-    writes_around_a_gap(0).await;
+async fn two_partitioned_voters_still_write_when_the_first_leads() {
+    write_during_partial_partition(0).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn two_voters_that_do_not_see_each_other_still_write_when_the_second_leads() {
-    writes_around_a_gap(1).await;
+async fn two_partitioned_voters_still_write_when_the_second_leads() {
+    write_during_partial_partition(1).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn two_voters_that_do_not_see_each_other_still_write_when_the_third_leads() {
-    writes_around_a_gap(2).await;
+async fn two_partitioned_voters_still_write_when_the_third_leads() {
+    write_during_partial_partition(2).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn waiters_on_a_voter_that_does_not_see_the_leader_learn_the_decision() {
+async fn waiters_on_a_voter_partitioned_from_the_leader_learn_the_decision() {
     for leader in 0..3 {
         for (a, b) in PAIRS {
             let cluster = Cluster::start(1, 3).await;
-            let nodes = cluster.and_observer().await;
+            let nodes = cluster.with_observer().await;
             for noticed in [true, false] {
                 for writer in 0..4 {
-                    cluster.led_by(leader).await;
+                    cluster.elect(leader).await;
                     let cells = writers(&nodes, &format!("{writer}, noticed: {noticed}"));
                     all_online(&cells).await;
                     let waiting = cells.iter().map(|cell| {
@@ -248,16 +248,16 @@ async fn waiters_on_a_voter_that_does_not_see_the_leader_learn_the_decision() {
                     let waiting: Vec<_> = waiting.collect();
                     cluster.cut(a, b);
                     if noticed {
-                        cluster.noticed(a, b).await;
+                        cluster.disconnected(a, b).await;
                     }
-                    // One write, and nothing else that would bring the news about.
+                    // There is only one write, so no later traffic can deliver the decision.
                     cells[writer].write(writer as u32).await.unwrap();
                     for (n, wait) in waiting.into_iter().enumerate() {
                         let what = format!(
                             "node {n} learns what node {writer} wrote, {leader} leads, \
                              {a} and {b} cut, noticed: {noticed}"
                         );
-                        let value = within(&what, PATIENCE, wait).await.unwrap();
+                        let value = within(&what, STEP_TIMEOUT, wait).await.unwrap();
                         assert_eq!(value, Ok(writer as u32));
                     }
                     cluster.heal().await;
@@ -268,11 +268,11 @@ async fn waiters_on_a_voter_that_does_not_see_the_leader_learn_the_decision() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn voter_that_does_not_see_the_leader_reads_through_another() {
+async fn voter_partitioned_from_the_leader_reads_through_another() {
     let cluster = Cluster::start(1, 3).await;
-    cluster.led_by(0).await;
+    cluster.elect(0).await;
     cluster.cut(0, 1);
-    cluster.noticed(0, 1).await;
+    cluster.disconnected(0, 1).await;
     // The second voter lacks this log entry for as long as the cut lasts.
     writers(&cluster.voters, "other")[0].write(1).await.unwrap();
     let cells = writers(&cluster.voters, "cell");
@@ -281,75 +281,75 @@ async fn voter_that_does_not_see_the_leader_reads_through_another() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_link_that_is_cut_one_way_stops_nobody() {
+async fn one_way_partition_blocks_no_node() {
     for leader in 0..3 {
         for (from, to) in PAIRS.into_iter().flat_map(|(a, b)| [(a, b), (b, a)]) {
             let cluster = Cluster::start(1, 3).await;
-            cluster.led_by(leader).await;
-            let nodes = cluster.and_observer().await;
+            cluster.elect(leader).await;
+            let nodes = cluster.with_observer().await;
             let decided = writers(&nodes, "decided");
             let fresh = writers(&nodes, "fresh");
             all_online(&decided).await;
             all_online(&fresh).await;
             decided[0].write(99).await.unwrap();
             cluster.net.cut_one_way(addr(from), addr(to));
-            assert!(everyone_writes_and_agrees(&fresh).await < 4);
-            assert_eq!(everyone_writes_and_agrees(&decided).await, 99);
-            cluster.noticed(from, to).await;
-            assert_eq!(everyone_writes_and_agrees(&decided).await, 99);
+            assert!(write_on_all_and_agree(&fresh).await < 4);
+            assert_eq!(write_on_all_and_agree(&decided).await, 99);
+            cluster.disconnected(from, to).await;
+            assert_eq!(write_on_all_and_agree(&decided).await, 99);
             cluster.heal().await;
-            everyone_writes_again(&fresh).await;
+            rewrite_on_all(&fresh).await;
         }
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_voter_that_nobody_hears_decides_nothing_and_stops_nobody() {
-    for mute in 0..3 {
-        for deaf in [false, true] {
+async fn voter_with_one_way_connections_decides_nothing_and_blocks_no_node() {
+    for victim in 0..3 {
+        for is_inbound in [false, true] {
             let cluster = Cluster::start(1, 3).await;
-            let nodes = cluster.and_observer().await;
+            let nodes = cluster.with_observer().await;
             let cells = writers(&nodes, "cell");
             all_online(&cells).await;
             let witness = Witness::of(&cells);
-            for other in (0..3).filter(|other| *other != mute) {
-                if deaf {
-                    cluster.net.cut_one_way(addr(other), addr(mute));
+            for other in (0..3).filter(|other| *other != victim) {
+                if is_inbound {
+                    cluster.net.cut_one_way(addr(other), addr(victim));
                 } else {
-                    cluster.net.cut_one_way(addr(mute), addr(other));
+                    cluster.net.cut_one_way(addr(victim), addr(other));
                 }
             }
             let rest: Vec<_> = (0..4)
-                .filter(|n| *n != mute)
+                .filter(|n| *n != victim)
                 .map(|n| cells[n].clone())
                 .collect();
-            // A deaf one is heard once more, so that its write may win; no more can be said.
-            let write = cells[mute].clone();
+            // If only inbound messages are lost, its write still reaches the others and may win.
+            let write = cells[victim].clone();
             let write = tokio::spawn(async move { write.write(7).await });
             for cell in &rest {
-                cell.write(8).await.expect("the others are a majority");
+                cell.write(8).await.expect("the others are a quorum");
             }
             let write = within("its write ends", WRITE_TIMEOUT + ms(500), write)
                 .await
                 .unwrap();
             assert!(matches!(write, Err(Error::Offline(7))), "{write:?}");
-            let value = agreed(&rest).await;
-            assert!(value == 8 || (deaf && value == 7));
+            let value = agreed_value(&rest).await;
+            assert!(value == 8 || (is_inbound && value == 7));
             cluster.heal().await;
-            assert_eq!(agreed(&cells).await, value);
+            assert_eq!(agreed_value(&cells).await, value);
             witness.saw_only(value);
         }
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_observer_that_loses_its_voter_moves_to_another() {
+async fn observer_that_loses_its_voter_moves_to_another() {
     let cluster = Cluster::start(1, 3).await;
-    let nodes = cluster.and_observer().await;
+    let nodes = cluster.with_observer().await;
     let observer = nodes[3].local_addr();
     for round in 0..4 {
         for lost in 0..3 {
-            // Either the observer loses the voter, or the voter its majority.
+            // Either the observer loses the voter, or the voter loses its quorum.
             for how in [
                 "cut from the observer",
                 "cut from the voters",
@@ -369,17 +369,22 @@ async fn an_observer_that_loses_its_voter_moves_to_another() {
                 }
                 let writer = &cells[(lost + 1) % 3];
                 let version = writer.write(1).await.unwrap();
-                let value = within("the observer learns the value", PATIENCE, waiting).await;
+                let value = within("the observer learns the value", STEP_TIMEOUT, waiting).await;
                 assert_eq!(value.unwrap(), Ok(1));
-                // Also what comes after it has moved, and its own writes get through.
+                // After the move, the observer receives later commits and can write.
                 let later = writer.write(2).await.unwrap();
                 assert!(later > version);
-                within("a later commit", PATIENCE, cells[3].when().reaches(later)).await;
-                within("online", PATIENCE, cells[3].when().online()).await;
-                let own = cells[3].write(3).await.expect("a majority is in reach");
+                within(
+                    "a later commit",
+                    STEP_TIMEOUT,
+                    cells[3].when().reaches(later),
+                )
+                .await;
+                within("online", STEP_TIMEOUT, cells[3].when().online()).await;
+                let own = cells[3].write(3).await.expect("a quorum is reachable");
                 assert!(own > later);
                 cluster.heal().await;
-                eventually("the observer is linked to all again", || {
+                eventually("the observer is connected to all again", || {
                     nodes[3].status().voters.iter().all(|voter| voter.linked)
                 })
                 .await;
@@ -389,19 +394,22 @@ async fn an_observer_that_loses_its_voter_moves_to_another() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_voter_that_missed_the_decision_reads_nothing_stale_linearizably() {
+async fn voter_that_missed_the_decision_reads_nothing_stale_linearizably() {
     for late in 0..3 {
         for heals in [false, true] {
             let cluster = Cluster::start(1, 3).await;
-            // The others decide at once, without asking the one that is away.
-            cluster.led_by((late + 1) % 3).await;
-            let nodes = cluster.and_observer().await;
+            // The others decide immediately, because the isolated voter is not the leader.
+            cluster.elect((late + 1) % 3).await;
+            let nodes = cluster.with_observer().await;
             let cells = writers(&nodes, "cell");
             all_online(&cells).await;
             cluster.net.isolate(addr(late));
-            // Acknowledged before its links are noticed to be down.
+            // The write is acknowledged before the isolated voter's connections time out.
             cells[(late + 1) % 3].write(5).await.unwrap();
-            assert!(cluster.seen(late, (late + 1) % 3).linked, "not noticed yet");
+            assert!(
+                cluster.voter_status(late, (late + 1) % 3).linked,
+                "not noticed yet"
+            );
             let started = Instant::now();
             let reading = cells[late].clone();
             let reading = tokio::spawn(async move { reading.read_linearizable().await });
@@ -421,18 +429,18 @@ async fn a_voter_that_missed_the_decision_reads_nothing_stale_linearizably() {
     }
 }
 
-/// Random cuts between the voters, each healed before the next, so that a majority is connected.
-async fn one_cut_at_a_time(net: SimNet, nodes: Vec<Network>, mut random: StdRng) {
+/// Injects random partitions, each healed before the next, so that a quorum stays connected.
+async fn one_cut_at_a_time(net: SimNet, nodes: Vec<Network>, mut rng: StdRng) {
     loop {
-        tokio::time::sleep(ms(random.random_range(0..400))).await;
-        let one = random.random_range(0..nodes.len());
-        let other = (one + random.random_range(1..nodes.len())) % nodes.len();
-        match random.random_range(0..3) {
+        tokio::time::sleep(ms(rng.random_range(0..400))).await;
+        let one = rng.random_range(0..nodes.len());
+        let other = (one + rng.random_range(1..nodes.len())) % nodes.len();
+        match rng.random_range(0..3) {
             0 => net.isolate(nodes[one].local_addr()),
             1 => net.cut_one_way(nodes[one].local_addr(), nodes[other].local_addr()),
             _ => net.cut(nodes[one].local_addr(), nodes[other].local_addr()),
         }
-        tokio::time::sleep(ms(random.random_range(0..2_500))).await;
+        tokio::time::sleep(ms(rng.random_range(0..2_500))).await;
         net.heal_all();
     }
 }
@@ -440,24 +448,24 @@ async fn one_cut_at_a_time(net: SimNet, nodes: Vec<Network>, mut random: StdRng)
 /// Linearizable reads on all nodes around one write, under cuts: `None` only from calls that
 /// began before the write was acknowledged anywhere.
 async fn linearizable_reads_around_a_write(seed: u64) {
-    let mut random = StdRng::seed_from_u64(seed);
+    let mut rng = StdRng::seed_from_u64(seed);
     let cluster = Cluster::start(seed, 3).await;
-    let nodes = cluster.and_observer().await;
-    cluster.net.set_delay(ms(0), ms(random.random_range(1..40)));
-    let chaos = StdRng::seed_from_u64(random.random());
+    let nodes = cluster.with_observer().await;
+    cluster.net.set_delay(ms(0), ms(rng.random_range(1..40)));
+    let chaos = StdRng::seed_from_u64(rng.random());
     let chaos = tokio::spawn(one_cut_at_a_time(cluster.net.clone(), nodes.clone(), chaos));
     let order = Arc::new(AtomicU64::new(1));
     // 0 until acknowledged.
     let acknowledged = Arc::new(AtomicU64::new(0));
     let reads = nodes.iter().cloned().map(|node| {
         let (order, acknowledged) = (order.clone(), acknowledged.clone());
-        let pause = random.random_range(1..40);
+        let interval_ms = rng.random_range(1..40);
         tokio::spawn(async move {
             let mut nones = 0;
             loop {
                 // A handle of its own, so that it does not know the value yet.
                 let cell = OnceWriter::<u32>::writer(&node, "cell");
-                let began = order.fetch_add(1, Ordering::SeqCst);
+                let invoked_at = order.fetch_add(1, Ordering::SeqCst);
                 match cell.read_linearizable().await {
                     Ok(Some(value)) => {
                         assert_eq!(value, 5);
@@ -466,7 +474,7 @@ async fn linearizable_reads_around_a_write(seed: u64) {
                     Ok(None) => {
                         let at = acknowledged.load(Ordering::SeqCst);
                         assert!(
-                            at == 0 || began < at,
+                            at == 0 || invoked_at < at,
                             "None from a call after the acknowledgement"
                         );
                         nones += 1;
@@ -475,23 +483,23 @@ async fn linearizable_reads_around_a_write(seed: u64) {
                     Err(error) => panic!("{error:?}"),
                 }
                 drop(cell);
-                tokio::time::sleep(ms(pause)).await;
+                tokio::time::sleep(ms(interval_ms)).await;
             }
         })
     });
     let reads: Vec<_> = reads.collect();
-    tokio::time::sleep(ms(random.random_range(0..2_000))).await;
-    let writer = OnceWriter::<u32>::writer(&nodes[random.random_range(0..4)], "cell");
+    tokio::time::sleep(ms(rng.random_range(0..2_000))).await;
+    let writer = OnceWriter::<u32>::writer(&nodes[rng.random_range(0..4)], "cell");
     let writing = async { while writer.write(5).await.is_err() {} };
-    within("the write", 4 * PATIENCE, writing).await;
+    within("the write", 4 * STEP_TIMEOUT, writing).await;
     acknowledged.store(order.fetch_add(1, Ordering::SeqCst), Ordering::SeqCst);
-    for reads in within("all read the value", 4 * PATIENCE, join_all(reads)).await {
+    for reads in within("all read the value", 4 * STEP_TIMEOUT, join_all(reads)).await {
         reads.unwrap();
     }
     chaos.abort();
 }
 
 #[test]
-fn a_linearizable_none_is_never_stale() {
+fn linearizable_none_is_never_stale() {
     for_seeds(0..40, linearizable_reads_around_a_write);
 }

@@ -1,4 +1,4 @@
-//! What a node learns of all tasks of a namespace: lists, and streams of changes.
+//! Listing and watching all tasks of a namespace.
 
 use std::time::Duration;
 
@@ -15,15 +15,15 @@ fn failed(reason: &str) -> Outcome {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_task_whose_ttl_is_over_is_in_no_list() {
+async fn expired_task_is_not_listed() {
     let cluster = Cluster::start(14, 1).await;
     let tasks = open(&cluster.voters[0]);
     let reason = "x".repeat(512);
-    // More than the leader reads for one answer.
+    // More tasks than the leader reads for one response.
     for n in 0..400 {
         let task = tasks.task(format!("{n:0200}")).ttl(Duration::ZERO);
         let Ok(Claimed::Here(attempt)) = task.claim().await else {
-            panic!("nobody else claims it");
+            panic!("the claim has no rival");
         };
         let finished = task.finish(attempt.claim(), failed(&reason)).await;
         assert_eq!(finished.unwrap().state, State::Failed);
@@ -34,25 +34,28 @@ async fn a_task_whose_ttl_is_over_is_in_no_list() {
     assert_eq!(tasks.list().await, Ok(page));
 }
 
-/// The next change, in words.
+/// Returns the next change as text.
 async fn next(watch: &mut Watch) -> String {
-    let change = within("a change", PATIENCE, watch.next()).await;
-    match change.expect("it goes on").expect("the network is up") {
+    let change = within("a change", STEP_TIMEOUT, watch.next()).await;
+    match change
+        .expect("the stream continues")
+        .expect("the node is running")
+    {
         TaskChange::Changed(status) => format!("{} {:?}", status.name, status.state),
         TaskChange::Removed(name) => format!("{name} removed"),
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_stream_tells_what_stands_and_then_what_changes() {
+async fn watch_yields_the_current_state_and_then_the_changes() {
     let cluster = Cluster::start(11, 3).await;
-    let nodes = cluster.and_observer().await;
+    let nodes = cluster.with_observer().await;
     let tasks = open(&nodes[0]);
     tasks.task("a").create().await.unwrap();
     let ran = tasks.task("b").run(|_| async { Ok::<_, String>(1) }).await;
     assert!(ran.is_ok(), "{ran:?}");
     for node in &nodes {
-        // A watch begins with what its node has heard of.
+        // A watch starts from the state that its node has applied.
         open(node).list().await.unwrap();
     }
     let mut watches: Vec<_> = nodes.iter().map(|node| open(node).watch()).collect();
@@ -61,7 +64,7 @@ async fn a_stream_tells_what_stands_and_then_what_changes() {
         assert_eq!(next(watch).await, "b Succeeded");
     }
     let Ok(Claimed::Here(attempt)) = tasks.task("a").claim().await else {
-        panic!("nobody else claims it");
+        panic!("the claim has no rival");
     };
     for watch in &mut watches {
         assert_eq!(next(watch).await, "a Running");

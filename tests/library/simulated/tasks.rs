@@ -1,4 +1,4 @@
-//! Tasks: of all who run one, one starts it, and everybody else learns how it ended.
+//! Tasks: one caller runs the action, and all others learn its outcome.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -17,7 +17,7 @@ fn open(node: &Network) -> Tasks {
 
 async fn online(node: &Network) -> Tasks {
     let tasks = open(node);
-    within("the tasks are online", PATIENCE, tasks.when().online()).await;
+    within("the tasks are online", STEP_TIMEOUT, tasks.when().online()).await;
     tasks
 }
 
@@ -25,17 +25,17 @@ fn failed(reason: &str) -> Outcome {
     Outcome::Failed(Failure::Error(reason.into()))
 }
 
-/// What `run` says of an action that must not start here.
+/// Calls `run` with an action that must not start here, and returns the task's status.
 async fn elsewhere(task: &Task) -> Status {
     let ran = task.run(|_| async { panic!("it was started") as Result<(), String> });
-    match within("the run ends", PATIENCE, ran).await {
+    match within("the run ends", STEP_TIMEOUT, ran).await {
         Ok(Ran::Elsewhere(status)) => *status,
         other => panic!("not elsewhere: {other:?}"),
     }
 }
 
 async fn run_here(task: &Task, result: Result<u32, &'static str>) -> Status {
-    let ran = within("the run ends", PATIENCE, task.run(|_| async { result })).await;
+    let ran = within("the run ends", STEP_TIMEOUT, task.run(|_| async { result })).await;
     match ran {
         Ok(Ran::Here(here)) => {
             assert_eq!(here.result, result);
@@ -46,9 +46,9 @@ async fn run_here(task: &Task, result: Result<u32, &'static str>) -> Status {
 }
 
 #[tokio::test(start_paused = true)]
-async fn of_twenty_runs_on_all_nodes_one_starts_the_action_and_all_learn_its_outcome() {
+async fn one_of_twenty_runs_starts_the_action_and_all_learn_its_outcome() {
     let cluster = Cluster::start(1, 3).await;
-    let nodes = cluster.and_observer().await;
+    let nodes = cluster.with_observer().await;
     for round in 0..10 {
         let started = Arc::new(AtomicUsize::new(0));
         let runs = (0..20).map(|n| {
@@ -61,23 +61,23 @@ async fn of_twenty_runs_on_all_nodes_one_starts_the_action_and_all_learn_its_out
                     tokio::time::sleep(ms(50)).await;
                     Ok::<_, String>(n)
                 });
-                ran.await.expect("a majority is up")
+                ran.await.expect("a quorum is up")
             })
         });
-        let ran = within("all runs end", PATIENCE, join_all(runs)).await;
+        let ran = within("all runs end", STEP_TIMEOUT, join_all(runs)).await;
         assert_eq!(started.load(Ordering::SeqCst), 1);
-        let (mut here, mut told) = (None, Vec::new());
+        let (mut here, mut others) = (None, Vec::new());
         for ran in ran {
             match ran.unwrap() {
                 Ran::Here(ran) => {
                     assert_eq!(here, None, "it ran here twice");
                     here = Some(format!("process {}", ran.result.unwrap()));
                 }
-                Ran::Elsewhere(status) => told.push(status),
+                Ran::Elsewhere(status) => others.push(status),
             }
         }
-        assert_eq!(told.len(), 19);
-        for status in told {
+        assert_eq!(others.len(), 19);
+        for status in others {
             assert_eq!(
                 (status.state, status.executor),
                 (State::Succeeded, here.clone())
@@ -93,7 +93,7 @@ async fn of_twenty_runs_on_all_nodes_one_starts_the_action_and_all_learn_its_out
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_observer_runs_it_and_the_voters_wait_for_it() {
+async fn observer_runs_it_and_the_voters_wait_for_it() {
     let cluster = Cluster::start(2, 3).await;
     let observer = cluster.observer(0).await;
     let there = open(&observer).task("t");
@@ -115,12 +115,12 @@ async fn an_observer_runs_it_and_the_voters_wait_for_it() {
         State::Succeeded
     );
     assert!(matches!(running.await.unwrap(), Ok(Ran::Here(_))));
-    let waited = within("the waiter is told", PATIENCE, waiting).await;
+    let waited = within("the waiter is notified", STEP_TIMEOUT, waiting).await;
     assert_eq!(waited.unwrap().unwrap().state, State::Succeeded);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_failure_is_recorded_and_not_retried_at_most_once() {
+async fn at_most_once_failure_is_recorded_and_not_retried() {
     let cluster = Cluster::start(6, 1).await;
     let node = &cluster.voters[0];
     let task = open(node).task("t");
@@ -135,10 +135,10 @@ async fn a_failure_is_recorded_and_not_retried_at_most_once() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_failure_is_retried_behind_pauses_that_double_at_least_once() {
+async fn at_least_once_failure_is_retried_with_exponential_backoff() {
     let cluster = Cluster::start(3, 3).await;
     let task = open(&cluster.voters[0]).task("t").at_least_once();
-    let (began, starts) = (tokio::time::Instant::now(), AtomicUsize::new(0));
+    let (started_at, starts) = (tokio::time::Instant::now(), AtomicUsize::new(0));
     let ran = task.run(|attempt| {
         assert_eq!(
             attempt.number() as usize,
@@ -151,12 +151,12 @@ async fn a_failure_is_retried_behind_pauses_that_double_at_least_once() {
             }
         }
     });
-    let Ok(Ran::Here(here)) = within("it succeeds", PATIENCE, ran).await else {
+    let Ok(Ran::Here(here)) = within("it succeeds", STEP_TIMEOUT, ran).await else {
         panic!("it ran here");
     };
     assert_eq!((here.result, here.attempt.number()), (Ok(3), 3));
-    assert!(began.elapsed() >= ms(3_000));
-    // One that never succeeds is given up after as many retries as it may have.
+    assert!(started_at.elapsed() >= ms(3_000));
+    // A task that never succeeds fails after its last allowed retry.
     let policy = Policy::AtLeastOnce {
         retries_max: 2,
         backoff_first_ms: 0,
@@ -171,7 +171,7 @@ async fn a_failure_is_retried_behind_pauses_that_double_at_least_once() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_panic_is_told_to_the_caller_and_recorded_as_a_failure() {
+async fn panic_is_returned_to_the_caller_and_recorded_as_a_failure() {
     let cluster = Cluster::start(4, 3).await;
     let task = open(&cluster.voters[0]).task("t");
     let ran = task.run(|_| async { panic!("oh no") as Result<(), String> });
@@ -184,7 +184,7 @@ async fn a_panic_is_told_to_the_caller_and_recorded_as_a_failure() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_claim_without_heartbeats_is_abandoned_until_an_operator_resolves_or_resets_it() {
+async fn claim_without_heartbeats_is_abandoned_until_an_operator_resolves_or_resets_it() {
     let cluster = Cluster::start(5, 3).await;
     let (tasks, operator) = (
         open(&cluster.voters[0]),
@@ -200,7 +200,7 @@ async fn a_claim_without_heartbeats_is_abandoned_until_an_operator_resolves_or_r
             matches!(refused, Err(TaskError::NotAbandoned(_))),
             "{refused:?}"
         );
-        let waited = within("it is abandoned", PATIENCE, operator.task(name).wait()).await;
+        let waited = within("it is abandoned", STEP_TIMEOUT, operator.task(name).wait()).await;
         assert_eq!(waited.unwrap().state, State::Abandoned);
         assert_eq!(elsewhere(&task).await.state, State::Abandoned);
     }
@@ -243,7 +243,7 @@ async fn a_claim_without_heartbeats_is_abandoned_until_an_operator_resolves_or_r
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_action_learns_that_it_was_overtaken() {
+async fn action_learns_that_it_was_superseded() {
     let cluster = Cluster::start(6, 3).await;
     let task = open(&cluster.voters[0]).task("t");
     let running = tokio::spawn(async move {
@@ -258,7 +258,7 @@ async fn an_action_learns_that_it_was_overtaken() {
         tokio::time::sleep(ms(10)).await;
     }
     operator.reset().await.unwrap();
-    let ran = within("it stops", PATIENCE, running).await.unwrap();
+    let ran = within("it stops", STEP_TIMEOUT, running).await.unwrap();
     let Ok(Ran::Here(here)) = ran else {
         panic!("it ran here: {ran:?}");
     };
@@ -281,8 +281,8 @@ async fn claim_is_finished_once_by_its_id() {
         assert_eq!((attempt.claim(), attempt.number()), (id, 1));
     }
     let there = open(&cluster.voters[2]).task("t");
-    let stranger = there.finish(tasks.new_claim_id(), Outcome::SUCCESS).await;
-    assert_eq!(stranger.unwrap_err(), TaskError::Superseded);
+    let foreign = there.finish(tasks.new_claim_id(), Outcome::SUCCESS).await;
+    assert_eq!(foreign.unwrap_err(), TaskError::Superseded);
     let missing = tasks.task("u").finish(id, Outcome::SUCCESS).await;
     assert_eq!(missing.unwrap_err(), TaskError::Missing);
     assert!(there.renew(id).await.unwrap());
@@ -303,7 +303,7 @@ async fn claim_is_finished_once_by_its_id() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_task_is_created_listed_and_deleted_and_keeps_what_it_was_created_with() {
+async fn task_is_created_listed_and_deleted_and_keeps_what_it_was_created_with() {
     let cluster = Cluster::start(8, 3).await;
     let (here, there) = (open(&cluster.voters[0]), open(&cluster.voters[1]));
     let day = Duration::from_secs(86_400);
@@ -345,12 +345,12 @@ async fn a_task_is_created_listed_and_deleted_and_keeps_what_it_was_created_with
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_record_is_forgotten_behind_its_ttl_and_not_before_the_task_has_ended() {
+async fn task_expires_after_its_ttl_and_not_before_it_has_ended() {
     let cluster = Cluster::start(9, 3).await;
     let tasks = open(&cluster.voters[0]);
     let short = tasks.task("short").ttl(Duration::ZERO);
     let Ok(Claimed::Here(attempt)) = short.claim().await else {
-        panic!("nobody else claims it");
+        panic!("the claim has no rival");
     };
     assert_eq!(short.status().await.unwrap().unwrap().state, State::Running);
     short
@@ -371,21 +371,19 @@ async fn run_that_does_not_wait_returns_who_runs_the_task() {
     let cluster = Cluster::start(10, 3).await;
     let task = open(&cluster.voters[0]).identity("busy").task("t");
     task.claim().await.unwrap();
-    for patience_ms in [0, 2_000] {
-        let other = open(&cluster.voters[1])
-            .task("t")
-            .wait_at_most(ms(patience_ms));
+    for wait_ms in [0, 2_000] {
+        let other = open(&cluster.voters[1]).task("t").wait_at_most(ms(wait_ms));
         let status = elsewhere(&other).await;
         assert_eq!(
             (status.state, status.executor.as_deref()),
             (State::Running, Some("busy"))
         );
-        assert!(status.silent_for.unwrap() >= ms(patience_ms) / 2);
+        assert!(status.silent_for.unwrap() >= ms(wait_ms) / 2);
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn without_a_majority_nothing_starts_and_an_outcome_is_recorded_when_it_is_back() {
+async fn without_a_quorum_nothing_starts_and_an_outcome_is_recorded_later() {
     let cluster = Cluster::start(12, 3).await;
     let task = open(&cluster.voters[0]).task("t");
     let running = tokio::spawn(async move {
@@ -402,7 +400,10 @@ async fn without_a_majority_nothing_starts_and_an_outcome_is_recorded_when_it_is
     let ran = other.run(|_| async { panic!("it was started") as Result<(), String> });
     assert_eq!(ran.await.unwrap_err(), TaskError::Offline);
     cluster.heal().await;
-    let Ok(Ran::Here(here)) = within("it is recorded", PATIENCE, running).await.unwrap() else {
+    let Ok(Ran::Here(here)) = within("it is recorded", STEP_TIMEOUT, running)
+        .await
+        .unwrap()
+    else {
         panic!("it ran here");
     };
     assert_eq!(here.status.unwrap().state, State::Succeeded);
@@ -410,7 +411,7 @@ async fn without_a_majority_nothing_starts_and_an_outcome_is_recorded_when_it_is
 }
 
 #[tokio::test(start_paused = true)]
-async fn when_the_network_is_down_everything_says_so() {
+async fn every_call_fails_with_network_down_after_shutdown() {
     let cluster = Cluster::start(13, 1).await;
     let tasks = online(&cluster.voters[0]).await;
     let task = tasks.task("t");
@@ -439,11 +440,11 @@ async fn run_that_does_not_wait_for_a_retry_returns_its_own_attempt() {
         Err::<(), _>("no disk space")
     });
     let Ran::Here(here) = slow.await.unwrap() else {
-        panic!("nobody else runs it");
+        panic!("the run has no rival");
     };
     assert_eq!(here.result, Err("no disk space"));
     assert_eq!(here.status.unwrap().state, State::Pending);
-    // So far away that it is never.
+    // The longest timeout must not overflow.
     let forever = tasks.task("b").wait_at_most(Duration::MAX);
     run_here(&forever, Ok(1)).await;
     cluster.voters[0].shutdown().await;

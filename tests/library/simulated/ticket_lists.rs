@@ -18,7 +18,7 @@ async fn ticket_is_listed_once_with_its_use_and_its_revocation() {
             tokio::time::sleep(ms(10)).await;
         }
     };
-    within("the use is recorded", PATIENCE, recorded).await;
+    within("the use is recorded", STEP_TIMEOUT, recorded).await;
     let revoked = try_join_all(names.iter().map(|name| voter.revoke_ticket(name)));
     revoked.await.unwrap();
 

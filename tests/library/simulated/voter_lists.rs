@@ -1,4 +1,4 @@
-//! Who takes part in a network, who does not and why, and when a first start is over.
+//! Which nodes may join a cluster, why the others are refused, and when bootstrap completes.
 
 use crate::support::simulated::*;
 use raft_once::testing::SimNet;
@@ -13,37 +13,40 @@ async fn start(net: &SimNet, name: &str, voters: &[(&str, String)]) -> Network {
     started.expect("a simulated voter starts")
 }
 
-/// Waits until the node says that it waits for something, in these words.
-async fn waits_for(node: &Network, words: &[&str]) {
+/// Waits until the node's `waiting_for` contains all `phrases`.
+async fn waits_for(node: &Network, phrases: &[&str]) {
     let mut text = String::new();
-    let told = async {
-        while !words.iter().all(|word| text.contains(word)) {
+    let reported = async {
+        while !phrases.iter().all(|phrase| text.contains(phrase)) {
             tokio::time::sleep(ms(50)).await;
             text = node.status().waiting_for;
         }
     };
-    if tokio::time::timeout(PATIENCE, told).await.is_err() {
-        panic!("the node should wait for {words:?}; it says {text:?}");
+    if tokio::time::timeout(STEP_TIMEOUT, reported).await.is_err() {
+        panic!("the node should wait for {phrases:?}; it reports {text:?}");
     }
 }
 
-fn trouble(node: &Network, name: &str) -> String {
-    seen(node, name).error.unwrap_or_default()
+fn voter_error(node: &Network, name: &str) -> String {
+    voter_status(node, name).error.unwrap_or_default()
 }
 
-async fn in_trouble(node: &Network, name: &str, words: &str) {
+async fn expect_voter_error(node: &Network, name: &str, phrase: &str) {
     let mut text = String::new();
-    let told = async {
-        while !text.contains(words) {
+    let reported = async {
+        while !text.contains(phrase) {
             tokio::time::sleep(ms(50)).await;
-            text = trouble(node, name);
+            text = voter_error(node, name);
         }
     };
-    if tokio::time::timeout(PATIENCE, told).await.is_err() {
-        panic!("the trouble with {name} should say {words:?}; it says {text:?}");
+    if tokio::time::timeout(STEP_TIMEOUT, reported).await.is_err() {
+        panic!("the error for {name} should contain {phrase:?}; it is {text:?}");
     }
-    // A link to a process that was killed is noticed to be dead a little later.
-    eventually("no link", || !seen(node, name).linked).await;
+    // The connection to a killed process times out a little later.
+    eventually("the connection is closed", || {
+        !voter_status(node, name).linked
+    })
+    .await;
 }
 
 async fn cannot_write(node: &Network) {
@@ -58,13 +61,13 @@ async fn cannot_write(node: &Network) {
 #[tokio::test(start_paused = true)]
 async fn order_and_addresses_of_the_voter_list_may_differ() {
     let net = SimNet::new(1);
-    let nobody = |port| format!("127.0.0.1:{port}");
+    let unused_addr = |port| format!("127.0.0.1:{port}");
     // Of two voters at least one knows where the other is; the own address may be wrong.
     let a = voter(&net, "a")
         .voters([
             ("c", addr(2).to_string()),
-            ("a", nobody(8)),
-            ("b", nobody(9)),
+            ("a", unused_addr(8)),
+            ("b", unused_addr(9)),
         ])
         .bind(addr(0))
         .start()
@@ -75,7 +78,7 @@ async fn order_and_addresses_of_the_voter_list_may_differ() {
         "b",
         &[
             ("b", addr(1).to_string()),
-            ("c", nobody(9)),
+            ("c", unused_addr(9)),
             ("a", addr(0).to_string()),
         ],
     )
@@ -84,7 +87,7 @@ async fn order_and_addresses_of_the_voter_list_may_differ() {
         &net,
         "c",
         &[
-            ("a", nobody(9)),
+            ("a", unused_addr(9)),
             ("b", addr(1).to_string()),
             ("c", addr(2).to_string()),
         ],
@@ -94,7 +97,7 @@ async fn order_and_addresses_of_the_voter_list_may_differ() {
         net,
         voters: vec![a, b, c],
     };
-    cluster.all_linked().await;
+    cluster.all_connected().await;
     let ids = |node: &Network| -> Vec<_> {
         node.status()
             .voters
@@ -104,7 +107,7 @@ async fn order_and_addresses_of_the_voter_list_may_differ() {
     };
     assert_eq!(ids(&cluster.voters[0]), ids(&cluster.voters[1]));
     assert_eq!(ids(&cluster.voters[0]), ids(&cluster.voters[2]));
-    // Three claims, one winner: they are one network, not several.
+    // Three claims have one winner, so there is no split brain.
     let cells = writers(&cluster.voters, "cell");
     let (x, y, z) = tokio::join!(cells[0].claim(0), cells[1].claim(1), cells[2].claim(2));
     let won = [x.unwrap(), y.unwrap(), z.unwrap()]
@@ -112,11 +115,11 @@ async fn order_and_addresses_of_the_voter_list_may_differ() {
         .filter(|claim| claim.is_won())
         .count();
     assert_eq!(won, 1);
-    agreed(&cells).await;
+    agreed_value(&cells).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn voters_with_different_lists_begin_no_network_and_say_so() {
+async fn voters_with_different_lists_do_not_bootstrap_and_report_why() {
     let net = SimNet::new(1);
     let abc = voter_list(3);
     let abd = [
@@ -126,9 +129,9 @@ async fn voters_with_different_lists_begin_no_network_and_say_so() {
     ];
     let a = start(&net, "a", &abc).await;
     let b = start(&net, "b", &abd).await;
-    // A third one that agrees with `a` makes no majority of those who agree with `b`.
+    // A third voter with the list of `a` forms a majority, but bootstrap needs all voters.
     let c = start(&net, "c", &abc).await;
-    // Each is told the names that the other one has.
+    // Each voter reports the list of the one that disagrees.
     waits_for(&a, &["b (was started with the voters a, b, d"]).await;
     waits_for(&b, &["a (was started with the voters a, b, c"]).await;
     waits_for(&c, &["b (was started with the voters a, b, d"]).await;
@@ -139,7 +142,7 @@ async fn voters_with_different_lists_begin_no_network_and_say_so() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_subset_of_the_voters_begins_no_network() {
+async fn subset_of_the_voters_does_not_bootstrap() {
     let net = SimNet::new(1);
     let a = start(&net, "a", &voter_list(3)).await;
     let b = start(&net, "b", &voter_list(5)).await;
@@ -149,56 +152,56 @@ async fn a_subset_of_the_voters_begins_no_network() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_voter_with_another_secret_is_kept_out_and_told_so() {
+async fn voter_with_another_secret_is_refused_and_reports_why() {
     let cluster = Cluster::start(1, 3).await;
     cluster.voters[2].shutdown().await;
-    let stranger = voter(&cluster.net, "c")
+    let unauthenticated = voter(&cluster.net, "c")
         .secret("quite another secret, just as long")
         .voters(voter_list(3))
         .start()
         .await
         .unwrap();
-    cannot_write(&stranger).await;
+    cannot_write(&unauthenticated).await;
     for name in ["a", "b"] {
-        assert!(!seen(&stranger, name).linked);
+        assert!(!voter_status(&unauthenticated, name).linked);
     }
-    assert!(!cluster.seen(0, 2).linked && !cluster.seen(1, 2).linked);
-    waits_for(&stranger, &["a (", "b ("]).await;
-    // The others go on.
+    assert!(!cluster.voter_status(0, 2).linked && !cluster.voter_status(1, 2).linked);
+    waits_for(&unauthenticated, &["a (", "b ("]).await;
+    // The other voters continue.
     let cells = writers(&cluster.voters[..2], "cell");
     cells[0].write(1).await.unwrap();
-    assert_eq!(agreed(&cells).await, 1);
+    assert_eq!(agreed_value(&cells).await, 1);
     for name in ["a", "b"] {
-        in_trouble(&stranger, name, "secret").await;
+        expect_voter_error(&unauthenticated, name, "secret").await;
     }
-    in_trouble(&cluster.voters[0], "c", "secret").await;
+    expect_voter_error(&cluster.voters[0], "c", "secret").await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_observer_with_another_secret_reads_nothing_and_is_told_so() {
+async fn observer_with_another_secret_is_refused_and_reports_why() {
     let cluster = Cluster::start(1, 3).await;
     let cell = Once::<u32>::writer(&cluster.voters[0], "cell");
     cell.write(1).await.unwrap();
-    let stranger = Network::builder("test")
+    let unauthenticated = Network::builder("test")
         .voters(voter_list(3))
         .secret("quite another secret, just as long")
         .simulated(&cluster.net)
         .start()
         .await
         .unwrap();
-    assert_eq!(stranger.status().role, Role::Observer);
-    cannot_write(&stranger).await;
+    assert_eq!(unauthenticated.status().role, Role::Observer);
+    cannot_write(&unauthenticated).await;
     assert!(
         cluster
             .voters
             .iter()
             .all(|voter| voter.status().observers == 0)
     );
-    in_trouble(&stranger, "a", "secret").await;
+    expect_voter_error(&unauthenticated, "a", "secret").await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_observer_by_the_secret_is_as_good_as_one_by_ticket() {
+async fn observer_can_join_with_the_secret_instead_of_a_ticket() {
     let cluster = Cluster::start(1, 3).await;
     let observer = Network::builder("test")
         .voters(voter_list(3))
@@ -209,30 +212,30 @@ async fn an_observer_by_the_secret_is_as_good_as_one_by_ticket() {
         .unwrap();
     let cell = Once::<u32>::writer(&observer, "cell");
     assert!(matches!(cell.claim(1).await, Ok(Claim::Won(_))));
-    assert_eq!(agreed(&writers(&cluster.voters, "cell")).await, 1);
+    assert_eq!(agreed_value(&writers(&cluster.voters, "cell")).await, 1);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_voter_that_is_no_member_takes_no_part() {
+async fn voter_that_is_not_a_member_is_excluded() {
     let cluster = Cluster::start(1, 3).await;
     let own = [
         ("d", addr(3).to_string()),
         ("a", addr(0).to_string()),
         ("b", addr(1).to_string()),
     ];
-    let outsider = start(&cluster.net, "d", &own).await;
-    waits_for(&outsider, &["a", "b", "the cluster was bootstrapped"]).await;
-    cannot_write(&outsider).await;
+    let non_member = start(&cluster.net, "d", &own).await;
+    waits_for(&non_member, &["a", "b", "the cluster was bootstrapped"]).await;
+    cannot_write(&non_member).await;
     for voter in &cluster.voters {
         assert_eq!(voter.status().voters.len(), 3);
     }
     let cells = writers(&cluster.voters, "cell");
     cells[0].write(1).await.unwrap();
-    assert_eq!(agreed(&cells).await, 1);
+    assert_eq!(agreed_value(&cells).await, 1);
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_first_start_waits_for_every_voter_once() {
+async fn bootstrap_needs_every_voter_and_later_a_quorum_is_enough() {
     for count in [3, 5] {
         let net = SimNet::new(1);
         let mut voters = Vec::new();
@@ -243,24 +246,25 @@ async fn the_first_start_waits_for_every_voter_once() {
         for voter in &voters {
             waits_for(voter, &[&format!(": {last} (")]).await;
         }
-        // A majority is linked, and yet may not decide: the missing one may know better.
+        // A quorum is connected but must not decide, because the missing voter may belong to an
+        // existing cluster.
         for voter in &voters {
             assert!(!voter.status().is_connected);
             cannot_write(voter).await;
         }
         voters.push(start(&net, &last, &voter_list(count)).await);
         let cluster = Cluster { net, voters };
-        cluster.all_linked().await;
+        cluster.all_connected().await;
         let cells = writers(&cluster.voters, "before it leaves");
         cells[0].write(1).await.unwrap();
-        assert_eq!(agreed(&cells).await, 1);
+        assert_eq!(agreed_value(&cells).await, 1);
 
-        // From now on a majority is enough.
+        // After bootstrap, a quorum is enough.
         cluster.voters[count - 1].shutdown().await;
         let rest = &cluster.voters[..count - 1];
         let cells = writers(rest, "after it has left");
         cells[1].write(2).await.unwrap();
-        assert_eq!(agreed(&cells).await, 2);
+        assert_eq!(agreed_value(&cells).await, 2);
         for voter in rest {
             let status = voter.status();
             assert!(status.is_connected && status.waiting_for.is_empty());
@@ -269,7 +273,7 @@ async fn the_first_start_waits_for_every_voter_once() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_first_start_needs_the_links_of_the_first_voter_alone() {
+async fn bootstrap_needs_only_the_connections_of_the_first_voter() {
     let net = SimNet::new(1);
     net.cut(addr(1), addr(2));
     let mut voters = Vec::new();
@@ -279,63 +283,63 @@ async fn a_first_start_needs_the_links_of_the_first_voter_alone() {
     let cells = writers(&voters, "cell");
     all_online(&cells).await;
     cells[2].write(3).await.unwrap();
-    assert_eq!(agreed(&cells).await, 3);
+    assert_eq!(agreed_value(&cells).await, 3);
     let cluster = Cluster { net, voters };
     cluster.heal().await;
     cells[1].write(4).await.unwrap();
-    assert_eq!(agreed(&cells).await, 3);
+    assert_eq!(agreed_value(&cells).await, 3);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_voter_that_lost_its_disk_takes_no_part_and_says_so() {
-    for (forgetful, orderly) in [(0, true), (1, false), (2, false)] {
+async fn voter_that_lost_its_disk_is_excluded_and_reports_why() {
+    for (wiped, is_graceful) in [(0, true), (1, false), (2, false)] {
         let mut cluster = Cluster::start(1, 3).await;
         let cells = writers(&cluster.voters, "decided");
         cells[0].write(1).await.unwrap();
-        assert_eq!(agreed(&cells).await, 1);
+        assert_eq!(agreed_value(&cells).await, 1);
         drop(cells);
-        let old = cluster.voters.remove(forgetful);
-        if orderly {
+        let old = cluster.voters.remove(wiped);
+        if is_graceful {
             old.shutdown().await;
         } else {
-            cluster.net.kill(addr(forgetful));
+            cluster.net.kill(addr(wiped));
             drop(old);
         }
-        let name = NAMES[forgetful];
+        let name = NAMES[wiped];
         // It comes back with the same name, secret and address, and an empty store.
-        let again = start(&cluster.net, name, &voter_list(3)).await;
-        waits_for(&again, &["the cluster was bootstrapped", "empty"]).await;
-        cannot_write(&again).await;
+        let restarted = start(&cluster.net, name, &voter_list(3)).await;
+        waits_for(&restarted, &["the cluster was bootstrapped", "empty"]).await;
+        cannot_write(&restarted).await;
 
-        // The rest is a majority and goes on.
+        // The other voters are a quorum and continue.
         for round in 0..3 {
             let cells = writers(&cluster.voters, &format!("round {round}"));
             cells[round % 2].write(5).await.unwrap();
-            assert_eq!(agreed(&cells).await, 5);
+            assert_eq!(agreed_value(&cells).await, 5);
             tokio::time::sleep(ms(10_000)).await;
-            waits_for(&again, &["the cluster was bootstrapped", "empty"]).await;
+            waits_for(&restarted, &["the cluster was bootstrapped", "empty"]).await;
         }
-        assert_eq!(agreed(&writers(&cluster.voters, "decided")).await, 1);
+        assert_eq!(agreed_value(&writers(&cluster.voters, "decided")).await, 1);
         // An observer is not confused by it either.
-        let observer = cluster_observer(&cluster).await;
+        let observer = join_two_voters(&cluster).await;
         let cell = Once::<u32>::writer(&observer, "decided");
         cell.write(9).await.unwrap();
         assert_eq!(cell.read(), Some(1));
         // Another restart does not help.
-        again.shutdown().await;
+        restarted.shutdown().await;
         let third = start(&cluster.net, name, &voter_list(3)).await;
         cannot_write(&third).await;
-        // Without it one of three is left: no majority.
+        // Without the wiped voter, one of three is left, which is not a quorum.
         cluster.voters[1].shutdown().await;
         cannot_write(&cluster.voters[0]).await;
     }
 }
 
-/// An observer that is linked to whom it can.
-async fn cluster_observer(cluster: &Cluster) -> Network {
+/// Starts an observer, and waits until it is connected to two voters.
+async fn join_two_voters(cluster: &Cluster) -> Network {
     let joined = Network::join_simulated(cluster.voters[0].ticket(), &cluster.net).await;
     let observer = joined.expect("a simulated observer joins");
-    eventually("the observer is linked to two voters", || {
+    eventually("the observer is connected to two voters", || {
         observer
             .status()
             .voters
@@ -349,12 +353,12 @@ async fn cluster_observer(cluster: &Cluster) -> Network {
 }
 
 #[tokio::test(start_paused = true)]
-async fn two_voters_that_lost_their_disks_are_no_majority() {
-    // What they lost may have been decided, so nobody decides.
+async fn two_voters_that_lost_their_disks_are_not_a_quorum() {
+    // The lost disks may have held a decision, so no voter may decide.
     let mut cluster = Cluster::start(1, 3).await;
     let cells = writers(&cluster.voters, "decided");
     cells[1].write(1).await.unwrap();
-    assert_eq!(agreed(&cells).await, 1);
+    assert_eq!(agreed_value(&cells).await, 1);
     drop(cells);
     let rest = cluster.voters.split_off(1);
     for node in &rest {

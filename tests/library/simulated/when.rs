@@ -9,8 +9,8 @@ use futures::future::join_all;
 use raft_once::{Network, Observed, Once, OnceWriter, Version};
 use tokio::task::JoinHandle;
 
-/// In simulated time: leaders are elected and cut links are noticed meanwhile, several times.
-const A_WHILE: Duration = Duration::from_secs(12);
+/// Enough simulated time for several elections and connection timeouts.
+const SETTLE_TIME: Duration = Duration::from_secs(12);
 
 /// Spawned, so `'static`, and made before it is first polled.
 fn spawn(future: impl Future<Output = Observed> + Send + 'static) -> JoinHandle<Observed> {
@@ -18,13 +18,13 @@ fn spawn(future: impl Future<Output = Observed> + Send + 'static) -> JoinHandle<
 }
 
 async fn reached(what: &str, waiting: JoinHandle<Observed>) {
-    let observed = within(what, PATIENCE, waiting).await.unwrap();
+    let observed = within(what, STEP_TIMEOUT, waiting).await.unwrap();
     assert_eq!(observed, Observed::Reached, "{what}");
 }
 
 async fn online(cell: &OnceWriter<u32>) {
     assert_eq!(
-        within("online", PATIENCE, cell.when().online()).await,
+        within("online", STEP_TIMEOUT, cell.when().online()).await,
         Observed::Reached
     );
 }
@@ -37,10 +37,10 @@ fn is_online(cell: &OnceWriter<u32>) -> bool {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_cell_comes_online_on_voters_and_observers() {
+async fn cell_comes_online_on_voters_and_observers() {
     let cluster = Cluster::start(1, 3).await;
     cluster.net.set_delay(ms(5), ms(5));
-    let nodes = cluster.and_observer().await;
+    let nodes = cluster.with_observer().await;
     for node in &nodes {
         let cell = Once::<u32>::writer(node, "cell");
         assert!(!is_online(&cell), "offline for a moment");
@@ -51,46 +51,47 @@ async fn a_cell_comes_online_on_voters_and_observers() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_voter_without_a_majority_is_offline_until_it_returns() {
-    for alone in 0..3 {
+async fn voter_without_a_quorum_is_offline_until_it_reconnects() {
+    for isolated in 0..3 {
         let cluster = Cluster::start(1, 3).await;
-        let nodes = cluster.and_observer().await;
+        let nodes = cluster.with_observer().await;
         for decided in [false, true] {
             let cells = writers(&nodes, &format!("decided: {decided}"));
             all_online(&cells).await;
             if decided {
-                cells[alone].write(1).await.unwrap();
-                assert_eq!(agreed(&cells).await, 1);
+                cells[isolated].write(1).await.unwrap();
+                assert_eq!(agreed_value(&cells).await, 1);
             }
-            let offline = spawn(cells[alone].when().offline());
-            tokio::time::sleep(A_WHILE).await;
+            let offline = spawn(cells[isolated].when().offline());
+            tokio::time::sleep(SETTLE_TIME).await;
             assert!(!offline.is_finished(), "nothing happened yet");
 
-            cluster.net.isolate(addr(alone));
+            cluster.net.isolate(addr(isolated));
             reached("the lone voter goes offline", offline).await;
-            // The majority goes on, and so does the observer, wherever it had followed.
-            cells[(alone + 1) % 3].write(2).await.unwrap();
-            online(&cells[(alone + 1) % 3]).await;
-            online(&cells[(alone + 2) % 3]).await;
+            // The majority stays online, and so does the observer, whichever voter it was
+            // subscribed at.
+            cells[(isolated + 1) % 3].write(2).await.unwrap();
+            online(&cells[(isolated + 1) % 3]).await;
+            online(&cells[(isolated + 2) % 3]).await;
             online(&cells[3]).await;
-            assert!(!is_online(&cells[alone]));
+            assert!(!is_online(&cells[isolated]));
 
-            let again = spawn(cells[alone].when().online());
-            tokio::time::sleep(A_WHILE).await;
-            assert!(!again.is_finished(), "still alone");
+            let back_online = spawn(cells[isolated].when().online());
+            tokio::time::sleep(SETTLE_TIME).await;
+            assert!(!back_online.is_finished(), "still partitioned");
             cluster.net.heal_all();
-            reached("online again", again).await;
+            reached("online again", back_online).await;
             // Online: it knows what was committed meanwhile.
-            assert_eq!(cells[alone].read(), Some(if decided { 1 } else { 2 }));
+            assert_eq!(cells[isolated].read(), Some(if decided { 1 } else { 2 }));
             cluster.heal().await;
         }
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn one_lost_voter_of_three_takes_nobody_else_offline() {
+async fn one_lost_voter_of_three_takes_no_other_node_offline() {
     let cluster = Cluster::start(1, 3).await;
-    let nodes = cluster.and_observer().await;
+    let nodes = cluster.with_observer().await;
     let cells = writers(&nodes, "cell");
     all_online(&cells).await;
     cluster.net.isolate(addr(0));
@@ -98,7 +99,7 @@ async fn one_lost_voter_of_three_takes_nobody_else_offline() {
         spawn(cells[1].when().offline()),
         spawn(cells[2].when().offline()),
     );
-    tokio::time::sleep(A_WHILE).await;
+    tokio::time::sleep(SETTLE_TIME).await;
     assert!(!one.is_finished() && !two.is_finished());
     assert!(
         is_online(&cells[3]),
@@ -107,23 +108,26 @@ async fn one_lost_voter_of_three_takes_nobody_else_offline() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_observer_without_a_voter_is_offline_until_one_returns() {
+async fn observer_without_a_voter_is_offline_until_one_returns() {
     let cluster = Cluster::start(1, 3).await;
-    let nodes = cluster.and_observer().await;
+    let nodes = cluster.with_observer().await;
     let cells = writers(&nodes, "cell");
     all_online(&cells).await;
-    for back in 0..3 {
+    for reachable in 0..3 {
         let offline = spawn(cells[3].when().offline());
         cluster.net.isolate(nodes[3].local_addr());
         reached("the observer goes offline", offline).await;
-        let again = spawn(cells[3].when().online());
-        tokio::time::sleep(A_WHILE).await;
-        assert!(!again.is_finished(), "still cut off");
-        // One voter that has a majority is enough.
-        cluster.net.heal(nodes[3].local_addr(), addr(back));
-        reached("online again", again).await;
+        let back_online = spawn(cells[3].when().online());
+        tokio::time::sleep(SETTLE_TIME).await;
+        assert!(!back_online.is_finished(), "still partitioned");
+        // One voter that is part of a quorum is enough.
+        cluster.net.heal(nodes[3].local_addr(), addr(reachable));
+        reached("online again", back_online).await;
         let updated = spawn(cells[3].when().updated());
-        let version = cells[(back + 1) % 3].write(back as u32).await.unwrap();
+        let version = cells[(reachable + 1) % 3]
+            .write(reachable as u32)
+            .await
+            .unwrap();
         reached("an update through that voter", updated).await;
         assert_eq!(cells[3].version(), version);
         cluster.heal().await;
@@ -131,9 +135,9 @@ async fn an_observer_without_a_voter_is_offline_until_one_returns() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_observer_of_voters_without_a_majority_is_offline_until_there_is_one() {
+async fn observer_is_offline_until_the_voters_have_a_quorum() {
     let cluster = Cluster::start(1, 3).await;
-    let nodes = cluster.and_observer().await;
+    let nodes = cluster.with_observer().await;
     let cells = writers(&nodes, "cell");
     all_online(&cells).await;
     let offline: Vec<_> = cells
@@ -143,30 +147,30 @@ async fn an_observer_of_voters_without_a_majority_is_offline_until_there_is_one(
     for (a, b) in [(0, 1), (1, 2), (0, 2)] {
         cluster.cut(a, b);
     }
-    // The observer still has its links, to voters that cannot say what is current.
+    // The observer is still connected, but no voter can confirm that its state is current.
     for (n, waiting) in offline.into_iter().enumerate() {
         reached(&format!("node {n} goes offline"), waiting).await;
     }
-    let again: Vec<_> = cells
+    let back_online: Vec<_> = cells
         .iter()
         .map(|cell| spawn(cell.when().online()))
         .collect();
-    tokio::time::sleep(A_WHILE).await;
-    assert!(again.iter().all(|waiting| !waiting.is_finished()));
+    tokio::time::sleep(SETTLE_TIME).await;
+    assert!(back_online.iter().all(|waiting| !waiting.is_finished()));
     assert!(nodes[3].status().voters.iter().all(|voter| voter.linked));
     cluster.net.heal_all();
-    for (n, waiting) in again.into_iter().enumerate() {
+    for (n, waiting) in back_online.into_iter().enumerate() {
         reached(&format!("node {n} is online again"), waiting).await;
     }
     cells[3].write(1).await.unwrap();
-    assert_eq!(agreed(&cells).await, 1);
+    assert_eq!(agreed_value(&cells).await, 1);
 }
 
 #[tokio::test(start_paused = true)]
 async fn every_commit_is_an_update_everywhere_an_ignored_one_too() {
     let cluster = Cluster::start(1, 3).await;
     cluster.net.set_delay(ms(1), ms(5));
-    let nodes = cluster.and_observer().await;
+    let nodes = cluster.with_observer().await;
     let cells = writers(&nodes, "cell");
     all_online(&cells).await;
     for n in 0..20 {
@@ -187,7 +191,12 @@ async fn every_commit_is_an_update_everywhere_an_ignored_one_too() {
             reached(&format!("node {node} sees commit {n}"), waiting).await;
         }
         for (node, waiting) in unpolled.into_iter().enumerate() {
-            let seen = within(&format!("node {node} saw commit {n}"), PATIENCE, waiting).await;
+            let seen = within(
+                &format!("node {node} saw commit {n}"),
+                STEP_TIMEOUT,
+                waiting,
+            )
+            .await;
             assert_eq!(seen, Observed::Reached);
         }
         for (cell, before) in cells.iter().zip(before) {
@@ -202,7 +211,7 @@ async fn every_commit_is_an_update_everywhere_an_ignored_one_too() {
 async fn every_node_reaches_every_version_of_every_writer() {
     let cluster = Cluster::start(1, 3).await;
     cluster.net.set_delay(ms(1), ms(20));
-    let nodes = cluster.and_observer().await;
+    let nodes = cluster.with_observer().await;
     let cells = writers(&nodes, "cell");
     let beyond: Vec<_> = cells
         .iter()
@@ -227,9 +236,9 @@ async fn every_node_reaches_every_version_of_every_writer() {
             .await;
             assert!(cell.version() >= *version);
         }
-        // At once, if it was reached.
-        let again = cell.when().reaches(versions[39]).now_or_never();
-        assert_eq!(again, Some(Observed::Reached));
+        // A version that was already reached resolves immediately.
+        let back_online = cell.when().reaches(versions[39]).now_or_never();
+        assert_eq!(back_online, Some(Observed::Reached));
     }
     versions.dedup();
     assert_eq!(versions.len(), 40, "every write has a version of its own");
@@ -237,27 +246,27 @@ async fn every_node_reaches_every_version_of_every_writer() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_version_waited_for_during_a_cut_is_reached_after_it() {
+async fn version_awaited_during_a_partition_is_reached_after_it() {
     let cluster = Cluster::start(1, 3).await;
-    let nodes = cluster.and_observer().await;
-    for (away, node) in nodes.iter().enumerate() {
-        let cells = writers(&nodes, &format!("without node {away}"));
+    let nodes = cluster.with_observer().await;
+    for (isolated, node) in nodes.iter().enumerate() {
+        let cells = writers(&nodes, &format!("without node {isolated}"));
         all_online(&cells).await;
         cluster.net.isolate(node.local_addr());
-        let writer = &cells[(away + 1) % 3];
+        let writer = &cells[(isolated + 1) % 3];
         writer.write(1).await.unwrap();
         let version = writer.write(2).await.unwrap();
-        let waiting = spawn(cells[away].when().reaches(version));
+        let waiting = spawn(cells[isolated].when().reaches(version));
         tokio::time::sleep(ms(10_000)).await;
         assert!(!waiting.is_finished());
         cluster.net.heal_all();
-        reached("the version from during the cut", waiting).await;
-        assert_eq!(cells[away].read(), Some(1));
+        reached("the version from during the partition", waiting).await;
+        assert_eq!(cells[isolated].read(), Some(1));
         cluster.heal().await;
     }
 }
 
-/// All that can be waited for and does not happen by itself.
+/// Starts every wait that does not end without a write.
 fn wait_for_all(cell: &OnceWriter<u32>) -> Vec<JoinHandle<Observed>> {
     vec![
         spawn(cell.when().updated()),
@@ -265,10 +274,10 @@ fn wait_for_all(cell: &OnceWriter<u32>) -> Vec<JoinHandle<Observed>> {
     ]
 }
 
-async fn all_say_down(waiting: Vec<JoinHandle<Observed>>) {
+async fn assert_all_down(waiting: Vec<JoinHandle<Observed>>) {
     for observed in within(
-        "what waits ends with the network",
-        PATIENCE,
+        "the shutdown ends every wait",
+        STEP_TIMEOUT,
         join_all(waiting),
     )
     .await
@@ -277,13 +286,13 @@ async fn all_say_down(waiting: Vec<JoinHandle<Observed>>) {
     }
 }
 
-async fn is_down(cell: &OnceWriter<u32>) {
+async fn assert_down(cell: &OnceWriter<u32>) {
     let when = cell.when();
     for observed in [
-        within("online", PATIENCE, when.online()).await,
-        within("offline", PATIENCE, when.offline()).await,
-        within("updated", PATIENCE, when.updated()).await,
-        within("reaches", PATIENCE, when.reaches(Version::new(1_000))).await,
+        within("online", STEP_TIMEOUT, when.online()).await,
+        within("offline", STEP_TIMEOUT, when.offline()).await,
+        within("updated", STEP_TIMEOUT, when.updated()).await,
+        within("reaches", STEP_TIMEOUT, when.reaches(Version::new(1_000))).await,
     ] {
         assert_eq!(observed, Observed::NetworkDown);
     }
@@ -292,7 +301,7 @@ async fn is_down(cell: &OnceWriter<u32>) {
 #[tokio::test(start_paused = true)]
 async fn nothing_hangs_after_shutdown() {
     let cluster = Cluster::start(1, 3).await;
-    let nodes = cluster.and_observer().await;
+    let nodes = cluster.with_observer().await;
     let cells = writers(&nodes, "cell");
     all_online(&cells).await;
     // Last to first: the observer, then voter by voter, so that the last ones are offline.
@@ -306,16 +315,16 @@ async fn nothing_hangs_after_shutdown() {
         tokio::time::sleep(ms(100)).await;
         let undisturbed = waiting.iter().all(|waiting| !waiting.is_finished());
         assert!(undisturbed, "nothing has happened yet");
-        within("shutdown", PATIENCE, node.shutdown()).await;
-        all_say_down(waiting).await;
-        is_down(cell).await;
+        within("shutdown", STEP_TIMEOUT, node.shutdown()).await;
+        assert_all_down(waiting).await;
+        assert_down(cell).await;
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn nothing_hangs_after_shutdown_of_a_node_that_is_cut_off() {
+async fn nothing_hangs_after_shutdown_of_a_partitioned_node() {
     let cluster = Cluster::start(1, 3).await;
-    let nodes = cluster.and_observer().await;
+    let nodes = cluster.with_observer().await;
     for n in [0, 3] {
         let node: &Network = &nodes[n];
         let cell = Once::<u32>::writer(node, "cell");
@@ -328,10 +337,10 @@ async fn nothing_hangs_after_shutdown_of_a_node_that_is_cut_off() {
         let write = cell.clone();
         let write = tokio::spawn(async move { write.write(1).await });
         tokio::time::sleep(ms(100)).await;
-        within("shutdown", PATIENCE, node.shutdown()).await;
-        all_say_down(waiting).await;
-        is_down(&cell).await;
-        let write = within("the write ends", PATIENCE, write).await.unwrap();
+        within("shutdown", STEP_TIMEOUT, node.shutdown()).await;
+        assert_all_down(waiting).await;
+        assert_down(&cell).await;
+        let write = within("the write ends", STEP_TIMEOUT, write).await.unwrap();
         assert!(
             matches!(write, Err(raft_once::Error::NetworkDown)),
             "{write:?}"

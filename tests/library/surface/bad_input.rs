@@ -35,7 +35,7 @@ impl<'de> Deserialize<'de> for Odd {
 }
 
 #[tokio::test]
-async fn a_value_that_cannot_be_sent_is_handed_back() {
+async fn value_that_cannot_be_encoded_is_returned() {
     let network = network().await;
     let config = OnceConfig::new().value_bytes_max(10);
     let cell = Once::<String>::writer_with_config(&network, "small", config);
@@ -74,7 +74,7 @@ async fn a_value_that_cannot_be_sent_is_handed_back() {
 }
 
 #[tokio::test]
-async fn a_value_of_another_type_is_an_error_wherever_one_can_be_returned() {
+async fn value_of_another_type_is_an_error_wherever_one_can_be_returned() {
     let network = network().await;
     let config = || OnceConfig::new().type_name("demo.Seed.v1");
     let text = Once::<String>::writer_with_config(&network, "seed", config());
@@ -104,7 +104,7 @@ async fn a_value_of_another_type_is_an_error_wherever_one_can_be_returned() {
 }
 
 #[tokio::test]
-async fn a_panic_in_deserialize_is_a_decode_error_and_the_node_lives_on() {
+async fn panic_in_deserialize_is_a_decode_error_and_the_node_survives() {
     let network = network().await;
     let config = || OnceConfig::new().type_name("demo.Odd.v1");
     let odd = Once::<Odd>::writer_with_config(&network, "odd", config());
@@ -120,7 +120,7 @@ async fn a_panic_in_deserialize_is_a_decode_error_and_the_node_lives_on() {
     network.shutdown().await;
 }
 
-/// An acknowledged value that nobody could read would fill its cell for good.
+/// An acknowledged value that no node could decode would occupy its cell permanently.
 #[tokio::test]
 async fn value_that_no_node_could_read_is_refused() {
     #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

@@ -1,4 +1,4 @@
-//! Who wins, and who initialises.
+//! Which claim wins, and which initializer runs.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -9,7 +9,7 @@ use raft_once::{Claim, ClaimError, InitError, Once, Version};
 use super::{alone, network};
 
 #[tokio::test]
-async fn the_winner_and_only_the_winner_is_told() {
+async fn only_the_first_claim_wins() {
     let network = network().await;
     let cell = Once::<String>::writer(&network, "leader");
     let won = match cell.claim("alice".to_string()).await.unwrap() {
@@ -44,20 +44,20 @@ async fn the_winner_and_only_the_winner_is_told() {
 }
 
 #[tokio::test]
-async fn of_many_claims_at_once_one_wins() {
+async fn one_of_many_concurrent_claims_wins() {
     let network = network().await;
     let claims = (0..32).map(|n| {
         let cell = Once::<u32>::writer(&network, "slot");
         tokio::spawn(async move { cell.claim(n).await.unwrap().is_won() })
     });
-    let answers = futures::future::join_all(claims).await;
-    let winners = answers.into_iter().filter(|won| *won.as_ref().unwrap());
+    let results = futures::future::join_all(claims).await;
+    let winners = results.into_iter().filter(|won| *won.as_ref().unwrap());
     assert_eq!(winners.count(), 1);
     network.shutdown().await;
 }
 
 #[tokio::test]
-async fn only_one_initialiser_runs_at_a_time_and_all_get_its_value() {
+async fn only_one_initializer_runs_at_a_time_and_all_get_its_value() {
     let network = network().await;
     let cell = Once::<u32>::writer(&network, "seed");
     let (runs, running) = (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicUsize::new(0)));
@@ -82,7 +82,7 @@ async fn only_one_initialiser_runs_at_a_time_and_all_get_its_value() {
 }
 
 #[tokio::test]
-async fn a_waiting_initialiser_gives_way_to_a_value_from_elsewhere() {
+async fn waiting_initializer_yields_to_a_value_from_elsewhere() {
     let network = network().await;
     let cell = Once::<u32>::writer(&network, "seed");
     let (stuck, waiting) = (cell.clone(), cell.clone());
@@ -103,7 +103,7 @@ async fn a_waiting_initialiser_gives_way_to_a_value_from_elsewhere() {
 }
 
 #[tokio::test]
-async fn a_failed_initialiser_leaves_the_cell_to_the_next() {
+async fn failed_initializer_leaves_the_cell_to_the_next() {
     let network = network().await;
     let cell = Once::<u32>::writer(&network, "seed");
     let failed = cell.get_or_try_init(async || "x".parse()).await;
@@ -115,7 +115,7 @@ async fn a_failed_initialiser_leaves_the_cell_to_the_next() {
         .get_or_try_init(async || Err::<u32, _>("not run"))
         .await;
     assert_eq!(value.unwrap(), &7);
-    // Another handle of its own finds the value before it would run its initialiser.
+    // A separate handle finds the value before it would run its initializer.
     let other = Once::<u32>::writer(&network, "seed");
     assert_eq!(
         other.get_or_init(async || unreachable!()).await.unwrap(),
@@ -125,7 +125,7 @@ async fn a_failed_initialiser_leaves_the_cell_to_the_next() {
 }
 
 #[tokio::test]
-async fn a_pending_claim_from_elsewhere_is_a_new_one_here() {
+async fn pending_claim_from_elsewhere_is_a_new_one_here() {
     let alone = alone(50).await;
     let there = Once::<u64>::writer(&alone, "there");
     let Err(ClaimError::Offline(pending)) = there.claim(7).await else {

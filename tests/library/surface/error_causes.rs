@@ -1,4 +1,4 @@
-//! The cause of a failure reaches whoever reads the error.
+//! The cause of a failure is part of the returned error.
 
 use std::io;
 
@@ -76,7 +76,7 @@ async fn chain_of_an_exclusive_initializer_names_each_cause_once() {
 }
 
 #[test]
-fn ticket_without_a_secret_says_that_tickets_need_one() {
+fn error_for_a_ticket_without_a_secret_mentions_tickets() {
     let builder = Network::builder("shop").voters([("a", "127.0.0.1:7400")]);
     let message = builder.ticket().unwrap_err().to_string();
     assert!(

@@ -8,9 +8,9 @@ use raft_once::{Limits, Network, OnceMap};
 
 const WAITS: usize = 8_000;
 
-/// All names do not fit into one direction of a stream, nor do the answers into the other.
+/// The requests exceed one direction of a stream's window, and the responses the other.
 #[tokio::test]
-async fn observer_hears_of_one_of_thousands_of_slots_with_long_keys() {
+async fn observer_is_notified_of_one_of_thousands_of_slots_with_long_keys() {
     let limits = Limits::default().subscriptions_per_observer_max(1 << 20);
     let voter = Network::builder("many")
         .voters([("a", "127.0.0.1:0")])
@@ -33,14 +33,14 @@ async fn observer_hears_of_one_of_thousands_of_slots_with_long_keys() {
         there.write(last, 7).await.unwrap();
         std::future::pending::<()>().await;
     };
-    let heard = async {
+    let received = async {
         tokio::select! {
             value = waits.next() => value,
             () = decide => None,
         }
     };
-    let heard = tokio::time::timeout(Duration::from_secs(60), heard).await;
-    assert_eq!(heard, Ok(Some(Ok(7))));
+    let received = tokio::time::timeout(Duration::from_secs(60), received).await;
+    assert_eq!(received, Ok(Some(Ok(7))));
     observer.shutdown().await;
     voter.shutdown().await;
 }

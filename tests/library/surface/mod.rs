@@ -1,10 +1,9 @@
-//! Every operation of the public surface, on a network of one.
+//! Every operation of the public surface, on a cluster of one voter.
 
 mod bad_input;
 mod builders;
 mod claims;
 mod encoding;
-mod endings;
 mod error_causes;
 mod executors;
 mod future_sizes;
@@ -14,6 +13,7 @@ mod operations;
 mod round_trip;
 mod spans;
 mod type_names;
+mod unavailable;
 
 use raft_once::Network;
 

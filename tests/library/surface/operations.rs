@@ -42,13 +42,13 @@ async fn all_constructors_open_the_same_cell() {
 
 /// The reference's examples, in its order.
 #[tokio::test]
-async fn the_examples_of_the_reference_work() -> Result<(), Failure> {
+async fn examples_of_the_reference_work() -> Result<(), Failure> {
     let network = network().await;
     let once = Once::<String>::writer(&network, StoreId::from("config-seed"));
 
     // Reading.
     if let Some(seed) = once.read() {
-        panic!("nobody wrote {seed}");
+        panic!("the new cell holds {seed}");
     }
     assert!(once.is_none());
     assert_eq!(once.is_empty(), once.is_none());

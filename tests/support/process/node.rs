@@ -199,11 +199,11 @@ impl Node {
 
     /// A claim, asked about until there is an answer: a slow machine proves nothing.
     pub fn claim(&self, cell: &str, value: &str) -> Reply {
-        self.answered(&["claim", cell, value])
+        self.call_until_confirmed(&["claim", cell, value])
     }
 
     /// The reply to a claim or a write, asked again while it is not confirmed in time.
-    pub fn answered(&self, words: &[&str]) -> Reply {
+    pub fn call_until_confirmed(&self, words: &[&str]) -> Reply {
         let mut reply = Reply::new();
         until(format!("{} has {words:?} answered", self.name), || {
             reply = self.call(words);

@@ -172,7 +172,7 @@ impl Run {
         }
         for (writer, node) in self.nodes.iter().enumerate() {
             let words = ["write", &cell_of(writer), &writer.to_string()];
-            assert_eq!(node.answered(&words)[0], "ok");
+            assert_eq!(node.call_until_confirmed(&words)[0], "ok");
         }
         for (writer, node, wait) in waits {
             let reply = node.receive("wait", &wait).expect("no process dies now");

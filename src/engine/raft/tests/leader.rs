@@ -112,7 +112,7 @@ async fn leader_steps_aside_only_after_responses_are_lost_for_long() {
     assert!(drop_responses(5 * SECOND).await > before);
 }
 
-/// Offers a follower many requests, each with the entry after `prev`. Returns the first response
+/// Sends a follower many requests, each with the entry after `prev`. Returns the first response
 /// and how many requests had been consumed by then. The follower rejects them because their term is
 /// stale.
 async fn first_response(gate: ReplicationGate, prev: u64) -> (AppendResult, usize) {

@@ -118,7 +118,7 @@ fn late_removal_spares_a_newer_entry() {
 }
 
 #[test]
-fn late_copy_of_an_answered_claim_never_wins() {
+fn late_copy_of_an_acknowledged_claim_never_wins() {
     let winner = claim(1, 10, TTL_MS, 0);
     let loser = claim(1, 11, TTL_MS, 1);
     let mut state = State::default();

@@ -162,7 +162,7 @@ async fn crash_is_detected_by_timeout_and_close_immediately() {
     assert_eq!((closed.code, closed.by_peer), (Some(0), true));
     assert_eq!(start.elapsed(), Duration::ZERO);
     // Nothing that a crashed process does reaches the network.
-    at_b.close(9, "unheard");
+    at_b.close(9, "never received");
     assert_eq!(to_b.closed().await, Closed::idle_timeout());
     assert_eq!(start.elapsed(), IDLE_TIMEOUT);
     for n in [2, 3] {

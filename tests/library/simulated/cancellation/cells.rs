@@ -13,11 +13,11 @@ async fn slow_one() -> u32 {
 #[tokio::test(start_paused = true)]
 async fn cell_gets_one_value_wherever_a_call_is_dropped() {
     for caller in CALLERS {
-        let scene = Scene::start(1, caller).await;
+        let fixture = Fixture::start(1, caller).await;
         for call in CALLS {
             for_each_point(async |point| {
                 let id = format!("{caller:?} {call} at {point}");
-                let cells = writers(&[scene.node.clone(), scene.witness.clone()], &id);
+                let cells = writers(&[fixture.node.clone(), fixture.witness.clone()], &id);
                 let cell: &Once<u32> = &cells[0];
                 let calling = async {
                     match call {
@@ -30,7 +30,7 @@ async fn cell_gets_one_value_wherever_a_call_is_dropped() {
                 let value = within(&id, PROMPTLY, cell.get_or_init(async || 2)).await;
                 let value = *value.unwrap();
                 assert!(value == 1 || !completed, "{id}");
-                assert_eq!(agreed(&cells).await, value, "{id}");
+                assert_eq!(agreed_value(&cells).await, value, "{id}");
                 completed
             })
             .await;
@@ -41,11 +41,11 @@ async fn cell_gets_one_value_wherever_a_call_is_dropped() {
 #[tokio::test(start_paused = true)]
 async fn map_key_gets_one_value_wherever_a_call_is_dropped() {
     for caller in CALLERS {
-        let scene = Scene::start(2, caller).await;
+        let fixture = Fixture::start(2, caller).await;
         for call in CALLS {
             for_each_point(async |point| {
                 let id = format!("{caller:?} {call} at {point}");
-                let map = OnceMap::<u32, u32>::writer(&scene.node, id.as_str());
+                let map = OnceMap::<u32, u32>::writer(&fixture.node, id.as_str());
                 let calling = async {
                     match call {
                         "write" => _ = map.write(7, 1).await.unwrap(),
@@ -57,7 +57,7 @@ async fn map_key_gets_one_value_wherever_a_call_is_dropped() {
                 let value = within(&id, PROMPTLY, map.get_or_init(7, async || 2)).await;
                 let value = value.unwrap();
                 assert!(value == 1 || !completed, "{id}");
-                let remote = OnceMap::<u32, u32>::reader(&scene.witness, id.as_str());
+                let remote = OnceMap::<u32, u32>::reader(&fixture.witness, id.as_str());
                 assert_eq!(remote.get_linearizable(&7).await, Ok(Some(value)), "{id}");
                 completed
             })

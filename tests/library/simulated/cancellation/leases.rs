@@ -55,15 +55,15 @@ async fn assert_free(node: &Network, namespace: &str, call: &str) {
 #[tokio::test(start_paused = true)]
 async fn lease_is_free_wherever_a_call_is_dropped() {
     for caller in CALLERS {
-        let scene = Scene::start(1, caller).await;
+        let fixture = Fixture::start(1, caller).await;
         for call in CALLS {
             for_each_point(async |point| {
                 let namespace = format!("{caller:?} {call} at {point}");
-                let leases = Leases::new(&scene.node, &namespace);
+                let leases = Leases::new(&fixture.node, &namespace);
                 // Keeps the session alive, so that its expiry cannot hide a leak.
                 let other = leases.acquire("other").await.unwrap();
                 let completed = drop_at(point, use_lease(&leases, call)).await.is_some();
-                assert_free(&scene.witness, &namespace, call).await;
+                assert_free(&fixture.witness, &namespace, call).await;
                 assert!(other.is_held(), "{namespace}");
                 completed
             })
@@ -75,21 +75,21 @@ async fn lease_is_free_wherever_a_call_is_dropped() {
 #[tokio::test(start_paused = true)]
 async fn lease_is_free_wherever_a_waiting_call_is_dropped() {
     for caller in CALLERS {
-        let scene = Scene::start(2, caller).await;
+        let fixture = Fixture::start(2, caller).await;
         for call in ["acquire", "acquire in order", "lead"] {
             for_each_point(async |point| {
                 let namespace = format!("{caller:?} {call} at {point}");
-                let holder = Leases::new(&scene.witness, &namespace);
+                let holder = Leases::new(&fixture.witness, &namespace);
                 let held = holder.acquire("0").await.unwrap();
                 let holding = async {
                     sleep(ms(100)).await;
                     held.release().await.unwrap();
                 };
                 let holding = tokio::spawn(holding);
-                let leases = Leases::new(&scene.node, &namespace);
+                let leases = Leases::new(&fixture.node, &namespace);
                 let completed = drop_at(point, use_lease(&leases, call)).await.is_some();
                 holding.await.unwrap();
-                assert_free(&scene.witness, &namespace, call).await;
+                assert_free(&fixture.witness, &namespace, call).await;
                 completed
             })
             .await;
@@ -101,15 +101,15 @@ async fn lease_is_free_wherever_a_waiting_call_is_dropped() {
 async fn lease_is_free_wherever_a_shutdown_begins() {
     for caller in CALLERS {
         for_each_point(async |point| {
-            let scene = Scene::start(3, caller).await;
+            let fixture = Fixture::start(3, caller).await;
             let namespace = format!("{caller:?} at {point}");
-            let leases = Leases::new(&scene.node, &namespace);
+            let leases = Leases::new(&fixture.node, &namespace);
             let mut using = Box::pin(use_lease(&leases, "acquire"));
             if advance(using.as_mut(), point).await.is_some() {
                 return true;
             }
-            tokio::join!(biased; scene.node.shutdown(), using);
-            assert_free(&scene.witness, &namespace, "acquire").await;
+            tokio::join!(biased; fixture.node.shutdown(), using);
+            assert_free(&fixture.witness, &namespace, "acquire").await;
             false
         })
         .await;

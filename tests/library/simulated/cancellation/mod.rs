@@ -28,7 +28,7 @@ enum Caller {
 
 const CALLERS: [Caller; 3] = [Caller::Leader, Caller::Follower, Caller::Observer];
 
-struct Scene {
+struct Fixture {
     cluster: Cluster,
     /// The node whose call is interrupted.
     node: Network,
@@ -37,10 +37,10 @@ struct Scene {
     leader: Network,
 }
 
-impl Scene {
+impl Fixture {
     async fn start(seed: u64, caller: Caller) -> Self {
         let cluster = Cluster::start(seed, 3).await;
-        let leader = cluster.one_leader().await;
+        let leader = cluster.leader().await;
         let mut voters = cluster.voters.clone();
         voters.sort_by_key(|voter| voter.node_id() != leader);
         let node = match caller {
@@ -78,7 +78,7 @@ async fn advance<F: Future>(mut future: Pin<&mut F>, point: usize) -> Option<F::
         remaining -= 2;
         Poll::Pending
     });
-    within("the call makes progress", PATIENCE, advancing).await
+    within("the call makes progress", STEP_TIMEOUT, advancing).await
 }
 
 /// Drops `future` at an interruption point, or returns its output if it has fewer points.

@@ -20,9 +20,9 @@ async fn drop_during_the_action(task: &Task) {
 #[tokio::test(start_paused = true)]
 async fn cancelled_at_most_once_action_fails_and_is_not_started_again() {
     for caller in CALLERS {
-        let scene = Scene::start(1, caller).await;
-        drop_during_the_action(&task(&scene.node, "charge")).await;
-        let retry = task(&scene.witness, "charge");
+        let fixture = Fixture::start(1, caller).await;
+        drop_during_the_action(&task(&fixture.node, "charge")).await;
+        let retry = task(&fixture.witness, "charge");
         let ensured = retry.ensure(|_| async { panic!("started twice") as Result<(), String> });
         let Err(EnsureError::Elsewhere(status)) = within("retry", PROMPTLY, ensured).await else {
             panic!("{caller:?}: the task did not fail");
@@ -38,19 +38,19 @@ async fn cancelled_at_most_once_action_fails_and_is_not_started_again() {
 #[tokio::test(start_paused = true)]
 async fn cancelled_at_least_once_action_is_retried_after_its_backoff() {
     for caller in CALLERS {
-        let scene = Scene::start(2, caller).await;
-        drop_during_the_action(&task(&scene.node, "sync").at_least_once()).await;
-        assert_eq!(ensure_promptly(&scene.witness, "sync").await, Some(2));
+        let fixture = Fixture::start(2, caller).await;
+        drop_during_the_action(&task(&fixture.node, "sync").at_least_once()).await;
+        assert_eq!(ensure_promptly(&fixture.witness, "sync").await, Some(2));
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn cancellation_is_recorded_by_a_shutdown_that_follows_immediately() {
     for caller in CALLERS {
-        let scene = Scene::start(3, caller).await;
-        drop_during_the_action(&task(&scene.node, "charge")).await;
-        scene.node.shutdown().await;
-        let status = task(&scene.witness, "charge").status().await;
+        let fixture = Fixture::start(3, caller).await;
+        drop_during_the_action(&task(&fixture.node, "charge")).await;
+        fixture.node.shutdown().await;
+        let status = task(&fixture.witness, "charge").status().await;
         assert_eq!(status.unwrap().unwrap().state, State::Failed, "{caller:?}");
     }
 }

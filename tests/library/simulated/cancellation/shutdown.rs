@@ -1,4 +1,4 @@
-//! A shutdown that overlaps a task leaves a state that agrees with what the caller was told.
+//! A shutdown that overlaps a task leaves a state that agrees with the caller's result.
 
 use std::cell::Cell;
 
@@ -12,9 +12,9 @@ use raft_once::task::{EnsureError, State, TaskError};
 async fn short_action_runs_exactly_once_wherever_a_shutdown_begins() {
     for caller in CALLERS {
         for_each_point(async |point| {
-            let scene = Scene::start(1, caller).await;
+            let fixture = Fixture::start(1, caller).await;
             let name = format!("{caller:?} at {point}");
-            let (task, started) = (task(&scene.node, &name), Cell::new(false));
+            let (task, started) = (task(&fixture.node, &name), Cell::new(false));
             let mut ensuring = Box::pin(task.ensure(|_| async {
                 started.set(true);
                 sleep(ms(200)).await;
@@ -23,9 +23,9 @@ async fn short_action_runs_exactly_once_wherever_a_shutdown_begins() {
             if advance(ensuring.as_mut(), point).await.is_some() {
                 return true;
             }
-            let ((), ensured) = tokio::join!(biased; scene.node.shutdown(), ensuring);
+            let ((), ensured) = tokio::join!(biased; fixture.node.shutdown(), ensuring);
             assert_eq!(ensured.is_ok(), started.get(), "{name}: {ensured:?}");
-            let retried = ensure_promptly(&scene.witness, &name).await;
+            let retried = ensure_promptly(&fixture.witness, &name).await;
             assert_eq!(retried, (!started.get()).then_some(1), "{name}");
             false
         })
@@ -37,12 +37,12 @@ async fn short_action_runs_exactly_once_wherever_a_shutdown_begins() {
 async fn claim_dropped_just_before_a_shutdown_is_released() {
     for caller in CALLERS {
         for_each_point(async |point| {
-            let scene = Scene::start(2, caller).await;
+            let fixture = Fixture::start(2, caller).await;
             let name = format!("{caller:?} at {point}");
-            let claimed = drop_at(point, task(&scene.node, &name).claim()).await;
-            scene.node.shutdown().await;
+            let claimed = drop_at(point, task(&fixture.node, &name).claim()).await;
+            fixture.node.shutdown().await;
             if claimed.is_none() {
-                assert_eq!(ensure_promptly(&scene.witness, &name).await, Some(1));
+                assert_eq!(ensure_promptly(&fixture.witness, &name).await, Some(1));
             }
             claimed.is_some()
         })
@@ -53,16 +53,16 @@ async fn claim_dropped_just_before_a_shutdown_is_released() {
 #[tokio::test(start_paused = true)]
 async fn ensure_fails_if_its_action_outlives_the_node() {
     for caller in CALLERS {
-        let scene = Scene::start(3, caller).await;
-        let (migrate, started) = (task(&scene.node, "migrate"), Notify::new());
+        let fixture = Fixture::start(3, caller).await;
+        let (migrate, started) = (task(&fixture.node, "migrate"), Notify::new());
         let ensuring = migrate.ensure(|_| async {
             started.notify_one();
-            scene.node.stopped().await;
+            fixture.node.stopped().await;
             Ok::<_, String>(())
         });
         let stopping = async {
             started.notified().await;
-            scene.node.shutdown().await;
+            fixture.node.shutdown().await;
         };
         let both = async { tokio::join!(ensuring, stopping) };
         let (ensured, ()) = within("the shutdown ends", PROMPTLY, both).await;
@@ -70,7 +70,7 @@ async fn ensure_fails_if_its_action_outlives_the_node() {
             matches!(ensured, Err(EnsureError::Task(TaskError::NetworkDown))),
             "{caller:?}: {ensured:?}"
         );
-        let status = task(&scene.witness, "migrate").wait().await.unwrap();
+        let status = task(&fixture.witness, "migrate").wait().await.unwrap();
         assert_eq!(status.state, State::Abandoned);
     }
 }

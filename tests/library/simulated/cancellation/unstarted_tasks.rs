@@ -27,19 +27,19 @@ async fn interrupt(task: &Task, point: usize, use_ensure: bool) -> (bool, bool) 
 #[tokio::test(start_paused = true)]
 async fn action_runs_exactly_once_wherever_run_or_ensure_is_dropped() {
     for caller in CALLERS {
-        let scene = Scene::start(1, caller).await;
+        let fixture = Fixture::start(1, caller).await;
         for (use_ensure, is_created) in [(false, false), (true, false), (true, true)] {
             for_each_point(async |point| {
                 let name = format!("{caller:?} {use_ensure} {is_created} at {point}");
-                let task = task(&scene.node, &name);
+                let task = task(&fixture.node, &name);
                 if is_created {
                     task.create().await.unwrap();
                 }
                 let (completed, started) = interrupt(&task, point, use_ensure).await;
                 // The retry races with the release.
-                let retried = ensure_promptly(&scene.node, &name).await;
+                let retried = ensure_promptly(&fixture.node, &name).await;
                 assert_eq!(retried, (!started).then_some(1), "{name}");
-                assert_eq!(ensure_promptly(&scene.witness, &name).await, None);
+                assert_eq!(ensure_promptly(&fixture.witness, &name).await, None);
                 completed
             })
             .await;
@@ -50,17 +50,17 @@ async fn action_runs_exactly_once_wherever_run_or_ensure_is_dropped() {
 #[tokio::test(start_paused = true)]
 async fn dropped_retry_does_not_use_up_an_attempt() {
     for caller in CALLERS {
-        let scene = Scene::start(2, caller).await;
+        let fixture = Fixture::start(2, caller).await;
         for_each_point(async |point| {
             let name = format!("{caller:?} at {point}");
-            let task = task(&scene.node, &name).at_least_once();
+            let task = task(&fixture.node, &name).at_least_once();
             let Ok(Claimed::Here(first)) = task.claim().await else {
                 panic!("{name} is new");
             };
             let failed = Outcome::Failed(Failure::Exit(1));
             task.finish(first.claim(), failed).await.unwrap();
             let (completed, started) = interrupt(&task, point, true).await;
-            let retried = ensure_promptly(&scene.witness, &name).await;
+            let retried = ensure_promptly(&fixture.witness, &name).await;
             assert_eq!(retried, (!started).then_some(2), "{name}");
             completed
         })
@@ -71,12 +71,12 @@ async fn dropped_retry_does_not_use_up_an_attempt() {
 #[tokio::test(start_paused = true)]
 async fn dropped_claim_is_released_and_a_returned_one_is_kept() {
     for caller in CALLERS {
-        let scene = Scene::start(3, caller).await;
+        let fixture = Fixture::start(3, caller).await;
         for_each_point(async |point| {
             let name = format!("{caller:?} at {point}");
-            let claimed = drop_at(point, task(&scene.node, &name).claim()).await;
+            let claimed = drop_at(point, task(&fixture.node, &name).claim()).await;
             sleep(PROMPTLY).await;
-            let status = task(&scene.witness, &name).status().await.unwrap();
+            let status = task(&fixture.witness, &name).status().await.unwrap();
             let expected = claimed.as_ref().map(|_| State::Running);
             assert_eq!(status.map(|status| status.state), expected, "{name}");
             claimed.is_some()
@@ -89,11 +89,11 @@ async fn dropped_claim_is_released_and_a_returned_one_is_kept() {
 #[tokio::test(start_paused = true)]
 async fn dropped_claim_as_keeps_the_claim_for_the_owner_of_the_id() {
     for caller in CALLERS {
-        let scene = Scene::start(4, caller).await;
+        let fixture = Fixture::start(4, caller).await;
         for_each_point(async |point| {
             let name = format!("{caller:?} at {point}");
-            let task = task(&scene.node, &name);
-            let id = Tasks::new(&scene.node, "tests").new_claim_id();
+            let task = task(&fixture.node, &name);
+            let id = Tasks::new(&fixture.node, "tests").new_claim_id();
             let completed = drop_at(point, task.claim_as(id)).await.is_some();
             let Ok(Claimed::Here(attempt)) = task.claim_as(id).await else {
                 panic!("{name}: the retry lost its own claim");
@@ -111,12 +111,12 @@ async fn dropped_claim_as_keeps_the_claim_for_the_owner_of_the_id() {
 
 #[tokio::test(start_paused = true)]
 async fn claim_whose_id_is_returned_in_an_error_is_not_released() {
-    let scene = Scene::start(5, Caller::Observer).await;
+    let fixture = Fixture::start(5, Caller::Observer).await;
     let mut in_doubt = 0;
     for call in ["claim", "run", "ensure"] {
         for_each_point(async |point| {
             let name = format!("{call} at {point}");
-            let task = task(&scene.node, &name).wait_at_most(Duration::ZERO);
+            let task = task(&fixture.node, &name).wait_at_most(Duration::ZERO);
             let action = |_| async { Ok::<_, String>(()) };
             let mut calling = Box::pin(async {
                 match call {
@@ -131,10 +131,10 @@ async fn claim_whose_id_is_returned_in_an_error_is_not_released() {
             if advance(calling.as_mut(), point).await.is_some() {
                 return true;
             }
-            scene.cluster.net.isolate(scene.node.local_addr());
+            fixture.cluster.net.isolate(fixture.node.local_addr());
             let error = calling.await;
-            scene.cluster.heal().await;
-            assert!(scene.node.ready().await);
+            fixture.cluster.heal().await;
+            assert!(fixture.node.ready().await);
             if let Some(TaskError::InDoubt(id)) = error {
                 in_doubt += 1;
                 assert!(matches!(task.claim_as(id).await, Ok(Claimed::Here(_))));
@@ -152,9 +152,9 @@ async fn claim_whose_id_is_returned_in_an_error_is_not_released() {
 async fn claim_dropped_during_a_partition_is_released_after_it() {
     for caller in CALLERS {
         for_each_point(async |point| {
-            let scene = Scene::start(6, caller).await;
+            let fixture = Fixture::start(6, caller).await;
             let name = format!("{caller:?} at {point}");
-            let (task, started) = (task(&scene.node, &name), Cell::new(false));
+            let (task, started) = (task(&fixture.node, &name), Cell::new(false));
             let mut ensuring = Box::pin(task.ensure(|_| {
                 started.set(true);
                 async { Ok::<_, String>(()) }
@@ -162,12 +162,12 @@ async fn claim_dropped_during_a_partition_is_released_after_it() {
             if advance(ensuring.as_mut(), point).await.is_some() {
                 return true;
             }
-            scene.cluster.net.isolate(scene.node.local_addr());
+            fixture.cluster.net.isolate(fixture.node.local_addr());
             // Longer than the write timeout, so that `ensure` is retrying a claim in doubt.
             let _ = tokio::time::timeout(WRITE_TIMEOUT + ms(700), ensuring).await;
-            scene.cluster.heal().await;
+            fixture.cluster.heal().await;
             sleep(PROMPTLY).await;
-            let retried = ensure_promptly(&scene.witness, &name).await;
+            let retried = ensure_promptly(&fixture.witness, &name).await;
             assert_eq!(retried, (!started.get()).then_some(1), "{name}");
             false
         })
@@ -178,16 +178,16 @@ async fn claim_dropped_during_a_partition_is_released_after_it() {
 /// One follower forwards the claim over a stalled connection, while the other forwards the release.
 #[tokio::test(start_paused = true)]
 async fn claim_that_reaches_the_leader_after_its_release_does_not_block_the_task() {
-    let scene = Scene::start(7, Caller::Observer).await;
-    let net = &scene.cluster.net;
-    let (observer, leader) = (scene.node.local_addr(), scene.leader.local_addr());
+    let fixture = Fixture::start(7, Caller::Observer).await;
+    let net = &fixture.cluster.net;
+    let (observer, leader) = (fixture.node.local_addr(), fixture.leader.local_addr());
     net.cut(observer, leader);
     for stalled in (0..3).map(addr).filter(|voter| *voter != leader) {
         for_each_point(async |point| {
             // Lets the observer lose its connection to the leader, and restore the others.
             sleep(PROMPTLY).await;
             let name = format!("{stalled} at {point}");
-            let task = task(&scene.node, &name);
+            let task = task(&fixture.node, &name);
             let mut claiming = Box::pin(task.claim());
             if advance(claiming.as_mut(), point).await.is_some() {
                 return true;
@@ -197,7 +197,7 @@ async fn claim_that_reaches_the_leader_after_its_release_does_not_block_the_task
             net.cut(observer, stalled);
             drop(claiming);
             // A connection that heals before its idle timeout delivers what it held back.
-            sleep(SILENCE - ms(200)).await;
+            sleep(IDLE_TIMEOUT - ms(200)).await;
             net.heal(stalled, leader);
             sleep(PROMPTLY).await;
             assert_eq!(task.status().await, Ok(None), "{name}");

@@ -21,8 +21,8 @@ fn is_valid_on_failure(action: Action) -> bool {
     is_valid(JobStep::SetOnFailure(Some(action.into())))
 }
 
-fn program(words: usize) -> Action {
-    Action::Command(vec!["true".into(); words])
+fn program(arguments: usize) -> Action {
+    Action::Command(vec!["true".into(); arguments])
 }
 
 fn call(headers: usize) -> Action {

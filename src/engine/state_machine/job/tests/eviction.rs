@@ -99,7 +99,7 @@ fn oldest_ended_jobs_are_evicted_and_live_jobs_stay() {
     let removed = create(&mut state, last + 2, evictable_ms).unwrap();
     let oldest: Vec<u64> = (2..).step_by(2).take(EVICTION_BATCH_SIZE).collect();
     assert_eq!(removed, oldest);
-    // There is room now.
+    // The job fits now.
     assert_eq!(create(&mut state, last + 3, evictable_ms), Ok(vec![]));
 }
 

@@ -1,4 +1,4 @@
-//! Shutdown, and voters that are not there.
+//! Calls after a shutdown, and calls without a quorum.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use raft_once::{ClaimError, Error, Observed, Once, ReadError, Version};
 use super::{alone, network};
 
 #[tokio::test]
-async fn after_shutdown_reads_answer_and_all_else_says_so_at_once() {
+async fn after_shutdown_reads_succeed_and_other_calls_fail_immediately() {
     let network = network().await;
     let set = Once::<u64>::writer(&network, "set");
     let empty = Once::<u64>::writer(&network, "empty");
@@ -22,7 +22,7 @@ async fn after_shutdown_reads_answer_and_all_else_says_so_at_once() {
     network.shutdown().await;
 
     let late = Once::<u64>::reader(&network, "late");
-    let answers = async {
+    let results = async {
         assert_eq!(waiting.await.unwrap(), Err(ReadError::NetworkDown));
         for observer in observers {
             assert_eq!(observer.await.unwrap(), Observed::NetworkDown);
@@ -51,12 +51,12 @@ async fn after_shutdown_reads_answer_and_all_else_says_so_at_once() {
         // A cell that was opened after the shutdown knows nothing.
         assert_eq!(late.wait().await, Err(ReadError::NetworkDown));
     };
-    let answered = tokio::time::timeout(Duration::from_secs(60), answers);
-    answered.await.expect("nothing hangs");
+    let finished = tokio::time::timeout(Duration::from_secs(60), results);
+    finished.await.expect("nothing hangs");
 }
 
 #[tokio::test]
-async fn a_write_under_way_ends_with_the_network() {
+async fn shutdown_ends_writes_in_flight() {
     let network = network().await;
     let cell = Once::<u64>::writer(&network, "cell");
     let writes = (0..8_u64).map(|n| {
@@ -85,7 +85,7 @@ async fn a_write_under_way_ends_with_the_network() {
 }
 
 #[tokio::test]
-async fn a_cell_keeps_its_node_alive() {
+async fn cell_keeps_its_node_alive() {
     let cell = {
         let network = network().await;
         Once::<u64>::writer(&network, "cell")
@@ -97,7 +97,7 @@ async fn a_cell_keeps_its_node_alive() {
 }
 
 #[tokio::test]
-async fn without_a_majority_everything_is_handed_back_in_time() {
+async fn without_a_quorum_every_call_returns_its_value_in_time() {
     let network = alone(300).await;
     let cell = Once::<String>::writer(&network, "cell");
     match cell.write("mine".into()).await {
@@ -127,7 +127,7 @@ async fn without_a_majority_everything_is_handed_back_in_time() {
 }
 
 #[tokio::test]
-async fn a_dropped_write_or_claim_leaves_nothing_half_done() {
+async fn dropped_write_or_claim_leaves_nothing_half_done() {
     let network = network().await;
     for polls in 0..60 {
         let cell = Once::<u64>::writer(&network, format!("cell-{polls}"));

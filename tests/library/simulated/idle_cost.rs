@@ -1,5 +1,5 @@
-//! A cell that nobody is writing costs nothing: voters send heartbeats, however many cells there
-//! are, and no task is left of a decided cell.
+//! An idle cell costs nothing: voters send the same heartbeats for any number of cells, and a
+//! decided cell keeps no task.
 
 use crate::support::simulated::*;
 use raft_once::Once;
@@ -7,7 +7,7 @@ use raft_once::testing::SimNet;
 
 const CELLS: u64 = 100;
 
-/// What is sent in a minute, once what was under way has come to rest.
+/// Returns the number of messages in one minute, after earlier traffic has ended.
 async fn messages(net: &SimNet) -> u64 {
     tokio::time::sleep(ms(30_000)).await;
     let before = net.counts().delivered;
@@ -15,7 +15,8 @@ async fn messages(net: &SimNet) -> u64 {
     net.counts().delivered - before
 }
 
-/// A tick more or less at either end is no message of a cell: each cell would send one, at least.
+/// Tolerates a heartbeat more or less at either end. Traffic per cell would add at least `CELLS`
+/// messages.
 fn assert_same(messages: u64, heartbeats: u64, of: &str) {
     let more = messages.abs_diff(heartbeats);
     assert!(
@@ -25,9 +26,9 @@ fn assert_same(messages: u64, heartbeats: u64, of: &str) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn cells_that_nobody_writes_add_no_message_to_the_heartbeats() {
+async fn idle_cells_add_no_message_to_the_heartbeats() {
     let cluster = Cluster::start(1, 3).await;
-    let nodes = cluster.and_observer().await;
+    let nodes = cluster.with_observer().await;
     let heartbeats = messages(&cluster.net).await;
     let tasks = || {
         tokio::runtime::Handle::current()
@@ -50,29 +51,29 @@ async fn cells_that_nobody_writes_add_no_message_to_the_heartbeats() {
 
     for (n, cells) in cells.iter().enumerate() {
         cells[n % 4].write(1).await.unwrap();
-        assert_eq!(agreed(cells).await, 1);
+        assert_eq!(agreed_value(cells).await, 1);
     }
     assert_same(messages(&cluster.net).await, heartbeats, "decided cells");
-    // A link may have a task more for a moment.
+    // A connection may briefly have an extra task.
     let more = tasks().saturating_sub(tasks_before);
     assert!(more < CELLS as usize / 2, "decided cells have {more} tasks");
     let reads = cells.iter().flatten().map(raft_once::Once::read);
     assert!(reads.into_iter().all(|value| value == Some(1)));
 
     cluster.cut(0, 1);
-    cluster.noticed(0, 1).await;
+    cluster.disconnected(0, 1).await;
     cells[0][0].write(2).await.unwrap();
     cluster.heal().await;
     assert_same(
         messages(&cluster.net).await,
         heartbeats,
-        "cells after a cut",
+        "cells after a partition",
     );
 }
 
 /// Thousands of observers may wait for the voters, and on one machine, too.
 #[tokio::test(start_paused = true)]
-async fn an_observer_without_a_link_sleeps() {
+async fn disconnected_observer_does_not_busy_poll() {
     let cluster = Cluster::start(1, 3).await;
     let observer = cluster.observer(0).await;
     for dead in 0..3 {
@@ -90,5 +91,5 @@ async fn an_observer_without_a_link_sleeps() {
         writing.as_mut().poll(context)
     });
     assert!(written.await.is_err());
-    assert!(polls < 10, "it looked {polls} times");
+    assert!(polls < 10, "it was polled {polls} times");
 }
