@@ -333,6 +333,7 @@ compile_error!(
      or use the library without this feature"
 );
 
+mod backoff;
 pub mod backup;
 mod clock;
 #[cfg_attr(feature = "cli", allow(missing_docs))]
