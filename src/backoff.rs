@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 /// Delays that double up to a maximum. To start over, assign the initial value again.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct Backoff {
     delay: Duration,
     max: Duration,

@@ -15,6 +15,7 @@ use tokio::time::sleep;
 use super::document::{self, JobDocument};
 use super::schedule::timestamp;
 use super::{JobId, JobsError, Status};
+use crate::backoff::Backoff;
 use crate::engine::client::{JobStepResponse, RequestError};
 use crate::engine::protocol::{
     JobDetails, JobWorkers, JobsQuery, JobsResponse, NotificationPage, ObservedJob, RequestBody,
@@ -35,9 +36,8 @@ pub(super) const CONFLICT_RETRIES_MAX: u32 = 64;
 const LEVEL_RETRIES_MAX: u32 = 40;
 const LEVEL_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Bounds of the exponential backoff while no leader is reachable.
-const INITIAL_BACKOFF_MS: u64 = 100;
-const BACKOFF_MS_MAX: u64 = 5_000;
+/// The backoff while no leader is reachable.
+const OFFLINE_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(5));
 
 /// Sends requests for one namespace to the leader, on behalf of `identity`.
 #[derive(Clone)]
@@ -377,13 +377,10 @@ pub(super) async fn retry_while_offline<T, F>(
 where
     F: Future<Output = Result<T, JobsError>>,
 {
-    let mut backoff_ms = INITIAL_BACKOFF_MS;
+    let mut backoff = OFFLINE_BACKOFF;
     loop {
         match request().await {
-            Err(JobsError::Offline) => {
-                sleep(Duration::from_millis(backoff_ms)).await;
-                backoff_ms = (backoff_ms * 2).min(BACKOFF_MS_MAX);
-            }
+            Err(JobsError::Offline) => sleep(backoff.next_delay()).await,
             result => return result,
         }
     }

@@ -10,7 +10,8 @@ use tokio::time::Instant;
 
 use super::error::invalid;
 use super::{Lease, LeaseError, LeaseOptions, Leases, RECHECK_INTERVAL};
-use crate::engine::client::{AcquireResponse, Backoff, FromResponse, Permit, Priority};
+use crate::backoff::Backoff;
+use crate::engine::client::{AcquireResponse, FromResponse, Permit, Priority};
 use crate::engine::state_machine::Op;
 use crate::engine::state_machine::lease::{
     Acquire, LeaseCommand, LeaseState, LeaseStep, check_holder, check_ttl,

@@ -12,7 +12,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 
 use super::{Holder, Lease, LeaseError, Leases, RECHECK_INTERVAL, acquire, watch};
-use crate::engine::client::{Backoff, Priority, RequestError};
+use crate::backoff::Backoff;
+use crate::engine::client::{Priority, RequestError};
 use crate::engine::protocol::AsOf;
 use crate::engine::state_machine::lease::{HELD_MAX, INTERNAL_PREFIX, LeaseRow};
 use crate::id::Version;

@@ -20,7 +20,8 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::LeaseOptions;
-use crate::engine::client::{Backoff, RenewResponse, RequestError};
+use crate::backoff::Backoff;
+use crate::engine::client::{RenewResponse, RequestError};
 use crate::engine::protocol::{LeasesQuery, RequestBody};
 use crate::engine::state_machine::Op;
 use crate::engine::state_machine::lease::{LeaseCommand, LeaseStep, SessionId};

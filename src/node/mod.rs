@@ -36,9 +36,10 @@ use futures::FutureExt;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
+use crate::backoff::Backoff;
 use crate::clock::Clock;
 use crate::codec::AtMost;
-use crate::engine::client::{Backoff, Client};
+use crate::engine::client::Client;
 use crate::engine::peer::voter_list::VoterList;
 use crate::engine::peer::{self, BrokenLink, Secret, Ticket, TicketScope};
 use crate::engine::protocol::MembersRequest;

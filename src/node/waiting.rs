@@ -10,7 +10,7 @@ use tokio::time::sleep;
 
 use super::start::Node;
 use super::{Network, Role, status};
-use crate::engine::client::Backoff;
+use crate::backoff::Backoff;
 use crate::executor::timeout;
 use crate::sync::lock;
 
@@ -52,7 +52,7 @@ pub(super) async fn wait_for_refusal(network: &Network) -> String {
 }
 
 pub(super) async fn back_off(network: &Network, backoff: &mut Backoff) {
-    let mut delay = backoff.next(&network.node.links);
+    let mut delay = network.node.links.next_jittered(backoff);
     let mut can_write = network.client().can_write();
     let sleeper = network.node.waiters.sleepers.clone();
     if !*can_write.borrow_and_update() {

@@ -12,7 +12,8 @@ use tokio::sync::{OwnedMutexGuard, oneshot};
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use super::slot::{self, OwnedSlot, SlotWriter};
-use crate::engine::client::{Backoff, Priority, RequestError};
+use crate::backoff::Backoff;
+use crate::engine::client::{Priority, RequestError};
 use crate::engine::state_machine::{Op, Proposal, Record};
 use crate::lease::Lease;
 use crate::lease::pool::{LeasePool, RELEASE_DELAY};

@@ -6,13 +6,13 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 use super::Subscription;
+use crate::backoff::Backoff;
 use crate::engine::client::RequestError;
 use crate::executor::{sleep, timeout};
 use crate::id::Version;
 
-/// The initial backoff after a read that got no response. It doubles up to `RETRY_BACKOFF_MAX`.
-const RETRY_BACKOFF: Duration = Duration::from_millis(1);
-const RETRY_BACKOFF_MAX: Duration = Duration::from_millis(200);
+/// The backoff after a read that got no response.
+const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(1), Duration::from_millis(200));
 
 /// Decides when to read a key again. Create it before the first read, so that no change is missed.
 pub(crate) struct KeyWatcher<H> {
@@ -22,7 +22,7 @@ pub(crate) struct KeyWatcher<H> {
     last_version: Version,
     /// If set, the key is read again after this time even without a change notification.
     poll_interval: Option<Duration>,
-    backoff: Duration,
+    backoff: Backoff,
 }
 
 impl<H: Deref<Target = Subscription>> KeyWatcher<H> {
@@ -61,8 +61,8 @@ impl<H: Deref<Target = Subscription>> KeyWatcher<H> {
                 self.backoff = RETRY_BACKOFF;
             }
             Err(error) if error == RequestError::Offline.into() => {
-                self.subscription.unless_down(sleep(self.backoff)).await?;
-                self.backoff = (self.backoff * 2).min(RETRY_BACKOFF_MAX);
+                let delay = self.backoff.next_delay();
+                self.subscription.unless_down(sleep(delay)).await?;
             }
             Err(error) => return Err(error),
         }

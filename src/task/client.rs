@@ -9,7 +9,8 @@ use super::attempt::{Attempt, Claimed};
 use super::error::invalid;
 use super::status::{State, Status};
 use super::{ClaimId, HistoryEntry, Outcome, Policy, TaskError, Tasks};
-use crate::engine::client::{Backoff, FromResponse, RequestError};
+use crate::backoff::Backoff;
+use crate::engine::client::{FromResponse, RequestError};
 use crate::engine::protocol::{ObservedTask, Response, TasksQuery, TasksResponse};
 use crate::engine::server::{HEARTBEAT_INTERVAL_MS, LIVENESS_TIMEOUT_MS};
 use crate::engine::state_machine::task::{

@@ -17,7 +17,8 @@ use super::client::TaskClient;
 use super::run::{RunOptions, run};
 use super::status::{State, Status};
 use super::{Outcome, TaskError};
-use crate::engine::client::{Backoff, Priority, RequestError};
+use crate::backoff::Backoff;
+use crate::engine::client::{Priority, RequestError};
 use crate::engine::protocol::{AsOf, RequestBody, StateQuery, TasksQuery, TasksResponse};
 use crate::executor::timeout;
 

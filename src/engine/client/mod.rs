@@ -11,7 +11,6 @@
 //! Start reading at `Client::propose` for writes, and at `Client::request` for everything else.
 
 mod admission;
-mod backoff;
 mod cluster_level;
 mod error;
 mod hedge;
@@ -36,7 +35,6 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 pub(crate) use admission::{Permit, Priority};
-pub(crate) use backoff::Backoff;
 pub(crate) use cluster_level::{has_level, known_level};
 pub use error::RequestError;
 pub(crate) use error::impl_from_request_error;
@@ -58,6 +56,7 @@ use view::ViewContext;
 use views::Views;
 use write::FirstAttempt;
 
+use crate::backoff::Backoff;
 use crate::engine::peer::{
     Denied, FrameStream, Links, Permission, wait_for_voter_link, wait_until_network_confirmed,
 };
@@ -405,7 +404,7 @@ impl Client {
                 match next {
                     Some(voter) => self.hedging.wait(voter, body, sent_at).await,
                     None => {
-                        let delay = backoff.next(&self.links);
+                        let delay = self.links.next_jittered(&mut backoff);
                         self.wait_for_next_round(body, delay).await;
                     }
                 }

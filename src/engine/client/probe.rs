@@ -8,12 +8,12 @@ use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
 use super::Client;
+use crate::backoff::Backoff;
 use crate::engine::protocol::RequestBody;
 use crate::engine::server::QUORUM_TIMEOUT;
 
-/// The delay before the first probe. It doubles while probes fail.
-const PROBE_BACKOFF: Duration = Duration::from_millis(500);
-const PROBE_BACKOFF_MAX: Duration = Duration::from_secs(8);
+/// The delay before each probe. It grows only while probes fail.
+const PROBE_BACKOFF: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(8));
 
 /// Updates `can_write` for the lifetime of the node.
 pub(super) async fn run_write_probe(
@@ -36,20 +36,20 @@ pub(super) async fn run_write_probe(
             publish(false);
         }
         let mut backoff = PROBE_BACKOFF;
-        // Stop probing as soon as the watch stream reports a leader again.
-        while timeout(backoff, is_connected.wait_for(|is_connected| *is_connected))
-            .await
-            .is_err()
-        {
+        loop {
+            // Stop probing as soon as the watch stream reports a leader again.
+            let reconnected = is_connected.wait_for(|is_connected| *is_connected);
+            if timeout(backoff.next_delay(), reconnected).await.is_ok() {
+                break;
+            }
             // A ReadIndex takes the same route as a write and also needs a quorum.
             let response = client
                 .request(RequestBody::ReadIndex, Instant::now() + QUORUM_TIMEOUT)
                 .await;
             publish(response.is_ok());
-            backoff = match response {
-                Ok(_) => PROBE_BACKOFF,
-                Err(_) => (2 * backoff).min(PROBE_BACKOFF_MAX),
-            };
+            if response.is_ok() {
+                backoff = PROBE_BACKOFF;
+            }
         }
         if is_connected.has_changed().is_err() {
             return;

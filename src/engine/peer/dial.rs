@@ -11,14 +11,13 @@ use super::admission;
 use super::contacts::{Contact, LinkError};
 use super::link::registry::Links;
 use super::refusal::Refusal;
+use crate::backoff::Backoff;
 use crate::id::NodeId;
 
-/// The initial redial backoff, followed by its caps for voters and observers. The backoff doubles
-/// after each failure and, up to the cap, is at least as long as the failed attempt. Observers back
-/// off further because thousands of them could otherwise keep a busy voter overloaded.
-const REDIAL_BACKOFF_MS: u64 = 20;
-const VOTER_BACKOFF_MS_MAX: u64 = 500;
-const OBSERVER_BACKOFF_MS_MAX: u64 = 4_000;
+/// The redial backoffs. Up to its cap, each is at least as long as the failed attempt. Observers
+/// back off further because thousands of them could otherwise keep a busy voter overloaded.
+const VOTER_BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_millis(500));
+const OBSERVER_BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(4));
 
 /// The redial backoff after a permanent refusal.
 const REFUSED_BACKOFF_MS: u64 = 2_500;
@@ -118,17 +117,17 @@ async fn run_redial_loop(links: Arc<Links>, name: String) {
     let mut changes = links.changes();
     let mut identity = links.identity();
     let dials_second = links.is_voter() && links.identity().borrow().name > name;
-    let mut backoff_ms = REDIAL_BACKOFF_MS;
-    let backoff_ms_max = if links.is_voter() {
-        VOTER_BACKOFF_MS_MAX
+    let initial_backoff = if links.is_voter() {
+        VOTER_BACKOFF
     } else {
-        OBSERVER_BACKOFF_MS_MAX
+        OBSERVER_BACKOFF
     };
+    let mut backoff = initial_backoff.clone();
     loop {
         changes.mark_unchanged();
         identity.mark_unchanged();
         if links.peer_named(&name).is_some() {
-            backoff_ms = REDIAL_BACKOFF_MS;
+            backoff = initial_backoff.clone();
             // This fails only after `Links` has been dropped.
             if changes.changed().await.is_err() {
                 return;
@@ -151,17 +150,17 @@ async fn run_redial_loop(links: Arc<Links>, name: String) {
             }
         }
         let elapsed_ms = started_at.elapsed().as_millis() as u64;
-        backoff_ms = backoff_ms.max(elapsed_ms).min(backoff_ms_max);
-        let backoff = links.jittered(if is_permanent {
+        backoff.raise_to(Duration::from_millis(elapsed_ms));
+        let backoff_ms = backoff.next_delay().as_millis() as u64;
+        let delay = links.jittered(if is_permanent {
             REFUSED_BACKOFF_MS
         } else {
             backoff_ms
         });
-        backoff_ms *= 2;
         // Cut the backoff short if the voter dials this node or the local identity changes.
         let linked =
             async { while links.peer_named(&name).is_none() && changes.changed().await.is_ok() {} };
-        let _ = timeout(backoff, async {
+        let _ = timeout(delay, async {
             tokio::select! {
                 () = linked => {}
                 _ = identity.changed() => {}

@@ -16,6 +16,7 @@ use super::quic_connection::QuicConnection;
 use super::quic_endpoint::{CurrentEndpoint, Endpoint, EndpointConfig, EndpointState};
 use super::{AdmissionSlots, Connection, HANDSHAKES_MAX};
 
+use crate::backoff::Backoff;
 use crate::sync::lock;
 
 /// How long `close` waits for peers to acknowledge. A live peer does so within a round trip; for a
@@ -30,8 +31,7 @@ const HANDSHAKE_GRACE_PERIOD: Duration = Duration::from_millis(250);
 
 /// Exponential backoff for rebinding. It starts short, for when the OS is still closing the old
 /// socket, and is capped for when the address has disappeared.
-const REBIND_BACKOFF_MS: u64 = 1;
-const REBIND_BACKOFF_MS_MAX: u64 = 100;
+const REBIND_BACKOFF: Backoff = Backoff::new(Duration::from_millis(1), Duration::from_millis(100));
 
 /// Tracks all live connections, because each handle keeps the socket open until it is released.
 #[derive(Default)]
@@ -102,14 +102,13 @@ pub(super) async fn run_acceptor(
                 connections.release();
             }
         }
-        let mut backoff_ms = REBIND_BACKOFF_MS;
+        let mut backoff = REBIND_BACKOFF;
         endpoint = loop {
             match endpoint_config.bind().await {
                 Ok(bound) => break bound,
                 Err(error) => tracing::debug!(%addr, %error, "rebind failed"),
             }
-            tokio::time::sleep(Duration::from_millis(backoff_ms)).await;
-            backoff_ms = (2 * backoff_ms).min(REBIND_BACKOFF_MS_MAX);
+            tokio::time::sleep(backoff.next_delay()).await;
             if current.is_closed() {
                 return;
             }

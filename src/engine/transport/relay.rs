@@ -22,11 +22,11 @@ use url::Url;
 
 use super::TransportError;
 use super::relay_resolver::SystemResolver;
+use crate::backoff::Backoff;
 use crate::sync::lock;
 
-/// How long iroh may be disconnected before the relay is probed. It doubles with each probe.
-const PROBE_BACKOFF: Duration = Duration::from_secs(1);
-const PROBE_BACKOFF_MAX: Duration = Duration::from_secs(8);
+/// How long iroh may be disconnected before the relay is probed.
+const PROBE_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(8));
 
 /// The time that iroh allows its own connection attempts.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -156,7 +156,8 @@ impl Relay {
     pub(super) async fn run_monitor(&self, endpoint: &Endpoint) -> Infallible {
         let mut backoff = PROBE_BACKOFF;
         loop {
-            if timeout(backoff, endpoint.online()).await.is_ok() {
+            let delay = backoff.next_delay();
+            if timeout(delay, endpoint.online()).await.is_ok() {
                 if lock(&self.error).take().is_some() {
                     tracing::warn!(relay = %self.url, "connected to the relay again");
                 }
@@ -164,7 +165,6 @@ impl Relay {
                 backoff = PROBE_BACKOFF;
                 continue;
             }
-            backoff = (2 * backoff).min(PROBE_BACKOFF_MAX);
             match self.probe(endpoint).await {
                 Ok(()) => {
                     // Any change of its list of relays makes iroh probe them.

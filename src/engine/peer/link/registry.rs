@@ -20,6 +20,7 @@ use super::outages::Outages;
 use super::split_brain_guard::SplitBrainGuard;
 use super::stream::FrameStream;
 use super::{CallError, Link, Peer, code, kind};
+use crate::backoff::Backoff;
 use crate::engine::peer::auth::proof::AdmissionKeys;
 use crate::engine::peer::contacts::{Contact, Contacts, LinkError};
 use crate::engine::peer::identity::{Identity, Member};
@@ -488,6 +489,11 @@ impl Links {
     pub(crate) fn jittered(&self, ms: u64) -> Duration {
         let mut rng = lock(&self.rng);
         Duration::from_millis(ms + rng.random_range(0..=ms))
+    }
+
+    /// Advances `backoff`, and returns a random delay between half of its delay and all of it.
+    pub(crate) fn next_jittered(&self, backoff: &mut Backoff) -> Duration {
+        self.jittered(backoff.next_delay().as_millis() as u64 / 2)
     }
 
     /// Spawns a task that is canceled on shutdown.
