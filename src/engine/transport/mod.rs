@@ -29,6 +29,8 @@ mod relay;
 mod relay_resolver;
 #[cfg(any(test, feature = "testing"))]
 pub(crate) mod sim;
+#[cfg(any(test, feature = "testing"))]
+mod sim_wire;
 mod spans;
 mod stream;
 #[cfg(feature = "testing")]

@@ -1,14 +1,14 @@
 //! Streams on a connection: single request/response exchanges, and long-lived streams of frames.
 //! The enums dispatch to QUIC or to the simulator.
 
-#[cfg(any(test, feature = "testing"))]
+#[cfg(test)]
 use std::future::poll_fn;
 use std::task::{Context, Poll};
 
 use super::frame::Frame;
 use super::quic_stream::{QuicIncoming, QuicReceiver, QuicSender};
 #[cfg(any(test, feature = "testing"))]
-use super::sim::{SimIncoming, SimReceiver, SimSender};
+use super::sim_wire::{SimIncoming, SimReceiver, SimSender};
 use super::{Budget, TransportError};
 
 /// An ordered, bidirectional stream of frames. A slow reader applies backpressure to the sender.
@@ -30,6 +30,16 @@ pub(crate) enum WireReceiver {
     Quic(QuicReceiver),
     #[cfg(any(test, feature = "testing"))]
     Sim(SimReceiver),
+}
+
+#[cfg(any(test, feature = "testing"))]
+impl WireStream {
+    pub(super) fn simulated(sender: SimSender, receiver: SimReceiver) -> Self {
+        Self {
+            sender: WireSender::Sim(sender),
+            receiver: WireReceiver::Sim(receiver),
+        }
+    }
 }
 
 impl WireSender {
@@ -73,7 +83,7 @@ impl WireReceiver {
     }
 
     /// Waits for the next frame, with the limits of [`poll_recv`](Self::poll_recv). Cancel safe.
-    #[cfg(any(test, feature = "testing"))]
+    #[cfg(test)]
     pub(crate) async fn recv(
         &mut self,
         bytes_max: usize,
@@ -122,7 +132,10 @@ impl Incoming {
                 receiver: WireReceiver::Quic(incoming.receiver),
             }),
             #[cfg(any(test, feature = "testing"))]
-            Self::Sim(incoming) => incoming.into_stream(),
+            Self::Sim(incoming) => {
+                let (sender, receiver) = incoming.into_stream()?;
+                Ok(WireStream::simulated(sender, receiver))
+            }
         }
     }
 }

@@ -2,25 +2,27 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures::future::BoxFuture;
+use rand::RngExt;
 use tokio::sync::{Mutex as AsyncMutex, Semaphore, mpsc};
 
-use super::super::{
-    Allowance, Budget, Closed, Connection, Frame, Incoming, PeerKey, Transport, TransportError,
-    WireReceiver, WireSender, WireStream,
+use super::super::sim_wire::{
+    End, Handle, Inbound, Link, Message, Piece, Side, SimIncoming, SimReceiver, SimRequest,
+    SimSender, StreamId, Wire, link_removed,
 };
-use super::link::{Inbound, Message, Side};
-use super::net::SimNet;
-use super::stream::{Piece, SimReceiver, SimSender, StreamId, check_limits};
+use super::super::{
+    Allowance, Closed, Connection, Incoming, PeerKey, Transport, TransportError, WireStream,
+};
 
 /// The maximum number of concurrent requests from one end of a connection.
 const STREAMS_MAX: usize = 256;
 
-/// A node on a [`SimNet`]. Dropping it without `close` simulates a crash.
+/// A node on a [`SimNet`](super::SimNet). Dropping it without `close` simulates a crash.
 pub(crate) struct SimTransport {
-    net: SimNet,
-    pub(super) id: u64,
+    wire: Wire,
+    id: u64,
     pub(super) key: PeerKey,
     pub(super) addr: SocketAddr,
     accepted_rx: AsyncMutex<mpsc::UnboundedReceiver<Arc<dyn Connection>>>,
@@ -28,19 +30,95 @@ pub(crate) struct SimTransport {
 
 impl SimTransport {
     pub(super) fn new(
-        net: SimNet,
+        wire: Wire,
         id: u64,
         key: PeerKey,
         addr: SocketAddr,
         accepted_rx: mpsc::UnboundedReceiver<Arc<dyn Connection>>,
     ) -> Self {
         Self {
-            net,
+            wire,
             id,
             key,
             addr,
             accepted_rx: AsyncMutex::new(accepted_rx),
         }
+    }
+
+    /// Opens a connection, after one round trip.
+    async fn connect(
+        &self,
+        peer: PeerKey,
+        addr: SocketAddr,
+    ) -> Result<SimConnection, TransportError> {
+        let (wire, from) = (&self.wire, self.addr);
+        let handshake = async {
+            wire.wait_until_reachable(from, addr).await;
+            let round_trip = {
+                let mut net = wire.lock();
+                net.delay(0) + net.delay(0) + net.latency(from, addr) + net.latency(addr, from)
+            };
+            tokio::task::yield_now().await;
+            if !round_trip.is_zero() {
+                tokio::time::sleep(round_trip).await;
+            }
+            wire.wait_until_reachable(from, addr).await;
+        };
+        let timeout = Duration::from_millis(wire.config.handshake_timeout_ms);
+        tokio::time::timeout(timeout, handshake)
+            .await
+            .map_err(|_| TransportError::TimedOut)?;
+
+        let unreachable = |reason: &str| TransportError::Unreachable {
+            addr,
+            reason: reason.into(),
+        };
+        let mut net = wire.lock();
+        if net.nodes.get(&from).is_none_or(|node| node.id != self.id) {
+            return Err(unreachable("this transport is closed"));
+        }
+        let Some(node) = net.nodes.get(&addr) else {
+            return Err(unreachable("connection refused"));
+        };
+        if node.id == self.id {
+            return Err(unreachable("a node does not connect to itself"));
+        }
+        if node.key != peer {
+            return Err(TransportError::Handshake {
+                peer,
+                addr,
+                reason: "the remote holds another key".into(),
+            });
+        }
+        let (dialer_end, dialer_inbound) = End::new(from, self.id);
+        let (acceptor_end, acceptor_inbound) = End::new(addr, node.id);
+        let acceptor_key = node.key;
+        let accepted_tx = node.accepted_tx.clone();
+        net.last_link_id += 1;
+        net.counts.connections += 1;
+        let id = net.last_link_id;
+        let binding = net.rng.random();
+        net.links.insert(id, Link::new(dialer_end, acceptor_end));
+        wire.reconcile_link(&mut net, id);
+        drop(net);
+        let handle = |side| Handle::new(wire.clone(), id, side);
+        let dialed = SimConnection::new(
+            handle(Side::Dialer),
+            acceptor_key,
+            addr,
+            binding,
+            dialer_inbound,
+        );
+        let accepted = SimConnection::new(
+            handle(Side::Acceptor),
+            self.key,
+            from,
+            binding,
+            acceptor_inbound,
+        );
+        // If the node is gone by now, its end is dropped, which closes the connection.
+        let _ = accepted_tx.send(Arc::new(accepted) as Arc<dyn Connection>);
+        Ok(dialed)
     }
 }
 
@@ -59,7 +137,7 @@ impl Transport for SimTransport {
         addr: SocketAddr,
     ) -> BoxFuture<'_, Result<Arc<dyn Connection>, TransportError>> {
         Box::pin(async move {
-            let connection = self.net.connect(self, peer, addr).await?;
+            let connection = self.connect(peer, addr).await?;
             Ok(Arc::new(connection) as Arc<dyn Connection>)
         })
     }
@@ -70,95 +148,18 @@ impl Transport for SimTransport {
     }
 
     fn close(&self) -> BoxFuture<'_, ()> {
-        Box::pin(async { self.net.close_node(self.id) })
+        Box::pin(async { self.wire.close_node(self.id) })
     }
 }
 
 impl Drop for SimTransport {
     fn drop(&mut self) {
         // This has no effect after `close`.
-        self.net.kill_node(self.id);
+        self.wire.kill_node(self.id);
     }
 }
 
-/// Owns one end of a connection, and closes it on drop.
-pub(crate) struct Handle {
-    net: SimNet,
-    link: u64,
-    side: Side,
-}
-
-impl Handle {
-    /// Creates the handle. Call it once per end, without holding the lock of `net`.
-    pub(super) fn new(net: SimNet, link: u64, side: Side) -> Self {
-        Self { net, link, side }
-    }
-
-    /// Returns why this end is closed, or `None` if it is open. A connection outlives its handles.
-    fn close_reason(&self) -> Option<Closed> {
-        let net = self.net.lock();
-        let link = net.links.get(&self.link)?;
-        link.end(self.side).closed.clone()
-    }
-
-    pub(super) fn closed_error(&self) -> TransportError {
-        TransportError::Closed(self.close_reason().unwrap_or_else(link_removed))
-    }
-
-    pub(super) async fn closed(&self) -> Closed {
-        let on_closed = {
-            let state = self.net.lock();
-            let link = state.links.get(&self.link);
-            link.map(|link| Arc::clone(&link.end(self.side).on_closed))
-        };
-        let Some(on_closed) = on_closed else {
-            return link_removed();
-        };
-        loop {
-            let notified = on_closed.notified();
-            tokio::pin!(notified);
-            notified.as_mut().enable();
-            if let Some(closed) = self.close_reason() {
-                return closed;
-            }
-            notified.await;
-        }
-    }
-
-    /// Sends a piece of a long-lived stream, unless the stream was reset.
-    pub(super) fn send_on(&self, stream: StreamId, message: Message) -> Result<(), TransportError> {
-        let mut state = self.net.lock();
-        let link = state.links.get(&self.link);
-        let end = link
-            .ok_or_else(|| TransportError::Closed(link_removed()))?
-            .end(self.side);
-        if let Some(closed) = &end.closed {
-            return Err(TransportError::Closed(closed.clone()));
-        }
-        if end
-            .reorder_buffers
-            .get(&stream)
-            .is_some_and(|buffer| buffer.is_broken)
-        {
-            return Err(TransportError::Reset);
-        }
-        self.net
-            .send(&mut state, self.link, self.side.other(), message);
-        Ok(())
-    }
-}
-
-fn link_removed() -> Closed {
-    Closed::locally(0, "the link is gone")
-}
-
-impl Drop for Handle {
-    fn drop(&mut self) {
-        self.net.drop_end(self.link, self.side);
-    }
-}
-
-pub(crate) struct SimConnection {
+struct SimConnection {
     handle: Arc<Handle>,
     remote_key: PeerKey,
     remote_addr: SocketAddr,
@@ -168,7 +169,7 @@ pub(crate) struct SimConnection {
 }
 
 impl SimConnection {
-    pub(super) fn new(
+    fn new(
         handle: Handle,
         remote_key: PeerKey,
         remote_addr: SocketAddr,
@@ -197,16 +198,16 @@ impl SimConnection {
             closed = self.closed() => return Err(TransportError::Closed(closed)),
             stream = self.streams.acquire() => stream.map_err(|_| TransportError::Reset)?,
         };
-        let Handle { net, link, side } = &*self.handle;
+        let Handle { wire, link, side } = &*self.handle;
         let (stream, reply_rx) = {
-            let mut state = net.lock();
+            let mut state = wire.lock();
             let entry = state.links.get_mut(link);
             let end = entry
                 .ok_or_else(|| TransportError::Closed(link_removed()))?
                 .end_mut(*side);
             let (stream, reply_rx) = end.start_request()?;
             let message = Message::Request { stream, frame };
-            net.send(&mut state, *link, side.other(), message);
+            wire.send(&mut state, *link, side.other(), message);
             (stream, reply_rx)
         };
         let mut cancel_guard = CancelOnDrop {
@@ -249,14 +250,15 @@ impl Connection for SimConnection {
 
     fn open(&self) -> BoxFuture<'_, Result<WireStream, TransportError>> {
         Box::pin(async {
-            let Handle { net, link, side } = &*self.handle;
-            let mut state = net.lock();
+            let Handle { wire, link, side } = &*self.handle;
+            let mut state = wire.lock();
             let entry = state.links.get_mut(link);
             let end = entry
                 .ok_or_else(|| TransportError::Closed(link_removed()))?
                 .end_mut(*side);
             let (stream, pieces) = end.open(*side)?;
-            Ok(frame_stream(&self.handle, stream, pieces))
+            let (sender, receiver) = stream_halves(&self.handle, stream, pieces);
+            Ok(WireStream::simulated(sender, receiver))
         })
     }
 
@@ -270,7 +272,8 @@ impl Connection for SimConnection {
                     frame,
                 }),
                 Some(Inbound::Stream { stream, pieces }) => {
-                    SimIncoming::Stream(frame_stream(&self.handle, stream, pieces))
+                    let (sender, receiver) = stream_halves(&self.handle, stream, pieces);
+                    SimIncoming::Stream(sender, receiver)
                 }
                 None => return Err(TransportError::Closed(self.closed().await)),
             };
@@ -282,9 +285,9 @@ impl Connection for SimConnection {
     fn set_allowance(&self, _: Allowance) {}
 
     fn close(&self, code: u32, reason: &str) {
-        let Handle { net, link, side } = &*self.handle;
-        let mut state = net.lock();
-        net.close_end(&mut state, *link, *side, code, reason);
+        let Handle { wire, link, side } = &*self.handle;
+        let mut state = wire.lock();
+        wire.close_end(&mut state, *link, *side, code, reason);
     }
 
     fn closed(&self) -> BoxFuture<'_, Closed> {
@@ -292,15 +295,13 @@ impl Connection for SimConnection {
     }
 }
 
-fn frame_stream(
+fn stream_halves(
     handle: &Arc<Handle>,
     stream: StreamId,
     pieces: mpsc::UnboundedReceiver<Piece>,
-) -> WireStream {
-    WireStream {
-        sender: WireSender::Sim(SimSender::new(Arc::clone(handle), stream)),
-        receiver: WireReceiver::Sim(SimReceiver::new(Arc::clone(handle), pieces)),
-    }
+) -> (SimSender, SimReceiver) {
+    let sender = SimSender::new(Arc::clone(handle), stream);
+    (sender, SimReceiver::new(Arc::clone(handle), pieces))
 }
 
 /// Cancels a request if it is dropped before the reply arrives.
@@ -314,100 +315,11 @@ impl Drop for CancelOnDrop<'_> {
         let Some(stream) = self.stream.take() else {
             return;
         };
-        let Handle { net, link, side } = self.handle;
-        let mut state = net.lock();
+        let Handle { wire, link, side } = self.handle;
+        let mut state = wire.lock();
         if let Some(link) = state.links.get_mut(link) {
             link.end_mut(*side).pending.remove(&stream);
         }
-        net.send(&mut state, *link, side.other(), Message::Abandon { stream });
-    }
-}
-
-/// A request or stream that the peer opened.
-pub(crate) enum SimIncoming {
-    Request(SimRequest),
-    Stream(WireStream),
-}
-
-impl SimIncoming {
-    pub(in super::super) async fn read(
-        &mut self,
-        bytes_max: usize,
-        budget: Option<&Budget>,
-    ) -> Result<Frame, TransportError> {
-        match self {
-            Self::Request(request) => {
-                check_limits(std::mem::take(&mut request.frame), bytes_max, budget)
-            }
-            Self::Stream(stream) => {
-                let frame = stream.receiver.recv(bytes_max, budget).await?;
-                frame.ok_or(TransportError::Malformed("no frame"))
-            }
-        }
-    }
-
-    pub(in super::super) async fn reply(self, frame: Vec<u8>) -> Result<(), TransportError> {
-        match self {
-            Self::Request(request) => request.reply(frame),
-            Self::Stream(mut stream) => {
-                stream.sender.send(frame).await?;
-                stream.sender.finish();
-                Ok(())
-            }
-        }
-    }
-
-    pub(in super::super) fn into_stream(self) -> Result<WireStream, TransportError> {
-        match self {
-            Self::Request(_) => Err(TransportError::Malformed(
-                "a request is not a long-lived stream",
-            )),
-            Self::Stream(stream) => Ok(stream),
-        }
-    }
-}
-
-/// An inbound request. `stream` is `None` once the reply is sent.
-pub(crate) struct SimRequest {
-    handle: Arc<Handle>,
-    stream: Option<u64>,
-    frame: Vec<u8>,
-}
-
-impl SimRequest {
-    fn reply(mut self, frame: Vec<u8>) -> Result<(), TransportError> {
-        let Some(stream) = self.stream.take() else {
-            return Err(TransportError::Reset);
-        };
-        let Handle { net, link, side } = &*self.handle;
-        let mut state = net.lock();
-        if let Some(link) = state.links.get_mut(link) {
-            let end = link.end_mut(*side);
-            if let Some(closed) = &end.closed {
-                return Err(TransportError::Closed(closed.clone()));
-            }
-            if end.abandoned.remove(&stream) {
-                return Err(TransportError::Reset);
-            }
-        }
-        let message = Message::Reply { stream, frame };
-        net.send(&mut state, *link, side.other(), message);
-        Ok(())
-    }
-}
-
-impl Drop for SimRequest {
-    fn drop(&mut self) {
-        if let Some(stream) = self.stream.take() {
-            let Handle { net, link, side } = &*self.handle;
-            let mut state = net.lock();
-            if let Some(link) = state.links.get_mut(link) {
-                // A canceled request needs no reset.
-                if link.end_mut(*side).abandoned.remove(&stream) {
-                    return;
-                }
-            }
-            net.send(&mut state, *link, side.other(), Message::Reset { stream });
-        }
+        wire.send(&mut state, *link, side.other(), Message::Abandon { stream });
     }
 }

@@ -7,17 +7,20 @@ use std::sync::Arc;
 use tokio::sync::{Notify, mpsc, oneshot};
 
 use super::super::{Closed, TransportError};
-use super::stream::{Piece, ReorderBuffer, StreamId};
+use super::reorder::{Piece, ReorderBuffer};
+
+/// The side that opened a stream, and the number that it assigned.
+pub(crate) type StreamId = (Side, u64);
 
 /// One of the two ends of a link.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Side {
+pub(crate) enum Side {
     Dialer = 0,
     Acceptor = 1,
 }
 
 impl Side {
-    pub(super) fn other(self) -> Self {
+    pub(crate) fn other(self) -> Self {
         match self {
             Side::Dialer => Side::Acceptor,
             Side::Acceptor => Side::Dialer,
@@ -27,7 +30,7 @@ impl Side {
 
 /// A message on a simulated connection. Streams are numbered by the side that opens them.
 #[derive(Debug)]
-pub(super) enum Message {
+pub(crate) enum Message {
     Request {
         stream: u64,
         frame: Vec<u8>,
@@ -58,7 +61,7 @@ pub(super) enum Message {
 
 impl Message {
     /// Returns the size of the payload.
-    pub(super) fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         match self {
             Message::Request { frame, .. } | Message::Reply { frame, .. } => frame.len(),
             Message::Piece {
@@ -71,12 +74,12 @@ impl Message {
 
     /// Returns whether random loss applies to this message. A close is exempt, because a real peer
     /// always detects it, if only by the idle timeout.
-    pub(super) fn is_droppable(&self) -> bool {
+    pub(crate) fn is_droppable(&self) -> bool {
         !matches!(self, Message::Close { .. })
     }
 
     /// Returns a copy of a request. Other messages are never duplicated.
-    pub(super) fn duplicate(&self) -> Option<Self> {
+    pub(crate) fn duplicate(&self) -> Option<Self> {
         match self {
             Message::Request { stream, frame } => Some(Message::Request {
                 stream: *stream,
@@ -87,7 +90,7 @@ impl Message {
     }
 
     /// Returns the bytes that this message adds to the simulation's digest.
-    pub(super) fn content(&self) -> Vec<u8> {
+    pub(crate) fn content(&self) -> Vec<u8> {
         match self {
             Message::Request { stream, frame } | Message::Reply { stream, frame } => {
                 [&stream.to_le_bytes(), &frame[..]].concat()
@@ -103,7 +106,7 @@ impl Message {
 
     /// Returns whether this message responds to a stream that `to` opened, with data or with a
     /// reset.
-    pub(super) fn is_reply(&self, to: Side) -> bool {
+    pub(crate) fn is_reply(&self, to: Side) -> bool {
         match self {
             Message::Reply { .. } | Message::Reset { .. } => true,
             Message::Piece { stream, .. } => stream.0 == to,
@@ -113,7 +116,7 @@ impl Message {
 }
 
 /// A request or stream that the peer opened.
-pub(super) enum Inbound {
+pub(crate) enum Inbound {
     Request {
         stream: u64,
         frame: Vec<u8>,
@@ -128,34 +131,34 @@ type ReplyResult = Result<Vec<u8>, TransportError>;
 
 /// One end of a connection. Invariant: once `closed` is set it never changes, `inbox` is `None`,
 /// and `pending` and `reorder_buffers` stay empty.
-pub(super) struct End {
-    pub(super) addr: SocketAddr,
+pub(crate) struct End {
+    pub(crate) addr: SocketAddr,
     /// The node that owns this end. Another node may since have bound its address.
-    pub(super) node: u64,
-    pub(super) closed: Option<Closed>,
-    pub(super) on_closed: Arc<Notify>,
+    pub(crate) node: u64,
+    pub(crate) closed: Option<Closed>,
+    pub(crate) on_closed: Arc<Notify>,
     /// The queue of inbound requests and streams.
     inbox: Option<mpsc::UnboundedSender<Inbound>>,
     /// Outbound requests that await a reply.
-    pub(super) pending: BTreeMap<u64, oneshot::Sender<ReplyResult>>,
+    pub(crate) pending: BTreeMap<u64, oneshot::Sender<ReplyResult>>,
     /// Inbound requests that the peer has canceled, and that this side may still try to reply to.
-    pub(super) abandoned: BTreeSet<u64>,
+    pub(crate) abandoned: BTreeSet<u64>,
     /// Long-lived streams, including finished ones, whose pieces may still be in flight.
-    pub(super) reorder_buffers: BTreeMap<StreamId, ReorderBuffer>,
+    pub(crate) reorder_buffers: BTreeMap<StreamId, ReorderBuffer>,
     /// The ID of the last stream that this end opened.
     last_stream_id: u64,
     /// The number of messages sent to this end. Together with `newest_delivered`, it detects
     /// reordering.
-    pub(super) sent: u64,
-    pub(super) newest_delivered: u64,
+    pub(crate) sent: u64,
+    pub(crate) newest_delivered: u64,
     /// Inbound messages that are held until the partition heals, oldest first.
-    pub(super) held: Vec<Message>,
+    pub(crate) held: Vec<Message>,
     /// Whether all handles to this end are dropped.
-    pub(super) is_dropped: bool,
+    pub(crate) is_dropped: bool,
 }
 
 impl End {
-    pub(super) fn new(addr: SocketAddr, node: u64) -> (Self, mpsc::UnboundedReceiver<Inbound>) {
+    pub(crate) fn new(addr: SocketAddr, node: u64) -> (Self, mpsc::UnboundedReceiver<Inbound>) {
         let (inbox, inbound_rx) = mpsc::unbounded_channel();
         let end = Self {
             addr,
@@ -185,7 +188,7 @@ impl End {
     }
 
     /// Registers an outbound request, and returns its stream ID and the receiver for its reply.
-    pub(super) fn start_request(
+    pub(crate) fn start_request(
         &mut self,
     ) -> Result<(u64, oneshot::Receiver<ReplyResult>), TransportError> {
         let stream = self.next_stream()?;
@@ -195,7 +198,7 @@ impl End {
     }
 
     /// Opens a long-lived stream from this end, which is on `side`.
-    pub(super) fn open(
+    pub(crate) fn open(
         &mut self,
         side: Side,
     ) -> Result<(StreamId, mpsc::UnboundedReceiver<Piece>), TransportError> {
@@ -206,7 +209,7 @@ impl End {
     }
 
     /// Closes this end, if it is still open.
-    pub(super) fn close(&mut self, closed: &Closed) {
+    pub(crate) fn close(&mut self, closed: &Closed) {
         if self.closed.is_some() {
             return;
         }
@@ -221,7 +224,7 @@ impl End {
     }
 
     /// Handles a message that was delivered to this end.
-    pub(super) fn receive(&mut self, message: Message) {
+    pub(crate) fn receive(&mut self, message: Message) {
         match message {
             Message::Request { stream, frame } => {
                 // Drop a request whose cancellation has overtaken it.
@@ -266,19 +269,19 @@ impl End {
 }
 
 /// A simulated connection. It is removed once both ends are dropped.
-pub(super) struct Link {
+pub(crate) struct Link {
     /// Indexed by [`Side`].
     ends: [End; 2],
     /// Whether the process at either end has died, after which nothing is delivered.
-    pub(super) is_dead: bool,
+    pub(crate) is_dead: bool,
     /// Whether either direction is cut, in which case the idle timer is running.
-    pub(super) is_partitioned: bool,
+    pub(crate) is_partitioned: bool,
     /// Incremented whenever `is_partitioned` changes, which invalidates earlier idle timers.
-    pub(super) partition_epoch: u64,
+    pub(crate) partition_epoch: u64,
 }
 
 impl Link {
-    pub(super) fn new(dialer: End, acceptor: End) -> Self {
+    pub(crate) fn new(dialer: End, acceptor: End) -> Self {
         Self {
             ends: [dialer, acceptor],
             is_dead: false,
@@ -287,11 +290,11 @@ impl Link {
         }
     }
 
-    pub(super) fn end(&self, side: Side) -> &End {
+    pub(crate) fn end(&self, side: Side) -> &End {
         &self.ends[side as usize]
     }
 
-    pub(super) fn end_mut(&mut self, side: Side) -> &mut End {
+    pub(crate) fn end_mut(&mut self, side: Side) -> &mut End {
         &mut self.ends[side as usize]
     }
 }

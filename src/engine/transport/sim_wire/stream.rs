@@ -1,69 +1,19 @@
 //! Long-lived streams on a simulated connection. Frames are delivered in order regardless of their
 //! delays, and a lost frame resets its stream.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
+use tokio::sync::{Semaphore, mpsc};
 
 use super::super::{Budget, Frame, TransportError};
-use super::link::{Message, Side};
-use super::node::Handle;
+use super::handle::Handle;
+use super::link::{Message, StreamId};
+use super::reorder::Piece;
 
 /// The flow-control window: the number of unread frames in one direction of a stream.
 const FRAMES_MAX: usize = 32;
-
-/// The side that opened a stream, and the number that it assigned.
-pub(super) type StreamId = (Side, u64);
-
-/// An item on a stream.
-#[derive(Debug)]
-pub(super) enum Piece {
-    /// A frame, with the flow-control credit that is returned when it is read.
-    Frame(Vec<u8>, OwnedSemaphorePermit),
-    End,
-    Broken,
-}
-
-/// The reorder buffer at the receiving end of a stream.
-pub(super) struct ReorderBuffer {
-    pieces: mpsc::UnboundedSender<Piece>,
-    next: u64,
-    /// Pieces that arrived ahead of `next`.
-    out_of_order: BTreeMap<u64, Piece>,
-    pub(super) is_broken: bool,
-}
-
-impl ReorderBuffer {
-    pub(super) fn new() -> (Self, mpsc::UnboundedReceiver<Piece>) {
-        let (pieces, rx) = mpsc::unbounded_channel();
-        let buffer = Self {
-            pieces,
-            next: 0,
-            out_of_order: BTreeMap::new(),
-            is_broken: false,
-        };
-        (buffer, rx)
-    }
-
-    pub(super) fn receive(&mut self, number: u64, piece: Piece) {
-        self.out_of_order.insert(number, piece);
-        while let Some(next) = self.out_of_order.remove(&self.next) {
-            self.next += 1;
-            if let Err(mpsc::error::SendError(Piece::Frame(_, credit))) = self.pieces.send(next) {
-                // The receiver is gone, so fail the sender's next frame.
-                credit.semaphore().close();
-            }
-        }
-    }
-
-    pub(super) fn reset(&mut self) {
-        self.is_broken = true;
-        // An error means that the receiver is gone.
-        let _ = self.pieces.send(Piece::Broken);
-    }
-}
 
 /// The sending half of one end of a stream.
 pub(crate) struct SimSender {
@@ -75,7 +25,7 @@ pub(crate) struct SimSender {
 }
 
 impl SimSender {
-    pub(super) fn new(handle: Arc<Handle>, stream: StreamId) -> Self {
+    pub(crate) fn new(handle: Arc<Handle>, stream: StreamId) -> Self {
         Self {
             handle,
             stream,
@@ -85,7 +35,7 @@ impl SimSender {
         }
     }
 
-    pub(in super::super) async fn send(&mut self, frame: Vec<u8>) -> Result<(), TransportError> {
+    pub(crate) async fn send(&mut self, frame: Vec<u8>) -> Result<(), TransportError> {
         let credit = tokio::select! {
             biased;
             closed = self.handle.closed() => return Err(TransportError::Closed(closed)),
@@ -96,7 +46,7 @@ impl SimSender {
         self.send_piece(Piece::Frame(frame, credit))
     }
 
-    pub(in super::super) fn finish(mut self) {
+    pub(crate) fn finish(mut self) {
         self.has_ended = true;
         // An error means that the stream or its connection has already ended.
         let _ = self.send_piece(Piece::End);
@@ -133,7 +83,7 @@ pub(crate) struct SimReceiver {
 }
 
 impl SimReceiver {
-    pub(super) fn new(handle: Arc<Handle>, pieces: mpsc::UnboundedReceiver<Piece>) -> Self {
+    pub(crate) fn new(handle: Arc<Handle>, pieces: mpsc::UnboundedReceiver<Piece>) -> Self {
         Self {
             handle,
             pieces,
@@ -143,7 +93,7 @@ impl SimReceiver {
         }
     }
 
-    pub(in super::super) fn poll_recv(
+    pub(crate) fn poll_recv(
         &mut self,
         cx: &mut Context<'_>,
         bytes_max: usize,

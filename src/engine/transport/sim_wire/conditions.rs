@@ -1,0 +1,38 @@
+//! The random faults of a simulated network.
+
+use std::time::Duration;
+
+use rand::RngExt;
+use rand::rngs::StdRng;
+
+/// The delay, bandwidth, loss and duplication that apply to all messages.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Conditions {
+    pub(crate) delay_min: Duration,
+    pub(crate) delay_max: Duration,
+    /// `None` means unlimited bandwidth.
+    pub(crate) bytes_per_ms: Option<u64>,
+    pub(crate) lost_per_mille: u32,
+    pub(crate) duplicated_per_mille: u32,
+}
+
+impl Conditions {
+    pub(super) fn should_drop(&self, rng: &mut StdRng) -> bool {
+        self.lost_per_mille > 0 && rng.random_ratio(self.lost_per_mille.min(1_000), 1_000)
+    }
+
+    pub(super) fn should_duplicate(&self, rng: &mut StdRng) -> bool {
+        self.duplicated_per_mille > 0
+            && rng.random_ratio(self.duplicated_per_mille.min(1_000), 1_000)
+    }
+
+    pub(super) fn draw_delay(&self, rng: &mut StdRng, bytes: usize) -> Duration {
+        let delay = if self.delay_min == self.delay_max {
+            self.delay_min
+        } else {
+            rng.random_range(self.delay_min..=self.delay_max)
+        };
+        let bytes_per_ms = self.bytes_per_ms.unwrap_or(u64::MAX).max(1);
+        delay + Duration::from_millis(bytes as u64 / bytes_per_ms)
+    }
+}
