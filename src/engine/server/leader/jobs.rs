@@ -7,6 +7,7 @@ mod stop;
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::claims::{self, ClaimCheck};
 use super::liveness::{AttemptRef, LIVENESS_TIMEOUT};
 use super::{Leader, LeaderError};
 use crate::engine::protocol::{
@@ -67,22 +68,26 @@ impl JobLeader<'_> {
             return Ok(self.0.committed(reply));
         }
         if let JobStep::Claim { slot, .. } = command.step {
-            for is_confirmed in [false, true] {
-                self.expire_overdue(group, command.job, command.id).await?;
-                stop::complete(self, group, command.job).await?;
-                match self.backoff(group, &command, slot)? {
-                    None => break,
-                    Some(wait) if is_confirmed => {
-                        let wait_ms = wait.as_millis().try_into().unwrap_or(u64::MAX);
-                        return Ok(Response::Jobs(JobsResponse::RetryAfter { wait_ms }));
-                    }
-                    // A new leader may not have applied everything that its predecessor
-                    // acknowledged, such as this very claim. Confirm leadership and check again.
-                    Some(_) => drop(self.0.confirm_leadership().await?),
-                }
+            let check = || self.check_claim(group, &command, slot);
+            if let Some(wait_ms) = claims::admit(check, || self.0.confirm_leadership()).await? {
+                return Ok(Response::Jobs(JobsResponse::RetryAfter { wait_ms }));
             }
         }
         self.write(group, command).await
+    }
+
+    async fn check_claim(
+        &self,
+        group: GroupId,
+        claim: &job::JobCommand,
+        slot: Slot,
+    ) -> Result<ClaimCheck, LeaderError> {
+        self.expire_overdue(group, claim.job, claim.id).await?;
+        stop::complete(self, group, claim.job).await?;
+        Ok(ClaimCheck {
+            wait: self.backoff(group, claim, slot)?,
+            is_behind: false,
+        })
     }
 
     /// Rejects a step that the cluster's feature level does not support yet. Also rejects a worker

@@ -1,6 +1,7 @@
 //! The context shared by the leader's request handlers: Raft, the state, the cluster clock and the
 //! liveness tracker.
 
+mod claims;
 pub(crate) mod cluster_clock;
 pub(crate) mod expiry;
 pub(crate) mod jobs;

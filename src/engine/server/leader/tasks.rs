@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use futures::TryFutureExt;
 
+use super::claims::{self, ClaimCheck};
 use super::liveness::{AttemptRef, LIVENESS_TIMEOUT};
 use super::{Leader, LeaderError};
 use crate::engine::protocol::{ObservedTask, Process, Response, TasksQuery, TasksResponse};
@@ -77,26 +78,25 @@ impl<B: TaskBackend> TaskLeader<'_, B> {
         command: task::TaskCommand,
     ) -> Result<Response, LeaderError> {
         if matches!(command.step, TaskStep::Claim(_)) {
-            for is_confirmed in [false, true] {
-                self.expire_overdue(group, &command.task).await?;
-                let wait = self.backoff(group, &command.task)?;
-                let is_behind =
-                    state_machine::version(&self.0.rows()?, group)? < command.read_version;
-                match wait {
-                    Some(wait) if is_confirmed => {
-                        let wait_ms = wait.as_millis().try_into().unwrap_or(u64::MAX);
-                        return Ok(Response::Tasks(TasksResponse::RetryAfter { wait_ms }));
-                    }
-                    None if is_confirmed || !is_behind => break,
-                    // A new leader may not have applied everything that its predecessor
-                    // acknowledged, such as this very claim. Catch up and check again.
-                    _ => drop(self.0.read_barrier().await?),
-                }
+            let check = || self.check_claim(group, &command);
+            if let Some(wait_ms) = claims::admit(check, || self.0.read_barrier()).await? {
+                return Ok(Response::Tasks(TasksResponse::RetryAfter { wait_ms }));
             }
         }
         let reply = self.write(group, command).await?;
         let leader = self.0.local_id();
         Ok(Response::Committed { reply, leader })
+    }
+
+    async fn check_claim(
+        &self,
+        group: GroupId,
+        claim: &task::TaskCommand,
+    ) -> Result<ClaimCheck, LeaderError> {
+        self.expire_overdue(group, &claim.task).await?;
+        let wait = self.backoff(group, &claim.task)?;
+        let is_behind = state_machine::version(&self.0.rows()?, group)? < claim.read_version;
+        Ok(ClaimCheck { wait, is_behind })
     }
 
     async fn write(
