@@ -75,7 +75,9 @@ impl Grant {
             self.slot.observe(record);
             writer.after_decision(Some(record), record.version);
         }
-        // An entry that expires sooner would be blocked by its own lease.
+        // The pool frees leases in batches, up to `RELEASE_DELAY` later. That is harmless while the
+        // slot has a value, because no caller then needs the lease. An entry with a shorter TTL
+        // would be vacant but still locked, so its lease is released immediately.
         let outlasts_lease = (self.slot.expiring()).is_none_or(|it| it.ttl() >= RELEASE_DELAY);
         let Locks { lease, local } = self.locks;
         if committed.is_ok() && outlasts_lease {

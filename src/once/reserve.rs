@@ -1,10 +1,19 @@
 //! Reserving a cell or one slot of a map: one holder at a time in the cluster.
 //!
-//! One caller per node competes for a lease that is named after the slot, and the winner confirms
-//! that the slot is empty. The slot's guarantees do not depend on the lease: if it expires early, a
-//! second caller is granted the slot, but still only one value wins.
+//! A caller that finds no value takes three locks, always in this order:
 //!
-//! Every lock is a guard, so a call that is cancelled at any point leaves nothing held.
+//! 1. The view's `contending` mutex, so that the callers of one node send one acquisition between
+//!    them.
+//! 2. A lease that is named after the slot, which excludes the other nodes.
+//! 3. The view's `initializing` mutex, which excludes a plain `get_or_init` on this node.
+//!
+//! It then reads the slot again (`read_under`), because the previous holder may have committed a
+//! value and released the lease since the first read. Only if the slot is still empty does it get a
+//! [`Grant`]. A waiting caller also watches the slot, and returns as soon as that is decided.
+//!
+//! The slot's guarantees do not depend on the lease: if it expires early, a second caller is granted
+//! the slot, but still only one value wins. Every lock is a guard, so a call that is canceled at any
+//! point leaves nothing held.
 
 use std::ops::ControlFlow::{self, Break, Continue};
 use std::sync::Arc;
@@ -78,7 +87,7 @@ pub(crate) async fn try_reserve(
     result.unwrap_or(Err(ReserveError::Offline))
 }
 
-/// Looks for a decision without a quorum. If there is none, subscribes to the slot, and returns the
+/// Reads the slot without a quorum. If it is undecided, subscribes to it, and returns the
 /// priority of the next request.
 async fn read_stale(
     writer: SlotWriter<'_>,
@@ -108,7 +117,8 @@ fn grant(
     locked: Result<DecidedOr<Locks>, ReserveError>,
 ) -> Result<DecidedOr<Box<Grant>>, ReserveError> {
     let network = slot.subscription.network();
-    // Taken before the check: a shutdown cancels first, then counts the tokens.
+    // A shutdown cancels `draining` and then waits for these tokens. Taking the token before the
+    // check means that either this call sees the shutdown, or the shutdown waits for the grant.
     let handover = network.delay_stop();
     let error = match locked {
         Ok(Break(record)) => return Ok(Break(slot.observe(&record))),
@@ -201,9 +211,13 @@ async fn try_lock(
 /// Reads the slot for the new holder of its lease. Fails with `Offline` if the slot is empty and the
 /// lease has expired meanwhile.
 ///
-/// This needs no quorum. The lease was acquired after the call began and after the previous holder's
-/// value was committed, so every value that the call must find precedes its token. The map's version
-/// covers a `get_or_init` that has held this node's lock meanwhile.
+/// This needs no quorum, because the fencing token is the log position of the acquisition. Every
+/// value that the call must find precedes it: one that was committed before the call began, and the
+/// previous holder's, who commits before releasing. Any voter that has applied the token will do.
+///
+/// A `get_or_init` on this node may have committed after the token, while this caller waited for
+/// `initializing`. An ordinary slot has that value in its view. An expiring map caches no values,
+/// so the read must also reflect the latest version of the map that this node has seen.
 async fn read_under(lease: &Lease, slot: &OwnedSlot) -> Result<Option<Arc<Record>>, RequestError> {
     let writer = slot.writer();
     let version = writer.expiring().map(ExpiringSlots::version);

@@ -12,6 +12,12 @@
 //! - Long waits make split votes expensive, so rival candidates are ranked during the pre-vote, and
 //!   the lower-ranked one yields.
 //!
+//! With the default timing, a failover goes as follows. For 250 ms after the last heartbeat, a
+//! follower refuses all candidates. After 375 to 500 ms it requests pre-votes itself, and repeats
+//! that every 125 to 250 ms. Once it yields to a rival or saves a vote, its own included, it stops
+//! and gives that election 1 to 2 s, or up to 8 s after several failed terms. A heartbeat from the
+//! winner starts the cycle again.
+//!
 //! None of this affects safety: it only delays, repeats or drops messages.
 
 use std::sync::{Arc, Mutex, Weak};
@@ -132,8 +138,13 @@ impl ElectionTimer {
         }
     }
 
-    /// Records that this voter, ranked `own`, has granted a pre-vote to `rival`. Of two campaigns
-    /// that cross, the lower-ranked one is abandoned before its own grant arrives.
+    /// Records that this voter, ranked `own`, has granted a pre-vote to `rival`.
+    ///
+    /// A pre-vote is not exclusive. If two voters with equal logs campaign within one round trip,
+    /// each grants the other's, and both would start the next term and vote for themselves. Here
+    /// both compare the same two ranks, so only the lower one stops campaigning, and
+    /// `RaftPeer::pre_vote` then discards the grant that is on its way to it. A voter that is not
+    /// campaigning yields too, so that its own timer does not interrupt the rival's election.
     pub(super) fn on_pre_vote_granted(&self, own: Rank, rival: Rank) {
         let mut state = lock(&self.state);
         let outranks_rival = state.is_campaigning && own > rival;
@@ -170,8 +181,12 @@ impl ElectionTimer {
         extended.unwrap_or_default().max(self.timing.lease())
     }
 
-    /// Extends the lease after a live leader was unresponsive for `pause`. Gaps too short to cause
-    /// an election are ignored, and so are outages that no lease may cover.
+    /// Extends the lease after a live leader was unresponsive for `pause`, so that the next such
+    /// pause causes no election.
+    ///
+    /// A gap below one and a half leases is ignored, because no follower campaigns that early. So
+    /// is one above the longest lease: an extension would not cover it, and would only delay the
+    /// detection of a real crash.
     fn learn_pause(&self, state: &mut TimerState, pause: Duration) {
         let longest = self.timing.lease_max();
         if (self.timing.lease() * 3 / 2..=longest).contains(&pause) {
@@ -194,8 +209,9 @@ impl ElectionTimer {
         state.is_campaigning = false;
     }
 
-    /// Returns when to check the deadline next. A heartbeat can move the deadline earlier, but
-    /// never to less than one lease from now, so the timer's task needs no wakeup.
+    /// Returns when to check the deadline next. A heartbeat that ends a long wait for an election
+    /// moves the deadline earlier, but never to less than one lease ahead. A task that sleeps for at
+    /// most one lease therefore misses no deadline, and heartbeats need not wake it.
     fn next_check(&self) -> Instant {
         let deadline = lock(&self.state).deadline;
         deadline.min(Instant::now() + self.timing.lease())

@@ -77,7 +77,9 @@ use crate::id::{GroupId, NodeId};
 use crate::limits::{JobRules, Limits};
 use crate::metrics::NodeMetrics;
 
-/// How long one attempt at a node may take before the next node is tried.
+/// How long a healthy voter may take for a step that needs no quorum. It is the delay before a
+/// request is hedged, and bounds short waits such as a clock reading. A client's attempt stays open
+/// for longer: see `FIRST_ATTEMPT_TIMEOUT`.
 pub(crate) const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(1_000);
 
 /// The deadline of the requests that a node makes on its own behalf and that need a quorum. It

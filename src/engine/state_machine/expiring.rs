@@ -4,9 +4,8 @@
 //! Time alone changes nothing: an entry stays until a command that the leader stamped after its
 //! deadline removes or replaces it. Expiry is therefore ordered with claims by the log.
 //!
-//! A proposal can reach the log more than once, and a late copy must not win a slot that has become
-//! vacant after the first copy was answered. Each claim therefore names a version that its sender
-//! had seen, and takes a vacant slot only if no claim of that slot has been applied since.
+//! A proposal can reach the log more than once. Unlike a cell, a slot here becomes vacant again, so
+//! late copies must be fenced off: see `Table::claim`.
 
 use std::fmt;
 use std::sync::Arc;
@@ -219,6 +218,21 @@ struct Table<'a, R> {
 }
 
 impl<R: RowsMut> Table<'_, R> {
+    /// Returns the slot's record after the claim, or `None` if the claim is stale.
+    ///
+    /// Retries and hedging can leave a copy of a claim in flight after its sender has a response.
+    /// Suppose that A wins the slot at version 10, and B, which has seen version 10, loses at 11.
+    /// The entry expires, and then a copy of B's claim arrives. If that won, the slot would hold a
+    /// value whose sender was told that it had lost.
+    ///
+    /// The slot therefore remembers the version of its last claim, won or lost, and a vacant slot
+    /// accepts only a claim whose sender had seen that version. The copy names 10, which is before
+    /// 11, so it is stale. A new claim from a lagging node can be stale too, but its sender is still
+    /// waiting and retries with the version from the reply.
+    ///
+    /// After expiry, that version moves to a tombstone, and later to the map's `PURGED` row, which
+    /// keeps only the maximum over all slots. A version that is too high costs a retry, whereas one
+    /// that is too low would let a copy win.
     fn claim(&mut self, claim: &ExpiringClaim) -> Result<Option<Arc<Record>>, R::Error> {
         let slot = &claim.slot;
         let version = self.head.version;

@@ -1,4 +1,4 @@
-//! Admission control: a node sends only as many requests as the cluster answers promptly, and the
+//! Admission control: a node sends only as many requests as the cluster serves promptly, and the
 //! others wait here, where waiting costs the voters nothing.
 //!
 //! ```text
@@ -13,8 +13,8 @@
 //! - A slot is held only while a request is in flight, never while user code runs, so nested calls
 //!   cannot deadlock.
 //! - Attempt timers start after admission, so waiting causes no retry.
-//! - A canceled request keeps its slot until it is answered or would be retried, because the leader
-//!   still works on it.
+//! - A canceled request keeps its slot until its response arrives or it would be retried, because
+//!   the leader still works on it.
 //! - A queued request starts and finishes without its caller being polled. A program may leave
 //!   thousands of futures in a `buffered` stream while it awaits another call.
 
@@ -167,6 +167,12 @@ impl Admission {
         Box::pin(self.run_queued(lane, priority, request, rx)).await
     }
 
+    /// Queues a request and waits for its output.
+    ///
+    /// The timer only decides when to check on the request. If it has left the queue by then, the task
+    /// that sends it enforces the deadline. If it is still queued, responses in its lane may have
+    /// postponed the deadline (see `State::timer_start`), so a long queue that keeps moving fails
+    /// only calls of [`Priority::Single`].
     async fn run_queued<T>(
         self: &Arc<Self>,
         lane: Lane,
@@ -228,8 +234,12 @@ impl Admission {
     }
 
     /// Starts the queued requests for which there is room.
+    ///
+    /// Each is started with the lock released, because dropping a request or a permit takes the
+    /// lock and dispatches again. That happens here to a request that has expired, and to every
+    /// request once the runtime has stopped. `is_dispatching` makes such a nested call return, so
+    /// that this loop does its work instead of recursing once per queued request.
     fn dispatch<'a>(self: &'a Arc<Self>, mut state: MutexGuard<'a, State>) {
-        // A stopped runtime drops each task at once, and its permit would dispatch recursively.
         if state.is_dispatching {
             return;
         }

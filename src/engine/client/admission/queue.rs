@@ -1,22 +1,26 @@
 //! A queue of requests that wait for admission: FIFO, unless that serves only callers who are about
 //! to give up.
 //!
-//! Under sustained overload, the head of a FIFO queue is as old as its caller's patience. Every
-//! request would start just before it is abandoned, and none would succeed. LIFO avoids that, but
-//! starves callers that FIFO would have served in time. This queue therefore learns the patience
-//! from the callers that leave near its head, and skips those that have used much of it.
+//! Under sustained overload, the head of a FIFO queue has waited for nearly its caller's timeout.
+//! Every request would start just before it is abandoned, and none would succeed. LIFO avoids that,
+//! but starves callers that FIFO would have served in time.
+//!
+//! A caller's timeout is often a wrapper around its future, which this queue cannot see, so it
+//! infers the timeout from the callers that leave near its head. If one leaves after 3 s, then for
+//! the next second the queue prefers requests that have waited at most 0.6 s. Older ones stay
+//! queued, and are served when no younger one is left.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// A request is skipped once it has waited for the patience divided by this. The remainder is for
-/// the rest of its call.
-const PATIENCE_DIVISOR: u32 = 5;
+/// A request is skipped once it has waited for the inferred timeout divided by this. The remainder
+/// is for the rest of its call.
+const TIMEOUT_DIVISOR: u32 = 5;
 
 /// How long after a caller has left the queue becomes FIFO again.
-const PATIENCE_TTL: Duration = Duration::from_secs(1);
+const INFERRED_TIMEOUT_TTL: Duration = Duration::from_secs(1);
 
 /// The time of arrival, and a number that makes it unique.
 pub(super) type Position = (Instant, u64);
@@ -25,7 +29,7 @@ pub(super) struct Queue<T> {
     entries: BTreeMap<Position, T>,
     arrivals: u64,
     /// When a caller near the head last left, and how long it had waited.
-    patience: Option<(Instant, Duration)>,
+    inferred_timeout: Option<(Instant, Duration)>,
 }
 
 impl<T> Default for Queue<T> {
@@ -33,7 +37,7 @@ impl<T> Default for Queue<T> {
         Self {
             entries: BTreeMap::new(),
             arrivals: 0,
-            patience: None,
+            inferred_timeout: None,
         }
     }
 }
@@ -66,10 +70,10 @@ impl<T> Queue<T> {
     pub(super) fn remove(&mut self, position: Position, now: Instant) -> Option<T> {
         let longest_wait = self.longest_wait(now);
         let entry = self.entries.remove(&position)?;
-        // One impatient caller far from the head says nothing about the others.
+        // A short timeout of one caller far from the head is no evidence about the others.
         let waited = now - position.0;
         if waited >= longest_wait / 2 {
-            self.patience = Some((now, waited));
+            self.inferred_timeout = Some((now, waited));
         }
         Some(entry)
     }
@@ -80,8 +84,10 @@ impl<T> Queue<T> {
 
     /// Removes the oldest entry whose caller has time left, or else the newest.
     pub(super) fn pop(&mut self, now: Instant) -> Option<(Position, T)> {
-        let patience = self.patience.filter(|(at, _)| now - *at < PATIENCE_TTL);
-        let cutoff = patience.and_then(|(_, waited)| now.checked_sub(waited / PATIENCE_DIVISOR));
+        let inferred = self
+            .inferred_timeout
+            .filter(|(at, _)| now - *at < INFERRED_TIMEOUT_TTL);
+        let cutoff = inferred.and_then(|(_, waited)| now.checked_sub(waited / TIMEOUT_DIVISOR));
         let Some(cutoff) = cutoff else {
             return self.pop_oldest();
         };
@@ -122,6 +128,6 @@ mod tests {
         queue.remove(positions[0], now);
         let order: Vec<_> = (0..8).map(|_| pop(&mut queue, now)).collect();
         assert_eq!(order, [24, 25, 26, 27, 28, 29, 23, 22]);
-        assert_eq!(pop(&mut queue, now + PATIENCE_TTL), 1);
+        assert_eq!(pop(&mut queue, now + INFERRED_TIMEOUT_TTL), 1);
     }
 }

@@ -179,7 +179,9 @@ impl<T> Scheduler<T> {
         now: Instant,
     ) {
         let state = &mut self.lanes[lane as usize];
-        // Calls also wait for the window in the other lanes, while fewer commands are in flight.
+        // The window should grow only if it is what holds calls back. Requiring a full lane would
+        // miss calls that wait for it in the lane of their first query before they commit, so
+        // a quarter of the window counts as use.
         let is_limiting = self.queued > 0 && 4 * state.in_flight >= self.window.size();
         state.in_flight -= 1;
         state.in_background -= usize::from(driver == Driver::Background);
@@ -214,6 +216,11 @@ impl<T> Scheduler<T> {
     }
 
     /// Returns the queue of `lane` whose request may start now.
+    ///
+    /// If the lane has room, heartbeats go first, then new work that is owed a turn, then the highest
+    /// priority. New work without a turn also waits for the begun work of other lanes. A lease
+    /// holder, for example, may read and then commit. If reads were admitted faster than the commits
+    /// that follow them, ever more calls would be half done, each holding a lease while it waits.
     fn next_in(&self, lane: Lane, now: Instant) -> Option<Priority> {
         let state = &self.lanes[lane as usize];
         let mut waiting = Priority::ALL.into_iter().filter(|it| state.has_queued(*it));

@@ -73,11 +73,12 @@ impl Window {
         self.size as usize
     }
 
-    /// Records that a request was admitted, after which `in_flight` are unanswered.
+    /// Records that a request was admitted, after which `in_flight` await a response.
     pub(super) fn on_admitted(&mut self, in_flight: usize, now: Instant) {
         let elapsed = now - self.period_started_at;
         if elapsed >= PERIOD {
-            // An unused window says nothing about what the cluster can serve now.
+            // Only the part of the window that was used shows what the cluster can serve, so keep
+            // at most twice that. After an idle period, start over.
             let used = if elapsed < 2 * PERIOD { self.peak } else { 0 };
             self.size = self.size.min(2.0 * used as f32);
             if used < MIN as usize {
@@ -94,7 +95,11 @@ impl Window {
         }
     }
 
-    /// Records a response. `is_limiting` says whether calls are waiting for this window.
+    /// Records a response. `is_limiting` is whether calls are waiting for this window.
+    ///
+    /// A full window yields `size` responses per round trip, so each step is multiplied by `size`:
+    /// adding 1 doubles the window per round trip, adding 3 quadruples it, and subtracting 0.75
+    /// leaves a quarter.
     pub(super) fn on_response(&mut self, sent_at: Instant, now: Instant, is_limiting: bool) {
         let latency = now - sent_at;
         if self.last_heavy_load_at.is_none_or(|at| at < sent_at) {

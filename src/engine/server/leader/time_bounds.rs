@@ -1,9 +1,26 @@
-//! Bounds on the time that hold even if one voter's clock is wrong, by any amount.
+//! A lower and an upper bound on the time, which hold even if the clock of one of several voters is
+//! wrong by any amount.
 //!
-//! The cluster clock trusts the leader's own clock within a second of the others, which is too
-//! coarse for a TTL of seconds. These bounds come from the middle readings of a quorum instead, and
-//! advance with the monotonic clock. Of the two latest readings at least one is correct, so no
-//! reading up to the second latest is ahead of all correct clocks, and likewise for the earliest.
+//! An entry of an expiring map must not expire early, so its TTL starts at the upper bound and ends
+//! when the lower bound reaches the deadline. The cluster clock is too coarse for a TTL of seconds,
+//! because it trusts the leader's own clock whenever that is within a second of the others.
+//!
+//! The leader reads the clocks of at least a quorum, sorts the readings, and takes the middle one
+//! as both bounds, or the middle two if their number is even. Suppose that A shows 100.0 s, B shows
+//! 100.1 s, and C is a minute ahead:
+//!
+//! | Voters that respond | Lower bound | Upper bound | A TTL of 10 s lasts |
+//! |---|---|---|---|
+//! | A, B and C | 100.1 | 100.1 | 10 s |
+//! | A and C | 100.0 | 160.0 | 70 s |
+//!
+//! With all three, C is outvoted. Without B, nothing shows which clock is wrong, so the bounds span
+//! both, and the entry lasts too long rather than too short. In general, at least two readings are
+//! at or after the lower bound, and at most one of them is wrong, so some correct clock has reached
+//! it. By the same argument, some correct clock has not passed the upper bound.
+//!
+//! Until the next comparison, both bounds advance with the leader's monotonic clock. The round trip
+//! of a reading widens them, because the voter may have read its clock at any moment of it.
 
 use tokio::time::Instant;
 
@@ -67,8 +84,9 @@ impl QuorumReadings {
     /// so far that the clocks must be compared again.
     pub(super) fn bounds(&self, local_ms: u64) -> Option<TimeBounds> {
         let now = Instant::now();
-        // The monotonic clock stops while the machine is suspended. That cannot be told from a wall
-        // clock that was set forward, so the difference counts toward the upper bound only.
+        // If the wall clock has advanced more than the monotonic one, either the machine was
+        // suspended and that time has really passed, or the clock was set forward and it has not.
+        // Adding the difference to the upper bound alone keeps both bounds true in either case.
         let missed_ms = local_ms.saturating_sub(self.local.latest_ms(now));
         (missed_ms <= JUMP_MS_MAX).then(|| TimeBounds {
             earliest_ms: self.early.earliest_ms(now),
