@@ -71,8 +71,8 @@ pub struct Backup {
     pub jobs: u64,
     /// The number of jobs that fire on their schedule. A restore pauses them.
     pub active_jobs: u64,
-    /// The damage that saving it has met: a voter that could not send its data before another one
-    /// did, or a dropped write at the end of a stopped voter's log. The file does not record this.
+    /// Faults that did not prevent the backup: a voter that failed to send its data, so that another
+    /// was used, or a write dropped from the end of a stopped voter's log. The file omits them.
     pub warnings: Vec<String>,
 }
 

@@ -33,8 +33,8 @@ pub(super) fn blocking_run<'a>(
 ) -> Option<(&'a ExecutionRow, u64)> {
     let run = job.exclusive_run()?;
     let mut first = first_unclaimed(job, schedule)?;
-    // Ticks that were already late are not this run's doing. The row does not tell when a retried
-    // execution began.
+    // This run has not blocked the ticks that were already late when it began. The row does not
+    // record when a retried execution began.
     if run.attempt == 1
         && let Some(after_start) = first_after(schedule, run)
     {

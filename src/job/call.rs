@@ -35,7 +35,7 @@ const REDIRECTS_MAX: usize = 5;
 /// Timeout for the call or command that delivers a failure notification.
 const NOTIFY_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Shorter than `NOTIFY_TIMEOUT`, so that the error tells an unreachable webhook from a slow one.
+/// Shorter than `NOTIFY_TIMEOUT`, so that the error shows whether a webhook is unreachable or slow.
 const NOTIFY_CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
 const COMMAND_NOT_ALLOWED: &str = "this worker does not allow this command: allow it on all voters";

@@ -1,5 +1,5 @@
 //! Runs a job's command in its own session. An interrupt sends its process group SIGTERM and, after
-//! a grace period, SIGKILL. Cancelling it kills the group immediately.
+//! a grace period, SIGKILL. Canceling it kills the group immediately.
 
 use std::fs::File;
 use std::io::{self, Read};

@@ -47,7 +47,7 @@ const UNDELIVERED_TTL: Duration = Duration::from_secs(7 * 24 * 60 * 60);
 /// How long a notification without a destination waits for a worker that has `--on-failure`.
 const NO_DESTINATION_TTL: Duration = Duration::from_secs(10 * 60);
 
-/// Sends notifications until `stop` is cancelled, and then one more to each idle destination.
+/// Sends notifications until `stop` is canceled, and then one more to each idle destination.
 pub(super) async fn run_dispatcher(notifier: Arc<Notifier>, stop: CancellationToken) {
     let mut dispatcher = Dispatcher {
         notifier,

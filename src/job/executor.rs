@@ -78,7 +78,7 @@ pub(super) struct Executor {
     pub(super) has_queue: bool,
     pub(super) job: Arc<JobRow>,
     pub(super) time: LeaderTime,
-    /// Cancelled when the worker exits without waiting for its executions to finish.
+    /// Canceled when the worker exits without waiting for its executions to finish.
     pub(super) exiting: CancellationToken,
 }
 
@@ -129,7 +129,7 @@ impl Executor {
         let job = self.job_handle();
         let id = claim.id;
         let slot = claim.slot;
-        // If a response is lost, retry with the same claim ID. The next response tells who owns the
+        // If a response is lost, retry with the same claim ID. The next response shows who owns the
         // slot.
         match retry_while_offline(|| job.claim(id, slot, claim.attempt)).await {
             Ok(ClaimResult::Won(execution, job)) => {
@@ -252,7 +252,7 @@ impl Executor {
         }
     }
 
-    /// Waits until an operator asks for the execution to be stopped, and returns its result.
+    /// Waits until an operator requests a stop of the execution, and returns its result.
     async fn wait_for_stop(
         &self,
         execution: &ExecutionRow,

@@ -1,4 +1,4 @@
-//! Commands of jobs on systems that are no Unix: there are none.
+//! Replaces `command` on systems other than Unix, where every attempt to run a command fails.
 
 use std::time::Duration;
 
@@ -13,5 +13,5 @@ pub(super) async fn command(
     _: Option<&str>,
     _: impl Future<Output = AttemptResult>,
 ) -> AttemptResult {
-    AttemptResult::failed("jobs run commands only on Unix systems: use an api")
+    AttemptResult::failed("jobs can run commands only on Unix; use `api` instead of `command`")
 }

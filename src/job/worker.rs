@@ -106,7 +106,7 @@ struct TrackedJob {
 /// A job that has executions on this worker. It need not be tracked.
 struct RunningJob {
     executions: u32,
-    /// The job's latest row, in which the executions look for a stop request.
+    /// The job's latest row, which the executions check for a stop request.
     rows: watch::Sender<Arc<JobRow>>,
 }
 

@@ -69,12 +69,12 @@ struct Acquisition {
     name: String,
     ttl_ms: u64,
     /// The claim of an attempt that has timed out. The next attempt sends it again, because
-    /// releasing it would answer a timeout with more work. Dropping it releases it.
+    /// releasing it would add load after a timeout. Dropping it releases it.
     unconfirmed: Mutex<Option<Lease>>,
 }
 
 /// A response, the claim that it concerns, and when the request was sent.
-type Answered = (AcquireResponse, Lease, Instant);
+type AttemptResponse = (AcquireResponse, Lease, Instant);
 
 impl Acquisition {
     fn new(leases: &Leases, name: &str) -> Result<Arc<Self>, LeaseError> {
@@ -103,8 +103,8 @@ impl Acquisition {
             };
             let this = self.clone();
             let send = |permit| async move { (this.send(permit).await, shutdown_delay) };
-            let (answered, _shutdown_delay) = subscription.admit_command(priority, send).await?;
-            let (response, mut lease, sent_at) = answered?;
+            let (result, _shutdown_delay) = subscription.admit_command(priority, send).await?;
+            let (response, mut lease, sent_at) = result?;
             priority = Priority::Begun;
             match response {
                 // The leader has expired this session, so retry with a new one.
@@ -136,7 +136,7 @@ impl Acquisition {
 
     /// Sends one command. This continues if the caller is canceled, and dropping the output then
     /// releases the lease.
-    async fn send(&self, permit: Permit) -> Result<Answered, LeaseError> {
+    async fn send(&self, permit: Permit) -> Result<AttemptResponse, LeaseError> {
         let subscription = self.leases.subscription();
         let network = subscription.network();
         if network.draining().is_cancelled() {

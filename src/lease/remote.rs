@@ -183,7 +183,7 @@ impl RemoteHolder {
     /// If the client holds the lease with another token, [`is_mine`](RemoteLease::is_mine) is
     /// `true`, but the lease is not renewed.
     ///
-    /// A call that failed or was cancelled may still take effect, and [`hold`](Self::hold) renews
+    /// A call that failed or was canceled may still take effect, and [`hold`](Self::hold) renews
     /// the old token until it does. Retry the release until it succeeds, or use a new ID, before
     /// you acquire the lease again.
     ///

@@ -38,9 +38,9 @@ const RENEWALS_PER_TTL: u32 = 3;
 /// dropped.
 pub(super) struct Session {
     pub(super) state: Arc<SessionState>,
-    /// Cancelled when the last lease is dropped.
+    /// Canceled when the last lease is dropped.
     pub(super) unused: CancellationToken,
-    /// Cancelled when new acquisitions must use another session.
+    /// Canceled when new acquisitions must use another session.
     pub(super) retired: CancellationToken,
     acquisitions: AtomicUsize,
     is_keepalive_spawned: AtomicBool,
@@ -186,7 +186,7 @@ impl SessionState {
     /// Renews the session once. Returns when the accepted request was sent, or `None` if the leader
     /// rejected it.
     ///
-    /// Requests are hedged: an unanswered one is repeated but stays open, because its response may
+    /// Requests are hedged: an overdue one is repeated but stays open, because its response may
     /// only be slow. The caller stops when the session expires, which bounds their number.
     async fn renew_once(&self) -> Option<Instant> {
         let mut attempts = FuturesUnordered::new();

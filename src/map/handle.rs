@@ -189,7 +189,7 @@ where
     /// - **The winner's TTL applies.** Handles with different TTLs open the same map, and a claim
     ///   that loses does not change the deadline.
     /// - **A read of one key** may return an entry after its deadline only while this node's clock
-    ///   has not reached it. From then on it asks the leader, and fails with
+    ///   has not reached it. From then on it queries the leader, and fails with
     ///   [`ReadError::Offline`](crate::ReadError::Offline) without a quorum.
     /// - [`len`](Self::len), [`iter`](Self::iter) and [`changes`](Self::changes) include an expired
     ///   entry until the leader removes it, usually within a second. `changes` reports no removals.

@@ -91,7 +91,7 @@ fn select_local(
     let (local, foreign): (Vec<_>, Vec<_>) =
         resolved.into_iter().partition(|addr| is_local(addr.ip()));
     if local.is_empty() {
-        // Let the bind fail, so that its error explains the problem.
+        // Let the bind fail, so that its error explains the cause.
         return Ok(vec![first]);
     }
     if !foreign.is_empty() {

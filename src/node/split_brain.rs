@@ -1,7 +1,7 @@
 //! The split-brain guard for a voter whose stored membership contains only itself.
 //!
 //! Such a voter is its own quorum, so Raft cannot stop it from leading while another cluster
-//! decides the same cells. The guard asks the other listed voters, and handles two cases:
+//! decides the same cells. The guard queries the other listed voters, and handles two cases:
 //!
 //! - Its disk was rolled back, and the cluster has grown since. The voter stops.
 //! - Other listed voters belong to another cluster, because each bootstrapped separately or a

@@ -116,7 +116,7 @@ fn poll(node: &Node) -> Option<String> {
     })
 }
 
-/// Without this, the last log line would describe a problem that is over.
+/// Without this, the last log line would describe an outage that has ended.
 fn log_recovery(node: &Node) {
     if lock(&node.waiters.logged_reason).take().is_some() {
         tracing::warn!("this node can write now");

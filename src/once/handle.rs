@@ -443,7 +443,7 @@ where
     /// cluster is running its own. These are the semantics of tokio's `OnceCell`, across machines.
     ///
     /// The first initializer to finish decides the cell, and all callers return its value. If it
-    /// panics, is cancelled or its node dies, a waiting caller runs its own: immediately, or after
+    /// panics, is canceled or its node dies, a waiting caller runs its own: immediately, or after
     /// 15 seconds in the case of a dead node.
     ///
     /// If this node knows the value, the call returns without a message, even during an outage.
@@ -534,7 +534,7 @@ where
     ///
     /// [`get_or_init_exclusive`](Self::get_or_init_exclusive) does this around a closure, and the
     /// two exclude each other. Use `reserve` to keep your own error type, to bound the wait without
-    /// cancelling the work, or to get a fencing token.
+    /// canceling the work, or to get a fencing token.
     ///
     /// ```
     /// use raft_once::{Network, Once, Reserve};

@@ -70,7 +70,7 @@ impl RemoteReservation {
 
     /// Reserves the slot for `hold` if it is empty and free, or renews this client's reservation.
     ///
-    /// If this fails or is cancelled, the client may hold the slot until `hold` has passed.
+    /// If this fails or is canceled, the client may hold the slot until `hold` has passed.
     pub async fn try_reserve(&self, hold: Duration) -> Result<RemoteReserve, LeaseError> {
         let holder = RemoteHolder::new(&self.leases.ttl(hold), &self.id);
         let lease = holder.hold(&lease_name(&self.key)).await?;

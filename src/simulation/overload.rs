@@ -151,9 +151,9 @@ async fn apply(world: &World, load: Overload) -> Result<(), String> {
 /// Makes the calls, and fails if too few succeed. Returns when the load ends.
 async fn make_calls(caller: &Arc<Caller>, load: Overload) -> Result<(), String> {
     let started_at = Instant::now();
-    let (duration, patience) = match load.arrivals {
+    let (duration, call_timeout) = match load.arrivals {
         Arrivals::Burst => (Duration::ZERO, BURST_SERVICE_TIME.div_f64(GOODPUT_MIN)),
-        Arrivals::Flood(patience) => (FLOOD_DURATION, patience),
+        Arrivals::Flood(call_timeout) => (FLOOD_DURATION, call_timeout),
     };
     let mut calls = JoinSet::new();
     for key in 0..load.calls() {
@@ -163,7 +163,7 @@ async fn make_calls(caller: &Arc<Caller>, load: Overload) -> Result<(), String> 
         }
         let caller = caller.clone();
         calls.spawn(async move {
-            let result = timeout(patience, caller.call(load.kind, key)).await;
+            let result = timeout(call_timeout, caller.call(load.kind, key)).await;
             result.unwrap_or_else(|_| Err("too slow".into()))
         });
     }
@@ -174,7 +174,7 @@ async fn make_calls(caller: &Arc<Caller>, load: Overload) -> Result<(), String> 
         Arrivals::Burst if load.kind.has_timeout() => capacity(started_at.elapsed()),
         Arrivals::Burst => load.calls(),
         // Most calls take longer than this even without load.
-        Arrivals::Flood(patience) if patience < Duration::from_secs(1) => 0,
+        Arrivals::Flood(call_timeout) if call_timeout < Duration::from_secs(1) => 0,
         Arrivals::Flood(_) => capacity(FLOOD_DURATION),
     };
     if successes >= successes_min {

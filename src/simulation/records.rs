@@ -42,7 +42,7 @@ pub(super) struct ReturnedClaim {
     pub(super) key: u32,
     pub(super) value: u64,
     pub(super) ttl_ms: u64,
-    /// The highest version that is known to precede the command that was answered.
+    /// The highest version that is known to precede the command that got a response.
     pub(super) read_version: Version,
 }
 

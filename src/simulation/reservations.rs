@@ -15,7 +15,7 @@ use super::records::{ReservedKey, ReservedKind};
 use crate::{CommitError, Network, Once, OnceMap, Reservation, Reserve, ReserveError};
 
 /// How often a new key comes into use, in seconds. It exceeds a reservation's TTL, so that clients
-/// still ask for a key when its holder's lease expires.
+/// still request a key when its holder's lease expires.
 const KEY_INTERVAL_S: u64 = 40;
 
 /// The TTLs of expiring entries: one ends before a finished lease is released, and one after.

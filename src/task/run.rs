@@ -1,7 +1,7 @@
 //! The claim-run-record loop behind `Task::run`.
 //!
 //! Invariant: an action starts only after its claim is committed, and its outcome is recorded in
-//! the background even if the caller is cancelled.
+//! the background even if the caller is canceled.
 
 use std::fmt;
 use std::future::Future;
@@ -217,7 +217,7 @@ struct RunningAttempt<'a> {
 }
 
 impl RunningAttempt<'_> {
-    /// Records the outcome in a background task, which outlives a cancelled caller.
+    /// Records the outcome in a background task, which outlives a canceled caller.
     fn finish(&mut self, outcome: Outcome) -> oneshot::Receiver<Option<Status>> {
         let recording = record_outcome(self.client.clone(), self.claim, outcome);
         let heartbeats = self.heartbeats.take();

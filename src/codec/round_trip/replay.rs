@@ -1,4 +1,4 @@
-//! A deserializer that replays a [`Trace`], and fails where `Deserialize` asks for something other
+//! A deserializer that replays a [`Trace`], and fails where `Deserialize` requests something other
 //! than what `Serialize` wrote.
 //!
 //! It offers elements exactly as bincode does, by the reader's count for tuples and structs and by

@@ -25,7 +25,7 @@ const PING_TIMEOUT: Duration = Duration::from_millis(250);
 
 pub(super) struct Hedging {
     links: Arc<Links>,
-    /// The voter that last answered a command, and when.
+    /// The voter that last served a command, and when.
     last_commit: Mutex<Option<(NodeId, Instant)>>,
     pings: Mutex<BTreeMap<NodeId, Ping>>,
 }
@@ -54,24 +54,24 @@ impl Hedging {
         if voter == self.links.local_id() {
             return sleep(ATTEMPT_TIMEOUT).await;
         }
-        let mut silent_since = sent_at;
+        let mut waiting_since = sent_at;
         loop {
-            let ping_at = silent_since + PING_DELAY + body.transfer_time();
+            let ping_at = waiting_since + PING_DELAY + body.transfer_time();
             sleep_until(ping_at).await;
-            if self.has_responded_since(voter, silent_since).await {
+            if self.has_responded_since(voter, waiting_since).await {
                 sleep_until(ping_at + ATTEMPT_TIMEOUT).await;
             }
-            // Commands are served in order, so this one's turn will come while others are answered.
+            // Commands are served in order, so this one's turn will come while others complete.
             match (body, *lock(&self.last_commit)) {
-                (RequestBody::Commit(_), Some((by, at))) if by == voter && at > silent_since => {
-                    silent_since = at;
+                (RequestBody::Commit(_), Some((by, at))) if by == voter && at > waiting_since => {
+                    waiting_since = at;
                 }
                 _ => return,
             }
         }
     }
 
-    /// Returns whether the voter answers a ping that was sent after `since`.
+    /// Returns whether the voter responds to a ping that was sent after `since`.
     async fn has_responded_since(&self, voter: NodeId, since: Instant) -> bool {
         let mut result = self.ping(voter, since);
         let result = result.wait_for(Option::is_some).await;

@@ -33,8 +33,8 @@ const ADMISSION_TIMEOUT: Duration = Duration::from_millis(3_000);
 /// How long a refused connection stays open so that the peer can read the reason.
 const REFUSAL_LINGER_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// How long an existing link may take to answer a ping when another process presents the same voter
-/// ID. This delays the admission of a restarted voter.
+/// How long an existing link may take to respond to a ping when another process presents the same
+/// voter ID. This delays the admission of a restarted voter.
 const DUPLICATE_PING_TIMEOUT: Duration = Duration::from_millis(700);
 
 /// Accepts connections until the transport closes.
@@ -198,7 +198,7 @@ pub(super) async fn dial(links: &Arc<Links>, contact: &Contact) -> Result<(), Li
             Ok(Err(error)) => error,
             Err(_) => unresponsive(),
         };
-        // The acceptor may already have registered the link, so tell it why the link is closing.
+        // The acceptor may already have registered the link, so send it the reason for closing.
         let code = match last_error {
             LinkError::Refused(Refusal::NotReady) => code::JOINED,
             _ => code::REFUSED,
@@ -297,8 +297,8 @@ async fn validate_peer(links: &Arc<Links>, info: PeerInfo, key: PeerKey) -> Resu
     Ok(peer)
 }
 
-/// Returns whether a different process with this voter ID is linked and answers a ping. One that
-/// does not answer is presumed dead, and its link is replaced.
+/// Returns whether a different process with this voter ID is linked and responds to a ping. One
+/// that does not is presumed dead, and its link is replaced.
 async fn has_live_duplicate(links: &Links, voter: NodeId, incarnation: u64) -> bool {
     let Some(old) = links
         .link(voter)

@@ -104,7 +104,7 @@ pub(crate) async fn wait_for_rollback_detection(links: &Links) {
     links.split_brain.rollback_detected.cancelled().await;
 }
 
-/// Returns whether the node is linked and answers a ping.
+/// Returns whether the node is linked and responds to a ping.
 pub(crate) async fn is_responsive(links: &Links, node: NodeId) -> bool {
     let Some(link) = links.link(node) else {
         return false;

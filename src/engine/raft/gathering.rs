@@ -1,12 +1,12 @@
 //! Decides how long the next batch of proposals waits for more.
 //!
-//! Clients that write in a loop return a millisecond or two after a round has answered them. If the
+//! Clients that write in a loop return a millisecond or two after their round has completed. If the
 //! next round starts with the first of them, they stay split into several groups, each of which pays
 //! for its own round. After a round, the next batch therefore waits until about as many proposals
 //! are queued as that round had and as arrived during it.
 //!
-//! Requests that arrive at a fixed rate never return, so waiting only delays them. They show by not
-//! filling a batch in time, after which several rounds do not wait.
+//! Requests that arrive at a fixed rate never return, so waiting only delays them. If a batch does
+//! not fill in time, the next few rounds therefore do not wait.
 
 use std::time::Duration;
 
@@ -47,14 +47,14 @@ fn processing_time(size: usize) -> Duration {
 }
 
 impl Gathering {
-    /// Records that a round of `answered` proposals was applied, while `queued` more had arrived.
-    pub(super) fn on_applied(&mut self, answered: usize, queued: usize, now: Instant) {
+    /// Records that a round of `completed` proposals was applied, while `queued` more had arrived.
+    pub(super) fn on_applied(&mut self, completed: usize, queued: usize, now: Instant) {
         self.backoff_rounds = self.backoff_rounds.saturating_sub(1);
         // A tenth may stay away, so that the target shrinks when writers leave.
-        let expected = ((answered + queued) * 9 / 10).min(EXPECTED_MAX);
+        let expected = ((completed + queued) * 9 / 10).min(EXPECTED_MAX);
         let should_wait = expected >= EXPECTED_MIN && self.backoff_rounds == 0;
         self.target =
-            should_wait.then(|| (expected, now + RETURN_DELAY + processing_time(answered)));
+            should_wait.then(|| (expected, now + RETURN_DELAY + processing_time(completed)));
     }
 
     /// Returns the size that the next batch should wait for, and until when.
@@ -72,9 +72,9 @@ impl Gathering {
 mod tests {
     use super::*;
 
-    fn target_after(gathering: &mut Gathering, answered: usize, queued: usize) -> Option<usize> {
+    fn target_after(gathering: &mut Gathering, completed: usize, queued: usize) -> Option<usize> {
         let now = Instant::now();
-        gathering.on_applied(answered, queued, now);
+        gathering.on_applied(completed, queued, now);
         gathering.take_target(now).map(|(size, _)| size)
     }
 

@@ -31,7 +31,7 @@ pub(crate) enum RaftRequest {
         to: NodeId,
         last: Option<LogPosition>,
     },
-    /// Asks which snapshot page the follower needs next.
+    /// Queries which snapshot page the follower needs next.
     NextPage,
     /// An encoded snapshot page for the follower to stage.
     Page(Vec<u8>),

@@ -133,7 +133,7 @@ pub(super) async fn serve(server: &Server, to: &Peer, stream: FrameStream) {
 /// has no state or no quorum responds.
 pub(super) async fn start_backup(server: &Server) -> Option<Result<BackupPages, StorageError>> {
     timeout(PIECE_TIMEOUT, server.read_barrier()).await.ok()??;
-    // Reading a corrupt page would stop this voter before it could tell the receiver why.
+    // Reading a corrupt page would stop this voter before it could send the receiver the error.
     if let Err(corruption) = server.raft()?.verify_rows().await {
         return Some(Err(corruption));
     }

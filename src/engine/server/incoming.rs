@@ -85,7 +85,7 @@ impl Handler for Server {
         // A starting voter does not know its membership yet.
         let Some(raft) = self.raft() else { return true };
         let members = raft.status().borrow().members.clone();
-        // Nor can a stopping one tell, and a removal is permanent.
+        // A stopping voter does not know either, and a removal is permanent.
         let Ok(applied) = self.state.applied().map(|applied| applied.at) else {
             return true;
         };

@@ -4,7 +4,7 @@
 //! serves all reads that are queued when it is sent.
 //!
 //! Invariant: a read only gets the index of a request that was sent after the read began. The
-//! leader may have answered an earlier request before a write that the read must see.
+//! leader may have served an earlier request before a write that the read must see.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -2,8 +2,8 @@
 //! voter (see `request_stream.rs`). Other requests, and all requests to voters at feature level 1,
 //! are sent individually.
 //!
-//! A frame of responses wakes many callers, most of which write again at once. Each of their first
-//! few requests would get a packet of its own, so the next frame is held until all of them have run.
+//! A frame of responses wakes many callers, most of which write again immediately. Each of their
+//! first few requests would get its own packet, so the next frame is held until all have run.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex};
@@ -247,7 +247,7 @@ impl VoterQueue {
 
 impl QueuedRequests {
     fn push(&mut self, frame: Vec<u8>, response_tx: ResponseSender) {
-        // Admission bounds the live requests. This bounds the others while the voter is silent.
+        // Admission bounds the live requests. This bounds the others if the voter is unresponsive.
         if self.waiting.len() >= IN_FLIGHT_MAX + 2 * self.waiting_after_purge {
             self.waiting.retain(|(_, tx)| !tx.is_closed());
             self.waiting_after_purge = self.waiting.len();

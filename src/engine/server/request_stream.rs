@@ -87,7 +87,7 @@ fn serve_frame<'a>(
     requests: Vec<(u64, Vec<u8>)>,
     charge: impl Send,
 ) -> impl Stream<Item = Vec<(u64, Response)>> + Unpin {
-    let (mut responses, mut unanswered) = (Vec::new(), Vec::with_capacity(requests.len()));
+    let (mut responses, mut outstanding) = (Vec::new(), Vec::with_capacity(requests.len()));
     let (mut running, mut deadline) = (FuturesUnordered::new(), Instant::now());
     // The commands of an observer all have one ticket, so they are checked once.
     let mut checked_ticket = None;
@@ -104,8 +104,8 @@ fn serve_frame<'a>(
         match checked {
             Ok(request) => {
                 deadline = deadline.max(request.deadline);
-                let index = unanswered.len();
-                unanswered.push(Some(id));
+                let index = outstanding.len();
+                outstanding.push(Some(id));
                 running.push(route.handle(request).map(move |response| (index, response)));
             }
             Err(refusal) => responses.push((id, refusal)),
@@ -116,14 +116,14 @@ fn serve_frame<'a>(
         let _held = &charge;
         while let Poll::Ready(Some((index, response))) = running.poll_next_unpin(cx) {
             responses.extend(
-                unanswered[index]
+                outstanding[index]
                     .take()
                     .zip(Some(compact_response(response))),
             );
         }
         if !running.is_empty() && expired.poll_unpin(cx).is_ready() {
             running.clear();
-            let ids = unanswered.drain(..).flatten();
+            let ids = outstanding.drain(..).flatten();
             responses.extend(ids.map(|id| (id, Response::Indeterminate)));
         }
         match (responses.is_empty(), running.is_empty()) {

@@ -51,7 +51,7 @@ pub(crate) struct BootstrapOutcome {
 }
 
 /// The initial Raft membership. Any founder may apply it, with the same result. The first by name
-/// does so immediately; the others do so after `delay`, and only if they have not heard from an
+/// does so immediately; the others do so after `delay`, and only if they have had no message from an
 /// initialized voter.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct InitialMembership {
@@ -277,7 +277,7 @@ pub(super) async fn send_request(
     BootstrapResponse::decode(&response.ok()?.ok()?).ok()
 }
 
-/// Tells an unjoined voter, or one that missed the bootstrap, that it is a member of this leader's
+/// Notifies an unjoined voter, or one that missed the bootstrap, that it is a member of this leader's
 /// cluster. Call this only after the membership is committed. Idempotent. The voter reconnects
 /// after joining.
 pub(crate) async fn invite(
@@ -288,7 +288,7 @@ pub(crate) async fn invite(
     notify(links, voter, BootstrapRequest::Invite { members }).await
 }
 
-/// Tells a voter that it has been removed. Call this only after the removal is committed.
+/// Notifies a voter that it has been removed. Call this only after the removal is committed.
 /// `members_at` is the term and index of the membership entry.
 pub(crate) async fn notify_removed(
     links: &Links,

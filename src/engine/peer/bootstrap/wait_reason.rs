@@ -1,7 +1,7 @@
 //! Diagnoses why a voter cannot join or lead its cluster, with advice for the operator.
 //!
 //! An incomplete bootstrap, a lost disk, quorum loss and split brain each need a different remedy.
-//! The functions here tell them apart from what connected peers advertise, without sending a
+//! The functions here distinguish them by what connected peers advertise, without sending a
 //! request.
 
 use std::collections::BTreeSet;

@@ -14,7 +14,7 @@ use crate::engine::transport::RebindDue;
 /// together.
 const CHECK_INTERVAL_MS: u64 = 2_000;
 
-/// Rebinds whenever the transport asks for it, until shutdown.
+/// Rebinds whenever the transport requests it, until shutdown.
 pub(crate) async fn run_rebind_loop(links: Arc<Links>) {
     let transport = &links.config.transport;
     loop {

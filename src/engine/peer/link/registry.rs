@@ -461,7 +461,7 @@ impl Links {
     }
 
     /// Notifies subscribers, but only about voters: nothing waits for observers, and a thousand may
-    /// connect at once.
+    /// connect concurrently.
     fn notify_change(&self, is_voter: bool) {
         if is_voter {
             self.changes_tx.send_modify(|changes| *changes += 1);

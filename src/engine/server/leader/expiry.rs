@@ -23,7 +23,7 @@ use crate::engine::state_machine::expiring::{
 use crate::engine::state_machine::{Command, Op, Reply, SlotKey, WatchKey, slots};
 use crate::id::{GroupId, Version};
 
-/// How often the leader looks for due entries while any entry exists.
+/// How often the leader checks for due entries while any entry exists.
 const SWEEP_INTERVAL: Duration = Duration::from_millis(200);
 
 const PAGE_SLOTS_MIN: usize = 128;

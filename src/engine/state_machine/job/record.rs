@@ -311,7 +311,7 @@ impl JobRow {
             .any(|execution| execution.end.is_none())
     }
 
-    /// Returns the ID of the command that asks for this execution to be stopped. The row remembers
+    /// Returns the ID of the command that requests a stop of this execution. The row remembers
     /// it until `OPERATIONS_MAX` later operator commands have replaced it.
     pub(crate) fn stop_request(&self, execution: &ExecutionRow) -> Option<ClaimId> {
         let version = execution.version.as_u64();
@@ -321,7 +321,7 @@ impl JobRow {
         requests.find(covers).or_else(|| self.delete_request())
     }
 
-    /// Returns the ID of the command that asks for the job's deletion, unless a later operator
+    /// Returns the ID of the command that requests the job's deletion, unless a later operator
     /// command has overruled it.
     pub(crate) fn delete_request(&self) -> Option<ClaimId> {
         let latest = self.operations.last().copied();

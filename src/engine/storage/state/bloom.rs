@@ -1,6 +1,6 @@
 //! A blocked, growable Bloom filter over the keys in redb.
 //!
-//! Most writes create a new row, so a negative answer saves a B-tree lookup. Invariant: a key
+//! Most writes create a new row, so a negative result saves a B-tree lookup. Invariant: a key
 //! enters the filter before its row becomes visible.
 
 use std::hash::{DefaultHasher, Hasher};

@@ -285,7 +285,7 @@ impl StateDatabase {
         })
     }
 
-    /// Runs a redb operation, and tells corruption from other failures.
+    /// Runs a redb operation, and distinguishes corruption from other failures.
     pub(super) fn try_operation<T>(
         &self,
         operation: impl FnOnce() -> Result<T, Error>,

@@ -1,7 +1,7 @@
 //! Writes each row in the plain or the [compact](super::compact) layout, and migrates plain rows.
 //!
 //! Invariants: there are no compact rows below format 3, and every compact key is less than every
-//! plain key. The first plain key is therefore the migration's progress, and tells in which layout
+//! plain key. The first plain key is therefore the migration's progress, and shows in which layout
 //! any row is. A full snapshot is installed as plain rows, which migrate in the same way.
 
 use std::ops::Bound;

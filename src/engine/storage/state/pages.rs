@@ -127,7 +127,7 @@ pub(super) struct SnapshotId {
 
 type Batches = ReadOnlyTable<u64, &'static [u8]>;
 
-/// Reads the page that `request` asks for. Returns `None` if the follower has all pages.
+/// Reads the page that `request` names. Returns `None` if the follower has all pages.
 pub(super) fn next_page(
     rows: &StoredRows,
     batches: &Batches,

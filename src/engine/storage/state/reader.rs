@@ -72,7 +72,7 @@ impl StateReader {
         })
     }
 
-    /// Reads the page that `request` asks for, or returns `None` if the follower has all pages of
+    /// Reads the page that `request` names, or returns `None` if the follower has all pages of
     /// this snapshot. A page ends with the row that brings it to `bytes_max`. The reader must come
     /// from `VoterState::read_stored`.
     pub(crate) fn next_page(

@@ -46,7 +46,7 @@ pub(super) fn step(
     let database = StateDatabase::inspect(disk, config)
         .and_then(|found| found.ok_or_else(|| OpenError::corrupt("state.head is missing")));
     let database = database.map_err(|error| match (error, cursor) {
-        // This says nothing about the rows, so only the start of a pass reports it.
+        // This is no evidence about the rows, so only the start of a pass reports it.
         (OpenError::Corrupt { context, .. }, ScrubCursor::Batch(_)) => {
             StorageError::Corrupt(context.into())
         }
