@@ -191,8 +191,9 @@ impl ActionRunner {
         let (method, mut url, headers) = self.prepare(call).map_err(RequestFailure::NoResponse)?;
         let mut redirects = 0;
         loop {
-            let request = self.build_request(&client, call, &method, &url, &headers);
-            let request = request.map_err(RequestFailure::NoResponse)?;
+            let request = self
+                .build_request(&client, call, &method, &url, &headers)
+                .map_err(RequestFailure::NoResponse)?;
             let response = request.header(IDEMPOTENCY_KEY, key).send().await;
             // Strip the URL from the error, because it may be a credential.
             let response = response.map_err(|error| {
@@ -294,13 +295,14 @@ impl ActionRunner {
     }
 
     fn prepare(&self, call: &Call) -> Result<(Method, Url, Headers), String> {
-        let method = Method::from_bytes(call.method.as_bytes());
-        let method = method.map_err(|_| format!("invalid method {:?}", call.method))?;
-        let url = Url::parse(&call.url);
-        let url = url.map_err(|error| format!("invalid URL: {error}"))?;
+        let method = Method::from_bytes(call.method.as_bytes())
+            .map_err(|_| format!("invalid method {:?}", call.method))?;
+        let url = Url::parse(&call.url).map_err(|error| format!("invalid URL: {error}"))?;
         let secrets_dir = self.rules.secrets.as_deref();
-        let headers = call.headers.iter();
-        let headers = headers.map(|header| headers::resolve(header, secrets_dir));
+        let headers = call
+            .headers
+            .iter()
+            .map(|header| headers::resolve(header, secrets_dir));
         Ok((method, url, headers.collect::<Result<_, _>>()?))
     }
 

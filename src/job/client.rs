@@ -265,8 +265,7 @@ impl JobsClient {
         json: &str,
         name: Option<&str>,
     ) -> Result<JobDocument, JobsError> {
-        let document = JobDocument::parse(json, self.now(), name);
-        let document = document.map_err(JobsError::Refused)?;
+        let document = JobDocument::parse(json, self.now(), name).map_err(JobsError::Refused)?;
         if let Some(action) = &document.on_failure {
             self.check_supported(Some(action))?;
         }

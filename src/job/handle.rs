@@ -341,8 +341,10 @@ impl Jobs {
         let claim_id = self.client().new_claim_id();
         self.client()
             .update(claim_id, id, |job, _| {
-                let after = job.ok_or(JobsError::Missing)?.resumes_after();
-                let after = after.ok_or_else(JobsError::unreadable_schedule)?;
+                let after = job
+                    .ok_or(JobsError::Missing)?
+                    .resumes_after()
+                    .ok_or_else(JobsError::unreadable_schedule)?;
                 Ok(JobStep::ResumeFrom { after })
             })
             .await

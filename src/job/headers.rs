@@ -67,8 +67,8 @@ pub(super) fn read_secret(label: &str, file: &str, dir: Option<&Path>) -> Result
         return Err(error_message("that name is invalid"));
     }
     let mut text = String::new();
-    let read = std::fs::File::open(dir.join(file));
-    let read = read.and_then(|handle| handle.take(VALUE_BYTES_MAX + 1).read_to_string(&mut text));
+    let opened = std::fs::File::open(dir.join(file));
+    let read = opened.and_then(|handle| handle.take(VALUE_BYTES_MAX + 1).read_to_string(&mut text));
     let length =
         read.map_err(|error| error_message(&format!("the worker cannot read it: {error}")))?;
     let text = text.trim_end_matches(['\r', '\n']);

@@ -476,8 +476,8 @@ impl Leases {
     fn session(&self) -> Arc<Session> {
         let options = &self.shared.options;
         let mut current = lock(&self.shared.session);
-        let session = current.upgrade().filter(|session| session.is_open());
-        let session = session.unwrap_or_else(|| Session::new(self.subscription().clone(), options));
+        let open = current.upgrade().filter(|session| session.is_open());
+        let session = open.unwrap_or_else(|| Session::new(self.subscription().clone(), options));
         *current = Arc::downgrade(&session);
         session.count_acquisition(options.session_acquisitions_max);
         session

@@ -92,8 +92,8 @@ impl LeasePool {
         if timeout(STRAGGLER_TIMEOUT, unused.cancelled()).await.is_ok() {
             return state.propose_with_retry(LeaseStep::End).await;
         }
-        let releases = lock(&state.finished).take().unwrap_or_default();
-        let releases = releases.into_iter();
-        futures::future::join_all(releases.map(|step| state.propose_with_retry(step))).await;
+        let steps = lock(&state.finished).take().unwrap_or_default();
+        let releases = steps.into_iter().map(|step| state.propose_with_retry(step));
+        futures::future::join_all(releases).await;
     }
 }

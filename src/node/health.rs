@@ -161,8 +161,8 @@ impl HealthMonitor {
     /// Requests a report from every voter, and keeps the results. See [`HealthRequest`].
     pub(super) async fn collect(&self, committed: u64, probe: bool) -> HealthRound {
         let request = HealthRequest { committed, probe };
-        let peers = self.voter_names().into_iter();
-        let peers = peers.filter_map(|name| self.links.peer_named(&name));
+        let names = self.voter_names().into_iter();
+        let peers = names.filter_map(|name| self.links.peer_named(&name));
         let responses = join_all(peers.map(|peer| self.request(peer.id, request)));
         let local_report = async { Some(full_health_report(self.server.as_ref()?, request).await) };
         let (responses, local_report) = tokio::join!(responses, local_report);

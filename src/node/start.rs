@@ -412,8 +412,9 @@ async fn run_raft(
         loop {
             let current = status.borrow_and_update().members.clone();
             let voters: Vec<_> = current.target_voters().cloned().collect();
-            let non_voters = current.nodes.values();
-            let non_voters = non_voters
+            let non_voters = current
+                .nodes
+                .values()
                 .filter(|member| !voters.contains(member))
                 .cloned();
             links.set_members(&voters, &non_voters.collect::<Vec<_>>());

@@ -252,8 +252,8 @@ pub(super) fn snapshot_without_cells(node: &Node) -> NetworkStatus {
         let is_unjoined =
             identity.network.is_some() && peer.as_ref().is_some_and(|p| p.network.is_none());
         let link_error = links.link_error(&contact.name);
-        let node_id = is_local.then_some(identity.id);
-        let node_id = node_id.or(peer.as_ref().map(|peer| peer.id));
+        let local_id = is_local.then_some(identity.id);
+        let node_id = local_id.or(peer.as_ref().map(|peer| peer.id));
         VoterStatus {
             node_id,
             health: node_id.and_then(|id| health.get(&id).copied()),

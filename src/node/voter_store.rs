@@ -104,8 +104,9 @@ impl Store {
         let identity = match file.read().map_err(open_error)? {
             Some(bytes) => decode_identity(&dir, &bytes)?,
             None => {
-                let names = disk.list();
-                let names = names.map_err(|error| NetworkError::invalid_data(&dir, &error))?;
+                let names = disk
+                    .list()
+                    .map_err(|error| NetworkError::invalid_data(&dir, &error))?;
                 // A voter writes its identity first, so this is an unfinished restore or a partial
                 // deletion.
                 if names.iter().any(|file_name| is_data(file_name)) {

@@ -103,8 +103,11 @@ async fn simulate(plan: &Plan) -> Report {
     let net = world.net.counts();
     let (canceled_calls, started, succeeded, opened, acquired, gained) = {
         let shared = lock_state(&world.state);
-        let succeeded = shared.started.values().filter(|task| task.has_succeeded);
-        let succeeded = succeeded.count();
+        let succeeded = shared
+            .started
+            .values()
+            .filter(|task| task.has_succeeded)
+            .count();
         let acquired = shared.leases.acquired;
         let gained = shared.leases.gained;
         let canceled_calls = shared.canceled_calls;

@@ -73,8 +73,8 @@ impl Hedging {
 
     /// Returns whether the voter responds to a ping that was sent after `since`.
     async fn has_responded_since(&self, voter: NodeId, since: Instant) -> bool {
-        let mut result = self.ping(voter, since);
-        let result = result.wait_for(Option::is_some).await;
+        let mut ping = self.ping(voter, since);
+        let result = ping.wait_for(Option::is_some).await;
         result.is_ok_and(|has_responded| *has_responded == Some(true))
     }
 

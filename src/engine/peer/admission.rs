@@ -225,8 +225,8 @@ async fn send_hello(links: &Arc<Links>, connection: &Arc<dyn Connection>) -> Res
     let response = connection
         .request(hello.to_bytes(), HELLO_BYTES_MAX)
         .await?;
-    let response = decode_response(&response);
-    let response = response.map_err(|error| Refusal::Malformed(error.to_string()))?;
+    let response =
+        decode_response(&response).map_err(|error| Refusal::Malformed(error.to_string()))?;
     if let Err(Refusal::RolledBack { expected, .. }) = response {
         // This may be a false alarm: a frame on another link can overtake the hello and report a
         // higher record number. Only the local log can confirm a rollback.

@@ -127,8 +127,10 @@ async fn handle_incoming(
             // Reset the stream if no handler is installed yet or either end has not joined the
             // cluster.
             let are_both_joined = link.are_both_joined(links.is_voter());
-            let handler = links.handler().filter(|_| are_both_joined);
-            let handler = handler.ok_or(TransportError::Reset)?;
+            let handler = links
+                .handler()
+                .filter(|_| are_both_joined)
+                .ok_or(TransportError::Reset)?;
             if kind == kind::STREAM {
                 let stream = incoming.into_stream()?;
                 let stream =

@@ -124,8 +124,9 @@ impl VoterList {
             2 | 4 => return Err(VoterListError::Even { voters: count }),
             _ => return Err(VoterListError::TooLarge { voters: count }),
         }
-        let voters = voters.into_iter();
-        let voters = voters.map(|(name, addr)| ListedVoter { name, addr });
+        let voters = voters
+            .into_iter()
+            .map(|(name, addr)| ListedVoter { name, addr });
         let mut voters: Vec<_> = voters.collect();
         let mut addrs = Vec::new();
         for (index, voter) in voters.iter().enumerate() {
@@ -215,8 +216,11 @@ fn parse_addr(addr: &str) -> Result<(String, u16), &'static str> {
     }
     // `parse` alone would accept "+80".
     let is_number = port.bytes().all(|b| b.is_ascii_digit());
-    let port = port.parse::<u16>().ok().filter(|_| is_number);
-    let port = port.ok_or("has a port that is not a number from 0 to 65535")?;
+    let port = port
+        .parse::<u16>()
+        .ok()
+        .filter(|_| is_number)
+        .ok_or("has a port that is not a number from 0 to 65535")?;
     if host.starts_with('[') {
         let v6: SocketAddrV6 = format!("{host}:0")
             .parse()

@@ -80,8 +80,8 @@ pub(super) fn record_first_use(server: &Arc<Server>, scope: &TicketScope) {
         // An observer connects to all voters concurrently, so prefer the leader to avoid duplicate
         // proposals.
         for check in 0..CHECKS_MAX {
-            let count = this.state.read();
-            let count = count.and_then(|rows| slots::count(&rows, group()));
+            let reader = this.state.read();
+            let count = reader.and_then(|rows| slots::count(&rows, group()));
             let is_recorded = has_slot(&this.state, &used_slot(scope.ticket_name()));
             if is_recorded.unwrap_or(true) || !matches!(count, Ok(..TICKETS_MAX)) {
                 break;

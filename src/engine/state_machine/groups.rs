@@ -102,8 +102,9 @@ pub(super) fn changes<T: Decode<()>, R: Rows>(
             if bytes >= PAGE_BYTES {
                 return Ok((changes, upto));
             }
-            let value = rows.get(&rows::key(table, group, &name))?;
-            let value = value.ok_or(malformed("the change index refers to a missing row"))?;
+            let value = rows
+                .get(&rows::key(table, group, &name))?
+                .ok_or(malformed("the change index refers to a missing row"))?;
             bytes += name.len() + value.len();
             changes.push((name, rows::unpack(&value)?));
         }

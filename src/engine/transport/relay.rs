@@ -78,8 +78,8 @@ pub(super) struct Relay {
 impl Relay {
     /// Reads the proxy variables and the machine's CA certificates. Connects to nothing.
     pub(super) async fn new(url: RelayUrl) -> Result<Self, TransportError> {
-        let proxy = proxy_for(&url.0, |name| std::env::var(name).ok());
-        let proxy = proxy.map_err(TransportError::Relay)?;
+        let proxy =
+            proxy_for(&url.0, |name| std::env::var(name).ok()).map_err(TransportError::Relay)?;
         let mut roots = CaTlsConfig::embedded();
         if proxy
             .iter()

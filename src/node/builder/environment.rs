@@ -80,8 +80,8 @@ impl<F: Fn(&str) -> Option<String>> Variables<F> {
         let Some(file) = self.get(variable) else {
             return Ok(None);
         };
-        let contents = std::fs::read_to_string(&file);
-        let contents = contents.map_err(|error| invalid(variable, format!("{file}: {error}")))?;
+        let contents = std::fs::read_to_string(&file)
+            .map_err(|error| invalid(variable, format!("{file}: {error}")))?;
         warn_if_readable_by_others(&file);
         Ok(Some(contents.trim().into()))
     }
@@ -191,8 +191,8 @@ fn warn_if_readable_by_others(file: &str) {
 fn warn_if_readable_by_others(_: &str) {}
 
 fn host_name() -> Option<String> {
-    let name = std::fs::read_to_string("/proc/sys/kernel/hostname").ok();
-    let name = name.or_else(|| std::env::var("HOSTNAME").ok())?;
+    let from_kernel = std::fs::read_to_string("/proc/sys/kernel/hostname").ok();
+    let name = from_kernel.or_else(|| std::env::var("HOSTNAME").ok())?;
     Some(name.trim().to_owned()).filter(|name| !name.is_empty())
 }
 

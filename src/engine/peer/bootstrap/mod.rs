@@ -204,8 +204,9 @@ async fn query_state(
     name: &str,
     local_state: &BootstrapState,
 ) -> Result<(Arc<Peer>, Option<NetworkId>), MissingReason> {
-    let peer = links.peer_named(name);
-    let peer = peer.ok_or_else(|| not_linked_reason(links, name))?;
+    let peer = links
+        .peer_named(name)
+        .ok_or_else(|| not_linked_reason(links, name))?;
     match send_request(links, peer.id, BootstrapRequest::State).await {
         Some(BootstrapResponse::State(peer_state))
             if peer_state.configured != local_state.configured =>

@@ -123,8 +123,9 @@ impl Hello {
         if !keys.verify(&proof, kind, ConnectionSide::Dialer, binding) {
             return Err(Refusal::WrongSecret);
         }
-        let body = body.strip_suffix(&[kind::HELLO]);
-        let body = body.ok_or_else(|| Refusal::Malformed("the hello is not terminated".into()))?;
+        let body = body
+            .strip_suffix(&[kind::HELLO])
+            .ok_or_else(|| Refusal::Malformed("the hello is not terminated".into()))?;
         let info: PeerInfo = codec::decode(HELLO_VERSION, body).map_err(|error| match error {
             MalformedError::Version { found, supported } => {
                 Refusal::UnknownVersion { found, supported }

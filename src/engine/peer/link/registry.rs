@@ -318,8 +318,10 @@ impl Links {
     /// Returns the link to a voter, provided that both ends have joined the cluster.
     fn voter_link(&self, to: NodeId) -> Result<Arc<Link>, CallError> {
         // Never use a link to an observer, which could respond in place of a voter.
-        let link = self.link(to).filter(|link| link.peer.is_voter());
-        let link = link.ok_or(CallError::NoLink(to))?;
+        let link = self
+            .link(to)
+            .filter(|link| link.peer.is_voter())
+            .ok_or(CallError::NoLink(to))?;
         if link.are_both_joined(self.is_voter()) {
             Ok(link)
         } else {

@@ -242,8 +242,8 @@ impl JobLeader<'_> {
         if job.execution(slot).is_none() && !job.has_room_for(&claim.by) {
             return Ok(Some(CONCURRENCY_BACKOFF));
         }
-        let failed = job.execution(slot);
-        let failed = failed.filter(|failed| job.phase(failed) == ExecutionPhase::Waiting);
+        let existing = job.execution(slot);
+        let failed = existing.filter(|it| job.phase(it) == ExecutionPhase::Waiting);
         let Some((failed, end)) = failed.and_then(|failed| Some((failed, failed.end.as_ref()?)))
         else {
             return Ok(None);
@@ -321,8 +321,8 @@ impl JobLeader<'_> {
             JobsQuery::Get { job } => self.get(group, job).await?,
             JobsQuery::GetByName { name } => {
                 let job = job::get_by_name(&self.0.rows()?, group, &name)?;
-                let job = job.map_or(JobId::default(), |job| job.id);
-                self.get(group, job).await?
+                let id = job.map_or(JobId::default(), |job| job.id);
+                self.get(group, id).await?
             }
             JobsQuery::Page { from } => {
                 let rows = self.0.rows()?;
@@ -351,8 +351,8 @@ impl JobLeader<'_> {
             }
             JobsQuery::GetByCreation { by } => {
                 let job = job::get_by_creation_id(&self.0.rows()?, group, by)?;
-                let job = job.map_or(JobId::default(), |job| job.id);
-                self.get(group, job).await?
+                let id = job.map_or(JobId::default(), |job| job.id);
+                self.get(group, id).await?
             }
             JobsQuery::History => {
                 let rows = self.0.rows()?;

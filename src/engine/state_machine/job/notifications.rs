@@ -214,8 +214,8 @@ pub(crate) fn notifications<R: Rows>(
         let destination = destination(rows, group, row.job)?;
         page.push(QueuedNotification { row, destination });
     }
-    let next = next_key.map(|key| rows::find::<NotificationRow, _>(rows, &key));
-    let next = next.transpose()?.flatten().map(|row| row.job);
+    let found = next_key.map(|key| rows::find::<NotificationRow, _>(rows, &key));
+    let next = found.transpose()?.flatten().map(|row| row.job);
     // The cursor is a job ID, so leave all notifications of that job to the next page.
     page.retain(|queued| Some(queued.row.job) != next);
     Ok((page, next))

@@ -243,7 +243,9 @@ fn job_key(group: GroupId, id: JobId) -> Vec<u8> {
 }
 
 fn decode_id(bytes: &[u8]) -> Result<JobId, MalformedError> {
-    let id = bytes.try_into().map(u64::from_be_bytes);
-    let id = id.map_err(|_| MalformedError::Body("a job ID is not 8 bytes long".into()))?;
+    let id = bytes
+        .try_into()
+        .map(u64::from_be_bytes)
+        .map_err(|_| MalformedError::Body("a job ID is not 8 bytes long".into()))?;
     Ok(JobId::from_version(Version::new(id)))
 }

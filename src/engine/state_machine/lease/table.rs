@@ -70,8 +70,10 @@ pub(crate) fn sessions<R: Rows>(
     let mut sessions = Vec::with_capacity(entries.len());
     for (key, value) in entries {
         let session: SessionRow = rows::unpack(&value)?;
-        let group = key.get(1..).and_then(|key| key.first_chunk());
-        let group = group.ok_or(MalformedError::Body("a session's key has no group".into()))?;
+        let group = key
+            .get(1..)
+            .and_then(|key| key.first_chunk())
+            .ok_or(MalformedError::Body("a session's key has no group".into()))?;
         let id = rows::unpack(rows::key_suffix(&key))?;
         sessions.push((GroupId::from_bytes(*group), id, session.ttl_ms));
     }

@@ -71,8 +71,9 @@ pub(crate) fn changes<R: Rows>(
     after: Version,
 ) -> Result<ChangedTasks, R::Error> {
     let (entries, upto) = groups::changes(rows, group, after, TASK, |_| true)?;
-    let tasks = entries.into_iter();
-    let tasks = tasks.map(|(name, task)| Ok((decode_name(&name)?, task)));
+    let tasks = entries
+        .into_iter()
+        .map(|(name, task)| Ok((decode_name(&name)?, task)));
     Ok(ChangedTasks {
         tasks: tasks.collect::<Result<_, MalformedError>>()?,
         upto,

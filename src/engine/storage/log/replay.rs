@@ -74,8 +74,8 @@ impl Replay {
         let file_owner = tracked.segment.clone();
         let mut window = ReadWindow::new(&*file_owner.file).map_err(unreadable(number))?;
         let mut end = self.replay_records(&mut window, &mut tracked)?;
-        let tail = classify_tail(&mut window, head.id, end.used, self.sequence + 1);
-        let tail = tail.map_err(unreadable(number))?;
+        let tail = classify_tail(&mut window, head.id, end.used, self.sequence + 1)
+            .map_err(unreadable(number))?;
         end.is_torn = matches!(tail, Tail::Torn);
         match tail {
             Tail::Clean => Ok((tracked, end)),
@@ -104,8 +104,9 @@ impl Replay {
             is_torn: false,
         };
         loop {
-            let bytes = window.read(end.used, RECORD_BYTES_MAX);
-            let bytes = bytes.map_err(unreadable(segment.number))?;
+            let bytes = window
+                .read(end.used, RECORD_BYTES_MAX)
+                .map_err(unreadable(segment.number))?;
             let Some((header, record)) = LogRecord::decode(segment.id, bytes) else {
                 return Ok(end);
             };

@@ -138,8 +138,9 @@ pub(super) fn next_page(
     // The change index has been pruned before its oldest batch.
     let oldest = batches.first()?.map(|(version, _)| version.value());
     let is_retained = |batch: &u64| oldest.is_some_and(|oldest| oldest < *batch);
-    let transfer = request.transfer.as_ref();
-    let transfer = transfer
+    let transfer = request
+        .transfer
+        .as_ref()
         .filter(|transfer| (transfer.snapshot.source, transfer.snapshot.at) == (source, at));
     let first_missing_batch = request.applied.map(|applied| applied.saturating_add(1));
     // Resume the transfer if possible. Otherwise start over: incrementally if the follower's

@@ -64,16 +64,16 @@ pub(super) fn raise_format(
     meta: &mut Table<&'static str, Bytes>,
     level_row: &[u8],
 ) -> Result<(), Error> {
-    let level = level::decode_row(level_row);
-    let level = level.map_err(|error| Error::Corrupted(error.to_string()))?;
+    let level =
+        level::decode_row(level_row).map_err(|error| Error::Corrupted(error.to_string()))?;
     let format = read_format(meta)?.max(level as u8);
     meta.insert(FORMAT, &[format][..])?;
     Ok(())
 }
 
 fn read_format(meta: &impl ReadableTable<&'static str, Bytes>) -> Result<u8, Error> {
-    let format = meta.get(FORMAT)?;
-    let format = format.and_then(|format| format.value().first().copied());
+    let format_row = meta.get(FORMAT)?;
+    let format = format_row.and_then(|row| row.value().first().copied());
     Ok(format.unwrap_or(FORMAT_VERSION))
 }
 
