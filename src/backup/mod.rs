@@ -71,8 +71,9 @@ pub struct Backup {
     pub jobs: u64,
     /// The number of jobs that fire on their schedule. A restore pauses them.
     pub active_jobs: u64,
-    /// Faults that did not prevent the backup: a voter that failed to send its data, so that another
-    /// was used, or a write dropped from the end of a stopped voter's log. The file omits them.
+    /// Faults that did not prevent the backup: a voter that failed to send its data, so that
+    /// another was used, or a write dropped from the end of a stopped voter's log. The file omits
+    /// them.
     pub warnings: Vec<String>,
 }
 

@@ -11,9 +11,9 @@
 //! value and released the lease since the first read. Only if the slot is still empty does it get a
 //! [`Grant`]. A waiting caller also watches the slot, and returns as soon as that is decided.
 //!
-//! The slot's guarantees do not depend on the lease: if it expires early, a second caller is granted
-//! the slot, but still only one value wins. Every lock is a guard, so a call that is canceled at any
-//! point leaves nothing held.
+//! The slot's guarantees do not depend on the lease: if it expires early, a second caller is
+//! granted the slot, but still only one value wins. Every lock is a guard, so a call that is
+//! canceled at any point leaves nothing held.
 
 use std::ops::ControlFlow::{self, Break, Continue};
 use std::sync::Arc;

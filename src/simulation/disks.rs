@@ -127,8 +127,8 @@ impl World {
         Ok(has_restored)
     }
 
-    /// Reports a voter that has joined with an empty disk. Corruption from a rolled-back disk shows up
-    /// in the history instead.
+    /// Reports a voter that has joined with an empty disk. Corruption from a rolled-back disk shows
+    /// up in the history instead.
     pub(super) fn check_empty_disks(&self) -> Option<String> {
         if self.plan.changes_members {
             return None;

@@ -210,8 +210,8 @@ impl ElectionTimer {
     }
 
     /// Returns when to check the deadline next. A heartbeat that ends a long wait for an election
-    /// moves the deadline earlier, but never to less than one lease ahead. A task that sleeps for at
-    /// most one lease therefore misses no deadline, and heartbeats need not wake it.
+    /// moves the deadline earlier, but never to less than one lease ahead. A task that sleeps for
+    /// at most one lease therefore misses no deadline, and heartbeats need not wake it.
     fn next_check(&self) -> Instant {
         let deadline = lock(&self.state).deadline;
         deadline.min(Instant::now() + self.timing.lease())

@@ -227,8 +227,8 @@ impl<R: RowsMut> Table<'_, R> {
     ///
     /// The slot therefore remembers the version of its last claim, won or lost, and a vacant slot
     /// accepts only a claim whose sender had seen that version. The copy names 10, which is before
-    /// 11, so it is stale. A new claim from a lagging node can be stale too, but its sender is still
-    /// waiting and retries with the version from the reply.
+    /// 11, so it is stale. A new claim from a lagging node can be stale too, but its sender is
+    /// still waiting and retries with the version from the reply.
     ///
     /// After expiry, that version moves to a tombstone, and later to the map's `PURGED` row, which
     /// keeps only the maximum over all slots. A version that is too high costs a retry, whereas one

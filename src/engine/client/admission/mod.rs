@@ -169,10 +169,10 @@ impl Admission {
 
     /// Queues a request and waits for its output.
     ///
-    /// The timer only decides when to check on the request. If it has left the queue by then, the task
-    /// that sends it enforces the deadline. If it is still queued, responses in its lane may have
-    /// postponed the deadline (see `State::timer_start`), so a long queue that keeps moving fails
-    /// only calls of [`Priority::Single`].
+    /// The timer only decides when to check on the request. If it has left the queue by then, the
+    /// task that sends it enforces the deadline. If it is still queued, responses in its lane may
+    /// have postponed the deadline (see `State::timer_start`), so a long queue that keeps moving
+    /// fails only calls of [`Priority::Single`].
     async fn run_queued<T>(
         self: &Arc<Self>,
         lane: Lane,

@@ -217,10 +217,11 @@ impl<T> Scheduler<T> {
 
     /// Returns the queue of `lane` whose request may start now.
     ///
-    /// If the lane has room, heartbeats go first, then new work that is owed a turn, then the highest
-    /// priority. New work without a turn also waits for the begun work of other lanes. A lease
-    /// holder, for example, may read and then commit. If reads were admitted faster than the commits
-    /// that follow them, ever more calls would be half done, each holding a lease while it waits.
+    /// If the lane has room, heartbeats go first, then new work that is owed a turn, then the
+    /// highest priority. New work without a turn also waits for the begun work of other lanes. A
+    /// lease holder, for example, may read and then commit. If reads were admitted faster than the
+    /// commits that follow them, ever more calls would be half done, each holding a lease while it
+    /// waits.
     fn next_in(&self, lane: Lane, now: Instant) -> Option<Priority> {
         let state = &self.lanes[lane as usize];
         let mut waiting = Priority::ALL.into_iter().filter(|it| state.has_queued(*it));

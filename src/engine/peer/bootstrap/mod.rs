@@ -51,8 +51,8 @@ pub(crate) struct BootstrapOutcome {
 }
 
 /// The initial Raft membership. Any founder may apply it, with the same result. The first by name
-/// does so immediately; the others do so after `delay`, and only if they have had no message from an
-/// initialized voter.
+/// does so immediately; the others do so after `delay`, and only if they have had no message from
+/// an initialized voter.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct InitialMembership {
     pub(crate) members: Vec<Member>,
@@ -278,9 +278,9 @@ pub(super) async fn send_request(
     BootstrapResponse::decode(&response.ok()?.ok()?).ok()
 }
 
-/// Notifies an unjoined voter, or one that missed the bootstrap, that it is a member of this leader's
-/// cluster. Call this only after the membership is committed. Idempotent. The voter reconnects
-/// after joining.
+/// Notifies an unjoined voter, or one that missed the bootstrap, that it is a member of this
+/// leader's cluster. Call this only after the membership is committed. Idempotent. The voter
+/// reconnects after joining.
 pub(crate) async fn invite(
     links: &Links,
     voter: NodeId,
