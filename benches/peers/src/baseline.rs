@@ -11,15 +11,16 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 
 use crate::child::Driven;
-use crate::hosts::{Host, Zone};
+use crate::format;
+use crate::host::Host;
 use crate::load::Load;
 use crate::ours::VOTERS;
-use crate::report::format;
 use crate::report::section::Table;
 use crate::run::Run;
 use crate::samples::Samples;
 use crate::systems::voter;
 use crate::workloads::native::{ZONE_FSYNC, ZONE_ROUND_TRIP};
+use crate::zone::Zone;
 use crate::{ports, proc};
 
 /// How claims arrive.

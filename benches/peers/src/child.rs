@@ -10,7 +10,7 @@ use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
 use tokio::process::{ChildStdin, ChildStdout};
 use tokio::time::timeout;
 
-use crate::hosts::Host;
+use crate::host::Host;
 
 /// What a process that is no part of this program needs to die with it, even if this is killed
 /// outright. It replaces itself by the command, so that the process id stays.
@@ -198,4 +198,12 @@ pub fn find(program: &str) -> Option<PathBuf> {
         .chain(more)
         .map(|folder| folder.join(program))
         .find(|file| file.is_file())
+}
+
+/// Runs a command that must succeed, and returns its output.
+pub fn run(command: &mut Command) -> Result<String> {
+    let output = command.output().with_context(|| format!("{command:?}"))?;
+    let errors = String::from_utf8_lossy(&output.stderr);
+    ensure!(output.status.success(), "{command:?} failed: {errors}");
+    Ok(String::from_utf8(output.stdout)?)
 }

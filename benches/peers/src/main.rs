@@ -4,13 +4,13 @@
 //! $ cargo run --release --manifest-path benches/peers/Cargo.toml
 //! ```
 //!
-//! It writes `docs/benchmarks.md` and its charts. Every server is a separate process; raft-once's
-//! voters and mosaik's nodes are this program again. Systems take turns in rounds, so that other
+//! It prints a Markdown report. Every server is a separate process; the nodes of raft-once, hiqlite
+//! and mosaik are child processes of this same program. Systems take turns in rounds, so that other
 //! load on the machine affects all alike. Everything runs in a private network namespace if one can
 //! be created.
 //!
 //! `workloads/` defines the measurements, `systems/` starts and drives each system, `ours.rs` has
-//! the calls into raft-once, and `report/` writes the page.
+//! the calls into raft-once, and `report/` formats the results.
 
 #![cfg_attr(
     not(feature = "mosaik"),
@@ -27,7 +27,8 @@ mod busy;
 mod child;
 mod driven;
 mod footprint;
-mod hosts;
+mod format;
+mod host;
 mod http;
 mod isolation;
 mod load;
@@ -43,6 +44,7 @@ mod samples;
 mod surge;
 mod systems;
 mod workloads;
+mod zone;
 
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
@@ -52,8 +54,7 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use options::Options;
 use report::machine;
-use report::page::Block;
-use report::section::Section;
+use report::section::{self, Section};
 use run::Run;
 use systems::{Available, voter};
 
@@ -139,24 +140,26 @@ async fn measure(options: &Options, isolated: bool) -> Result<ExitCode> {
         }
         return Ok(ExitCode::SUCCESS);
     }
-    let machine = machine::describe(run.data(), &run.available);
-    let folder = options.folder()?;
-    let mut failed = false;
+    let mut report = String::new();
+    let mut print = |block: String| {
+        println!("{block}");
+        report += &format!("{block}\n");
+    };
+    print(machine::describe(run.data(), &run.available).to_markdown());
+    let (mut headlines, mut failed) = (Vec::new(), false);
     for (workload, systems) in workloads::ALL {
         if !options.runs(workload) {
             continue;
         }
-        let missing = run.available.missing.iter();
-        let missing = missing.filter(|(system, _)| systems.contains(system));
-        let mut missing: Vec<String> = missing.map(|(_, why)| why.clone()).collect();
-        for why in &missing {
-            eprintln!("{why}");
+        for (system, reason) in &run.available.missing {
+            if systems.contains(system) {
+                eprintln!("{reason}");
+            }
         }
         let since = Instant::now();
         eprint!("{workload} ... ");
         let limit = time_limit(options, workload, start.elapsed());
         let found = tokio::time::timeout(limit, perform(workload, &mut run)).await;
-        // A workload that fails or is skipped leaves its part of the page as it is.
         let sections = match found.unwrap_or_else(|_| Err(anyhow!("not done in {limit:?}"))) {
             Ok(sections) if sections.is_empty() => {
                 eprintln!("skipped");
@@ -171,23 +174,19 @@ async fn measure(options: &Options, isolated: bool) -> Result<ExitCode> {
             }
         };
         eprintln!("{} s", since.elapsed().as_secs());
-        for gap in sections.iter().flat_map(|section| &section.gaps) {
-            eprintln!("  {gap}");
-            // The page names what is missing; the error stays in the log.
-            missing.push(gap.split(": ").next().unwrap_or_default().to_owned());
+        for section in sections {
+            print(section.to_markdown());
+            headlines.extend(section.headlines);
         }
-        let block = Block {
-            workload,
-            sections,
-            missing,
-            machine: [machine.clone(), machine::systems(systems, &run.available)].concat(),
-            command: options.command(workload),
-            seconds: since.elapsed().as_secs(),
-        };
-        println!("{}", block.to_markdown());
-        block.write(&folder)?;
     }
-    eprintln!("results are in {}", folder.join("benchmarks.md").display());
+    if !headlines.is_empty() {
+        let summary = section::summary(&headlines);
+        print(format!("## Summary\n\n{}", summary.to_markdown()));
+    }
+    if let Some(directory) = &options.out {
+        std::fs::create_dir_all(directory)?;
+        std::fs::write(directory.join("benchmarks.md"), report)?;
+    }
     Ok(if failed {
         ExitCode::FAILURE
     } else {

@@ -12,9 +12,9 @@ use raft_once::task::Tasks;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
+use crate::format;
 use crate::ours;
 use crate::plan::{VALUE_BYTES, value};
-use crate::report::format;
 
 pub const KINDS: [&str; 3] = ["get_or_init_exclusive", "acquire", "ensure"];
 

@@ -7,17 +7,17 @@ use std::process::Command;
 use std::time::Instant;
 
 use crate::child::find;
-use crate::report::format;
-use crate::report::section::{ETCD, HIQLITE, MOSAIK, ONCE, OURS, REDIS};
-use crate::systems::Available;
+use crate::format;
+use crate::report::section::Table;
+use crate::systems::{Available, ETCD, HIQLITE, MOSAIK, ONCE, OURS, REDIS};
 
 /// The versions that this program was built with.
 const LOCK: &str = include_str!("../../Cargo.lock");
 
-/// Lines of `name: what it is`, for the page.
-pub fn describe(data: &Path, available: &Available) -> Vec<(String, String)> {
-    let mut lines: Vec<(String, String)> = Vec::new();
-    let mut line = |name: &str, value: String| lines.push((name.into(), value));
+/// Describes the machine, the disk under `data` and the available systems.
+pub fn describe(data: &Path, available: &Available) -> Table {
+    let mut table = Table::new(&["Conditions", ""]);
+    let mut line = |name: &str, value: String| table.rows.push(vec![name.into(), value]);
     line("Date", said("date", &["-u", "+%Y-%m-%d"]));
     line("CPU", cpu_model());
     line("Memory", memory());
@@ -44,33 +44,30 @@ pub fn describe(data: &Path, available: &Available) -> Vec<(String, String)> {
     let crates = ["openraft", "iroh", "redb", "tokio", "etcd-client", "redis"];
     let crates = crates.map(|name| format!("{name} {}", locked(name)));
     line("Crates", crates.join(", "));
-    lines
+    for (system, settings) in SETTINGS {
+        if available.missing.iter().all(|(name, _)| *name != system) {
+            if let Some(version) = version(system, available) {
+                line(system, version);
+            }
+            line(&format!("{system} settings"), settings.into());
+        }
+    }
+    table
 }
 
-/// Returns the versions and the non-default settings of those `systems` that are available.
-pub fn systems(systems: &[&str], available: &Available) -> Vec<(String, String)> {
+fn version(system: &str, available: &Available) -> Option<String> {
     let first_line = |program: &Path| {
         let version = said(&program.display().to_string(), &["--version"]);
         version.lines().next().unwrap_or_default().to_string()
     };
-    let mut lines = Vec::new();
-    for system in systems {
-        if available.missing.iter().any(|(name, _)| name == system) {
-            continue;
-        }
-        let version = match *system {
-            ONCE => available.once.as_deref().map(first_line),
-            ETCD => available.etcd.as_deref().map(first_line),
-            REDIS => available.redis.as_deref().map(first_line),
-            HIQLITE => Some(locked("hiqlite")),
-            MOSAIK => Some(locked("mosaik")),
-            _ => None,
-        };
-        lines.extend(version.map(|version| (system.to_string(), version)));
-        let settings = SETTINGS.iter().filter(|(name, _)| name == system);
-        lines.extend(settings.map(|(_, text)| (format!("{system} settings"), text.to_string())));
+    match system {
+        ONCE => available.once.as_deref().map(first_line),
+        ETCD => available.etcd.as_deref().map(first_line),
+        REDIS => available.redis.as_deref().map(first_line),
+        HIQLITE => Some(locked("hiqlite")),
+        MOSAIK => Some(locked("mosaik")),
+        _ => None,
     }
-    lines
 }
 
 /// The settings that differ from each system's defaults.

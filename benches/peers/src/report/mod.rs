@@ -1,8 +1,5 @@
-//! The page: tables, charts, and where we lose.
+//! The Markdown report that a run prints.
 
-pub mod chart;
-pub mod format;
-pub mod headline;
 pub mod machine;
-pub mod page;
+pub mod quantity;
 pub mod section;

@@ -14,7 +14,7 @@ use hyper::Request;
 
 use crate::child::Child;
 use crate::footprint::Footprint;
-use crate::hosts::Host;
+use crate::host::Host;
 use crate::http;
 use crate::load::{self, Call, Load};
 use crate::plan::{VALUE_BYTES, numbered_key, random_key, value};

@@ -17,7 +17,14 @@ use std::path::PathBuf;
 use anyhow::{Context, Result, ensure};
 
 use crate::child::find;
-use crate::report::section::{ETCD, HIQLITE, MOSAIK, ONCE, REDIS};
+
+/// The names of the systems in the report.
+pub const OURS: &str = "raft-once";
+pub const ONCE: &str = "`once serve`";
+pub const ETCD: &str = "etcd";
+pub const HIQLITE: &str = "hiqlite";
+pub const REDIS: &str = "Redis";
+pub const MOSAIK: &str = "mosaik";
 
 /// Which of them can run here, and for those that cannot, what to do about it.
 pub struct Available {

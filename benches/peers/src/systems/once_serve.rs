@@ -10,8 +10,7 @@ use hyper::header::{AUTHORIZATION, HeaderValue};
 use hyper::{Request, StatusCode};
 use tokio::sync::Mutex;
 
-use crate::child::Child;
-use crate::hosts;
+use crate::child::{self, Child};
 use crate::http::{self, Connection};
 use crate::load::{self, Load};
 use crate::ours::VOTERS;
@@ -47,8 +46,8 @@ impl OnceServe {
             format!("--voters={}", list.join(",")),
             format!("--secret-file={}", path("secret")),
         ];
-        hosts::run(Command::new(program).args(["secret", "--out", &path("secret")]))?;
-        let ticket = hosts::run(Command::new(program).arg("ticket").args(&cluster))?;
+        child::run(Command::new(program).args(["secret", "--out", &path("secret")]))?;
+        let ticket = child::run(Command::new(program).arg("ticket").args(&cluster))?;
         let mut voters = Vec::new();
         for (name, ports) in VOTERS.into_iter().zip(ports::free_tcp::<6>()?.chunks(2)) {
             let (api, health) = (local(ports[0]), local(ports[1]));

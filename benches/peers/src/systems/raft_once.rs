@@ -10,7 +10,7 @@ use raft_once::{Network, Ticket};
 use super::voter;
 use crate::child::Driven;
 use crate::footprint::Footprint;
-use crate::hosts::Host;
+use crate::host::Host;
 use crate::load::Load;
 use crate::ours::{Store, VOTERS};
 use crate::ports;

@@ -6,10 +6,10 @@ use anyhow::{Result, ensure};
 use raft_once::Network;
 
 use super::shown;
+use crate::format;
 use crate::load;
 use crate::ours::{self, Store};
 use crate::plan::{VALUE_BYTES, value};
-use crate::report::format;
 use crate::report::section::{Section, Table};
 use crate::run::Run;
 use crate::samples::{Samples, nanos};

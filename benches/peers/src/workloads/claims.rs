@@ -6,14 +6,12 @@ use std::sync::Arc;
 
 use anyhow::Result;
 
-use super::{bar, median, shown};
+use super::shown;
+use crate::format;
 use crate::load::{self, Load};
 use crate::plan::{Crowd, VALUE_BYTES, value};
-use crate::report::chart::{Chart, Scale};
-use crate::report::format;
-use crate::report::section::{
-    Better, ETCD, Figure, HIQLITE, OURS, REDIS, Section, Table, losses, ratio_to,
-};
+use crate::report::quantity::Quantity;
+use crate::report::section::{Section, Table};
 use crate::run::Run;
 use crate::samples::Samples;
 use crate::systems::etcd::Etcd;
@@ -21,6 +19,7 @@ use crate::systems::etcd::Etcd;
 use crate::systems::hiqlite::Hiqlite;
 use crate::systems::raft_once::{Client, RaftOnce};
 use crate::systems::redis::Redis;
+use crate::systems::{ETCD, HIQLITE, OURS, REDIS};
 
 const ONE: Crowd = Crowd {
     clients: 1,
@@ -200,11 +199,13 @@ async fn ask_in_turn(
     Ok(())
 }
 
+fn of_etcd(found: &Found) -> impl Iterator<Item = &Samples> {
+    let etcd = found.iter().filter(|(target, _)| target.system() == ETCD);
+    etcd.map(|(_, samples)| samples)
+}
+
 fn latency(found: &Found) -> Section {
-    let figures: Vec<Figure> = found
-        .iter()
-        .filter_map(|(target, samples)| median(target.system(), target.case(), samples))
-        .collect();
+    let best_etcd = Quantity::duration(of_etcd(found).filter_map(Samples::median).min());
     let mut table = Table::new(&[
         "System",
         "Client",
@@ -214,18 +215,17 @@ fn latency(found: &Found) -> Section {
         "CPU",
         "Claims",
     ]);
-    let mut bars = Vec::new();
-    for (figure, (_, samples)) in figures.iter().zip(found) {
+    for (target, samples) in found {
+        let median = Quantity::duration(samples.median());
         table.rows.push(vec![
-            figure.system.into(),
-            figure.case.clone(),
-            figure.shown.clone(),
+            target.system().into(),
+            target.case().into(),
+            median.shown(),
             shown(samples.p99()),
-            ratio_to(ETCD, &figures, figure.value, Better::Lower),
+            median.ratio_to(&best_etcd),
             shown(samples.cpu_per_operation()),
             format::count(samples.count()),
         ]);
-        bars.push(bar(figure, samples.p99()));
     }
     Section {
         title: "A claim of a fresh cell, one client".into(),
@@ -236,78 +236,44 @@ fn latency(found: &Found) -> Section {
                no others."
             .into(),
         tables: vec![table],
-        charts: vec![Chart {
-            name: "claim-latency",
-            title: "A claim of a fresh cell, one client".into(),
-            caption: "Median; the thin line ends at the 99th percentile. Shorter is better.".into(),
-            scale: Scale::Linear,
-            bars,
-        }],
-        losses: losses("A claim from one client", &figures, Better::Lower),
-        gaps: Vec::new(),
-        headlines: Vec::new(),
+        ..Section::default()
     }
 }
 
 fn throughput(together: &[(Crowd, Found)]) -> Section {
-    let mut section = Section {
+    Section {
         title: "Claims of fresh cells, many clients".into(),
         text: "Each client has one claim in flight. The clients of etcd and Redis share a \
                process and have one connection each; those of raft-once and hiqlite are tasks \
                in the named node."
             .into(),
-        tables: Vec::new(),
-        charts: Vec::new(),
-        losses: Vec::new(),
-        gaps: Vec::new(),
-        headlines: Vec::new(),
-    };
-    for (crowd, found) in together {
-        let what = format!(
-            "{} clients, values of {} bytes",
-            crowd.clients, crowd.value_bytes
-        );
-        let figures = rates(found);
-        section.tables.push(rates_table(&what, found, &figures));
-        section.losses.extend(losses(
-            &format!("Claims a second, {what}"),
-            &figures,
-            Better::Higher,
-        ));
-        if section.charts.is_empty() {
-            section.charts.push(Chart {
-                name: "claim-throughput",
-                title: format!("Claims of fresh cells, {} clients", crowd.clients),
-                caption: "Claims a second. Longer is better.".into(),
-                scale: Scale::Linear,
-                bars: figures.iter().map(|figure| bar(figure, None)).collect(),
-            });
-        }
+        tables: together.iter().map(rates).collect(),
+        ..Section::default()
     }
-    section
 }
 
-fn rates(found: &Found) -> Vec<Figure> {
-    let figures = found.iter().filter_map(|(target, samples)| {
-        let rate = samples.rate()?;
-        Some(Figure {
-            system: target.system(),
-            case: target.case().into(),
-            value: rate,
-            shown: format::rate(rate),
-        })
-    });
-    figures.collect()
-}
-
-fn rates_table(what: &str, found: &Found, figures: &[Figure]) -> Table {
-    let mut table = Table::new(&[what, "Asked", "Claims", "To etcd's", "Median", "p99", "CPU"]);
-    for (figure, (_, samples)) in figures.iter().zip(found) {
+fn rates((crowd, found): &(Crowd, Found)) -> Table {
+    let what = format!(
+        "{} clients, values of {} bytes",
+        crowd.clients, crowd.value_bytes
+    );
+    let best_etcd = Quantity::rate(of_etcd(found).filter_map(Samples::rate).reduce(f64::max));
+    let mut table = Table::new(&[
+        &what,
+        "Client",
+        "Claims",
+        "To etcd's",
+        "Median",
+        "p99",
+        "CPU",
+    ]);
+    for (target, samples) in found {
+        let rate = Quantity::rate(samples.rate());
         table.rows.push(vec![
-            figure.system.into(),
-            figure.case.clone(),
-            figure.shown.clone(),
-            ratio_to(ETCD, figures, figure.value, Better::Higher),
+            target.system().into(),
+            target.case().into(),
+            rate.shown(),
+            rate.ratio_to(&best_etcd),
             shown(samples.median()),
             shown(samples.p99()),
             shown(samples.cpu_per_operation()),

@@ -6,9 +6,9 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 
 use crate::busy::{self, BusyLoops};
+use crate::format;
 use crate::ours::{Store, VOTERS};
 use crate::proc;
-use crate::report::format;
 use crate::report::section::{Section, Table};
 use crate::run::Run;
 use crate::samples::Samples;

@@ -6,11 +6,12 @@ use anyhow::{Context, Result};
 
 use super::turns::{self, Metric};
 use crate::ours::Store;
-use crate::report::section::{ETCD, OURS, REDIS, Section, Table};
+use crate::report::section::{Section, Table};
 use crate::run::Run;
 use crate::systems::etcd::{Etcd, Leases};
 use crate::systems::raft_once::{Client, RaftOnce};
 use crate::systems::redis::Redis;
+use crate::systems::{ETCD, OURS, REDIS};
 
 /// Longer than the workload, because one system's expiry would otherwise use another's turn.
 const TTL: Duration = Duration::from_secs(3_600);
@@ -112,7 +113,6 @@ pub async fn measure(run: &mut Run) -> Result<Vec<Section>> {
             turns::method(run)
         ),
         tables: vec![ratios, results.table(clients, Target::Etcd(Leases::PerKey))],
-        charts: vec![results.chart("expiring", "Claims with a TTL", clients)],
         ..Section::default()
     }])
 }

@@ -4,19 +4,19 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
-use super::{bar, median, shown};
+use super::shown;
+use crate::format;
 use crate::ours::{self, VOTERS};
 use crate::plan::{VALUE_BYTES, value};
 use crate::prober::{EVERY, Prober, now};
-use crate::report::chart::{Chart, Scale};
-use crate::report::format;
-use crate::report::headline::{Headline, Quantity};
-use crate::report::section::{Better, ETCD, Figure, OURS, Section, Table, losses, ratio_to};
+use crate::report::quantity::Quantity;
+use crate::report::section::{Headline, Section, Table};
 use crate::run::Run;
 use crate::samples::Samples;
 use crate::systems::etcd::Etcd;
 use crate::systems::raft_once::RaftOnce;
 use crate::systems::voter;
+use crate::systems::{ETCD, OURS};
 
 /// Writes go on for so long before the leader is killed.
 const BEFORE: Duration = Duration::from_millis(500);
@@ -105,11 +105,7 @@ fn section(found: &Found) -> Section {
     let rows = rows
         .into_iter()
         .filter(|(_, _, samples)| !samples.is_empty());
-    let (mut figures, mut all) = (Vec::<Figure>::new(), Vec::new());
-    for (system, case, samples) in rows {
-        figures.extend(median(system, case, samples));
-        all.push(samples);
-    }
+    let etcd = Quantity::duration(found.etcd.median());
     let mut table = Table::new(&[
         "System",
         "From where",
@@ -118,17 +114,16 @@ fn section(found: &Found) -> Section {
         "To etcd's",
         "Kills",
     ]);
-    let mut bars = Vec::new();
-    for (figure, samples) in figures.iter().zip(all) {
+    for (system, case, samples) in rows {
+        let median = Quantity::duration(samples.median());
         table.rows.push(vec![
-            figure.system.into(),
-            figure.case.clone(),
-            figure.shown.clone(),
+            system.into(),
+            case.into(),
+            median.shown(),
             shown(samples.max()),
-            ratio_to(ETCD, &figures, figure.value, Better::Lower),
+            median.ratio_to(&etcd),
             samples.count().to_string(),
         ]);
-        bars.push(bar(figure, samples.max()));
     }
     Section {
         title: "The leader is killed".into(),
@@ -139,20 +134,12 @@ fn section(found: &Found) -> Section {
             format::duration(EVERY)
         ),
         tables: vec![table],
-        charts: vec![Chart {
-            name: "failover",
-            title: "From the leader's death to the next acknowledged write".into(),
-            caption: "Median; the thin line ends at the longest. Shorter is better.".into(),
-            scale: Scale::Linear,
-            bars,
-        }],
-        losses: losses("Time without a leader", &figures, Better::Lower),
-        gaps: Vec::new(),
         headlines: vec![Headline {
             what: "Raft leader killed, until the next write".into(),
             ours: Quantity::duration(found.observer.median()),
-            etcd: Quantity::duration(found.etcd.median()),
+            etcd,
             embedded: Quantity::duration(found.voter.median()),
         }],
+        ..Section::default()
     }
 }

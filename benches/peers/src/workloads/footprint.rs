@@ -7,13 +7,12 @@ use anyhow::{Result, ensure};
 use tokio::sync::Mutex;
 
 use crate::footprint::{Footprint, mean};
+use crate::format;
 use crate::load::Load;
 use crate::ours::Store;
 use crate::plan::{Plan, VALUE_BYTES};
-use crate::report::chart::{Bar, Chart, Scale};
-use crate::report::format;
-use crate::report::headline::{Headline, Quantity};
-use crate::report::section::{ETCD, OURS, Section, Table};
+use crate::report::quantity::Quantity;
+use crate::report::section::{Headline, Section, Table};
 use crate::run::Run;
 use crate::systems::etcd::Etcd;
 use crate::systems::raft_once::{Client, RaftOnce};
@@ -134,17 +133,9 @@ pub async fn measure(run: &mut Run) -> Result<Vec<Section>> {
             plan.settle.as_secs(),
         ),
         tables: vec![table(&ours, &etcd)],
-        charts: vec![chart(&cells, &etcd)],
         headlines: headlines(&ours, &etcd, map_sizes[map_sizes.len() - 1]),
         ..Section::default()
     }])
-}
-
-fn keys(size: u64, unit: &str) -> String {
-    match size {
-        0 => "empty".into(),
-        _ => format!("{} {unit}", format::count(size as usize)),
-    }
 }
 
 fn headlines(ours: &[(&str, &Series); 3], etcd: &Series, disk_size: u64) -> Vec<Headline> {
@@ -167,7 +158,10 @@ fn headlines(ours: &[(&str, &Series); 3], etcd: &Series, disk_size: u64) -> Vec<
     }
     let (_, cells) = ours[0];
     for &(size, _) in &cells.0 {
-        let what = format!("Memory per server, {}", keys(size, "cells"));
+        let what = match size {
+            0 => "Memory per server, empty".into(),
+            _ => format!("Memory per server, {} cells", format::count(size as usize)),
+        };
         rows.push(row(what, cells.memory(size), etcd.memory(size)));
     }
     rows
@@ -207,27 +201,4 @@ fn table(ours: &[(&str, &Series); 3], etcd: &Series) -> Table {
         }
     }
     table
-}
-
-fn chart(cells: &Series, etcd: &Series) -> Chart {
-    let mut bars = Vec::new();
-    for &(size, _) in &cells.0 {
-        for (system, unit, series) in [(OURS, "cells", cells), (ETCD, "keys", etcd)] {
-            let memory = series.mean(size, |server| server.resident_bytes);
-            bars.extend(memory.map(|bytes| Bar {
-                label: format!("{system}, {}", keys(size, unit)),
-                value: bytes,
-                mark: None,
-                shown: format::bytes(bytes),
-                ours: system == OURS,
-            }));
-        }
-    }
-    Chart {
-        name: "footprint",
-        title: "Resident memory per server".into(),
-        caption: "Shorter is better.".into(),
-        scale: Scale::Linear,
-        bars,
-    }
 }

@@ -3,10 +3,11 @@
 use anyhow::{Context, Result};
 
 use super::turns::{self, Metric};
-use crate::report::section::{ETCD, ONCE, Section};
+use crate::report::section::Section;
 use crate::run::Run;
 use crate::systems::etcd::Etcd;
 use crate::systems::once_serve::OnceServe;
+use crate::systems::{ETCD, ONCE};
 
 const CLIENTS: [u64; 2] = [1, 64];
 

@@ -6,12 +6,13 @@ use anyhow::{Context, Result};
 
 use super::turns::{self, Metric};
 use crate::ours::Store;
-use crate::report::section::{ETCD, ONCE, OURS, REDIS, Section, Table};
+use crate::report::section::{Section, Table};
 use crate::run::Run;
 use crate::systems::etcd::Etcd;
 use crate::systems::once_serve::OnceServe;
 use crate::systems::raft_once::{Client, RaftOnce};
 use crate::systems::redis::Redis;
+use crate::systems::{ETCD, ONCE, OURS, REDIS};
 
 const CLIENTS: u64 = 64;
 

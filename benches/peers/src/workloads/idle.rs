@@ -4,17 +4,16 @@ use std::time::Duration;
 
 use anyhow::Result;
 
-use super::bar;
+use crate::format;
 use crate::proc;
-use crate::report::chart::{Chart, Scale};
-use crate::report::format;
-use crate::report::section::{Better, ETCD, Figure, MOSAIK, OURS, REDIS, Section, Table, losses};
+use crate::report::section::{Section, Table};
 use crate::run::Run;
 use crate::systems::etcd::Etcd;
 #[cfg(feature = "mosaik")]
 use crate::systems::mosaik::Mosaik;
 use crate::systems::raft_once::RaftOnce;
 use crate::systems::redis::Redis;
+use crate::systems::{ETCD, MOSAIK, OURS, REDIS};
 
 struct Systems {
     ours: RaftOnce,
@@ -23,7 +22,7 @@ struct Systems {
     #[cfg(feature = "mosaik")]
     mosaik: Option<Mosaik>,
     /// What could not be started or filled, and why.
-    gaps: Vec<String>,
+    errors: Vec<String>,
 }
 
 /// A system at rest.
@@ -51,12 +50,12 @@ impl Systems {
             Some(program) => Some(Redis::start(&program, run.folder("redis")).await?),
             None => None,
         };
-        let mut gaps = Vec::new();
+        let mut errors = Vec::new();
         // Its failures are its own: they must not take the figures of others with them.
         #[cfg(feature = "mosaik")]
         let mosaik = if run.available.mosaik {
             let mosaik = Mosaik::start(&run.folder("mosaik")).await;
-            let note = |error: &_| gaps.push(format!("mosaik at rest: {error:#}"));
+            let note = |error: &_| errors.push(format!("mosaik at rest: {error:#}"));
             mosaik.inspect_err(note).ok()
         } else {
             None
@@ -67,7 +66,7 @@ impl Systems {
             redis,
             #[cfg(feature = "mosaik")]
             mosaik,
-            gaps,
+            errors,
         })
     }
 
@@ -130,7 +129,7 @@ impl Systems {
             && let Err(error) = fill_mosaik(run, mosaik).await
         {
             self.mosaik = None;
-            self.gaps.push(format!("mosaik at rest: {error:#}"));
+            self.errors.push(format!("mosaik at rest: {error:#}"));
         }
         Ok(())
     }
@@ -152,7 +151,7 @@ pub async fn measure(run: &mut Run) -> Result<Vec<Section>> {
     systems.fill(run).await?;
     let full = systems.at_rest(run, true).await?;
     systems.ours.stop().await;
-    Ok(vec![section(run, &empty, &full, systems.gaps)])
+    Ok(vec![section(run, &empty, &full, systems.errors)])
 }
 
 const CELLS: &str = "cells";
@@ -165,7 +164,7 @@ fn held(run: &Run, system: &str) -> u64 {
     }
 }
 
-fn section(run: &Run, empty: &[Rest], full: &[Rest], gaps: Vec<String>) -> Section {
+fn section(run: &Run, empty: &[Rest], full: &[Rest], errors: Vec<String>) -> Section {
     let mut table = Table::new(&[
         "System",
         "Processes",
@@ -188,41 +187,6 @@ fn section(run: &Run, empty: &[Rest], full: &[Rest], gaps: Vec<String>) -> Secti
             format::percent(full.cpu),
         ]);
     }
-    let memory = |rest: &Rest, case: &str| Figure {
-        system: rest.system,
-        case: case.into(),
-        value: rest.memory,
-        shown: format::bytes(rest.memory),
-    };
-    let nodes: Vec<Figure> = empty.iter().map(|rest| memory(rest, "empty")).collect();
-    let each: Vec<Figure> = empty
-        .iter()
-        .zip(full)
-        .map(|(empty, full)| {
-            let bytes = (full.memory - empty.memory).max(0.0) / full.held as f64;
-            Figure {
-                system: full.system,
-                case: format!("of {} {}", full.held, full.kind),
-                value: bytes,
-                shown: format::bytes(bytes),
-            }
-        })
-        .collect();
-    let cpu: Vec<Figure> = full
-        .iter()
-        .map(|rest| Figure {
-            system: rest.system,
-            case: format!("{} {}", rest.held, rest.kind),
-            value: rest.cpu,
-            shown: format::percent(rest.cpu),
-        })
-        .collect();
-    let mut losses_of_all = losses("Memory of a node", &nodes, Better::Lower);
-    losses_of_all.extend(losses("Memory of something decided", &each, Better::Lower));
-    losses_of_all.extend(losses("CPU at rest", &cpu, Better::Lower));
-    let with = full
-        .iter()
-        .map(|rest| memory(rest, &format!("{} {}", rest.held, rest.kind)));
     let (settle, watch) = (run.plan.settle.as_secs(), run.plan.watch.as_secs());
     Section {
         title: "At rest".into(),
@@ -233,19 +197,7 @@ fn section(run: &Run, empty: &[Rest], full: &[Rest], gaps: Vec<String>) -> Secti
                server is not counted; in the other systems, clients hold nothing."
         ),
         tables: vec![table],
-        charts: vec![Chart {
-            name: "memory",
-            title: "Resident memory of one node".into(),
-            caption: "Shorter is better.".into(),
-            scale: Scale::Linear,
-            bars: nodes
-                .into_iter()
-                .chain(with)
-                .map(|figure| bar(&figure, None))
-                .collect(),
-        }],
-        losses: losses_of_all,
-        gaps,
-        headlines: Vec::new(),
+        errors,
+        ..Section::default()
     }
 }

@@ -6,9 +6,9 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result};
 
 use super::shown;
+use crate::format;
 use crate::ours::VOTERS;
 use crate::proc;
-use crate::report::format;
 use crate::report::section::{Section, Table};
 use crate::run::Run;
 use crate::samples::Samples;
@@ -138,9 +138,6 @@ pub async fn measure(run: &mut Run) -> Result<Vec<Section>> {
             run.plan.watch.as_secs(),
         ),
         tables: vec![table],
-        charts: Vec::new(),
-        losses: Vec::new(),
-        gaps: Vec::new(),
-        headlines: Vec::new(),
+        ..Section::default()
     }])
 }

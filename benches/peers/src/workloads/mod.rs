@@ -21,10 +21,8 @@ mod turns;
 
 use std::time::Duration;
 
-use crate::report::chart::Bar;
-use crate::report::format;
-use crate::report::section::{ETCD, Figure, HIQLITE, MOSAIK, ONCE, OURS, REDIS};
-use crate::samples::Samples;
+use crate::format;
+use crate::systems::{ETCD, HIQLITE, MOSAIK, ONCE, OURS, REDIS};
 
 /// The names that `--only` takes, in the order in which they run, each with the systems it uses.
 pub const ALL: [(&str, &[&str]); 17] = [
@@ -49,31 +47,6 @@ pub const ALL: [(&str, &[&str]); 17] = [
 
 pub fn names() -> [&'static str; ALL.len()] {
     ALL.map(|(name, _)| name)
-}
-
-/// The median of samples, as a figure.
-fn median(system: &'static str, case: &str, samples: &Samples) -> Option<Figure> {
-    let median = samples.median()?;
-    Some(Figure {
-        system,
-        case: case.into(),
-        value: median.as_secs_f64(),
-        shown: format::duration(median),
-    })
-}
-
-fn bar(figure: &Figure, mark: Option<Duration>) -> Bar {
-    Bar {
-        label: format!("{}, {}", figure.system, figure.case),
-        value: figure.value,
-        mark: mark.map(|mark| mark.as_secs_f64()),
-        shown: match mark {
-            // Both ends: the text stands beside the far one.
-            Some(mark) => format!("{} to {}", figure.shown, format::duration(mark)),
-            None => figure.shown.clone(),
-        },
-        ours: figure.system == OURS,
-    }
 }
 
 fn shown(duration: Option<Duration>) -> String {

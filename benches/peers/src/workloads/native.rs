@@ -5,12 +5,14 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 
 use super::turns::{self, Metric, Results};
-use crate::hosts::{Host, Zone};
-use crate::report::format;
-use crate::report::section::{ETCD, OURS, Section};
+use crate::format;
+use crate::host::Host;
+use crate::report::section::Section;
 use crate::run::Run;
 use crate::systems::etcd::Etcd;
 use crate::systems::raft_once::{Client, RaftOnce};
+use crate::systems::{ETCD, OURS};
+use crate::zone::Zone;
 
 const CLIENTS: [u64; 3] = [1, 64, 256];
 pub const ZONE_ROUND_TRIP: Duration = Duration::from_millis(1);
@@ -76,7 +78,6 @@ pub async fn on_loopback(run: &mut Run) -> Result<Vec<Section>> {
         tables: CLIENTS
             .map(|clients| results.table(clients, Target::Etcd))
             .into(),
-        charts: vec![results.chart("loopback", "Claims on loopback", 64)],
         headlines: rows
             .map(|(clients, metric)| results.headline("Loopback", COLUMNS, clients, metric))
             .into(),
@@ -109,7 +110,6 @@ pub async fn in_a_zone(run: &mut Run) -> Result<Vec<Section>> {
         tables: CLIENTS
             .map(|clients| results.table(clients, Target::Etcd))
             .into(),
-        charts: vec![results.chart("zone", &title, 64)],
         headlines: rows
             .map(|(clients, metric)| results.headline(&prefix, COLUMNS, clients, metric))
             .into(),

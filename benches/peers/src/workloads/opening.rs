@@ -2,15 +2,15 @@
 
 use anyhow::{Result, ensure};
 
-use super::{bar, median, shown};
-use crate::report::chart::{Chart, Scale};
-use crate::report::format;
-use crate::report::section::{Better, Figure, MOSAIK, OURS, Section, Table, losses};
+use super::shown;
+use crate::format;
+use crate::report::section::{Section, Table};
 use crate::run::Run;
 use crate::samples::Samples;
 #[cfg(feature = "mosaik")]
 use crate::systems::mosaik::Mosaik;
 use crate::systems::raft_once::{Client, RaftOnce};
+use crate::systems::{MOSAIK, OURS};
 
 /// What is measured of a node.
 #[derive(Default)]
@@ -26,7 +26,7 @@ struct Found {
 pub async fn measure(run: &mut Run) -> Result<Vec<Section>> {
     let mut ours = RaftOnce::start(run.folder("raft-once")).await?;
     let (mut voter, mut observer) = (Found::default(), Found::default());
-    let mut gaps = Vec::new();
+    let mut errors = Vec::new();
     #[cfg(feature = "mosaik")]
     let (mut leader, mut other) = (Found::default(), Found::default());
     for round in 0..run.plan.rounds {
@@ -40,7 +40,7 @@ pub async fn measure(run: &mut Run) -> Result<Vec<Section>> {
             if let Err(error) = of_mosaik(run, &mut leader, &mut other).await {
                 let count = run.plan.mosaik_rounds;
                 let round = round + 1;
-                gaps.push(format!("mosaik, round {round} of {count}: {error:#}"));
+                errors.push(format!("mosaik, round {round} of {count}: {error:#}"));
             }
         }
     }
@@ -59,7 +59,7 @@ pub async fn measure(run: &mut Run) -> Result<Vec<Section>> {
         ));
         found.push((MOSAIK, "in another node", &other, run.plan.mosaik_cells));
     }
-    Ok(vec![section(&found, gaps)])
+    Ok(vec![section(&found, errors)])
 }
 
 async fn of_ours(
@@ -117,7 +117,7 @@ fn whole(samples: Samples, count: u64) -> Result<Samples> {
     Ok(Samples::one(samples.elapsed()))
 }
 
-fn section(found: &[(&'static str, &str, &Found, u64)], gaps: Vec<String>) -> Section {
+fn section(found: &[(&'static str, &str, &Found, u64)], errors: Vec<String>) -> Section {
     let mut table = Table::new(&[
         "System",
         "Where",
@@ -126,25 +126,20 @@ fn section(found: &[(&'static str, &str, &Found, u64)], gaps: Vec<String>) -> Se
         "p99, or the longest",
         "Counted",
     ]);
-    let (mut charts, mut lost) = (Vec::new(), Vec::new());
     type Pick = fn(&Found) -> &Samples;
-    let picks: [(&str, &str, Pick); 3] = [
-        ("one cell opened, until it is online", "cell-open", |f| {
-            &f.opened
-        }),
-        ("cells opened together, until all are online", "", |f| {
+    let picks: [(&str, Pick); 3] = [
+        ("one cell opened, until it is online", |f| &f.opened),
+        ("cells opened together, until all are online", |f| {
             &f.all_opened
         }),
-        ("the first write of a cell that is open", "", |f| &f.written),
+        ("the first write of a cell that is open", |f| &f.written),
     ];
-    for (what, chart, pick) in picks {
-        let mut figures: Vec<Figure> = Vec::new();
-        let mut bars = Vec::new();
-        for (system, place, found, at_once) in found {
+    for (what, pick) in picks {
+        for &(system, place, found, at_once) in found {
             let samples = pick(found);
-            let Some(figure) = median(system, place, samples) else {
+            if samples.is_empty() {
                 continue;
-            };
+            }
             let many = what.starts_with("cells");
             let what = if many {
                 format!("{at_once} {what}")
@@ -157,28 +152,14 @@ fn section(found: &[(&'static str, &str, &Found, u64)], gaps: Vec<String>) -> Se
                 samples.p99()
             };
             table.rows.push(vec![
-                figure.system.into(),
-                figure.case.clone(),
+                system.into(),
+                place.into(),
                 what,
-                figure.shown.clone(),
+                shown(samples.median()),
                 shown(tail),
                 format::count(samples.count()),
             ]);
-            bars.push(bar(&figure, tail));
-            figures.push(figure);
         }
-        if !chart.is_empty() {
-            charts.push(Chart {
-                name: "cell-open",
-                title: capitalised(what),
-                caption: "Median; the thin line ends at the longest. Shorter is better; each line \
-                          is ten times the one before."
-                    .into(),
-                scale: Scale::Logarithmic,
-                bars,
-            });
-        }
-        lost.extend(losses(&capitalised(what), &figures, Better::Lower));
     }
     Section {
         title: "Cells are opened".into(),
@@ -187,15 +168,7 @@ fn section(found: &[(&'static str, &str, &Found, u64)], gaps: Vec<String>) -> Se
                it is written."
             .into(),
         tables: vec![table],
-        charts,
-        losses: lost,
-        gaps,
-        headlines: Vec::new(),
+        errors,
+        ..Section::default()
     }
-}
-
-fn capitalised(text: &str) -> String {
-    let mut rest = text.chars();
-    let first = rest.next().map(|first| first.to_ascii_uppercase());
-    first.into_iter().chain(rest).collect()
 }

@@ -14,15 +14,16 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use crate::busy::{self, BusyLoops, Confinement};
+use crate::format;
 use crate::load::{self, Call};
 use crate::ours::Store;
 use crate::plan::{UNLIMITED, VALUE_BYTES, value};
 use crate::proc;
-use crate::report::format;
-use crate::report::section::{ETCD, OURS, Section, Table};
+use crate::report::section::{Section, Table};
 use crate::run::Run;
 use crate::systems::etcd::Etcd;
 use crate::systems::raft_once::RaftOnce;
+use crate::systems::{ETCD, OURS};
 
 const PATIENCE: Duration = Duration::from_secs(2);
 const FACTORS: [u32; 2] = [2, 10];

@@ -8,7 +8,7 @@ use anyhow::Result;
 use raft_once::{Network, Once};
 use tokio::sync::OnceCell;
 
-use crate::report::format;
+use crate::format;
 use crate::report::section::{Section, Table};
 use crate::run::Run;
 
@@ -46,24 +46,12 @@ pub async fn measure(run: &mut Run) -> Result<Vec<Section>> {
             format::times(median / medians[0]),
         ]);
     }
-    let mut losses = Vec::new();
-    // Reads of less than a nanosecond differ from run to run by more than a claim does.
-    if medians[1] > medians[0] * 1.2 {
-        losses.push(format!(
-            "A read by reference: {:.2} ns against {:.2} ns of tokio's cell, which is of one \
-             process.",
-            medians[1], medians[0]
-        ));
-    }
     Ok(vec![Section {
         title: "A read of a decided cell".into(),
         text: "A loop on one core reads a handle in its own process, without using the network."
             .into(),
         tables: vec![table],
-        charts: Vec::new(),
-        losses,
-        gaps: Vec::new(),
-        headlines: Vec::new(),
+        ..Section::default()
     }])
 }
 

@@ -6,9 +6,9 @@ use std::time::Instant;
 use anyhow::Result;
 
 use super::many::restart;
+use crate::format;
 use crate::ours::VOTERS;
 use crate::proc;
-use crate::report::format;
 use crate::report::section::{Section, Table};
 use crate::run::Run;
 use crate::systems::raft_once::RaftOnce;
@@ -73,9 +73,6 @@ pub async fn measure(run: &mut Run) -> Result<Vec<Section>> {
             format::count(count as usize),
         ),
         tables: vec![table],
-        charts: Vec::new(),
-        losses: Vec::new(),
-        gaps: Vec::new(),
-        headlines: Vec::new(),
+        ..Section::default()
     }])
 }

@@ -9,11 +9,11 @@ use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, mpsc};
 
 use crate::footprint::Footprint;
+use crate::format;
 use crate::ours::{Store, Writer};
 use crate::plan::{Steady, VALUE_BYTES, value};
 use crate::proc;
-use crate::report::format;
-use crate::report::headline::Quantity;
+use crate::report::quantity::Quantity;
 use crate::report::section::{Section, Table};
 use crate::run::Run;
 use crate::samples::{Samples, nanos};

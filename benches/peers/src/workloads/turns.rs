@@ -2,11 +2,10 @@
 
 use anyhow::Result;
 
+use crate::format;
 use crate::load::Load;
-use crate::report::chart::{Bar, Chart, Scale};
-use crate::report::format;
-use crate::report::headline::{Headline, Quantity};
-use crate::report::section::{ONCE, OURS, Table};
+use crate::report::quantity::Quantity;
+use crate::report::section::{Headline, Table};
 use crate::run::Run;
 use crate::samples::Samples;
 
@@ -144,26 +143,6 @@ impl<T: Target> Results<T> {
             ]);
         }
         table
-    }
-
-    pub fn chart(&self, name: &'static str, title: &str, clients: u64) -> Chart {
-        let bars = self.with(clients).filter_map(|series| {
-            let rate = series.samples.rate()?;
-            Some(Bar {
-                label: label(series.target).replace('`', ""),
-                value: rate,
-                mark: None,
-                shown: format::rate(rate),
-                ours: [OURS, ONCE].contains(&series.target.label().0),
-            })
-        });
-        Chart {
-            name,
-            title: format!("{title}, {}", count_of(clients)),
-            caption: "Claims per second. Longer is better.".into(),
-            scale: Scale::Linear,
-            bars: bars.collect(),
-        }
     }
 }
 

@@ -1,6 +1,5 @@
-//! Where servers run: beside this process, or in network namespaces with delayed packets and fsync.
+//! Three hosts in network namespaces, with the packet and fsync delays of a cloud zone.
 
-use std::ffi::OsString;
 use std::io::{BufRead, BufReader, Write};
 use std::net::{Ipv4Addr, TcpStream};
 use std::path::{Path, PathBuf};
@@ -9,41 +8,13 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 
-use crate::child::{Child, find};
+use crate::child::{Child, find, run};
+use crate::host::Host;
 
 const WIRE: &str = include_str!("../conditions/wire.c");
 const SLOWSYNC: &str = include_str!("../conditions/slowsync.c");
 
 const START_TIMEOUT: Duration = Duration::from_secs(10);
-
-#[derive(Debug, Clone)]
-pub struct Host {
-    pub ip: Ipv4Addr,
-    /// The words that run a command on this host. The command keeps the process ID.
-    pub prefix: Vec<OsString>,
-}
-
-impl Host {
-    pub fn local() -> Self {
-        Self {
-            ip: Ipv4Addr::LOCALHOST,
-            prefix: Vec::new(),
-        }
-    }
-
-    pub fn three_local() -> [Self; 3] {
-        std::array::from_fn(|_| Self::local())
-    }
-
-    pub fn command(&self, program: &Path) -> Command {
-        let Some((first, rest)) = self.prefix.split_first() else {
-            return Command::new(program);
-        };
-        let mut command = Command::new(first);
-        command.args(rest).arg(program);
-        command
-    }
-}
 
 /// Three server hosts and this process, joined by a router that delays every packet.
 pub struct Zone {
@@ -186,12 +157,4 @@ fn compile(folder: &Path, name: &str, source: &str) -> Result<PathBuf> {
 
 fn tool(name: &str) -> Result<PathBuf> {
     find(name).with_context(|| format!("`{name}` is not installed"))
-}
-
-/// Runs a command that must succeed, and returns its output.
-pub fn run(command: &mut Command) -> Result<String> {
-    let output = command.output().with_context(|| format!("{command:?}"))?;
-    let errors = String::from_utf8_lossy(&output.stderr);
-    ensure!(output.status.success(), "{command:?} failed: {errors}");
-    Ok(String::from_utf8(output.stdout)?)
 }
