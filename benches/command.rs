@@ -1,32 +1,30 @@
-//! What whole processes take: `once` on one machine and on a cluster of three `once serve`, beside
-//! `etcdctl` on three nodes of etcd, if they are installed (`etcd-server` and `etcd-client` of
-//! Debian).
+//! The duration of whole commands: `once` locally and against three `once serve`, beside `etcdctl`
+//! against three etcd members if those are installed (Debian's `etcd-server` and `etcd-client`).
 //!
-//! `cargo bench --features cli --bench command`. Systems take turns in each round; compare figures
-//! of one run only. `etcdctl` is given one endpoint, which spares it two connections.
+//! `cargo bench --features cli --bench command`. Systems take turns in each round; compare only
+//! figures from the same run. `etcdctl` is given one endpoint, which spares it two connections.
 
-use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::time::Duration;
 
-use common::{NAMES, Servers, once, run, spawn, start_once, until_it_answers};
-use tempfile::TempDir;
+use harness::samples::Samples;
+use harness::servers::{Servers, once, run, spawn, start_once, wait_until_succeeds};
+use harness::{VOTERS, ports, print_latencies, temp_dir};
 
-mod common;
+mod harness;
 
 const WARM_UP: usize = 5;
 const ROUNDS: usize = 100;
 
-/// Something that is measured: the command of a round.
+/// A command to measure, built from the number of the round.
 struct Subject {
     name: &'static str,
     command: Box<dyn Fn(usize) -> Command>,
 }
 
-/// Three nodes of etcd, and the endpoint of one, if etcd is installed.
-fn start_etcd(folder: &Path) -> Option<(Servers, String)> {
-    let is_there = |program: &str| {
+/// Starts three etcd members if etcd is installed, and returns them with the endpoint of one.
+fn start_etcd(directory: &Path) -> Option<(Servers, String)> {
+    let is_installed = |program: &str| {
         let mut command = Command::new(program);
         let status = command
             .arg("version")
@@ -36,27 +34,24 @@ fn start_etcd(folder: &Path) -> Option<(Servers, String)> {
             .status();
         status.is_ok()
     };
-    if !is_there("etcd") || !is_there("etcdctl") {
-        println!("etcd and etcdctl are not installed, and left out");
+    if !is_installed("etcd") || !is_installed("etcdctl") {
+        println!("skipping etcd: etcd or etcdctl is not installed");
         return None;
     }
-    let sockets = [(); 6].map(|()| TcpListener::bind("127.0.0.1:0").expect("a free port"));
-    let urls = sockets.map(|socket| {
-        let addr = socket.local_addr().expect("bound");
-        format!("http://{addr}")
-    });
+    let ports = ports::free_tcp::<6>().expect("free ports");
+    let urls = ports.map(|port| format!("http://127.0.0.1:{port}"));
     let (clients, peers) = urls.split_at(3);
-    let all: Vec<String> = NAMES
+    let all: Vec<String> = VOTERS
         .iter()
         .zip(peers)
         .map(|(name, peer)| format!("{name}={peer}"))
         .collect();
     let servers = (0..3).map(|n| {
         let mut command = Command::new("etcd");
-        let data = folder.join(format!("etcd-{}", NAMES[n]));
+        let data = directory.join(format!("etcd-{}", VOTERS[n]));
         command.arg("--data-dir").arg(&data).args([
             "--name",
-            NAMES[n],
+            VOTERS[n],
             "--log-level",
             "error",
             "--listen-client-urls",
@@ -70,11 +65,11 @@ fn start_etcd(folder: &Path) -> Option<(Servers, String)> {
             "--initial-cluster",
             &all.join(","),
         ]);
-        spawn(command, &folder.join(format!("etcd-{}.log", NAMES[n])))
+        spawn(command, &directory.join(format!("etcd-{}.log", VOTERS[n])))
     });
     let servers = Servers(servers.collect());
     let endpoint = clients[0].clone();
-    until_it_answers(|| etcdctl(&endpoint, &["endpoint", "health"]));
+    wait_until_succeeds(|| etcdctl(&endpoint, &["endpoint", "health"]));
     Some((servers, endpoint))
 }
 
@@ -87,11 +82,9 @@ fn etcdctl(endpoint: &str, args: &[&str]) -> Command {
     command
 }
 
-#[expect(clippy::too_many_lines, reason = "one case after the other")]
 fn main() {
-    // On the disk that the project is built on: a memory file system would flatter.
-    let folder = TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).expect("a temporary folder");
-    let path = folder.path();
+    let directory = temp_dir();
+    let path = directory.path();
     let mut subjects = vec![Subject {
         name: "true, alone",
         command: Box::new(|_| Command::new("true")),
@@ -151,27 +144,22 @@ fn main() {
         });
         run(etcdctl(endpoint, &["put", "k", "v"]));
     }
-    let mut took: Vec<Vec<Duration>> = subjects.iter().map(|_| Vec::new()).collect();
+    measure(&subjects);
+}
+
+fn measure(subjects: &[Subject]) {
+    let mut results = vec![Samples::default(); subjects.len()];
     for round in 0..WARM_UP + ROUNDS {
-        // Each begins a round now and then.
-        for n in 0..subjects.len() {
-            let n = (n + round) % subjects.len();
-            let passed = run((subjects[n].command)(round));
+        // The order rotates, so that no subject is always first.
+        for turn in 0..subjects.len() {
+            let index = (turn + round) % subjects.len();
+            let elapsed = run((subjects[index].command)(round));
             if round >= WARM_UP {
-                took[n].push(passed);
+                results[index].record(elapsed);
             }
         }
     }
-    println!("{:<42} {:>9} {:>9} {:>9}", "", "median", "90 %", "worst");
-    for (subject, mut took) in subjects.iter().zip(took) {
-        took.sort_unstable();
-        let ms = |at: usize| format!("{:.2} ms", took[at].as_secs_f64() * 1e3);
-        println!(
-            "{:<42} {:>9} {:>9} {:>9}",
-            subject.name,
-            ms(ROUNDS / 2),
-            ms(ROUNDS * 9 / 10),
-            ms(ROUNDS - 1)
-        );
+    for (subject, samples) in subjects.iter().zip(&results) {
+        print_latencies(subject.name, samples);
     }
 }

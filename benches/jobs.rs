@@ -1,9 +1,9 @@
-//! What jobs cost: three `once serve --jobs` processes, and a server here that counts the calls and
-//! answers at once.
+//! The cost of jobs: three `once serve --jobs` processes call a server in this process, which counts
+//! the calls and responds immediately. All share the machine.
 //!
-//! `cargo bench --features cli --bench jobs`, or with what is to be measured behind ` -- `: `idle`
-//! is 10,000 jobs that are not due; a number that many jobs of every second, for half a minute;
-//! `spread` 10,000 jobs of which a tenth is due each second. Nodes and server share the machine.
+//! `cargo bench --features cli --bench jobs [-- CASE...]`. `idle` is 10,000 jobs that are not due, a
+//! number is that many jobs due every second for 30 s, and `spread` is 10,000 jobs of which a tenth
+//! is due each second.
 
 use std::collections::BTreeMap;
 use std::io::{Read, Write};
@@ -12,28 +12,29 @@ use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use common::{NAMES, Servers, start_once};
+use harness::samples::Samples;
+use harness::servers::{Servers, start_once};
+use harness::{VOTERS, print_latencies, proc, temp_dir};
 use raft_once::job::{JobId, Jobs, JobsError, State, Status, Tick};
 use raft_once::{Network, Ticket};
 use serde_json::json;
 use tempfile::TempDir;
 use tokio::task::JoinSet;
 
-mod common;
+mod harness;
 
-const NAMESPACE: &str = "bench";
+const VOTERSPACE: &str = "bench";
 const JOBS_IDLE: usize = 10_000;
-/// How many are created at a time.
-const CREATING: usize = 256;
+const CREATES_IN_FLIGHT: usize = 256;
 const SETTLE: Duration = Duration::from_secs(15);
 const IDLE: Duration = Duration::from_secs(10);
 const WINDOW: Duration = Duration::from_secs(30);
-/// How long calls of the last ticks are waited for.
+/// How long to wait for the calls of the last ticks.
 const GRACE: Duration = Duration::from_secs(5);
-/// Each call has a connection of its own, and an address has 28,000 for some time.
+/// Each call uses a new connection, and TIME_WAIT limits one address to about 28,000 of those.
 const LISTENERS: usize = 8;
 
-/// When each tick of a job was called, in microseconds since 1970.
+/// The arrival times of the calls for each job and tick, in microseconds since the Unix epoch.
 type Calls = Arc<Mutex<BTreeMap<(u64, Tick), Vec<u64>>>>;
 
 struct Target {
@@ -48,10 +49,10 @@ impl Target {
             let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
             let addr = listener.local_addr().expect("bound");
             let calls = calls.clone();
-            // One after the other: a request is there when its connection is, or very soon.
+            // One thread suffices, because a request arrives right after its connection.
             std::thread::spawn(move || {
                 for stream in listener.incoming().flatten() {
-                    let _ = answer(stream, &calls);
+                    let _ = respond(stream, &calls);
                 }
             });
             addr
@@ -63,7 +64,7 @@ impl Target {
     }
 }
 
-fn answer(mut stream: TcpStream, calls: &Calls) -> std::io::Result<()> {
+fn respond(mut stream: TcpStream, calls: &Calls) -> std::io::Result<()> {
     let at_us = us(SystemTime::now());
     let (mut head, mut length) = ([0; 2048], 0);
     while !head[..length].ends_with(b"\r\n\r\n") {
@@ -76,11 +77,11 @@ fn answer(mut stream: TcpStream, calls: &Calls) -> std::io::Result<()> {
     let head = String::from_utf8_lossy(&head[..length]);
     let mut lines = head.lines();
     let key = lines.find_map(|line| line.strip_prefix("idempotency-key: "));
-    // The job, what tells its cluster from others, and the tick.
+    // The key consists of the job, the cluster's identifier and the tick.
     let mut parts = key.expect("a key").splitn(3, '-');
     let (job, tick) = (parts.next().expect("a job"), parts.nth(1).expect("a tick"));
     let key = (job.parse().expect("a job"), tick.parse().expect("a tick"));
-    let mut calls = calls.lock().expect("nobody panics");
+    let mut calls = calls.lock().expect("no thread panics");
     calls.entry(key).or_default().push(at_us);
     Ok(())
 }
@@ -97,78 +98,69 @@ fn due_us(tick: Tick) -> u64 {
     due.expect("a moment").as_microsecond() as u64
 }
 
-/// What a process has used up, and uses.
+/// A process's resource usage at one moment.
 #[derive(Clone, Copy)]
-struct Used {
+struct Usage {
     at: Instant,
-    processor: Duration,
-    memory_kib: u64,
+    cpu_time: Duration,
+    resident_bytes: u64,
     written_bytes: u64,
 }
 
-impl Used {
-    fn of(pid: u32) -> Self {
-        let number = |file: &str, name: &str| {
-            let text = std::fs::read_to_string(format!("/proc/{pid}/{file}")).unwrap_or_default();
-            let line = text.lines().find_map(|line| line.strip_prefix(name));
-            let number = line.and_then(|line| line.split_whitespace().next()?.parse().ok());
-            number.unwrap_or(0)
-        };
-        let tasks = std::fs::read_dir(format!("/proc/{pid}/task")).expect("the process is there");
-        let nanos = tasks.flatten().map(|task| {
-            let text = std::fs::read_to_string(task.path().join("schedstat")).unwrap_or_default();
-            let nanos = text.split(' ').next().and_then(|nanos| nanos.parse().ok());
-            nanos.unwrap_or(0)
-        });
+impl Usage {
+    fn of(id: u32) -> Self {
+        // `wchar` is what the process passed to `write`; `write_bytes` would count whole folios.
+        let io = std::fs::read_to_string(format!("/proc/{id}/io")).unwrap_or_default();
+        let written = io
+            .lines()
+            .find_map(|line| line.strip_prefix("wchar: ")?.parse().ok());
         Self {
             at: Instant::now(),
-            processor: Duration::from_nanos(nanos.sum()),
-            memory_kib: number("status", "VmRSS:"),
-            // What it asked for: `write_bytes` counts whole folios, which are large by now.
-            written_bytes: number("io", "wchar:"),
+            cpu_time: proc::cpu_time(id).expect("the process runs"),
+            resident_bytes: proc::resident(id).expect("the process runs"),
+            written_bytes: written.unwrap_or(0),
         }
     }
 
-    /// In per cent of a core, since then.
-    fn load(&self, before: &Self) -> f64 {
-        let passed = (self.at - before.at).as_secs_f64();
-        (self.processor.saturating_sub(before.processor)).as_secs_f64() / passed * 100.0
+    /// Returns the CPU use since `before`, in percent of a core.
+    fn cpu_percent(&self, before: &Self) -> f64 {
+        100.0 * (self.cpu_time - before.cpu_time).div_duration_f64(self.at - before.at)
     }
 }
 
 struct Cluster {
     servers: Servers,
     ticket: Ticket,
-    _folder: TempDir,
+    _directory: TempDir,
 }
 
 impl Cluster {
     fn start() -> Self {
-        // On the disk that the project is built on: a memory file system would flatter.
-        let folder = TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).expect("a temporary folder");
-        let (servers, ticket) =
-            start_once(folder.path(), &["--jobs", NAMESPACE, "--allow-local-calls"]);
+        let directory = temp_dir();
+        let (servers, ticket) = start_once(
+            directory.path(),
+            &["--jobs", VOTERSPACE, "--allow-local-calls"],
+        );
         Self {
             servers,
             ticket: read_ticket(&ticket),
-            _folder: folder,
+            _directory: directory,
         }
     }
 
-    fn used(&self) -> Vec<Used> {
-        let servers = self.servers.0.iter();
-        servers.map(|server| Used::of(server.id())).collect()
+    fn usage(&self) -> Vec<Usage> {
+        self.servers.ids().into_iter().map(Usage::of).collect()
     }
 
-    /// What the nodes use while nobody asks them for anything.
-    async fn tell_idle(&self, what: &str) {
+    /// Prints the voters' resource usage without any requests.
+    async fn print_idle_usage(&self, what: &str) {
         tokio::time::sleep(SETTLE).await;
-        let (before, packets) = (self.used(), packets());
+        let (before, packets) = (self.usage(), packets());
         tokio::time::sleep(IDLE).await;
         println!("{what}:");
-        tell(&before, &self.used());
-        let a_second = (self::packets() - packets) as f64 / IDLE.as_secs_f64();
-        println!("  packets of UDP on this machine {a_second:.0} a second");
+        print_usage(&before, &self.usage());
+        let per_second = (self::packets() - packets) as f64 / IDLE.as_secs_f64();
+        println!("  {per_second:.0} UDP packets a second on this machine");
     }
 }
 
@@ -177,12 +169,12 @@ fn read_ticket(path: &Path) -> Ticket {
     text.trim().parse().expect("a ticket")
 }
 
-fn tell(before: &[Used], after: &[Used]) {
-    for ((name, before), after) in NAMES.iter().zip(before).zip(after) {
+fn print_usage(before: &[Usage], after: &[Usage]) {
+    for ((name, before), after) in VOTERS.iter().zip(before).zip(after) {
         println!(
             "  node {name}: {:.1} % of a core, {:.1} MiB, {:.2} MiB/s written",
-            after.load(before),
-            after.memory_kib as f64 / 1024.0,
+            after.cpu_percent(before),
+            after.resident_bytes as f64 / 1024.0 / 1024.0,
             (after.written_bytes - before.written_bytes) as f64
                 / (after.at - before.at).as_secs_f64()
                 / 1024.0
@@ -191,7 +183,7 @@ fn tell(before: &[Used], after: &[Used]) {
     }
 }
 
-/// All that the machine has sent by UDP.
+/// Returns the number of UDP packets that this machine has sent.
 fn packets() -> u64 {
     let text = std::fs::read_to_string("/proc/net/snmp").unwrap_or_default();
     let mut udp = text.lines().filter(|line| line.starts_with("Udp: "));
@@ -201,24 +193,24 @@ fn packets() -> u64 {
     fields.unwrap_or(0)
 }
 
-/// Creates so many jobs, many at a time.
+/// Creates `count` jobs concurrently.
 async fn create(jobs: &Jobs, count: usize, job: impl Fn(usize) -> serde_json::Value) -> Vec<JobId> {
     let (mut creating, mut made) = (JoinSet::new(), Vec::new());
     for n in 0..count {
-        if creating.len() == CREATING
+        if creating.len() == CREATES_IN_FLIGHT
             && let Some(id) = creating.join_next().await
         {
-            made.push(id.expect("it is created"));
+            made.push(id.expect("the job is created"));
         }
         let (jobs, job) = (jobs.clone(), job(n).to_string());
         creating.spawn(async move {
             loop {
                 match jobs.create(&job).await {
                     Ok(made) => return made.id(),
-                    // Those that are there are called already, and take all there is. It may be
-                    // there twice then: a little more to do.
+                    // The existing jobs already run and can saturate the cluster. A retry may create
+                    // the job twice, which adds a little load.
                     Err(JobsError::Offline) => {}
-                    Err(error) => panic!("it is created: {error}"),
+                    Err(error) => panic!("cannot create a job: {error}"),
                 }
             }
         });
@@ -229,10 +221,10 @@ async fn create(jobs: &Jobs, count: usize, job: impl Fn(usize) -> serde_json::Va
 
 async fn idle(target: &Target) {
     let cluster = Cluster::start();
-    cluster.tell_idle("no jobs").await;
+    cluster.print_idle_usage("no jobs").await;
     let network = Network::join(&cluster.ticket).await.expect("an observer");
-    let jobs = Jobs::new(&network, NAMESPACE);
-    let begun = Instant::now();
+    let jobs = Jobs::new(&network, VOTERSPACE);
+    let start = Instant::now();
     create(&jobs, JOBS_IDLE, |n| {
         json!({
             "schedule": "0 0 0 1 1 *", "type": "AT_MOST_ONCE", "isRecurring": true,
@@ -241,23 +233,25 @@ async fn idle(target: &Target) {
         })
     })
     .await;
-    let took = begun.elapsed().as_secs_f64();
-    println!("{JOBS_IDLE} jobs were created in {took:.2} s, {CREATING} at a time, by an observer");
+    let seconds = start.elapsed().as_secs_f64();
+    println!(
+        "{JOBS_IDLE} jobs were created in {seconds:.2} s, {CREATES_IN_FLIGHT} at a time, by an observer"
+    );
     network.shutdown().await;
     cluster
-        .tell_idle(&format!("{JOBS_IDLE} jobs of once a year"))
+        .print_idle_usage(&format!("{JOBS_IDLE} yearly jobs"))
         .await;
 }
 
 async fn sustained(
     target: &Target,
     count: usize,
-    a_second: usize,
+    per_second: usize,
     schedule: impl Fn(usize) -> String,
 ) {
     let cluster = Cluster::start();
     let network = Network::join(&cluster.ticket).await.expect("an observer");
-    let jobs = Jobs::new(&network, NAMESPACE);
+    let jobs = Jobs::new(&network, VOTERSPACE);
     create(&jobs, count, |n| {
         json!({
             "schedule": schedule(n), "type": "AT_MOST_ONCE", "isRecurring": true,
@@ -266,85 +260,80 @@ async fn sustained(
     })
     .await;
     tokio::time::sleep(GRACE).await;
-    // From the middle of a second, so that no tick is at the edge.
+    // The window starts in the middle of a second, so that no tick falls on its edge.
     let past_us = us(SystemTime::now()) % 1_000_000;
     tokio::time::sleep(Duration::from_micros((1_500_000 - past_us) % 1_000_000)).await;
     let from_us = us(SystemTime::now());
     let version = jobs.version().as_u64();
-    let (before, own) = (cluster.used(), Used::of(std::process::id()));
+    let (before, own) = (cluster.usage(), Usage::of(std::process::id()));
     tokio::time::sleep(WINDOW).await;
-    let (after, own_after) = (cluster.used(), Used::of(std::process::id()));
+    let (after, own_after) = (cluster.usage(), Usage::of(std::process::id()));
     let commands = jobs.version().as_u64() - version;
     let to_us = us(SystemTime::now());
     tokio::time::sleep(GRACE).await;
-    let calls = std::mem::take(&mut *target.calls.lock().expect("nobody panics"));
-    let due = a_second * WINDOW.as_secs() as usize;
+    let calls = std::mem::take(&mut *target.calls.lock().expect("no thread panics"));
+    let due = per_second * WINDOW.as_secs() as usize;
 
     let window = from_us..to_us;
-    let mut delays_us = Vec::new();
+    let mut delays = Samples::default();
     for ((_, tick), calls) in &calls {
         assert_eq!(calls.len(), 1, "called twice");
         let due_us = due_us(*tick);
         if window.contains(&due_us) {
-            delays_us.push(calls[0].saturating_sub(due_us));
+            delays.record(Duration::from_micros(calls[0].saturating_sub(due_us)));
         }
     }
     let made = calls.values().filter(|calls| window.contains(&calls[0]));
     let made = made.count();
-    delays_us.sort_unstable();
-    let ms = |share: f64| {
-        let at = (delays_us.len() as f64 * share) as usize;
-        delays_us.get(at).map_or(f64::NAN, |us| *us as f64 / 1e3)
-    };
-    println!("{count} jobs, {a_second} ticks due each second:");
+    println!("{count} jobs, {per_second} ticks due each second:");
     println!(
-        "  {:.0} calls a second; of {due} ticks {} were called within {GRACE:?}; delay median \
-         {:.0} ms, p99 {:.0} ms, worst {:.0} ms",
+        "  {:.0} calls a second; of {due} ticks {} were called within {GRACE:?}",
         made as f64 / WINDOW.as_secs_f64(),
-        delays_us.len(),
-        ms(0.5),
-        ms(0.99),
-        ms(1.0 - f64::EPSILON),
+        delays.count(),
     );
-    tell(&before, &after);
-    println!("  this process: {:.1} % of a core", own_after.load(&own));
+    print_latencies("  delay", &delays);
+    print_usage(&before, &after);
+    println!(
+        "  this process: {:.1} % of a core",
+        own_after.cpu_percent(&own)
+    );
     let written = before.iter().zip(&after);
     let written: u64 = written
         .map(|(b, a)| a.written_bytes - b.written_bytes)
         .sum();
-    let of_each = |amount: u64| amount as f64 / made.max(1) as f64;
+    let per_call = |amount: u64| amount as f64 / made.max(1) as f64;
     println!(
-        "  of each call: {:.0} bytes written by all, {:.2} commands in the log",
-        of_each(written),
-        of_each(commands)
+        "  per call: {:.0} bytes written by all, {:.2} commands in the log",
+        per_call(written),
+        per_call(commands)
     );
-    // The last ones that are remembered.
+    // A job's history has only its latest executions.
     let mut states = BTreeMap::new();
     match jobs.list().await {
         Ok(all) => {
             for execution in all.iter().flat_map(Status::history) {
                 *states.entry(State::as_str(execution.state)).or_insert(0) += 1;
             }
-            println!("  remembered: {states:?}");
+            println!("  history: {states:?}");
         }
-        Err(error) => println!("  what is remembered is not known: {error}"),
+        Err(error) => println!("  cannot read the history: {error}"),
     }
     network.shutdown().await;
 }
 
 fn main() {
-    let mut what: Vec<_> = std::env::args().skip(1).collect();
-    what.retain(|arg| !arg.starts_with('-'));
-    if what.is_empty() {
-        what = ["idle", "250", "500", "1000", "2000", "spread"]
+    let mut cases: Vec<_> = std::env::args().skip(1).collect();
+    cases.retain(|arg| !arg.starts_with('-'));
+    if cases.is_empty() {
+        cases = ["idle", "250", "500", "1000", "2000", "spread"]
             .map(Into::into)
             .into();
     }
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
     let target = Target::start();
     runtime.block_on(async {
-        for what in what {
-            match what.as_str() {
+        for case in cases {
+            match case.as_str() {
                 "idle" => idle(&target).await,
                 "spread" => {
                     let spread = |n: usize| {

@@ -1,121 +1,66 @@
-//! What a cell costs, beside what the machine itself costs, in one run: compare figures of one
-//! run only.
-//!
-//! `cargo bench --bench once`. `s` is `machine/append_fdatasync`, `r` is
-//! `machine/quic_round_trip`: a warm durable write is one round trip beside one sync, done twice.
-
-#![allow(
-    missing_docs,
-    reason = "criterion_group! makes an undocumented function"
-)]
+//! Library reads and writes, beside the machine's own fsync and QUIC round trip, which are the floor
+//! for a durable write: `cargo bench --bench once`. Compare only figures from the same run.
 
 use std::hint::black_box;
 use std::io::Write as _;
-use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use criterion::{Criterion, Throughput, criterion_group, criterion_main};
+use harness::cluster::Cluster;
+use harness::load::{self, Load};
+use harness::samples::Samples;
+use harness::{format, print_latencies, temp_dir};
 use iroh::endpoint::{Connection, Endpoint, presets};
 use iroh::{EndpointAddr, RelayMode};
-use raft_once::{Network, Once, Version};
-use tempfile::TempDir;
-use tokio::runtime::Runtime;
+use raft_once::{Network, Once};
+
+mod harness;
 
 const VALUE: [u8; 200] = [7; 200];
+const WARM_UP: Duration = Duration::from_secs(3);
+const MEASUREMENT: Duration = Duration::from_secs(5);
+const READS: u64 = 1_000_000_000;
 
-fn runtime() -> Runtime {
-    tokio::runtime::Builder::new_multi_thread()
-        .enable_all()
-        .build()
-        .expect("a runtime")
+#[tokio::main]
+async fn main() {
+    machine().await;
+    reads().await;
+    let cluster = Cluster::start().await;
+    writes(&cluster).await;
+    new_cells(&cluster).await;
+    cluster.stop().await;
 }
 
-/// On the disk that the project is built on: a memory file system would flatter.
-fn temp_dir() -> TempDir {
-    tempfile::tempdir_in(PathBuf::from(env!("CARGO_TARGET_TMPDIR"))).expect("a temporary directory")
-}
-
-fn free_port() -> u16 {
-    let socket = std::net::UdpSocket::bind("127.0.0.1:0").expect("a free port");
-    socket.local_addr().expect("bound").port()
-}
-
-/// Three voters with disks and an observer, in this process, over QUIC on loopback.
-struct Cluster {
-    voters: Vec<Network>,
-    observer: Network,
-    _dirs: Vec<TempDir>,
-}
-
-impl Cluster {
-    async fn start() -> Self {
-        let names = ["a", "b", "c"];
-        let list = names.map(|name| (name, format!("127.0.0.1:{}", free_port())));
-        let dirs: Vec<_> = names.iter().map(|_| temp_dir()).collect();
-        let mut voters = Vec::new();
-        for (name, dir) in names.iter().zip(&dirs) {
-            let voter = Network::builder("bench")
-                .voters(list.clone())
-                .name(*name)
-                .data_dir(dir.path())
-                .start();
-            voters.push(voter.await.expect("a voter"));
-        }
-        let observer = Network::join(voters[0].ticket())
-            .await
-            .expect("an observer");
-        let cluster = Self {
-            voters,
-            observer,
-            _dirs: dirs,
-        };
-        for node in cluster.nodes() {
-            let cell = Once::<u8>::reader(node, "ready");
-            cell.when().online().await;
-        }
-        cluster
+/// Repeats `operation` sequentially, and prints its latencies after the warm-up.
+async fn measure(name: &str, mut operation: impl AsyncFnMut()) {
+    let (start, mut samples) = (Instant::now(), Samples::default());
+    while start.elapsed() < WARM_UP {
+        operation().await;
     }
-
-    fn nodes(&self) -> impl Iterator<Item = &Network> {
-        self.voters.iter().chain([&self.observer])
+    while samples.elapsed() < MEASUREMENT {
+        let began = Instant::now();
+        operation().await;
+        samples.record(began.elapsed());
     }
-
-    /// The voters, the leader first.
-    fn leader_first(&self) -> Vec<&Network> {
-        let mut voters: Vec<&Network> = self.voters.iter().collect();
-        voters.sort_by_key(|voter| voter.status().leader != Some(voter.node_id()));
-        voters
-    }
-
-    async fn stop(self) {
-        self.observer.shutdown().await;
-        for voter in &self.voters {
-            voter.shutdown().await;
-        }
-    }
+    print_latencies(name, &samples);
 }
 
-fn machine(c: &mut Criterion) {
-    let mut group = c.benchmark_group("machine");
-    let dir = temp_dir();
-    let mut file = std::fs::File::create(dir.path().join("log")).expect("a file");
-    group.bench_function("append_fdatasync", |b| {
-        b.iter(|| {
-            file.write_all(&VALUE).expect("append");
-            file.sync_data().expect("sync");
-        });
-    });
-    let runtime = runtime();
-    let (connection, _ends) = runtime.block_on(connect());
-    group.bench_function("quic_round_trip", |b| {
-        b.to_async(&runtime).iter(|| round_trip(&connection));
-    });
-    group.finish();
+async fn machine() {
+    let directory = temp_dir();
+    let mut file = std::fs::File::create(directory.path().join("log")).expect("a file");
+    let append = async || {
+        file.write_all(&VALUE).expect("append");
+        file.sync_data().expect("fsync");
+    };
+    measure("machine/append_fdatasync", append).await;
+    let (connection, _endpoints) = connect().await;
+    measure("machine/quic_round_trip", async || {
+        round_trip(&connection).await;
+    })
+    .await;
 }
 
-/// Two endpoints on loopback, one of which answers each stream with what it got.
+/// Connects two endpoints on loopback, one of which echoes each stream.
 async fn connect() -> (Connection, (Endpoint, Endpoint)) {
     const ALPN: &[u8] = b"raft-once/bench";
     let endpoint = || async {
@@ -139,7 +84,7 @@ async fn connect() -> (Connection, (Endpoint, Endpoint)) {
         while let Ok((mut send, mut receive)) = connection.accept_bi().await {
             tokio::spawn(async move {
                 let request = receive.read_to_end(1024).await.expect("a request");
-                send.write_all(&request).await.expect("a reply");
+                send.write_all(&request).await.expect("a response");
                 send.finish().expect("an open stream");
             });
         }
@@ -152,105 +97,90 @@ async fn round_trip(connection: &Connection) {
     let (mut send, mut receive) = connection.open_bi().await.expect("a stream");
     send.write_all(&VALUE).await.expect("sent");
     send.finish().expect("an open stream");
-    receive.read_to_end(1024).await.expect("a reply");
+    receive.read_to_end(1024).await.expect("a response");
 }
 
-fn read(c: &mut Criterion) {
-    let runtime = runtime();
-    let mut group = c.benchmark_group("read");
-    let network = runtime.block_on(Network::new("bench")).expect("a network");
+async fn reads() {
+    let network = Network::new("bench").await.expect("a node");
     let cell = Once::<u64>::writer(&network, "read");
-    runtime.block_on(cell.write(42)).expect("written");
+    cell.write(42).await.expect("written");
     let tokio_cell = Arc::new(tokio::sync::OnceCell::new_with(Some(42_u64)));
-    group.bench_function("arc_tokio_once_cell_get", |b| {
-        b.iter(|| black_box(&tokio_cell).get().copied());
-    });
-    group.bench_function("get_ref", |b| {
-        b.iter(|| black_box(&cell).get_ref().copied());
-    });
-    group.bench_function("read", |b| b.iter(|| black_box(&cell).read()));
-    group.finish();
-    drop(cell);
-    runtime.block_on(network.shutdown());
+    let print = |name: &str, nanos: f64| println!("{name:<42} mean {nanos:.2} ns");
+    print(
+        "read/arc_tokio_once_cell_get",
+        load::mean_nanos(READS, || black_box(&tokio_cell).get().copied()),
+    );
+    print(
+        "read/get_ref",
+        load::mean_nanos(READS, || black_box(&cell).get_ref().copied()),
+    );
+    print(
+        "read/read",
+        load::mean_nanos(READS, || black_box(&cell).read()),
+    );
+    network.shutdown().await;
 }
 
-fn write(c: &mut Criterion) {
-    let runtime = runtime();
-    let cluster = runtime.block_on(Cluster::start());
-    let cell = Once::<Vec<u8>>::writer(&cluster.voters[0], "warm");
-    runtime
-        .block_on(cell.write(VALUE.to_vec()))
-        .expect("written");
-    let voters = cluster.leader_first();
-
-    let mut group = c.benchmark_group("durable_write");
+/// Measures writes to a cell that is already open and decided.
+async fn writes(cluster: &Cluster) {
+    let open = |node| Once::<Vec<u8>>::writer(node, "warm");
+    let first = open(&cluster.voters[0]);
+    first.write(VALUE.to_vec()).await.expect("written");
+    let mut voters: Vec<&Network> = cluster.voters.iter().collect();
+    voters.sort_by_key(|voter| voter.status().leader != Some(voter.node_id()));
+    let (leader, follower) = (voters[0], voters[1]);
     for (name, node) in [
-        ("leader", voters[0]),
-        ("other_voter", voters[1]),
-        ("observer", &cluster.observer),
+        ("durable_write/leader", leader),
+        ("durable_write/other_voter", follower),
+        ("durable_write/observer", &cluster.observer),
     ] {
-        let cell = Once::<Vec<u8>>::writer(node, "warm");
-        runtime.block_on(cell.wait()).expect("known");
-        group.bench_function(name, |b| {
-            b.to_async(&runtime)
-                .iter(|| async { cell.write(VALUE.to_vec()).await.expect("written") });
-        });
+        let cell = open(node);
+        cell.wait().await.expect("decided");
+        let write = async || {
+            cell.write(VALUE.to_vec()).await.expect("written");
+        };
+        measure(name, write).await;
     }
-    // 64 writers, each with one write in flight.
-    let cell = Once::<Vec<u8>>::writer(voters[0], "warm");
-    group.throughput(Throughput::Elements(1));
-    group.bench_function("64_writers_of_one_cell", |b| {
-        b.to_async(&runtime)
-            .iter_custom(|writes| write_from_many(cell.clone(), 64, writes));
-    });
-    group.finish();
-    drop(cell);
-
-    let mut group = c.benchmark_group("cell");
-    let names = AtomicU64::new(0);
-    let fresh = || format!("fresh-{}", names.fetch_add(1, Ordering::Relaxed));
-    group.bench_function("open_to_online", |b| {
-        b.to_async(&runtime).iter(|| async {
-            let cell = Once::<u64>::reader(&cluster.voters[1], fresh());
-            cell.when().online().await;
-        });
-    });
-    group.bench_function("open_to_online_observer", |b| {
-        b.to_async(&runtime).iter(|| async {
-            let cell = Once::<u64>::reader(&cluster.observer, fresh());
-            cell.when().online().await;
-        });
-    });
-    group.bench_function("fresh_cell_decided", |b| {
-        b.to_async(&runtime).iter(|| async {
-            let cell = Once::<u64>::writer(&cluster.voters[1], fresh());
-            cell.write(42).await.expect("written")
-        });
-    });
-    group.finish();
-    runtime.block_on(cluster.stop());
+    write_concurrently(open(leader), WARM_UP).await;
+    let samples = write_concurrently(open(leader), MEASUREMENT).await;
+    let rate = format::rate(samples.rate().expect("some writes"));
+    println!("{:<42} {rate}", "durable_write/64_writers_of_one_cell");
 }
 
-async fn write_from_many(cell: Once<Vec<u8>>, writers: u64, writes: u64) -> Duration {
-    let start = Instant::now();
-    let tasks: Vec<_> = (0..writers)
-        .map(|n| {
-            let cell = cell.clone();
-            let share = writes / writers + u64::from(n < writes % writers);
-            tokio::spawn(async move {
-                let mut last = Version::ZERO;
-                for _ in 0..share {
-                    last = cell.write(VALUE.to_vec()).await.expect("written");
-                }
-                last
-            })
-        })
-        .collect();
-    for task in tasks {
-        black_box(task.await.expect("a writer"));
-    }
-    start.elapsed()
+async fn write_concurrently(cell: Once<Vec<u8>>, within: Duration) -> Samples {
+    let load = Load {
+        first: 0,
+        count: u64::MAX,
+        within,
+        clients: 64,
+        value_bytes: VALUE.len(),
+    };
+    let writes = load::run(load, move |_, _| {
+        let cell = cell.clone();
+        async move {
+            cell.write(VALUE.to_vec()).await?;
+            Ok(())
+        }
+    });
+    writes.await.expect("written")
 }
 
-criterion_group!(benches, machine, read, write);
-criterion_main!(benches);
+async fn new_cells(cluster: &Cluster) {
+    let mut numbers = 0_u64..;
+    let mut new_name = || format!("fresh-{}", numbers.next().expect("an endless range"));
+    for (name, node) in [
+        ("cell/open_to_online", &cluster.voters[1]),
+        ("cell/open_to_online_observer", &cluster.observer),
+    ] {
+        let open = async || {
+            let cell = Once::<u64>::reader(node, new_name());
+            cell.when().online().await;
+        };
+        measure(name, open).await;
+    }
+    let decide = async || {
+        let cell = Once::<u64>::writer(&cluster.voters[1], new_name());
+        cell.write(42).await.expect("written");
+    };
+    measure("cell/fresh_cell_decided", decide).await;
+}

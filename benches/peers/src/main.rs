@@ -27,24 +27,31 @@ mod busy;
 mod child;
 mod driven;
 mod footprint;
-mod format;
 mod host;
 mod http;
 mod isolation;
-mod load;
 mod options;
 mod ours;
 mod plan;
-mod ports;
 mod prober;
-mod proc;
 mod report;
 mod run;
-mod samples;
 mod surge;
 mod systems;
 mod workloads;
 mod zone;
+
+// Shared with the benchmarks of the root package.
+#[path = "../../harness/format.rs"]
+mod format;
+#[path = "../../harness/load.rs"]
+mod load;
+#[path = "../../harness/ports.rs"]
+mod ports;
+#[path = "../../harness/proc.rs"]
+mod proc;
+#[path = "../../harness/samples.rs"]
+mod samples;
 
 use std::process::ExitCode;
 use std::time::{Duration, Instant};

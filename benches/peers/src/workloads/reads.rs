@@ -2,13 +2,13 @@
 
 use std::hint::black_box;
 use std::sync::Arc;
-use std::time::Instant;
 
 use anyhow::Result;
 use raft_once::{Network, Once};
 use tokio::sync::OnceCell;
 
 use crate::format;
+use crate::load::mean_nanos;
 use crate::report::section::{Section, Table};
 use crate::run::Run;
 
@@ -26,11 +26,13 @@ pub async fn measure(run: &mut Run) -> Result<Vec<Section>> {
     for _ in 0..run.plan.rounds.max(3) {
         found[0]
             .1
-            .push(nanos(reads, || black_box(&tokios).get().copied()));
+            .push(mean_nanos(reads, || black_box(&tokios).get().copied()));
         found[1]
             .1
-            .push(nanos(reads, || black_box(&ours).get_ref().copied()));
-        found[2].1.push(nanos(reads, || black_box(&ours).read()));
+            .push(mean_nanos(reads, || black_box(&ours).get_ref().copied()));
+        found[2]
+            .1
+            .push(mean_nanos(reads, || black_box(&ours).read()));
     }
     network.shutdown().await;
     let mut table = Table::new(&["Read", "Median of rounds", "Least", "To tokio's"]);
@@ -53,12 +55,4 @@ pub async fn measure(run: &mut Run) -> Result<Vec<Section>> {
         tables: vec![table],
         ..Section::default()
     }])
-}
-
-fn nanos<T>(reads: u64, read: impl Fn() -> T) -> f64 {
-    let start = Instant::now();
-    for _ in 0..reads {
-        black_box(read());
-    }
-    start.elapsed().as_nanos() as f64 / reads as f64
 }

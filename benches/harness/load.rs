@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result};
 use futures::future::BoxFuture;
 
-use crate::samples::{Samples, nanos};
+use super::samples::{Samples, nanos};
 
 /// Writes the key with this number.
 pub type Call = Arc<dyn Fn(u64) -> BoxFuture<'static, Result<()>> + Send + Sync>;
@@ -138,4 +138,13 @@ where
         all.extend(taken??);
     }
     Ok(Samples::new(all, start.elapsed()))
+}
+
+/// Returns the mean duration of a call that is too short to time individually, in nanoseconds.
+pub fn mean_nanos<T>(calls: u64, call: impl Fn() -> T) -> f64 {
+    let start = Instant::now();
+    for _ in 0..calls {
+        std::hint::black_box(call());
+    }
+    start.elapsed().as_nanos() as f64 / calls as f64
 }

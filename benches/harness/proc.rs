@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 
-use crate::samples::Samples;
+use super::samples::Samples;
 
 /// Memory of a process that is in RAM, in bytes.
 pub fn resident(id: u32) -> Result<u64> {
@@ -26,9 +26,8 @@ pub fn cpu_time(id: u32) -> Result<Duration> {
         let field = fields.get(n).context("a short stat")?;
         Ok(field.parse()?)
     };
-    let ticks = ticks(11)? + ticks(12)?;
-    let per_second = rustix::param::clock_ticks_per_second();
-    Ok(Duration::from_secs_f64(ticks as f64 / per_second as f64))
+    // Linux reports these in ticks of 10 ms, whatever the kernel's own tick rate.
+    Ok(Duration::from_millis(10 * (ticks(11)? + ticks(12)?)))
 }
 
 /// The same for all of these processes.

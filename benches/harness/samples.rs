@@ -42,6 +42,12 @@ impl Samples {
         Self::new(vec![nanos(duration)], duration)
     }
 
+    /// Adds an operation that ran alone.
+    pub fn record(&mut self, duration: Duration) {
+        self.nanos.push(nanos(duration));
+        self.elapsed += duration;
+    }
+
     pub fn add(&mut self, other: Self) {
         self.nanos.extend(other.nanos);
         self.elapsed += other.elapsed;
@@ -76,7 +82,7 @@ impl Samples {
     }
 
     /// The nearest rank: always one that was seen.
-    fn quantile(&self, q: f64) -> Option<Duration> {
+    pub fn quantile(&self, q: f64) -> Option<Duration> {
         let mut sorted = self.nanos.clone();
         sorted.sort_unstable();
         let rank = (q * sorted.len() as f64).ceil() as usize;
@@ -120,7 +126,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn quantiles_are_nearest_ranks() {
+    pub fn quantiles_are_nearest_ranks() {
         let samples = Samples::new((1..=200).rev().collect(), Duration::from_secs(2));
         assert_eq!(samples.median(), Some(Duration::from_nanos(100)));
         assert_eq!(samples.p99(), Some(Duration::from_nanos(198)));

@@ -1,17 +1,22 @@
-//! Three `once serve` processes for benches of whole processes.
+//! Three `once serve` processes for the benchmarks of the command.
 
 use std::fs::File;
-use std::net::UdpSocket;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-pub const NAMES: [&str; 3] = ["a", "b", "c"];
-/// What a cluster may take to answer.
-const PATIENCE: Duration = Duration::from_secs(60);
+use super::{VOTERS, voter_addresses};
 
-/// Processes that are gone when this is.
+const START_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Processes that are killed on drop.
 pub struct Servers(pub Vec<Child>);
+
+impl Servers {
+    pub fn ids(&self) -> Vec<u32> {
+        self.0.iter().map(Child::id).collect()
+    }
+}
 
 impl Drop for Servers {
     fn drop(&mut self) {
@@ -28,18 +33,18 @@ pub fn once(state: &Path) -> Command {
     command
 }
 
-/// Runs it to its end. Nothing that fails is measured.
+/// Runs a command that must succeed, and returns its duration.
 pub fn run(mut command: Command) -> Duration {
     command.stdin(Stdio::null()).stdout(Stdio::null());
     let start = Instant::now();
     let status = command.status().expect("the command starts");
-    let took = start.elapsed();
+    let elapsed = start.elapsed();
     assert!(status.success(), "{command:?}: {status}");
-    took
+    elapsed
 }
 
-pub fn until_it_answers(mut probe: impl FnMut() -> Command) {
-    let give_up = Instant::now() + PATIENCE;
+pub fn wait_until_succeeds(mut probe: impl FnMut() -> Command) {
+    let deadline = Instant::now() + START_TIMEOUT;
     while !probe()
         .stdout(Stdio::null())
         .stderr(Stdio::null())
@@ -47,7 +52,7 @@ pub fn until_it_answers(mut probe: impl FnMut() -> Command) {
         .expect("the command starts")
         .success()
     {
-        assert!(Instant::now() < give_up, "no answer from {:?}", probe());
+        assert!(Instant::now() < deadline, "{:?} keeps failing", probe());
         std::thread::sleep(Duration::from_millis(50));
     }
 }
@@ -58,41 +63,38 @@ pub fn spawn(mut command: Command, log: &Path) -> Child {
     command.stderr(log).spawn().expect("a server starts")
 }
 
-/// Three voters that are told `more`, and the file of a ticket.
-pub fn start_once(folder: &Path, more: &[&str]) -> (Servers, PathBuf) {
-    let sockets = NAMES.map(|_| UdpSocket::bind("127.0.0.1:0").expect("a free port"));
-    let voters: Vec<String> = NAMES
+/// Starts three voters with `extra_args`, and returns them with the path of an admin ticket.
+pub fn start_once(directory: &Path, extra_args: &[&str]) -> (Servers, PathBuf) {
+    let voters: Vec<String> = voter_addresses()
         .iter()
-        .zip(&sockets)
-        .map(|(name, socket)| format!("{name}={}", socket.local_addr().expect("bound")))
+        .map(|(name, address)| format!("{name}={address}"))
         .collect();
-    drop(sockets);
-    let (secret, ticket) = (folder.join("secret"), folder.join("ticket"));
+    let (secret, ticket) = (directory.join("secret"), directory.join("ticket"));
     let voters = ["--voters", &voters.join(","), "--secret-file"].map(String::from);
-    let mut make = once(folder);
+    let mut make = once(directory);
     make.args(["secret", "--out"]).arg(&secret);
     run(make);
-    let servers = NAMES.map(|name| {
-        let mut command = once(folder);
+    let servers = VOTERS.map(|name| {
+        let mut command = once(directory);
         command.args(["serve", "--voter", name]).args(&voters);
         command
             .arg(&secret)
             .arg("--data-dir")
-            .arg(folder.join(name))
-            .args(more);
-        spawn(command, &folder.join(format!("{name}.log")))
+            .arg(directory.join(name))
+            .args(extra_args);
+        spawn(command, &directory.join(format!("{name}.log")))
     });
-    let mut make = once(folder);
+    let mut make = once(directory);
     make.args(["ticket", "--may", "admin"])
         .args(&voters)
         .arg(&secret);
-    let made = make.output().expect("a ticket");
-    std::fs::write(&ticket, made.stdout).expect("the ticket is written");
-    // Others could read it: `once` would refuse the file.
+    let output = make.output().expect("a ticket");
+    std::fs::write(&ticket, output.stdout).expect("the ticket is written");
+    // `once` refuses a ticket file that other users can read.
     let private = std::os::unix::fs::PermissionsExt::from_mode(0o600);
     std::fs::set_permissions(&ticket, private).expect("the ticket is private");
-    until_it_answers(|| {
-        let mut command = once(folder);
+    wait_until_succeeds(|| {
+        let mut command = once(directory);
         command.arg("--ticket-file").arg(&ticket).arg("list");
         command
     });
