@@ -1,9 +1,9 @@
-//! The cost of jobs: three `once serve --jobs` processes call a server in this process, which counts
-//! the calls and responds immediately. All share the machine.
+//! The cost of jobs: three `once serve --jobs` processes call a server in this process, which
+//! counts the calls and responds immediately. All share the machine.
 //!
-//! `cargo bench --features cli --bench jobs [-- CASE...]`. `idle` is 10,000 jobs that are not due, a
-//! number is that many jobs due every second for 30 s, and `spread` is 10,000 jobs of which a tenth
-//! is due each second.
+//! `cargo bench --features cli --bench jobs [-- CASE...]`. `idle` is 10,000 jobs that are not due,
+//! a number is that many jobs due every second for 30 s, and `spread` is 10,000 jobs of which a
+//! tenth is due each second.
 
 use std::collections::BTreeMap;
 use std::io::{Read, Write};
@@ -207,8 +207,8 @@ async fn create(jobs: &Jobs, count: usize, job: impl Fn(usize) -> serde_json::Va
             loop {
                 match jobs.create(&job).await {
                     Ok(made) => return made.id(),
-                    // The existing jobs already run and can saturate the cluster. A retry may create
-                    // the job twice, which adds a little load.
+                    // The existing jobs already run and can saturate the cluster. A retry may
+                    // create the job twice, which adds a little load.
                     Err(JobsError::Offline) => {}
                     Err(error) => panic!("cannot create a job: {error}"),
                 }
@@ -234,9 +234,7 @@ async fn idle(target: &Target) {
     })
     .await;
     let seconds = start.elapsed().as_secs_f64();
-    println!(
-        "{JOBS_IDLE} jobs were created in {seconds:.2} s, {CREATES_IN_FLIGHT} at a time, by an observer"
-    );
+    println!("{JOBS_IDLE} jobs created in {seconds:.2} s, {CREATES_IN_FLIGHT} at a time");
     network.shutdown().await;
     cluster
         .print_idle_usage(&format!("{JOBS_IDLE} yearly jobs"))

@@ -1,5 +1,5 @@
-//! Library reads and writes, beside the machine's own fsync and QUIC round trip, which are the floor
-//! for a durable write: `cargo bench --bench once`. Compare only figures from the same run.
+//! Library reads and writes, beside the machine's own fsync and QUIC round trip, which bound a
+//! durable write: `cargo bench --bench once`. Compare only figures from the same run.
 
 use std::hint::black_box;
 use std::io::Write as _;

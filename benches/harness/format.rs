@@ -1,8 +1,8 @@
-//! Figures as people read them.
+//! Human-readable numbers.
 
 use std::time::Duration;
 
-/// Three digits that count.
+/// Formats three significant digits and a unit.
 pub fn duration(duration: Duration) -> String {
     let nanos = duration.as_nanos() as f64;
     let (value, unit) = match nanos {
@@ -39,7 +39,7 @@ pub fn count(count: usize) -> String {
     grouped(&count.to_string())
 }
 
-/// Three digits that count, with thousands apart.
+/// Formats three significant digits, with thousands separators.
 pub fn digits(value: f64) -> String {
     if !value.is_finite() {
         return "-".into();
@@ -77,7 +77,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn figures_have_three_digits() {
+    fn numbers_have_three_digits() {
         assert_eq!(duration(Duration::from_nanos(270_400)), "270 µs");
         assert_eq!(duration(Duration::from_nanos(999_960)), "1,000 µs");
         assert_eq!(duration(Duration::from_micros(5_812_345)), "5.81 s");

@@ -1,4 +1,4 @@
-//! The loop that every system is measured with.
+//! Closed-loop and open-loop load generators.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -13,22 +13,21 @@ use super::samples::{Samples, nanos};
 /// Writes the key with this number.
 pub type Call = Arc<dyn Fn(u64) -> BoxFuture<'static, Result<()>> + Send + Sync>;
 
-/// How much to ask of a system, bounded in count and in time.
+/// The operations of one measurement, bounded in count and in time.
 #[derive(Debug, Clone, Copy)]
 pub struct Load {
-    /// Operations of this measurement have numbers from here on. No two measurements share any.
+    /// The number of the first operation. Measurements use disjoint ranges.
     pub first: u64,
     pub count: u64,
-    /// None begins after this.
+    /// No operation starts after this time.
     pub within: Duration,
-    /// So many clients, each with one operation in flight.
+    /// Each client has one operation in flight.
     pub clients: u64,
-    /// Of each value that is written.
     pub value_bytes: usize,
 }
 
 impl Load {
-    /// For a request to another process.
+    /// Encodes the load for a request to a worker process.
     pub fn to_words(self) -> String {
         let within = self.within.as_millis();
         let (first, count, clients) = (self.first, self.count, self.clients);
@@ -50,7 +49,7 @@ impl Load {
     }
 }
 
-/// Runs `operation` on so many numbers, and says nothing of how long each took.
+/// Runs `operation` on `count` numbers, without recording latencies.
 pub async fn all<F, Fut>(first: u64, count: u64, clients: u64, operation: F) -> Result<()>
 where
     F: Fn(u64) -> Fut + Send + Sync + 'static,
@@ -99,11 +98,11 @@ where
     Ok(Samples::new(latencies, start.elapsed()))
 }
 
-/// Runs `operation` on numbers from `load.first` on. It is told which client asks.
+/// Runs a closed loop of `operation(client, number)`, with numbers from `load.first` on.
 ///
 /// # Errors
 ///
-/// The first failure of an operation: a failure that is answered fast must not pass for speed.
+/// Returns the first error, so that fast failures cannot count as throughput.
 pub async fn run<F, Fut>(load: Load, operation: F) -> Result<Samples>
 where
     F: Fn(u64, u64) -> Fut + Send + Sync + 'static,
@@ -115,7 +114,7 @@ where
     let client = |client: u64| {
         let (operation, next) = (operation.clone(), next.clone());
         async move {
-            let mut taken = Vec::new();
+            let mut latencies = Vec::new();
             while start.elapsed() < load.within {
                 let n = next.fetch_add(1, Ordering::Relaxed);
                 if n >= load.count {
@@ -123,19 +122,19 @@ where
                 }
                 let begin = Instant::now();
                 operation(client, load.first + n).await?;
-                taken.push(nanos(begin.elapsed()));
+                latencies.push(nanos(begin.elapsed()));
             }
-            anyhow::Ok(taken)
+            anyhow::Ok(latencies)
         }
     };
-    // A set, so that all stop when this is dropped.
+    // A `JoinSet` aborts the clients if this future is dropped.
     let mut clients = tokio::task::JoinSet::new();
     for n in 0..load.clients {
         clients.spawn(client(n));
     }
     let mut all = Vec::new();
-    while let Some(taken) = clients.join_next().await {
-        all.extend(taken??);
+    while let Some(latencies) = clients.join_next().await {
+        all.extend(latencies??);
     }
     Ok(Samples::new(all, start.elapsed()))
 }

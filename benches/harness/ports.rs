@@ -1,4 +1,4 @@
-//! Ports of 127.0.0.1 that nobody uses now.
+//! Ports of 127.0.0.1 that are currently free.
 
 use std::net::{TcpListener, UdpSocket};
 
@@ -26,10 +26,10 @@ pub fn free_udp<const N: usize>() -> Result<[u16; N]> {
 fn free<S, const N: usize>(bind: impl Fn() -> Result<(S, u16)>) -> Result<[u16; N]> {
     let mut sockets = Vec::new();
     let mut ports = [0; N];
-    for place in &mut ports {
+    for slot in &mut ports {
         let (socket, port) = bind()?;
         sockets.push(socket);
-        *place = port;
+        *slot = port;
     }
     Ok(ports)
 }

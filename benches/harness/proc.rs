@@ -1,4 +1,4 @@
-//! What the kernel says of a process.
+//! Process metrics from `/proc`.
 
 use std::time::Duration;
 
@@ -6,7 +6,7 @@ use anyhow::{Context, Result};
 
 use super::samples::Samples;
 
-/// Memory of a process that is in RAM, in bytes.
+/// Returns the resident set size in bytes.
 pub fn resident(id: u32) -> Result<u64> {
     let status = std::fs::read_to_string(format!("/proc/{id}/status"))?;
     let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));
@@ -15,22 +15,22 @@ pub fn resident(id: u32) -> Result<u64> {
     Ok(kib.parse::<u64>()? * 1024)
 }
 
-/// CPU time that a process has used, all threads together, to a hundredth of a second.
+/// Returns the CPU time of all threads of a process.
 pub fn cpu_time(id: u32) -> Result<Duration> {
     let stat = std::fs::read_to_string(format!("/proc/{id}/stat"))?;
     // The command, in parentheses, may have spaces in it.
-    let rest = stat.rsplit_once(") ").context("an odd stat")?.1;
+    let rest = stat.rsplit_once(") ").context("malformed stat")?.1;
     let fields: Vec<&str> = rest.split(' ').collect();
-    // Fields 14 and 15 of proc(5), of which the first two are before the rest.
+    // utime and stime are fields 14 and 15 in proc(5), and `rest` begins with field 3.
     let ticks = |n: usize| -> Result<u64> {
-        let field = fields.get(n).context("a short stat")?;
+        let field = fields.get(n).context("truncated stat")?;
         Ok(field.parse()?)
     };
     // Linux reports these in ticks of 10 ms, whatever the kernel's own tick rate.
     Ok(Duration::from_millis(10 * (ticks(11)? + ticks(12)?)))
 }
 
-/// The same for all of these processes.
+/// Returns the sum of the processes' CPU times.
 pub fn total_cpu_time(ids: &[u32]) -> Result<Duration> {
     ids.iter().map(|id| cpu_time(*id)).sum()
 }
@@ -45,12 +45,12 @@ pub async fn metered(
     Ok(samples.with_cpu_time(total_cpu_time(ids)?.saturating_sub(before)))
 }
 
-/// Packets that loopback has carried, as this process can see it.
+/// Returns the number of packets that loopback has carried in this network namespace.
 pub fn packets() -> Result<u64> {
     let all = std::fs::read_to_string("/proc/self/net/dev")?;
     let line = all.lines().find_map(|line| line.trim().strip_prefix("lo:"));
     let received = line.context("no loopback")?.split_whitespace().nth(1);
-    Ok(received.context("an odd line")?.parse()?)
+    Ok(received.context("malformed net/dev")?.parse()?)
 }
 
 #[cfg(test)]
@@ -58,7 +58,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn this_process_is_there() {
+    fn metrics_of_this_process_are_readable() {
         let me = std::process::id();
         assert!(resident(me).expect("its memory") > 100_000);
         let before = cpu_time(me).expect("its time");

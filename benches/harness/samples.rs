@@ -1,18 +1,18 @@
-//! How long each operation of a measurement took.
+//! Latency samples and their statistics.
 
 use std::fmt::Write as _;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
 
-/// What one measurement, or several put together, found.
+/// The results of one measurement, or of several combined.
 #[derive(Debug, Clone, Default)]
 pub struct Samples {
-    /// Of each operation, in nanoseconds; in no order.
+    /// The latency of each operation, unsorted.
     nanos: Vec<u64>,
     /// From the first start to the last end, summed over measurements.
     elapsed: Duration,
-    /// That the servers took for them. `None`: nobody has looked.
+    /// The servers' CPU time, if it was metered.
     cpu: Option<Duration>,
 }
 
@@ -30,7 +30,7 @@ impl Samples {
         Self { cpu, ..self }
     }
 
-    /// CPU time of all servers for one operation.
+    /// Returns the CPU time of all servers per operation.
     pub fn cpu_per_operation(&self) -> Option<Duration> {
         let count = u32::try_from(self.count()).ok()?;
         // The disk alone has no server.
@@ -72,7 +72,7 @@ impl Samples {
         self.quantile(0.5)
     }
 
-    /// Of fewer than a hundred, the highest.
+    /// Returns the 99th percentile, which is the maximum if there are fewer than 100 samples.
     pub fn p99(&self) -> Option<Duration> {
         self.quantile(0.99)
     }
@@ -81,7 +81,7 @@ impl Samples {
         self.quantile(1.0)
     }
 
-    /// The nearest rank: always one that was seen.
+    /// Returns the nearest-rank quantile, which is always an observed value.
     pub fn quantile(&self, q: f64) -> Option<Duration> {
         let mut sorted = self.nanos.clone();
         sorted.sort_unstable();
@@ -90,13 +90,13 @@ impl Samples {
         Some(Duration::from_nanos(*nanos))
     }
 
-    /// Operations a second.
+    /// Returns the operations per second.
     pub fn rate(&self) -> Option<f64> {
         let seconds = self.elapsed.as_secs_f64();
         (!self.is_empty() && seconds > 0.0).then(|| self.count() as f64 / seconds)
     }
 
-    /// As one line, for the pipe between two processes.
+    /// Encodes the samples for the response of a worker process.
     pub fn to_line(&self) -> String {
         let mut line = nanos(self.elapsed).to_string();
         for nanos in &self.nanos {
@@ -109,7 +109,7 @@ impl Samples {
     pub fn from_line(line: &str) -> Result<Self> {
         let mut numbers = line.split(' ').map(|word| {
             let number = word.parse::<u64>();
-            number.with_context(|| format!("a number of nanoseconds, but {word:?}"))
+            number.with_context(|| format!("expected nanoseconds, found {word:?}"))
         });
         let elapsed = numbers.next().context("an empty line of samples")??;
         let nanos = numbers.collect::<Result<_>>()?;
@@ -138,11 +138,11 @@ mod tests {
     }
 
     #[test]
-    fn a_line_brings_them_across() {
+    fn samples_survive_encoding() {
         let samples = Samples::new(vec![3, 1, 2], Duration::from_nanos(9));
-        let there = Samples::from_line(&samples.to_line()).expect("our own line");
-        assert_eq!(there.nanos, samples.nanos);
-        assert_eq!(there.elapsed, samples.elapsed);
+        let decoded = Samples::from_line(&samples.to_line()).expect("our own line");
+        assert_eq!(decoded.nanos, samples.nanos);
+        assert_eq!(decoded.elapsed, samples.elapsed);
         assert!(Samples::from_line("1 x").is_err());
     }
 }

@@ -145,7 +145,7 @@ class Once(Cluster):
         shutil.rmtree(self.data_dir(voter))
 
     def replace(self, voter, _last_key):
-        """Starts an empty voter. Returns a function that tells whether it has caught up."""
+        """Starts an empty voter. Returns a function that reports whether it has caught up."""
         self.start(voter)
         command = self.lab.spawn(CLIENT, "replace", self.once, "members", "replace", voter)
 
@@ -219,7 +219,7 @@ class Etcd(Cluster):
         self.lab.run(CLIENT, *member, "add", voter, "--learner", "--peer-urls", self.peer_url(voter))
 
     def replace(self, voter, last_key):
-        """Starts an empty learner. Returns a function that tells whether it has caught up."""
+        """Starts an empty learner. Returns a function that reports whether it has caught up."""
         self.start(voter, "--initial-cluster-state", "existing")
         return lambda: self.has(voter, last_key)
 

@@ -1,4 +1,4 @@
-"""The conditions, and what is measured under each. `measure` returns the figures as text, by name."""
+"""The conditions, and what is measured under each. `measure` returns the metrics as text, by name."""
 
 import math
 import os
@@ -53,14 +53,14 @@ class Writers:
         self.elections += statistics.median_low(after - before for before, after in changes)
 
     def write(self, voter):
-        pause = self.interval
-        while not self.stop.wait(pause):
+        delay = self.interval
+        while not self.stop.wait(delay):
             key, start = new_key(), time.monotonic()
             if self.cluster.put(voter, key, "1"):
                 self.latencies[key] = time.monotonic() - start
             else:
                 self.failed.append(key)
-            pause = max(0, start + self.interval - time.monotonic())
+            delay = max(0, start + self.interval - time.monotonic())
 
     def failures(self):
         return f"{len(self.failed)} of {len(self.failed) + len(self.latencies)}"
@@ -84,7 +84,7 @@ class Availability:
     # "leader" or "follower": only this voter has slow links.
     distant: str = ""
     quiet: bool = False
-    # The cluster bootstraps on fast links and disks, so that the conditions take it by surprise.
+    # The cluster bootstraps on fast links and disks, and the delays begin afterward.
     sudden: bool = False
 
     WRITE_S = 12
@@ -109,16 +109,16 @@ class Availability:
         cluster.lab.set_fsync(self.fsync_ms)
 
     def measure(self, cluster, rounds):
-        figures = {"Bootstrap (s)": "-"}
+        metrics = {"Bootstrap (s)": "-"}
         if self.sudden or self.distant:
             start_healthy(cluster)
         else:
             self.apply(cluster)
             cluster.start()
             bootstrap = cluster.seconds_until_write(VOTERS[0])
-            figures["Bootstrap (s)"] = seconds(bootstrap)
+            metrics["Bootstrap (s)"] = seconds(bootstrap)
             if bootstrap is None or not cluster.wait_until_writable():
-                return figures
+                return metrics
         writers = Writers(cluster, QUIET_S if self.quiet else BUSY_S)
         failovers = []
         while len(failovers) < rounds and math.inf not in failovers:
@@ -129,7 +129,7 @@ class Availability:
         cluster.lab.set_links(0)
         cluster.lab.set_fsync(0)
         writers.check_durability()
-        return figures | {
+        return metrics | {
             "Failed writes": writers.failures(),
             "Median write (ms)": writers.median_ms(),
             "Elections": str(writers.elections),

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 
-use crate::child::Driven;
+use crate::child::Worker;
 use crate::format;
 use crate::host::Host;
 use crate::load::Load;
@@ -42,7 +42,7 @@ const CASES: [(Arrivals, u64); 5] = [
 ];
 
 pub async fn compare(run: &mut Run, baseline: &Path, is_zone: bool) -> Result<Table> {
-    let zone = is_zone.then(|| Zone::start(&run.folder("zone"), ZONE_ROUND_TRIP, ZONE_FSYNC));
+    let zone = is_zone.then(|| Zone::start(&run.directory("zone"), ZONE_ROUND_TRIP, ZONE_FSYNC));
     let zone = zone.transpose()?;
     let hosts = (zone.as_ref()).map_or_else(Host::three_local, |it| it.hosts.clone());
     let mut table = Table::new(&[
@@ -57,8 +57,8 @@ pub async fn compare(run: &mut Run, baseline: &Path, is_zone: bool) -> Result<Ta
     ]);
     for (arrivals, count) in CASES {
         let mut clusters = [
-            Cluster::start(&std::env::current_exe()?, &hosts, &run.folder("current")).await?,
-            Cluster::start(baseline, &hosts, &run.folder("baseline")).await?,
+            Cluster::start(&std::env::current_exe()?, &hosts, &run.directory("current")).await?,
+            Cluster::start(baseline, &hosts, &run.directory("baseline")).await?,
         ];
         let mut samples = [Samples::default(), Samples::default()];
         for cluster in &mut clusters {
@@ -95,31 +95,36 @@ pub async fn compare(run: &mut Run, baseline: &Path, is_zone: bool) -> Result<Ta
 }
 
 struct Cluster {
-    observer: Driven,
-    voters: Vec<Driven>,
+    observer: Worker,
+    voters: Vec<Worker>,
 }
 
 impl Cluster {
-    async fn start(program: &Path, hosts: &[Host; 3], folder: &Path) -> Result<Self> {
-        std::fs::create_dir_all(folder)?;
+    async fn start(program: &Path, hosts: &[Host; 3], directory: &Path) -> Result<Self> {
+        std::fs::create_dir_all(directory)?;
         let addresses = hosts.iter().zip(ports::free_udp::<3>()?);
         let addresses: Vec<_> = addresses
             .map(|(host, port)| format!("{}:{port}", host.ip))
             .collect();
         let (mut voters, mut ticket) = (Vec::new(), String::new());
         for (name, host) in VOTERS.into_iter().zip(hosts) {
-            let data = folder.join(name).display().to_string();
-            let args = [&[voter::WORD.into(), name.into(), data], &addresses[..]].concat();
+            let data = directory.join(name).display().to_string();
+            let args = [
+                &[voter::SUBCOMMAND.into(), name.into(), data],
+                &addresses[..],
+            ]
+            .concat();
             let process;
-            (process, ticket) = Driven::start_program(host, name, program, &args, folder).await?;
+            (process, ticket) =
+                Worker::start_program(host, name, program, &args, directory).await?;
             voters.push(process);
         }
-        let (host, args) = (Host::local(), [voter::OBSERVER_WORD.into(), ticket]);
-        let started = Driven::start_program(&host, "observer", program, &args, folder).await;
+        let (host, args) = (Host::local(), [voter::OBSERVER_SUBCOMMAND.into(), ticket]);
+        let started = Worker::start_program(&host, "observer", program, &args, directory).await;
         let (mut observer, _) =
             started.context("is the baseline a build of today's benches/peers?")?;
         for node in voters.iter_mut().chain([&mut observer]) {
-            node.ask("ready").await?;
+            node.request("ready").await?;
         }
         Ok(Self { observer, voters })
     }
@@ -131,11 +136,11 @@ impl Cluster {
             }
             Arrivals::Rate(rate) => format!("offer {rate} {}", load.to_words()),
         };
-        Samples::from_line(&self.observer.ask(&request).await?)
+        Samples::from_line(&self.observer.request(&request).await?)
     }
 
     fn cpu_time(&self) -> Result<Duration> {
         let nodes = self.voters.iter().chain([&self.observer]);
-        proc::total_cpu_time(&nodes.map(Driven::id).collect::<Vec<_>>())
+        proc::total_cpu_time(&nodes.map(Worker::id).collect::<Vec<_>>())
     }
 }

@@ -13,11 +13,11 @@ pub const LOOPS: usize = 16;
 pub struct BusyLoops(Vec<Child>);
 
 impl BusyLoops {
-    pub fn start(folder: &Path) -> Result<Self> {
-        std::fs::create_dir_all(folder)?;
+    pub fn start(directory: &Path) -> Result<Self> {
+        std::fs::create_dir_all(directory)?;
         let shell = child::find("sh").context("sh is not in PATH")?;
         let args = ["-c".into(), "while :; do :; done".into()];
-        let loops = (0..LOOPS).map(|_| Child::start("busy", &shell, &args, folder));
+        let loops = (0..LOOPS).map(|_| Child::start("busy", &shell, &args, directory));
         Ok(Self(loops.collect::<Result<_>>()?))
     }
 

@@ -1,4 +1,4 @@
-//! The processes of a system: killed, and gone, when they are dropped.
+//! Child processes, which are killed and reaped on drop.
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -12,11 +12,11 @@ use tokio::time::timeout;
 
 use crate::host::Host;
 
-/// What a process that is no part of this program needs to die with it, even if this is killed
-/// outright. It replaces itself by the command, so that the process id stays.
+/// A command prefix that kills a server when this program dies, even by SIGKILL. It execs the
+/// command, so the process ID stays the same.
 const DIES_WITH_PARENT: [&str; 4] = ["setpriv", "--pdeathsig", "KILL", "--"];
 
-/// A server of somebody else.
+/// A server process.
 pub struct Child {
     name: String,
     process: Process,
@@ -24,9 +24,9 @@ pub struct Child {
 }
 
 impl Child {
-    /// What it says goes to a file beside its data.
-    pub fn start(name: &str, program: &Path, args: &[String], folder: &Path) -> Result<Self> {
-        Self::start_on(&Host::local(), name, program, args, folder)
+    /// Starts a local server, with its output in a file beside its data.
+    pub fn start(name: &str, program: &Path, args: &[String], directory: &Path) -> Result<Self> {
+        Self::start_on(&Host::local(), name, program, args, directory)
     }
 
     /// Starts a server on `host`, with its output in a file beside its data.
@@ -35,7 +35,7 @@ impl Child {
         name: &str,
         program: &Path,
         args: &[String],
-        folder: &Path,
+        directory: &Path,
     ) -> Result<Self> {
         let mut command = match find(DIES_WITH_PARENT[0]) {
             Some(setpriv) => {
@@ -47,7 +47,7 @@ impl Child {
             None => host.command(program),
         };
         command.args(args).stdin(Stdio::null());
-        let log = folder.join(format!("{name}.log"));
+        let log = directory.join(format!("{name}.log"));
         let out = File::options().create(true).append(true).open(&log)?;
         command.stdout(out.try_clone()?).stderr(out);
         Self::spawn(name, command, log)
@@ -70,14 +70,14 @@ impl Child {
         self.process.id()
     }
 
-    /// SIGKILL, and waits until it is gone.
+    /// Sends SIGKILL, and waits until the process has exited.
     pub fn kill(&mut self) {
-        // Both fail only if it has ended already.
+        // Both fail only if it has exited already.
         let _ = self.process.kill();
         let _ = self.process.wait();
     }
 
-    /// Fails with its last words if it has ended.
+    /// Fails with the end of its log if the process has exited.
     pub fn check(&mut self) -> Result<()> {
         let Some(status) = self.process.try_wait()? else {
             return Ok(());
@@ -85,7 +85,7 @@ impl Child {
         let log = std::fs::read_to_string(&self.log).unwrap_or_default();
         let lines: Vec<&str> = log.lines().collect();
         let last = lines[lines.len().saturating_sub(5)..].join("\n  ");
-        bail!("{} ended with {status}:\n  {last}", self.name)
+        bail!("{} exited with {status}:\n  {last}", self.name)
     }
 }
 
@@ -95,29 +95,29 @@ impl Drop for Child {
     }
 }
 
-/// This program once more, doing what it is told in lines. It ends when its standard input does,
-/// so that it never outlives this process.
-pub struct Driven {
+/// This program as a child process that serves one request per line. It exits when its standard
+/// input closes, so it never outlives its parent.
+pub struct Worker {
     child: Child,
     stdin: ChildStdin,
     lines: Lines<BufReader<ChildStdout>>,
 }
 
-impl Driven {
-    /// `args` come after the hidden word that makes it a node; returns what it said when it was
-    /// ready.
-    pub async fn start(name: &str, args: &[String], folder: &Path) -> Result<(Self, String)> {
-        Self::start_on(&Host::local(), name, args, folder).await
+impl Worker {
+    /// Starts a local node, and returns it with its first response. `args` begin with the hidden
+    /// subcommand that selects the kind of node.
+    pub async fn start(name: &str, args: &[String], directory: &Path) -> Result<(Self, String)> {
+        Self::start_on(&Host::local(), name, args, directory).await
     }
 
-    /// Starts a node on `host`, and returns what it said when it was ready.
+    /// Starts a node on `host`, and returns it with its first response.
     pub async fn start_on(
         host: &Host,
         name: &str,
         args: &[String],
-        folder: &Path,
+        directory: &Path,
     ) -> Result<(Self, String)> {
-        Self::start_program(host, name, &std::env::current_exe()?, args, folder).await
+        Self::start_program(host, name, &std::env::current_exe()?, args, directory).await
     }
 
     /// Starts a node of `program`, which is some build of this one.
@@ -126,9 +126,9 @@ impl Driven {
         name: &str,
         program: &Path,
         args: &[String],
-        folder: &Path,
+        directory: &Path,
     ) -> Result<(Self, String)> {
-        let log = folder.join(format!("{name}.log"));
+        let log = directory.join(format!("{name}.log"));
         let mut command = host.command(program);
         command
             .args(args)
@@ -138,31 +138,31 @@ impl Driven {
         let mut child = Child::spawn(name, command, log)?;
         let stdin = child.process.stdin.take().context("a pipe")?;
         let stdout = child.process.stdout.take().context("a pipe")?;
-        let mut driven = Self {
+        let mut worker = Self {
             child,
             stdin: ChildStdin::from_std(stdin)?,
             lines: BufReader::new(ChildStdout::from_std(stdout)?).lines(),
         };
-        let ready = driven.answer("ready", Duration::from_secs(60)).await?;
-        Ok((driven, ready))
+        let ready = worker.receive("ready", Duration::from_secs(60)).await?;
+        Ok((worker, ready))
     }
 
     pub fn id(&self) -> u32 {
         self.child.id()
     }
 
-    /// Asks, and waits for the answer: what comes after `ok`.
-    pub async fn ask(&mut self, request: &str) -> Result<String> {
-        self.ask_within(request, Duration::from_secs(120)).await
+    /// Sends a request, and returns the response without its `ok`.
+    pub async fn request(&mut self, request: &str) -> Result<String> {
+        self.request_within(request, Duration::from_secs(120)).await
     }
 
-    pub async fn ask_within(&mut self, request: &str, within: Duration) -> Result<String> {
-        self.tell(request).await?;
-        self.answer(request, within).await
+    pub async fn request_within(&mut self, request: &str, within: Duration) -> Result<String> {
+        self.send(request).await?;
+        self.receive(request, within).await
     }
 
-    /// Asks, for an answer that is waited for later.
-    pub async fn tell(&mut self, request: &str) -> Result<()> {
+    /// Sends a request, whose response the caller receives later.
+    pub async fn send(&mut self, request: &str) -> Result<()> {
         self.child.check()?;
         let line = format!("{request}\n");
         self.stdin.write_all(line.as_bytes()).await?;
@@ -170,33 +170,33 @@ impl Driven {
         Ok(())
     }
 
-    pub async fn answer(&mut self, request: &str, within: Duration) -> Result<String> {
+    pub async fn receive(&mut self, request: &str, within: Duration) -> Result<String> {
         let name = self.child.name.clone();
         let line = match timeout(within, self.lines.next_line()).await {
             Ok(line) => line?,
-            Err(_) => bail!("{name} did not answer {request:?} in {within:?}"),
+            Err(_) => bail!("{name} did not respond to {request:?} in {within:?}"),
         };
         let Some(line) = line else {
-            // It closed its end: its status follows at once.
+            // It closed its output, so its exit status follows shortly.
             tokio::time::sleep(Duration::from_millis(100)).await;
             self.child.check()?;
-            bail!("{name} stopped listening");
+            bail!("{name} closed its output");
         };
-        let Some(answer) = line.strip_prefix("ok") else {
-            bail!("{name}, asked to {request:?}: {line}");
+        let Some(response) = line.strip_prefix("ok") else {
+            bail!("{name}, request {request:?}: {line}");
         };
-        ensure!(answer.is_empty() || answer.starts_with(' '), "{line}");
-        Ok(answer.trim_start().into())
+        ensure!(response.is_empty() || response.starts_with(' '), "{line}");
+        Ok(response.trim_start().into())
     }
 }
 
-/// A program on the path, or where Debian puts servers.
+/// Finds a program in `PATH`, or where Debian puts servers.
 pub fn find(program: &str) -> Option<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let more = ["/usr/sbin", "/sbin"].map(PathBuf::from);
     std::env::split_paths(&path)
         .chain(more)
-        .map(|folder| folder.join(program))
+        .map(|directory| directory.join(program))
         .find(|file| file.is_file())
 }
 

@@ -52,7 +52,7 @@ impl Footprint {
     }
 }
 
-/// Returns the mean of one figure over the servers of a cluster.
-pub fn mean(servers: &[Footprint], figure: fn(&Footprint) -> u64) -> f64 {
-    servers.iter().map(figure).sum::<u64>() as f64 / servers.len() as f64
+/// Returns the mean of one metric over the servers of a cluster.
+pub fn mean(servers: &[Footprint], metric: fn(&Footprint) -> u64) -> f64 {
+    servers.iter().map(metric).sum::<u64>() as f64 / servers.len() as f64
 }

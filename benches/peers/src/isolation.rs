@@ -1,4 +1,4 @@
-//! A network in which nothing but loopback can be reached.
+//! A network namespace that has only loopback.
 
 use std::os::unix::process::CommandExt;
 use std::process::{Command, Stdio};
@@ -7,11 +7,10 @@ use anyhow::Result;
 
 use crate::child::find;
 
-/// The hidden word that says that this process is in such a network already.
-pub const WORD: &str = "--in-a-network-of-its-own";
+/// The hidden flag that marks a process as already isolated.
+pub const FLAG: &str = "--isolated";
 
-/// Becomes this program again, with the same process id, in a network namespace that has only
-/// loopback. Returns if that cannot be had here.
+/// Re-executes this program in a new network namespace. Returns if none can be created.
 pub fn enter(args: &[String]) -> Result<()> {
     let (Some(unshare), Some(ip)) = (find("unshare"), find("ip")) else {
         return Ok(());
@@ -19,7 +18,7 @@ pub fn enter(args: &[String]) -> Result<()> {
     let command = |then: &str| {
         let mut command = Command::new(&unshare);
         command.arg("--net");
-        // Who is not root may be it in a namespace of users.
+        // An unprivileged user needs a user namespace for that.
         if !is_root() {
             command.arg("--map-root-user");
         }
@@ -34,7 +33,7 @@ pub fn enter(args: &[String]) -> Result<()> {
         return Ok(());
     }
     let mut command = command("exec \"$@\"");
-    command.arg(std::env::current_exe()?).arg(WORD).args(args);
+    command.arg(std::env::current_exe()?).arg(FLAG).args(args);
     // It returns only if it fails.
     Err(command.exec().into())
 }

@@ -18,14 +18,13 @@
         dead_code,
         unused_imports,
         unused_mut,
-        reason = "what is asked of mosaik"
+        reason = "some code serves only mosaik"
     )
 )]
 
 mod baseline;
 mod busy;
 mod child;
-mod driven;
 mod footprint;
 mod host;
 mod http;
@@ -38,6 +37,7 @@ mod report;
 mod run;
 mod surge;
 mod systems;
+mod worker;
 mod workloads;
 mod zone;
 
@@ -65,12 +65,11 @@ use report::section::{self, Section};
 use run::Run;
 use systems::{Available, voter};
 
-/// Of one workload, and of all together: twice what they take.
+/// The limits for one workload and for all, at twice their usual duration.
 const TIME_LIMIT: Duration = Duration::from_secs(600);
 const TIME_LIMIT_OF_ALL: Duration = Duration::from_secs(2_700);
-/// Of `--quick`.
 const TIME_LIMIT_OF_QUICK: Duration = Duration::from_secs(120);
-/// Of one workload whose size or duration an option sets.
+/// The limit for a workload whose size or duration an option sets.
 const TIME_LIMIT_OF_CUSTOM: Duration = Duration::from_secs(2 * 3_600);
 
 fn main() -> ExitCode {
@@ -87,10 +86,12 @@ fn main() -> ExitCode {
 fn begin(mut args: Vec<String>) -> Result<ExitCode> {
     let runtime = tokio::runtime::Runtime::new()?;
     match args.first().map(String::as_str) {
-        Some(voter::WORD) => runtime.block_on(voter::run(&args[1..]))?,
-        Some(voter::OBSERVER_WORD) => runtime.block_on(voter::run_observer(&args[1..]))?,
+        Some(voter::SUBCOMMAND) => runtime.block_on(voter::run(&args[1..]))?,
+        Some(voter::OBSERVER_SUBCOMMAND) => runtime.block_on(voter::run_observer(&args[1..]))?,
         #[cfg(feature = "hiqlite")]
-        Some(systems::hiqlite::WORD) => runtime.block_on(systems::hiqlite::run(&args[1..]))?,
+        Some(systems::hiqlite::SUBCOMMAND) => {
+            runtime.block_on(systems::hiqlite::run(&args[1..]))?
+        }
         #[cfg(feature = "mosaik")]
         Some(systems::mosaik_node::NODE) => {
             runtime.block_on(systems::mosaik_node::run_node(&args[1..]))?;
@@ -98,7 +99,7 @@ fn begin(mut args: Vec<String>) -> Result<ExitCode> {
         #[cfg(feature = "mosaik")]
         Some(systems::mosaik_node::RELAY) => runtime.block_on(systems::mosaik_node::run_relay())?,
         first => {
-            let isolated = first == Some(isolation::WORD);
+            let isolated = first == Some(isolation::FLAG);
             if isolated {
                 args.remove(0);
             }
@@ -111,7 +112,7 @@ fn begin(mut args: Vec<String>) -> Result<ExitCode> {
                 isolation::enter(&args)?;
             }
             let code = runtime.block_on(until_interrupted(&options, isolated));
-            // Whatever still waits for a server that is gone.
+            // Tasks may still be waiting for a server that was killed.
             runtime.shutdown_background();
             return code;
         }
@@ -119,7 +120,7 @@ fn begin(mut args: Vec<String>) -> Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Whatever way it ends, its processes and its data are gone when this returns.
+/// Measures until done or interrupted. Either way, all servers and their data are gone afterward.
 async fn until_interrupted(options: &Options, isolated: bool) -> Result<ExitCode> {
     let mut terminated = signal(SignalKind::terminate())?;
     tokio::select! {
@@ -132,10 +133,10 @@ async fn until_interrupted(options: &Options, isolated: bool) -> Result<ExitCode
 async fn measure(options: &Options, isolated: bool) -> Result<ExitCode> {
     ensure!(
         options.quick || !cfg!(debug_assertions),
-        "figures of a debug build mean nothing: use --release"
+        "the results of a debug build are meaningless: use --release"
     );
     let start = Instant::now();
-    let mut run = Run::new(options.plan(), Available::look(isolated)?)?;
+    let mut run = Run::new(options.plan(), Available::detect(isolated)?)?;
     if let Some(program) = &options.baseline {
         for workload in options.baseline_workloads() {
             ensure!(
@@ -166,8 +167,8 @@ async fn measure(options: &Options, isolated: bool) -> Result<ExitCode> {
         let since = Instant::now();
         eprint!("{workload} ... ");
         let limit = time_limit(options, workload, start.elapsed());
-        let found = tokio::time::timeout(limit, perform(workload, &mut run)).await;
-        let sections = match found.unwrap_or_else(|_| Err(anyhow!("not done in {limit:?}"))) {
+        let result = tokio::time::timeout(limit, perform(workload, &mut run)).await;
+        let sections = match result.unwrap_or_else(|_| Err(anyhow!("not done in {limit:?}"))) {
             Ok(sections) if sections.is_empty() => {
                 eprintln!("skipped");
                 failed |= !options.only.is_empty();

@@ -170,8 +170,8 @@ mod tests {
     }
 
     #[test]
-    fn options_are_understood_or_refused() {
-        let options = parse("--quick --only idle,reads").expect("both are there");
+    fn options_are_parsed_or_rejected() {
+        let options = parse("--quick --only idle,reads").expect("both workloads exist");
         assert!(options.quick && options.runs("reads") && !options.runs("claims"));
         let options = parse("").expect("none is needed");
         assert!(options.runs("claims") && !options.runs("steady"));

@@ -1,4 +1,4 @@
-//! What raft-once is asked to do: the one place that calls it.
+//! The raft-once operations that the workloads measure.
 
 use std::fmt;
 use std::str::FromStr;
@@ -12,7 +12,7 @@ use crate::plan::{numbered_key, random_key};
 /// The names of the voters.
 pub const VOTERS: [&str; 3] = ["a", "b", "c"];
 
-/// The cell with this number.
+/// Opens the cell with this number.
 pub fn cell(network: &Network, number: u64) -> Once<String> {
     Once::writer(network, format!("cell-{number}"))
 }
@@ -20,7 +20,7 @@ pub fn cell(network: &Network, number: u64) -> Once<String> {
 /// Opens a fresh cell and decides it.
 pub async fn claim(network: &Network, number: u64, value: String) -> Result<()> {
     let claim = cell(network, number).claim(value).await?;
-    ensure!(claim.is_won(), "somebody else has claimed a fresh cell");
+    ensure!(claim.is_won(), "a new cell was already claimed");
     Ok(())
 }
 
@@ -42,7 +42,7 @@ pub fn expiring_map(network: &Network, ttl: Duration) -> OnceMap<String, String>
 /// Decides a fresh slot.
 pub async fn claim_slot(map: &OnceMap<u64, String>, number: u64, value: String) -> Result<()> {
     let claim = map.claim(number, value).await?;
-    ensure!(claim.is_won(), "somebody else has claimed a fresh slot");
+    ensure!(claim.is_won(), "a new slot was already claimed");
     Ok(())
 }
 
@@ -79,7 +79,7 @@ impl Store {
     }
 }
 
-/// One word, for a request to a voter.
+/// Encodes the store as one word, for a request to a voter.
 impl fmt::Display for Store {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -160,7 +160,7 @@ impl Writer {
     }
 }
 
-/// The term in which this node leads; 0 if it does not.
+/// Returns the term in which this node is the Raft leader, or 0 if it is not.
 pub fn leads_in_term(network: &Network) -> u64 {
     let status = network.status();
     if status.leader == Some(status.node_id) {

@@ -1,8 +1,8 @@
-//! How much is measured. Everything is bounded in count and in time.
+//! The sizes of the workloads. Everything is bounded in count and in time.
 
 use std::time::Duration;
 
-/// Bytes of every value that is written, where the size is not what is measured.
+/// The size of each value, unless a workload varies it.
 pub const VALUE_BYTES: usize = 100;
 
 /// More claims than any system completes in a turn.
@@ -41,13 +41,13 @@ pub struct Steady {
 
 /// Clients with one claim in flight each.
 #[derive(Debug, Clone, Copy)]
-pub struct Crowd {
+pub struct ClientPool {
     pub clients: u64,
     pub value_bytes: usize,
 }
 
-const fn crowd(clients: u64, value_bytes: usize) -> Crowd {
-    Crowd {
+const fn client_pool(clients: u64, value_bytes: usize) -> ClientPool {
+    ClientPool {
         clients,
         value_bytes,
     }
@@ -55,34 +55,34 @@ const fn crowd(clients: u64, value_bytes: usize) -> Crowd {
 
 #[derive(Debug, Clone)]
 pub struct Plan {
-    /// Systems take turns so often; what is reported is over all rounds together.
+    /// The number of turns per system. The report combines all of them.
     pub rounds: usize,
-    /// One measurement of a round: no more than so many operations, and none begun after so long.
+    /// A turn ends after `operations` or after `within`, whichever comes first.
     pub operations: u64,
     pub within: Duration,
     /// Replaces `operations` in the workloads that give each system the same time per turn.
     pub turn_operations: u64,
-    /// Where throughput is measured.
-    pub crowds: [Crowd; 3],
-    /// Clients with one claim in flight each, where it is about something else.
+    /// The loads under which `claims` measures throughput.
+    pub client_pools: [ClientPool; 3],
+    /// The number of clients, unless a workload varies it.
     pub clients: u64,
     /// Operations before each measurement that are not counted.
     pub warm_up: u64,
-    /// Cells opened one after another, in a round.
+    /// Cells opened sequentially in a round.
     pub opened_singly: u64,
-    /// Cells opened at once, in a round.
-    pub opened_at_once: u64,
-    /// mosaik takes seconds to open, and more than a MiB for each: fewer of both.
+    /// Cells opened concurrently in a round.
+    pub opened_concurrently: u64,
+    /// These are smaller, because a mosaik cell takes seconds to open and more than a MiB.
     pub mosaik_rounds: usize,
     pub mosaik_cells: u64,
-    /// Decided cells, and keys of etcd and Redis, while memory and CPU are looked at.
+    /// The number of cells or keys in `idle`.
     pub stored: u64,
-    /// The same where it is about great numbers.
+    /// The number of cells in `many`, and of map entries in `slots` and `burst`.
     pub many_cells: u64,
     pub many_slots: u64,
-    /// Before the look: voters take a snapshot when nothing was written for 10 s.
+    /// The wait before measuring an idle cluster, which takes a snapshot after 10 s without writes.
     pub settle: Duration,
-    /// How long the CPU is watched.
+    /// The window over which idle CPU use is measured.
     pub watch: Duration,
     /// Leaders killed.
     pub kills: usize,
@@ -104,15 +104,15 @@ impl Plan {
             operations: 5_000,
             within: Duration::from_millis(1_500),
             turn_operations: UNLIMITED,
-            crowds: [
-                crowd(64, VALUE_BYTES),
-                crowd(256, VALUE_BYTES),
-                crowd(64, 1024),
+            client_pools: [
+                client_pool(64, VALUE_BYTES),
+                client_pool(256, VALUE_BYTES),
+                client_pool(64, 1024),
             ],
             clients: 64,
             warm_up: 50,
             opened_singly: 50,
-            opened_at_once: 1_000,
+            opened_concurrently: 1_000,
             mosaik_rounds: 3,
             mosaik_cells: 100,
             stored: 20_000,
@@ -134,7 +134,7 @@ impl Plan {
         }
     }
 
-    /// To see whether it works. Its figures mean little.
+    /// Returns the sizes of a smoke test, whose results mean little.
     pub fn quick() -> Self {
         Self {
             rounds: 2,
@@ -143,7 +143,7 @@ impl Plan {
             turn_operations: 500,
             warm_up: 5,
             opened_singly: 5,
-            opened_at_once: 50,
+            opened_concurrently: 50,
             mosaik_rounds: 1,
             mosaik_cells: 5,
             stored: 500,

@@ -1,4 +1,4 @@
-//! How long writes are not acknowledged when a leader dies.
+//! Measures the write outage after a Raft leader dies.
 
 use std::future::Future;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -7,11 +7,11 @@ use std::time::Duration;
 use anyhow::Result;
 use tokio::task::JoinSet;
 
-/// A new write begins so often, whatever became of those before. So neither a timeout of ours nor
-/// a request that was lost with the leader adds to what is measured.
-pub const EVERY: Duration = Duration::from_millis(10);
+/// Writes start at this interval regardless of earlier ones, so that neither a client timeout nor a
+/// request that was lost with the leader adds to the measured outage.
+pub const WRITE_INTERVAL: Duration = Duration::from_millis(10);
 
-/// Nanoseconds of the one monotonic clock that all processes of a machine share.
+/// Reads the monotonic clock that all processes of a machine share, in nanoseconds.
 pub fn now() -> u64 {
     let now = rustix::time::clock_gettime(rustix::time::ClockId::Monotonic);
     let part = |n: i64| u64::try_from(n).unwrap_or(0);
@@ -42,20 +42,20 @@ impl Prober {
         let mut writes = JoinSet::new();
         writes.spawn(async move {
             let mut in_flight = JoinSet::new();
-            let mut ticks = tokio::time::interval(EVERY);
+            let mut ticks = tokio::time::interval(WRITE_INTERVAL);
             for n in first.. {
                 ticks.tick().await;
                 let (write, log) = (write(n), log.clone());
                 in_flight.spawn(async move {
                     let began = now();
-                    // A refusal is no acknowledgement; the next write is on its way.
+                    // A failed write needs no retry, because the next one is already due.
                     if write.await.is_ok() {
                         let ended = now();
                         let mut log = log.lock().unwrap_or_else(PoisonError::into_inner);
                         log.push(Acked { began, ended });
                     }
                 });
-                // Those that have ended are forgotten.
+                // Reaps the finished writes.
                 while in_flight.try_join_next().is_some() {}
             }
         });
@@ -65,16 +65,16 @@ impl Prober {
         }
     }
 
-    /// Whether writes are acknowledged at all.
+    /// Returns the number of acknowledged writes.
     pub fn count(&self) -> usize {
         let acked = self.acked.lock();
         acked.unwrap_or_else(PoisonError::into_inner).len()
     }
 
-    /// The moment of the first acknowledgement of a write that began at `since` or later, if there
-    /// is one soon enough. One that began before may have been committed before.
+    /// Waits for the first acknowledgment of a write that began at `since` or later, and returns
+    /// its time. Earlier writes do not count, because the old leader may have committed them.
     pub async fn first_since(&self, since: u64, within: Duration) -> Option<u64> {
-        let look = async {
+        let poll = async {
             loop {
                 let first = {
                     let acked = self.acked.lock().unwrap_or_else(PoisonError::into_inner);
@@ -87,6 +87,6 @@ impl Prober {
                 tokio::time::sleep(Duration::from_millis(1)).await;
             }
         };
-        tokio::time::timeout(within, look).await.ok()
+        tokio::time::timeout(within, poll).await.ok()
     }
 }

@@ -1,4 +1,4 @@
-//! What a run has: its plan, its systems, its folder, and numbers that nobody has used.
+//! The state of a run: its plan, its systems, its data directory and the next unused key number.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -13,8 +13,8 @@ use crate::systems::Available;
 pub struct Run {
     pub plan: Plan,
     pub available: Available,
-    folder: TempDir,
-    folders: u32,
+    directory: TempDir,
+    directory_count: u32,
     next: u64,
 }
 
@@ -23,31 +23,32 @@ impl Run {
         let root = data_root()?;
         std::fs::create_dir_all(&root)?;
         sweep(&root)?;
-        let folder = tempfile::Builder::new()
+        let directory = tempfile::Builder::new()
             .prefix(&format!("{}-", std::process::id()))
             .tempdir_in(&root)?;
-        on_a_real_disk(folder.path())?;
+        on_a_real_disk(directory.path())?;
         Ok(Self {
             plan,
             available,
-            folder,
-            folders: 0,
+            directory,
+            directory_count: 0,
             next: 0,
         })
     }
 
-    /// Where all data lies.
+    /// Returns the directory that holds all data.
     pub fn data(&self) -> &Path {
-        self.folder.path()
+        self.directory.path()
     }
 
-    /// A new folder for a system.
-    pub fn folder(&mut self, system: &str) -> PathBuf {
-        self.folders += 1;
-        self.data().join(format!("{system}-{}", self.folders))
+    /// Returns the path of a new data directory for a system.
+    pub fn directory(&mut self, system: &str) -> PathBuf {
+        self.directory_count += 1;
+        self.data()
+            .join(format!("{system}-{}", self.directory_count))
     }
 
-    /// So many numbers that no other measurement has.
+    /// Reserves `count` key numbers, and returns the first.
     pub fn numbers(&mut self, count: u64) -> u64 {
         let first = self.next;
         self.next += count;
@@ -64,7 +65,7 @@ impl Run {
         }
     }
 
-    /// A measurement of the plan's size.
+    /// Returns a measurement of the plan's size.
     pub fn measure(&mut self, clients: u64) -> Load {
         self.load(self.plan.operations, self.plan.within, clients)
     }
@@ -74,26 +75,28 @@ impl Run {
         self.load(self.plan.turn_operations, self.plan.within, clients)
     }
 
-    /// What comes before it.
+    /// Returns the load that precedes a measurement.
     pub fn warm_up(&mut self, clients: u64) -> Load {
         let count = self.plan.warm_up.max(clients);
         self.load(count, self.plan.within, clients)
     }
 
-    /// All of them, whatever time they take within reason.
+    /// Returns a measurement that normally ends by count rather than by time.
     pub fn all(&mut self, count: u64, clients: u64) -> Load {
         self.load(count, Duration::from_secs(60), clients)
     }
 }
 
-/// In the target folder of this program, wherever that was put: on the disk that people build on.
+/// Returns a path in this program's target directory, which is normally on a disk.
 fn data_root() -> Result<PathBuf> {
     let program = std::env::current_exe()?;
     let target = program.parent().and_then(Path::parent);
-    Ok(target.context("a program in a folder")?.join("peers-data"))
+    Ok(target
+        .context("the program is not in a target directory")?
+        .join("peers-data"))
 }
 
-/// Removes what runs have left that were killed outright.
+/// Removes the data of runs that were killed.
 fn sweep(root: &Path) -> Result<()> {
     for entry in std::fs::read_dir(root)? {
         let entry = entry?;
@@ -107,14 +110,14 @@ fn sweep(root: &Path) -> Result<()> {
     Ok(())
 }
 
-fn on_a_real_disk(folder: &Path) -> Result<()> {
+fn on_a_real_disk(directory: &Path) -> Result<()> {
     // Magic numbers of Linux: tmpfs and ramfs.
     const IN_MEMORY: [i64; 2] = [0x0102_1994, 0x8584_58f6];
-    let kind = rustix::fs::statfs(folder)?.f_type;
+    let kind = rustix::fs::statfs(directory)?.f_type;
     ensure!(
         !IN_MEMORY.contains(&kind),
-        "{} is in memory, where a sync costs nothing: set CARGO_TARGET_DIR to a place on a disk",
-        folder.display()
+        "{} is in memory, where fsync costs nothing: set CARGO_TARGET_DIR to a directory on a disk",
+        directory.display()
     );
     Ok(())
 }

@@ -30,7 +30,7 @@ pub fn start(
     first: u64,
     count: u64,
 ) -> (JoinSet<Result<()>>, Arc<AtomicU64>) {
-    // A namespace has room for 10,000 tasks.
+    // A namespace holds at most 10,000 tasks.
     let namespace = format!("surge-{first}");
     let leases = Leases::new(network, &namespace);
     let tasks = Tasks::new(network, &namespace);

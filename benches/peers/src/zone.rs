@@ -37,14 +37,14 @@ impl Drop for Router {
 impl Zone {
     /// Creates the hosts. This adds an interface to the caller's network namespace, so the caller
     /// must have its own.
-    pub fn start(folder: &Path, round_trip: Duration, fsync: Duration) -> Result<Self> {
-        std::fs::create_dir_all(folder)?;
-        let wire = compile(folder, "wire", WIRE)?;
-        let slowsync = compile(folder, "slowsync", SLOWSYNC)?;
-        let delay_file = folder.join("fsync-ms");
+    pub fn start(directory: &Path, round_trip: Duration, fsync: Duration) -> Result<Self> {
+        std::fs::create_dir_all(directory)?;
+        let wire = compile(directory, "wire", WIRE)?;
+        let slowsync = compile(directory, "slowsync", SLOWSYNC)?;
+        let delay_file = directory.join("fsync-ms");
         std::fs::write(&delay_file, (fsync.as_secs_f64() * 1e3).to_string())?;
 
-        let holders = (0..3).map(|_| new_namespace(folder));
+        let holders = (0..3).map(|_| new_namespace(directory));
         let holders: Vec<Child> = holders.collect::<Result<_>>()?;
         let ids = holders.iter().map(Child::id).chain([std::process::id()]);
         let namespaces: Vec<String> = ids.map(namespace).collect();
@@ -109,9 +109,9 @@ fn namespace(id: u32) -> String {
     format!("/proc/{id}/ns/net")
 }
 
-fn new_namespace(folder: &Path) -> Result<Child> {
+fn new_namespace(directory: &Path) -> Result<Child> {
     let args = ["--net", "sleep", "infinity"].map(String::from);
-    let mut holder = Child::start("namespace", &tool("unshare")?, &args, folder)?;
+    let mut holder = Child::start("namespace", &tool("unshare")?, &args, directory)?;
     let own = std::fs::read_link(namespace(std::process::id()))?;
     let deadline = Instant::now() + START_TIMEOUT;
     while !std::fs::read_link(namespace(holder.id())).is_ok_and(|theirs| theirs != own) {
@@ -145,8 +145,8 @@ fn start_router(wire: &Path, namespaces: &[String], one_way: Duration) -> Result
     Ok(router)
 }
 
-fn compile(folder: &Path, name: &str, source: &str) -> Result<PathBuf> {
-    let (program, file) = (folder.join(name), folder.join(format!("{name}.c")));
+fn compile(directory: &Path, name: &str, source: &str) -> Result<PathBuf> {
+    let (program, file) = (directory.join(name), directory.join(format!("{name}.c")));
     std::fs::write(&file, source)?;
     run(Command::new(tool("cc")?)
         .args(["-O2", "-o"])

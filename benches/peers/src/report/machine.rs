@@ -1,4 +1,4 @@
-//! What it was measured on and with.
+//! The machine, versions and settings of a run.
 
 use std::io::Write;
 use std::os::linux::fs::MetadataExt;
@@ -18,7 +18,7 @@ const LOCK: &str = include_str!("../../Cargo.lock");
 pub fn describe(data: &Path, available: &Available) -> Table {
     let mut table = Table::new(&["Conditions", ""]);
     let mut line = |name: &str, value: String| table.rows.push(vec![name.into(), value]);
-    line("Date", said("date", &["-u", "+%Y-%m-%d"]));
+    line("Date", output_of("date", &["-u", "+%Y-%m-%d"]));
     line("CPU", cpu_model());
     line("Memory", memory());
     line(
@@ -38,9 +38,9 @@ pub fn describe(data: &Path, available: &Available) -> Table {
             "loopback".into()
         },
     );
-    line("Busy before the run", load_average());
+    line("Load before the run", load_average());
     line("raft-once", commit());
-    line("Compiler", said("rustc", &["--version"]));
+    line("Compiler", output_of("rustc", &["--version"]));
     let crates = ["openraft", "iroh", "redb", "tokio", "etcd-client", "redis"];
     let crates = crates.map(|name| format!("{name} {}", locked(name)));
     line("Crates", crates.join(", "));
@@ -57,7 +57,7 @@ pub fn describe(data: &Path, available: &Available) -> Table {
 
 fn version(system: &str, available: &Available) -> Option<String> {
     let first_line = |program: &Path| {
-        let version = said(&program.display().to_string(), &["--version"]);
+        let version = output_of(&program.display().to_string(), &["--version"]);
         version.lines().next().unwrap_or_default().to_string()
     };
     match system {
@@ -121,7 +121,7 @@ fn cpu_model() -> String {
     });
     let names: Vec<String> = names.collect();
     let cores = std::thread::available_parallelism().map_or(0, usize::from);
-    let name = names.first().map_or("of an unnamed kind", String::as_str);
+    let name = names.first().map_or("unknown model", String::as_str);
     format!("{cores} cores, {name}")
 }
 
@@ -148,7 +148,7 @@ fn load_average() -> String {
     format!("load average {minute} over the last minute")
 }
 
-/// The file system that the data lies on, and the kind of disk below.
+/// Describes the file system and the disk that hold `data`.
 fn disk(data: &Path) -> String {
     let Ok(metadata) = std::fs::metadata(data) else {
         return "unknown".into();
@@ -161,27 +161,27 @@ fn disk(data: &Path) -> String {
         let kind = line.split_once(" - ")?.1.split(' ').next()?;
         of_device.then(|| kind.to_string())
     });
-    // A partition has no queue of its own: that of its disk is one folder up.
+    // A partition has no queue of its own: that of its disk is one directory up.
     let block = format!("/sys/dev/block/{major}:{minor}");
     let queues = ["queue/rotational", "../queue/rotational"];
     let rotational = queues.map(|queue| read(&format!("{block}/{queue}")));
     let kind = match rotational.iter().find(|text| !text.is_empty()) {
-        Some(text) if text == "0" => "does not rotate",
-        Some(_) => "says that it rotates, as virtual ones do too",
-        None => "of an unknown kind",
+        Some(text) if text == "0" => "non-rotational",
+        Some(_) => "rotational or virtual",
+        None => "unknown type",
     };
     let name = std::fs::canonicalize(&block).ok();
     let name = name.and_then(|path| Some(path.file_name()?.to_string_lossy().into_owned()));
     format!(
-        "{} on {}, which {kind}",
+        "{} on {} ({kind})",
         file_system.unwrap_or("an unknown file system".into()),
         name.unwrap_or("an unknown device".into()),
     )
 }
 
 fn commit() -> String {
-    let folder = env!("CARGO_MANIFEST_DIR");
-    let git = |args: &[&str]| said("git", &[&["-C", folder], args].concat());
+    let directory = env!("CARGO_MANIFEST_DIR");
+    let git = |args: &[&str]| output_of("git", &[&["-C", directory], args].concat());
     let commit = git(&["rev-parse", "--short=10", "HEAD"]);
     if commit == UNKNOWN {
         return locked("raft-once");
@@ -196,12 +196,12 @@ fn commit() -> String {
     let changed = if changed.is_empty() {
         ""
     } else {
-        ", changed since"
+        ", with uncommitted changes"
     };
     format!("{}, commit {commit}{changed}", locked("raft-once"))
 }
 
-/// The version of a crate that is used. Of several, the highest comes last.
+/// Returns a crate's version from the lock file, or the highest if it has several.
 fn locked(name: &str) -> String {
     let entry = format!("name = \"{name}\"\nversion = \"");
     let after = LOCK.rsplit_once(&entry).map(|(_, after)| after);
@@ -211,7 +211,7 @@ fn locked(name: &str) -> String {
 
 const UNKNOWN: &str = "unknown";
 
-fn said(program: &str, args: &[&str]) -> String {
+fn output_of(program: &str, args: &[&str]) -> String {
     let program = find(program).unwrap_or(program.into());
     match Command::new(program).args(args).output() {
         Ok(output) if output.status.success() => {

@@ -1,4 +1,4 @@
-//! etcd: three servers with their data on disk, each write synced, on its default settings.
+//! etcd: three servers with their data on disk, with default settings, which fsync each write.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -37,7 +37,7 @@ pub enum Leases {
 
 pub struct Etcd {
     program: PathBuf,
-    folder: PathBuf,
+    directory: PathBuf,
     members: Vec<Member>,
 }
 
@@ -81,12 +81,12 @@ impl Member {
 }
 
 impl Etcd {
-    pub async fn start(program: &Path, folder: PathBuf) -> Result<Self> {
-        Self::start_on(Host::three_local(), program, folder).await
+    pub async fn start(program: &Path, directory: PathBuf) -> Result<Self> {
+        Self::start_on(Host::three_local(), program, directory).await
     }
 
-    pub async fn start_on(hosts: [Host; 3], program: &Path, folder: PathBuf) -> Result<Self> {
-        std::fs::create_dir_all(&folder)?;
+    pub async fn start_on(hosts: [Host; 3], program: &Path, directory: PathBuf) -> Result<Self> {
+        std::fs::create_dir_all(&directory)?;
         let ports = ports::free_tcp::<6>()?;
         let members = NAMES
             .iter()
@@ -101,7 +101,7 @@ impl Etcd {
             });
         let mut etcd = Self {
             program: program.into(),
-            folder,
+            directory,
             members: members.collect(),
         };
         for n in 0..NAMES.len() {
@@ -121,7 +121,7 @@ impl Etcd {
             .map(|member| format!("{}={}", member.name, peer(member)))
             .collect();
         let member = &self.members[n];
-        let data = self.folder.join(member.name);
+        let data = self.directory.join(member.name);
         let options = [
             ("name", member.name.to_string()),
             ("data-dir", data.display().to_string()),
@@ -140,15 +140,15 @@ impl Etcd {
             member.name,
             &self.program,
             &args,
-            &self.folder,
+            &self.directory,
         )?;
         self.members[n].process = Some(process);
         Ok(())
     }
 
-    /// Waits until the member answers, and knows a leader.
+    /// Waits until the member responds and knows a leader.
     async fn until_healthy(&mut self, n: usize) -> Result<()> {
-        let give_up = Instant::now() + Duration::from_secs(30);
+        let deadline = Instant::now() + Duration::from_secs(30);
         loop {
             let member = &mut self.members[n];
             if let Some(process) = &mut member.process {
@@ -157,7 +157,7 @@ impl Etcd {
             let leader = async { anyhow::Ok(member.connect().await?.status().await?.leader()) };
             match leader.await {
                 Ok(leader) if leader != 0 => return Ok(()),
-                other if Instant::now() > give_up => {
+                other if Instant::now() > deadline => {
                     bail!("{} did not become healthy: {other:?}", member.name)
                 }
                 _ => tokio::time::sleep(Duration::from_millis(50)).await,
@@ -176,18 +176,18 @@ impl Etcd {
             let id = member.process.as_ref()?.id();
             Some(Footprint::of(
                 id,
-                &self.folder.join(member.name),
+                &self.directory.join(member.name),
                 "member/wal",
             ))
         });
         members.collect()
     }
 
-    /// Which member leads.
+    /// Returns the index of the leader.
     pub async fn leader(&self) -> Result<usize> {
         for (n, member) in self.members.iter().enumerate() {
             let status = member.connect().await?.status().await?;
-            let me = status.header().context("an answer has a header")?;
+            let me = status.header().context("a response has a header")?;
             if status.leader() == me.member_id() {
                 return Ok(n);
             }
@@ -195,7 +195,7 @@ impl Etcd {
         bail!("no member of etcd leads")
     }
 
-    /// Each client has a connection of its own to the leader, or to another member.
+    /// Claims new keys, each client over its own connection to the leader or to a follower.
     pub async fn claim(&self, at_leader: bool, load: Load) -> Result<Samples> {
         let leader = self.leader().await?;
         let other = (leader + 1) % self.members.len();
@@ -292,7 +292,7 @@ impl Etcd {
         http::run(&address, &self.ids(), load, request, won).await
     }
 
-    /// As many decided slots as another system holds cells.
+    /// Writes every key of `load`, or fails.
     pub async fn fill(&self, load: Load) -> Result<()> {
         let samples = self.claim(true, load).await?;
         ensure!(samples.count() as u64 == load.count, "too slow to fill");
@@ -301,7 +301,7 @@ impl Etcd {
 
     pub fn kill(&mut self, n: usize) -> Result<()> {
         let process = self.members[n].process.take();
-        process.map(drop).context("it ran a moment ago")
+        process.map(drop).context("the member is not running")
     }
 
     pub async fn restart(&mut self, n: usize) -> Result<()> {
@@ -330,10 +330,10 @@ async fn claim(mut client: KvClient, key: String, value: String, lease: Option<i
     let unclaimed = Compare::version(key.as_str(), CompareOp::Equal, 0);
     let put = TxnOp::put(key, value, lease.map(|id| PutOptions::new().with_lease(id)));
     let txn = Txn::new().when([unclaimed]).and_then([put]);
-    let answer = client.txn(txn).await?;
+    let response = client.txn(txn).await?;
     ensure!(
-        answer.succeeded(),
-        "somebody else has claimed a fresh slot of etcd"
+        response.succeeded(),
+        "a new key of etcd was already claimed"
     );
     Ok(())
 }

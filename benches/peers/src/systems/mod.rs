@@ -1,4 +1,4 @@
-//! What is compared: how each is started, asked, and killed.
+//! The systems under comparison: how to start, load and kill each.
 
 pub mod etcd;
 #[cfg(feature = "hiqlite")]
@@ -26,7 +26,7 @@ pub const HIQLITE: &str = "hiqlite";
 pub const REDIS: &str = "Redis";
 pub const MOSAIK: &str = "mosaik";
 
-/// Which of them can run here, and for those that cannot, what to do about it.
+/// The systems that can run on this machine.
 pub struct Available {
     pub etcd: Option<PathBuf>,
     pub redis: Option<PathBuf>,
@@ -34,19 +34,19 @@ pub struct Available {
     pub mosaik: bool,
     /// Whether this process has its own network namespace.
     pub isolated: bool,
-    /// Each system that is missing, with a line that says why.
+    /// Each system that is missing, with the reason.
     pub missing: Vec<(&'static str, String)>,
 }
 
 impl Available {
-    /// `isolated`: nothing but loopback can be reached from here.
-    pub fn look(isolated: bool) -> Result<Self> {
+    /// Finds the installed systems. `isolated` means that only loopback is reachable.
+    pub fn detect(isolated: bool) -> Result<Self> {
         let mut missing = Vec::new();
         let mut program = |system, name: &str, variable: &str| {
             let found = locate(name, variable)?;
             if found.is_none() {
-                let why = format!("`{name}` is not in `PATH`, and `{variable}` is not set");
-                missing.push((system, format!("{system} was skipped: {why}.")));
+                let reason = format!("`{name}` is not in `PATH`, and `{variable}` is not set");
+                missing.push((system, format!("{system} was skipped: {reason}.")));
             }
             anyhow::Ok(found)
         };
@@ -54,19 +54,19 @@ impl Available {
         let redis = program(REDIS, "redis-server", "REDIS")?;
         let once = program(ONCE, "once", "ONCE")?;
         if !cfg!(feature = "hiqlite") {
-            let why = "hiqlite was skipped: this was built without the feature `hiqlite`.";
-            missing.push((HIQLITE, why.into()));
+            let reason = "hiqlite was skipped: this was built without the feature `hiqlite`.";
+            missing.push((HIQLITE, reason.into()));
         }
         let mosaik = cfg!(feature = "mosaik");
         if !mosaik {
-            let why = "mosaik was skipped: this was built without the feature `mosaik`.";
-            missing.push((MOSAIK, why.into()));
+            let reason = "mosaik was skipped: this was built without the feature `mosaik`.";
+            missing.push((MOSAIK, reason.into()));
         } else if !isolated {
-            let why = "mosaik was skipped: its nodes look for servers on the internet, so they run only \
-                 where nothing but loopback can be reached, and no network namespace could be made \
-                 here. `apt-get install iproute2 util-linux`, and root or unprivileged user \
+            let reason = "mosaik was skipped: its nodes contact servers on the internet, so they run \
+                 only where nothing but loopback can be reached, and no network namespace could be \
+                 made here. `apt-get install iproute2 util-linux`, and root or unprivileged user \
                  namespaces, make that possible.";
-            missing.push((MOSAIK, why.into()));
+            missing.push((MOSAIK, reason.into()));
         }
         Ok(Self {
             etcd,

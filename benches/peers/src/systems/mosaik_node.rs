@@ -11,58 +11,58 @@ use mosaik::collections::{Once, StoreId};
 use mosaik::iroh::{EndpointAddr, RelayMode, RelayUrl};
 use mosaik::{Network, discovery};
 
-use crate::driven;
 use crate::load::{self, Load};
 use crate::plan::{VALUE_BYTES, value};
 use crate::samples::Samples;
+use crate::worker;
 
-/// The hidden words that make this program one of them.
+/// The hidden subcommands that make this program a node or the relay.
 pub const NODE: &str = "mosaik-node";
 pub const RELAY: &str = "mosaik-relay";
 
-/// A write that is not answered for so long was lost.
-const RETRY: Duration = Duration::from_secs(2);
+/// A write without a response after this time is retried.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// What `iroh-relay --dev` is: plain HTTP, no limits, everybody is let in.
+/// Runs the equivalent of `iroh-relay --dev`: plain HTTP, without limits or authentication.
 pub async fn run_relay() -> Result<()> {
-    let mut requests = driven::requests();
+    let mut requests = worker::requests();
     let mut config = ServerConfig::default();
     config.relay = Some(RelayConfig::new((Ipv4Addr::LOCALHOST, 0)));
     let server = Server::spawn(config).await;
     let addr = server.as_ref().ok().and_then(Server::http_addr);
-    driven::say(&match (&server, addr) {
+    worker::respond(&match (&server, addr) {
         (_, Some(addr)) => Ok(format!("http://{addr}")),
         (Err(error), None) => Err(anyhow::anyhow!("no relay: {error}")),
         (Ok(_), None) => Err(anyhow::anyhow!("the relay has no address")),
     });
-    // It answers nothing more, and ends with its parent.
+    // The relay serves no requests, and exits with its parent.
     while requests.recv().await.is_some() {}
     Ok(())
 }
 
-/// `args`: the relay's URL, and the address of a node that is there already, if there is one.
+/// `args`: the relay's URL, and the address of a running node, if there is one.
 pub async fn run_node(args: &[String]) -> Result<()> {
     let [relay, bootstrap @ ..] = args else {
         bail!("a node of mosaik needs a relay");
     };
-    let mut requests = driven::requests();
+    let mut requests = worker::requests();
     let started = start(relay, bootstrap.first()).await;
     let mut node = match started {
         Ok(network) => {
             let addr = serde_json::to_string(&network.local().addr())?;
-            driven::say(&Ok(addr));
+            worker::respond(&Ok(addr));
             Node {
                 network: Arc::new(network),
                 cells: Arc::default(),
             }
         }
         Err(error) => {
-            driven::say(&Err(error));
+            worker::respond(&Err(error));
             return Ok(());
         }
     };
     while let Some(request) = requests.recv().await {
-        driven::say(&node.answer(&request).await);
+        worker::respond(&node.handle(&request).await);
     }
     Ok(())
 }
@@ -97,7 +97,7 @@ fn lock(cells: &Cells) -> MutexGuard<'_, BTreeMap<u64, Arc<Once<String>>>> {
 }
 
 impl Node {
-    async fn answer(&mut self, request: &str) -> Result<String> {
+    async fn handle(&mut self, request: &str) -> Result<String> {
         let words: Vec<&str> = request.split(' ').collect();
         match *words {
             ["open", ref load @ ..] => Ok(self.open(Load::from_words(load)?).await?.to_line()),
@@ -134,9 +134,8 @@ impl Node {
         .await
     }
 
-    /// Writes cells that are open here. A write of mosaik returns when it is committed. One that is
-    /// refused, or not answered, because the group has lost its leader or found another, is made
-    /// again, and what that takes counts.
+    /// Writes cells that are open here. A write of mosaik returns when it is committed. One that
+    /// fails or times out because of a leader change is retried, which counts toward its latency.
     async fn write(&self, load: Load) -> Result<Samples> {
         let cells = self.cells.clone();
         load::run(load, move |_, number| {
@@ -144,12 +143,13 @@ impl Node {
             async move {
                 let cell = cell?;
                 loop {
-                    let written = tokio::time::timeout(RETRY, cell.write(value(VALUE_BYTES))).await;
+                    let written =
+                        tokio::time::timeout(WRITE_TIMEOUT, cell.write(value(VALUE_BYTES))).await;
                     if written.is_ok_and(|written| written.is_ok()) {
                         return Ok(());
                     }
-                    // Resolves at once if it is online already.
-                    let _ = tokio::time::timeout(RETRY, cell.when().online()).await;
+                    // Resolves immediately if it is online already.
+                    let _ = tokio::time::timeout(WRITE_TIMEOUT, cell.when().online()).await;
                     tokio::time::sleep(Duration::from_millis(10)).await;
                 }
             }

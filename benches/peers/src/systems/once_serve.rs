@@ -34,9 +34,9 @@ struct Voter {
 }
 
 impl OnceServe {
-    pub fn start(program: &Path, folder: &Path) -> Result<Self> {
-        std::fs::create_dir_all(folder)?;
-        let path = |name: &str| folder.join(name).display().to_string();
+    pub fn start(program: &Path, directory: &Path) -> Result<Self> {
+        std::fs::create_dir_all(directory)?;
+        let path = |name: &str| directory.join(name).display().to_string();
         let local = |port: u16| format!("127.0.0.1:{port}");
         let list = VOTERS.iter().zip(ports::free_udp::<3>()?);
         let list: Vec<String> = list
@@ -59,7 +59,7 @@ impl OnceServe {
                 format!("--health={health}"),
             ];
             args.extend_from_slice(&cluster);
-            let process = Child::start(name, program, &args, folder)?;
+            let process = Child::start(name, program, &args, directory)?;
             voters.push(Voter {
                 name,
                 api,

@@ -8,7 +8,7 @@ use anyhow::{Context, Result, bail, ensure};
 use raft_once::{Network, Ticket};
 
 use super::voter;
-use crate::child::Driven;
+use crate::child::Worker;
 use crate::footprint::Footprint;
 use crate::host::Host;
 use crate::load::Load;
@@ -18,8 +18,8 @@ use crate::proc;
 use crate::samples::Samples;
 use crate::surge;
 
-/// No voter takes so long to decide its part of very many cells.
-const FILLED_WITHIN: Duration = Duration::from_secs(2 * 3_600);
+/// Generous enough for a voter's share of millions of cells.
+const FILL_TIMEOUT: Duration = Duration::from_secs(2 * 3_600);
 
 /// Where a client is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -32,19 +32,19 @@ pub enum Client {
 pub struct RaftOnce {
     // In this order: the observer leaves before the voters are killed.
     observer: Network,
-    voters: BTreeMap<&'static str, Driven>,
-    folder: PathBuf,
+    voters: BTreeMap<&'static str, Worker>,
+    directory: PathBuf,
     hosts: [Host; 3],
     addresses: Vec<String>,
 }
 
 impl RaftOnce {
-    pub async fn start(folder: PathBuf) -> Result<Self> {
-        Self::start_on(Host::three_local(), folder).await
+    pub async fn start(directory: PathBuf) -> Result<Self> {
+        Self::start_on(Host::three_local(), directory).await
     }
 
-    pub async fn start_on(hosts: [Host; 3], folder: PathBuf) -> Result<Self> {
-        std::fs::create_dir_all(&folder)?;
+    pub async fn start_on(hosts: [Host; 3], directory: PathBuf) -> Result<Self> {
+        std::fs::create_dir_all(&directory)?;
         let ports = ports::free_udp::<3>()?;
         let addresses: Vec<String> = hosts
             .iter()
@@ -54,35 +54,35 @@ impl RaftOnce {
         let mut voters = BTreeMap::new();
         let mut ticket = String::new();
         for name in VOTERS {
-            let (voter, said) = start_voter(name, &hosts, &folder, &addresses).await?;
+            let (voter, response) = start_voter(name, &hosts, &directory, &addresses).await?;
             voters.insert(name, voter);
-            ticket = said;
+            ticket = response;
         }
         let ticket: Ticket = ticket.parse()?;
         let observer = Network::join(ticket).await?;
         let mut system = Self {
             observer,
             voters,
-            folder,
+            directory,
             hosts,
             addresses,
         };
         for name in VOTERS {
-            system.voter(name)?.ask("ready").await?;
+            system.voter(name)?.request("ready").await?;
         }
         ensure!(system.observer.ready().await, "the observer has stopped");
         Ok(system)
     }
 
     pub fn ids(&self) -> Vec<u32> {
-        self.voters.values().map(Driven::id).collect()
+        self.voters.values().map(Worker::id).collect()
     }
 
     /// Returns each voter's memory and disk use.
     pub fn footprints(&self) -> Result<Vec<Footprint>> {
         let voters = self.voters.iter();
         voters
-            .map(|(name, voter)| Footprint::of(voter.id(), &self.folder.join(name), "log"))
+            .map(|(name, voter)| Footprint::of(voter.id(), &self.directory.join(name), "log"))
             .collect()
     }
 
@@ -90,16 +90,16 @@ impl RaftOnce {
         &self.observer
     }
 
-    pub fn voter(&mut self, name: &str) -> Result<&mut Driven> {
+    pub fn voter(&mut self, name: &str) -> Result<&mut Worker> {
         let voter = self.voters.get_mut(name);
         voter.with_context(|| format!("voter {name} does not run"))
     }
 
-    /// The voter that leads; any one if nobody has led yet.
+    /// Returns the Raft leader, or any voter if there is none.
     pub async fn leader(&mut self) -> Result<&'static str> {
         let mut leader = (0, VOTERS[0]);
         for (name, voter) in &mut self.voters {
-            let term: u64 = voter.ask("leads").await?.parse()?;
+            let term: u64 = voter.request("leads").await?.parse()?;
             leader = leader.max((term, name));
         }
         Ok(leader.1)
@@ -139,7 +139,7 @@ impl RaftOnce {
             return surge::run(&self.observer, kind, first, count).await;
         };
         let (request, within) = (format!("surge {kind} {first} {count}"), surge::TIME_LIMIT);
-        self.voter(name)?.ask_within(&request, 2 * within).await
+        self.voter(name)?.request_within(&request, 2 * within).await
     }
 
     pub async fn open(&mut self, client: Client, load: Load) -> Result<Samples> {
@@ -152,51 +152,51 @@ impl RaftOnce {
     async fn samples(&mut self, name: &str, what: &str, load: Load) -> Result<Samples> {
         let request = format!("{what} {}", load.to_words());
         let within = load.within + Duration::from_secs(60);
-        Samples::from_line(&self.voter(name)?.ask_within(&request, within).await?)
+        Samples::from_line(&self.voter(name)?.request_within(&request, within).await?)
     }
 
-    /// Decides so many cells (`fill`) or slots (`fill-slots`), through all voters at once.
+    /// Decides `count` cells (`fill`) or slots (`fill-slots`), through all voters concurrently.
     pub async fn fill(&mut self, what: &str, first: u64, count: u64, clients: u64) -> Result<()> {
         let end = first + count;
         let part = count.div_ceil(VOTERS.len() as u64);
         let starts = (first..end).step_by(part as usize);
-        let mut asked = Vec::new();
+        let mut pending = Vec::new();
         for (name, start) in VOTERS.into_iter().zip(starts) {
             let request = format!("{what} {start} {} {clients}", part.min(end - start));
-            self.voter(name)?.tell(&request).await?;
-            asked.push((name, request));
+            self.voter(name)?.send(&request).await?;
+            pending.push((name, request));
         }
-        for (name, request) in asked {
-            self.voter(name)?.answer(&request, FILLED_WITHIN).await?;
+        for (name, request) in pending {
+            self.voter(name)?.receive(&request, FILL_TIMEOUT).await?;
         }
         Ok(())
     }
 
     pub fn kill(&mut self, name: &str) -> Result<()> {
-        // Dropped, which waits until it is gone.
+        // Dropping the worker kills it and waits for its exit.
         let voter = self.voters.remove(name);
-        voter.map(drop).context("it ran a moment ago")
+        voter.map(drop).context("the voter is not running")
     }
 
     /// Starts a voter that was killed, on its data and at its address.
-    pub async fn start_again(&mut self, name: &'static str) -> Result<()> {
-        let (voter, _) = start_voter(name, &self.hosts, &self.folder, &self.addresses).await?;
+    pub async fn respawn(&mut self, name: &'static str) -> Result<()> {
+        let (voter, _) = start_voter(name, &self.hosts, &self.directory, &self.addresses).await?;
         self.voters.insert(name, voter);
         Ok(())
     }
 
-    /// The same, and waits until all three are linked.
+    /// Respawns a voter, and waits until the observer is connected to all three.
     pub async fn restart(&mut self, name: &'static str) -> Result<()> {
-        self.start_again(name).await?;
-        self.voter(name)?.ask("ready").await?;
-        let give_up = Instant::now() + Duration::from_secs(20);
+        self.respawn(name).await?;
+        self.voter(name)?.request("ready").await?;
+        let deadline = Instant::now() + Duration::from_secs(20);
         loop {
             let status = self.observer.status();
             if status.voters.iter().all(|voter| voter.linked) {
                 return Ok(());
             }
-            if Instant::now() > give_up {
-                bail!("{name} was not linked again: {:?}", status.voters);
+            if Instant::now() > deadline {
+                bail!("{name} did not reconnect: {:?}", status.voters);
             }
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
@@ -210,14 +210,14 @@ impl RaftOnce {
 async fn start_voter(
     name: &str,
     hosts: &[Host; 3],
-    folder: &std::path::Path,
+    directory: &std::path::Path,
     addresses: &[String],
-) -> Result<(Driven, String)> {
-    let data = folder.join(name);
-    let data = data.to_str().context("a folder with an odd name")?;
-    let mut args = vec![voter::WORD.into(), name.into(), data.into()];
+) -> Result<(Worker, String)> {
+    let data = directory.join(name);
+    let data = data.to_str().context("the path is not UTF-8")?;
+    let mut args = vec![voter::SUBCOMMAND.into(), name.into(), data.into()];
     args.extend_from_slice(addresses);
     let index = VOTERS.iter().position(|voter| *voter == name);
     let host = &hosts[index.context("unknown voter")?];
-    Driven::start_on(host, name, &args, folder).await
+    Worker::start_on(host, name, &args, directory).await
 }

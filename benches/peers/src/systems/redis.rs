@@ -1,4 +1,4 @@
-//! Redis: one server, nothing replicated, every write synced: the floor.
+//! Redis: one server without replication, which fsyncs every write.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -19,13 +19,13 @@ pub struct Redis {
 }
 
 impl Redis {
-    pub async fn start(program: &Path, folder: PathBuf) -> Result<Self> {
-        std::fs::create_dir_all(&folder)?;
+    pub async fn start(program: &Path, directory: PathBuf) -> Result<Self> {
+        std::fs::create_dir_all(&directory)?;
         let [port] = ports::free_tcp::<1>()?;
         let options = [
             ("--port", port.to_string()),
             ("--bind", "127.0.0.1".into()),
-            ("--dir", folder.display().to_string()),
+            ("--dir", directory.display().to_string()),
             ("--appendonly", "yes".into()),
             ("--appendfsync", "always".into()),
             ("--save", String::new()),
@@ -35,16 +35,16 @@ impl Redis {
             .flat_map(|(k, v)| [k.into(), v])
             .collect();
         let mut redis = Self {
-            process: Child::start("redis", program, &args, &folder)?,
+            process: Child::start("redis", program, &args, &directory)?,
             url: format!("redis://127.0.0.1:{port}"),
         };
-        let give_up = Instant::now() + Duration::from_secs(20);
+        let deadline = Instant::now() + Duration::from_secs(20);
         loop {
             redis.process.check()?;
             match redis.connect().await {
                 Ok(_) => return Ok(redis),
-                Err(error) if Instant::now() > give_up => {
-                    return Err(error).context("Redis did not answer");
+                Err(error) if Instant::now() > deadline => {
+                    return Err(error).context("Redis did not respond");
                 }
                 Err(_) => tokio::time::sleep(Duration::from_millis(50)).await,
             }
@@ -60,7 +60,7 @@ impl Redis {
         vec![self.process.id()]
     }
 
-    /// Each client has a connection of its own.
+    /// Claims new keys, each client over its own connection.
     pub async fn claim(&self, load: Load) -> Result<Samples> {
         self.set_all(load, numbered_key, None).await
     }
@@ -113,7 +113,7 @@ impl Redis {
         proc::metered(&self.ids(), claims).await
     }
 
-    /// As many decided slots as another system holds cells.
+    /// Writes every key of `load`, or fails.
     pub async fn fill(&self, load: Load) -> Result<()> {
         let samples = self.claim(load).await?;
         ensure!(samples.count() as u64 == load.count, "too slow to fill");
@@ -132,10 +132,7 @@ async fn claim(
     if let Some(ttl) = ttl {
         set.arg("EX").arg(ttl.as_secs());
     }
-    let answer: Option<String> = set.query_async(&mut connection).await?;
-    ensure!(
-        answer.is_some(),
-        "somebody else has claimed a fresh slot of Redis"
-    );
+    let response: Option<String> = set.query_async(&mut connection).await?;
+    ensure!(response.is_some(), "a new key of Redis was already claimed");
     Ok(())
 }

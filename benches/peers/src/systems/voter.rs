@@ -6,24 +6,24 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 use raft_once::{Network, NetworkError, Ticket};
 
-use crate::driven;
 use crate::load::{self, Load};
 use crate::ours::{self, Store, VOTERS};
 use crate::plan::{VALUE_BYTES, value};
 use crate::prober::Prober;
 use crate::samples::Samples;
 use crate::surge;
+use crate::worker;
 
-/// The hidden word that makes this program a voter.
-pub const WORD: &str = "raft-once-voter";
+/// The hidden subcommand that makes this program a voter.
+pub const SUBCOMMAND: &str = "raft-once-voter";
 
-/// The hidden word that makes this program an observer, which serves the same requests.
-pub const OBSERVER_WORD: &str = "raft-once-observer";
+/// The hidden subcommand that makes this program an observer, which serves the same requests.
+pub const OBSERVER_SUBCOMMAND: &str = "raft-once-observer";
 
-/// `args`: the voter's name, its folder, and the addresses of all voters.
+/// `args`: the voter's name, its directory, and the addresses of all voters.
 pub async fn run(args: &[String]) -> Result<()> {
-    let [name, folder, addresses @ ..] = args else {
-        bail!("a voter needs its name, its folder and the addresses");
+    let [name, directory, addresses @ ..] = args else {
+        bail!("a voter needs its name, its directory and the addresses");
     };
     ensure!(addresses.len() == VOTERS.len(), "an address for each voter");
     let voters = VOTERS.iter().zip(addresses);
@@ -31,7 +31,7 @@ pub async fn run(args: &[String]) -> Result<()> {
         .voters(voters.map(|(name, addr)| (*name, addr.clone())))
         .name(name)
         .secret("a secret of this benchmark")
-        .data_dir(folder)
+        .data_dir(directory)
         .start();
     serve(network).await
 }
@@ -46,22 +46,22 @@ pub async fn run_observer(args: &[String]) -> Result<()> {
 }
 
 async fn serve(network: impl Future<Output = Result<Network, NetworkError>>) -> Result<()> {
-    let mut requests = driven::requests();
+    let mut requests = worker::requests();
     let mut voter = match network.await {
         Ok(network) => {
-            driven::say(&Ok(network.ticket().to_string()));
+            worker::respond(&Ok(network.ticket().to_string()));
             Voter {
                 network,
                 prober: None,
             }
         }
         Err(error) => {
-            driven::say(&Err(error.into()));
+            worker::respond(&Err(error.into()));
             return Ok(());
         }
     };
     while let Some(request) = requests.recv().await {
-        driven::say(&voter.answer(&request).await);
+        worker::respond(&voter.handle(&request).await);
     }
     Ok(())
 }
@@ -72,7 +72,7 @@ struct Voter {
 }
 
 impl Voter {
-    async fn answer(&mut self, request: &str) -> Result<String> {
+    async fn handle(&mut self, request: &str) -> Result<String> {
         let words: Vec<&str> = request.split(' ').collect();
         match *words {
             ["ready"] => {
@@ -142,7 +142,7 @@ impl Voter {
     }
 }
 
-// An observer does the same.
+// The observer in the measuring process calls these directly.
 
 pub async fn claim(network: &Network, store: Store, load: Load) -> Result<Samples> {
     let writer = store.open(network);
@@ -153,7 +153,7 @@ pub async fn claim(network: &Network, store: Store, load: Load) -> Result<Sample
     .await
 }
 
-/// The handles are kept to the end: closing is not measured.
+/// Opens cells, and keeps their handles until the end so that closing is not measured.
 pub async fn open(network: &Network, load: Load) -> Result<Samples> {
     let network = network.clone();
     let opened = Arc::new(Mutex::new(Vec::new()));

@@ -25,7 +25,7 @@ const CLAIMS_PER_POLL: u64 = 100;
 
 pub async fn measure(run: &mut Run) -> Result<Vec<Section>> {
     let count = run.plan.many_slots;
-    let cluster = RaftOnce::start(run.folder("burst")).await?;
+    let cluster = RaftOnce::start(run.directory("burst")).await?;
     let observer = cluster.observer().clone();
     let filled_by = Instant::now() + Duration::from_secs(count) / FILL_RATE_MIN + BASELINE;
     let deadline = filled_by + BASELINE;

@@ -1,4 +1,4 @@
-//! Claims of fresh cells: how long one takes, and how many are made at once.
+//! The latency and throughput of claims of new cells.
 
 use std::fs::File;
 use std::io::Write;
@@ -9,7 +9,7 @@ use anyhow::Result;
 use super::shown;
 use crate::format;
 use crate::load::{self, Load};
-use crate::plan::{Crowd, VALUE_BYTES, value};
+use crate::plan::{ClientPool, VALUE_BYTES, value};
 use crate::report::quantity::Quantity;
 use crate::report::section::{Section, Table};
 use crate::run::Run;
@@ -21,12 +21,12 @@ use crate::systems::raft_once::{Client, RaftOnce};
 use crate::systems::redis::Redis;
 use crate::systems::{ETCD, HIQLITE, OURS, REDIS};
 
-const ONE: Crowd = Crowd {
+const ONE: ClientPool = ClientPool {
     clients: 1,
     value_bytes: VALUE_BYTES,
 };
 
-/// Who is asked, and from where.
+/// A system, and where its clients are.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Target {
     Ours(Client),
@@ -38,7 +38,7 @@ enum Target {
         at_leader: bool,
     },
     Redis,
-    /// No system at all: what the disk takes.
+    /// The baseline: an append and an fsync.
     Disk,
 }
 
@@ -59,13 +59,13 @@ impl Target {
             Self::Ours(Client::Leader) => "in the leader",
             Self::Ours(Client::OtherVoter) => "in another voter",
             Self::Ours(Client::Observer) => "in an observer",
-            Self::Etcd { at_leader: true } => "asking the leader",
-            Self::Etcd { at_leader: false } => "asking another member",
+            Self::Etcd { at_leader: true } => "remote, to the leader",
+            Self::Etcd { at_leader: false } => "remote, to a follower",
             #[cfg(feature = "hiqlite")]
             Self::Hiqlite { at_leader: true } => "in the leader",
             #[cfg(feature = "hiqlite")]
             Self::Hiqlite { at_leader: false } => "in another node",
-            Self::Redis => "asking the one server",
+            Self::Redis => "remote",
             Self::Disk => "append and fsync",
         }
     }
@@ -82,18 +82,18 @@ struct Systems {
 
 impl Systems {
     async fn start(run: &mut Run) -> Result<Self> {
-        let ours = RaftOnce::start(run.folder("raft-once")).await?;
+        let ours = RaftOnce::start(run.directory("raft-once")).await?;
         let etcd = match run.available.etcd.clone() {
-            Some(program) => Some(Etcd::start(&program, run.folder("etcd")).await?),
+            Some(program) => Some(Etcd::start(&program, run.directory("etcd")).await?),
             None => None,
         };
         #[cfg(feature = "hiqlite")]
-        let hiqlite = Hiqlite::start(&run.folder("hiqlite")).await?;
+        let hiqlite = Hiqlite::start(&run.directory("hiqlite")).await?;
         let redis = match run.available.redis.clone() {
-            Some(program) => Some(Redis::start(&program, run.folder("redis")).await?),
+            Some(program) => Some(Redis::start(&program, run.directory("redis")).await?),
             None => None,
         };
-        let disk = Arc::new(File::create(run.folder("disk"))?);
+        let disk = Arc::new(File::create(run.directory("disk"))?);
         Ok(Self {
             ours,
             etcd,
@@ -144,7 +144,7 @@ async fn append(disk: Arc<File>, load: Load) -> Result<Samples> {
     load::run(load, move |_, _| {
         let disk = disk.clone();
         async move {
-            // It blocks its thread, as it should: nothing else is running here.
+            // Blocking the thread is harmless, because nothing else runs during this turn.
             (&*disk).write_all(value(load.value_bytes).as_bytes())?;
             Ok(disk.sync_data()?)
         }
@@ -152,10 +152,10 @@ async fn append(disk: Arc<File>, load: Load) -> Result<Samples> {
     .await
 }
 
-/// A target, and what was found of it in all rounds.
-type Found = Vec<(Target, Samples)>;
+/// Each target with its samples from all rounds.
+type Results = Vec<(Target, Samples)>;
 
-fn nothing_yet(targets: &[Target]) -> Found {
+fn empty_results(targets: &[Target]) -> Results {
     let targets = targets.iter();
     targets.map(|t| (*t, Samples::default())).collect()
 }
@@ -163,49 +163,52 @@ fn nothing_yet(targets: &[Target]) -> Found {
 pub async fn measure(run: &mut Run) -> Result<Vec<Section>> {
     let mut systems = Systems::start(run).await?;
     let targets = systems.targets();
-    let mut alone = nothing_yet(&[&targets[..], &[Target::Disk]].concat());
-    let mut together = run.plan.crowds.map(|crowd| (crowd, nothing_yet(&targets)));
+    let mut alone = empty_results(&[&targets[..], &[Target::Disk]].concat());
+    let mut together = run
+        .plan
+        .client_pools
+        .map(|pool| (pool, empty_results(&targets)));
     for round in 0..run.plan.rounds {
-        ask_in_turn(run, &mut systems, &mut alone, round, ONE).await?;
-        for (crowd, found) in &mut together {
-            ask_in_turn(run, &mut systems, found, round, *crowd).await?;
+        take_turns(run, &mut systems, &mut alone, round, ONE).await?;
+        for (pool, results) in &mut together {
+            take_turns(run, &mut systems, results, round, *pool).await?;
         }
     }
     systems.ours.stop().await;
     Ok(vec![latency(&alone), throughput(&together)])
 }
 
-async fn ask_in_turn(
+async fn take_turns(
     run: &mut Run,
     systems: &mut Systems,
-    found: &mut Found,
+    results: &mut Results,
     round: usize,
-    crowd: Crowd,
+    pool: ClientPool,
 ) -> Result<()> {
-    // Nobody is always the first, or after the same one.
-    let count = found.len();
-    found.rotate_left(round % count);
-    for (target, samples) in &mut *found {
+    // The order rotates, so that no target is always first.
+    let count = results.len();
+    results.rotate_left(round % count);
+    for (target, samples) in &mut *results {
         let sized = |load| Load {
-            value_bytes: crowd.value_bytes,
+            value_bytes: pool.value_bytes,
             ..load
         };
-        let warm_up = sized(run.warm_up(crowd.clients));
+        let warm_up = sized(run.warm_up(pool.clients));
         systems.claim(*target, warm_up).await?;
-        let measured = sized(run.measure(crowd.clients));
+        let measured = sized(run.measure(pool.clients));
         samples.add(systems.claim(*target, measured).await?);
     }
-    found.rotate_right(round % count);
+    results.rotate_right(round % count);
     Ok(())
 }
 
-fn of_etcd(found: &Found) -> impl Iterator<Item = &Samples> {
-    let etcd = found.iter().filter(|(target, _)| target.system() == ETCD);
+fn of_etcd(results: &Results) -> impl Iterator<Item = &Samples> {
+    let etcd = results.iter().filter(|(target, _)| target.system() == ETCD);
     etcd.map(|(_, samples)| samples)
 }
 
-fn latency(found: &Found) -> Section {
-    let best_etcd = Quantity::duration(of_etcd(found).filter_map(Samples::median).min());
+fn latency(results: &Results) -> Section {
+    let best_etcd = Quantity::duration(of_etcd(results).filter_map(Samples::median).min());
     let mut table = Table::new(&[
         "System",
         "Client",
@@ -215,7 +218,7 @@ fn latency(found: &Found) -> Section {
         "CPU",
         "Claims",
     ]);
-    for (target, samples) in found {
+    for (target, samples) in results {
         let median = Quantity::duration(samples.median());
         table.rows.push(vec![
             target.system().into(),
@@ -240,7 +243,7 @@ fn latency(found: &Found) -> Section {
     }
 }
 
-fn throughput(together: &[(Crowd, Found)]) -> Section {
+fn throughput(together: &[(ClientPool, Results)]) -> Section {
     Section {
         title: "Claims of fresh cells, many clients".into(),
         text: "Each client has one claim in flight. The clients of etcd and Redis share a \
@@ -252,12 +255,12 @@ fn throughput(together: &[(Crowd, Found)]) -> Section {
     }
 }
 
-fn rates((crowd, found): &(Crowd, Found)) -> Table {
+fn rates((pool, results): &(ClientPool, Results)) -> Table {
     let what = format!(
         "{} clients, values of {} bytes",
-        crowd.clients, crowd.value_bytes
+        pool.clients, pool.value_bytes
     );
-    let best_etcd = Quantity::rate(of_etcd(found).filter_map(Samples::rate).reduce(f64::max));
+    let best_etcd = Quantity::rate(of_etcd(results).filter_map(Samples::rate).reduce(f64::max));
     let mut table = Table::new(&[
         &what,
         "Client",
@@ -267,7 +270,7 @@ fn rates((crowd, found): &(Crowd, Found)) -> Table {
         "p99",
         "CPU",
     ]);
-    for (target, samples) in found {
+    for (target, samples) in results {
         let rate = Quantity::rate(samples.rate());
         table.rows.push(vec![
             target.system().into(),

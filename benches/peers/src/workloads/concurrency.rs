@@ -57,8 +57,8 @@ async fn on_a_busy_machine(run: &mut Run) -> Result<Table> {
     let count = run.plan.concurrent_calls;
     for kind in KINDS {
         for (client, source) in SOURCES {
-            let mut cluster = RaftOnce::start(run.folder("concurrency")).await?;
-            let busy = BusyLoops::start(&run.folder("busy"))?;
+            let mut cluster = RaftOnce::start(run.directory("concurrency")).await?;
+            let busy = BusyLoops::start(&run.directory("busy"))?;
             let first = run.numbers(count + 1);
             let result = cluster.surge(client, kind, first, count).await?;
             drop(busy);
@@ -73,7 +73,7 @@ async fn on_a_busy_machine(run: &mut Run) -> Result<Table> {
 
 async fn exclusive_rate(run: &mut Run) -> Result<Table> {
     let mut table = Table::new(&["From", "`claim`", "`get_or_init_exclusive`", "Share"]);
-    let mut cluster = RaftOnce::start(run.folder("exclusive")).await?;
+    let mut cluster = RaftOnce::start(run.directory("exclusive")).await?;
     for (client, source) in SOURCES {
         let mut samples = [Samples::default(), Samples::default()];
         for _ in 0..run.plan.rounds {
@@ -99,7 +99,7 @@ async fn without_a_quorum(run: &mut Run) -> Result<Table> {
     let mut table = Table::new(&["Waiting call", "Observer's CPU, of a core", "Voter's"]);
     let count = run.plan.concurrent_calls;
     for kind in KINDS {
-        let mut cluster = RaftOnce::start(run.folder("outage")).await?;
+        let mut cluster = RaftOnce::start(run.directory("outage")).await?;
         for name in &VOTERS[1..] {
             cluster.kill(name)?;
         }

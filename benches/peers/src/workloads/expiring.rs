@@ -40,23 +40,23 @@ impl turns::Target for Target {
 
 pub async fn measure(run: &mut Run) -> Result<Vec<Section>> {
     // Separate clusters, so that neither map pays for the other's snapshots.
-    let mut expiring = RaftOnce::start(run.folder("expiring")).await?;
-    let mut plain = RaftOnce::start(run.folder("plain")).await?;
-    let places = [
+    let mut expiring = RaftOnce::start(run.directory("expiring")).await?;
+    let mut plain = RaftOnce::start(run.directory("plain")).await?;
+    let locations = [
         (Client::Observer, "in another process"),
         (Client::Leader, "embedded in the leader"),
     ];
     let mut targets = Vec::new();
-    for (client, _) in places {
+    for (client, _) in locations {
         targets.extend([Target::Expiring(client), Target::Plain(client)]);
     }
     let (mut etcd, mut redis) = (None, None);
     if let Some(program) = run.available.etcd.clone() {
-        etcd = Some(Etcd::start(&program, run.folder("etcd")).await?);
+        etcd = Some(Etcd::start(&program, run.directory("etcd")).await?);
         targets.extend([Leases::PerKey, Leases::Shared].map(Target::Etcd));
     }
     if let Some(program) = run.available.redis.clone() {
-        redis = Some(Redis::start(&program, run.folder("redis")).await?);
+        redis = Some(Redis::start(&program, run.directory("redis")).await?);
         targets.push(Target::Redis);
     }
     let claim = async |target, load| match target {
@@ -87,7 +87,7 @@ pub async fn measure(run: &mut Run) -> Result<Vec<Section>> {
         "To etcd's, shared lease",
         "To Redis's",
     ]);
-    for (client, place) in places {
+    for (client, location) in locations {
         let rate = |target| results.get(target, clients, Metric::Rate);
         let others = [
             Target::Plain(client),
@@ -95,7 +95,7 @@ pub async fn measure(run: &mut Run) -> Result<Vec<Section>> {
             Target::Etcd(Leases::Shared),
             Target::Redis,
         ];
-        let mut row = vec![format!("Clients {place}")];
+        let mut row = vec![format!("Clients {location}")];
         row.extend(others.map(|other| rate(Target::Expiring(client)).ratio_to(&rate(other))));
         ratios.rows.push(row);
     }

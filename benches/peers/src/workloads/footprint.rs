@@ -26,9 +26,9 @@ const FILL_TIMEOUT: Duration = Duration::from_secs(2 * 3_600);
 struct Series(Vec<(u64, Vec<Footprint>)>);
 
 impl Series {
-    fn mean(&self, size: u64, figure: fn(&Footprint) -> u64) -> Option<f64> {
+    fn mean(&self, size: u64, metric: fn(&Footprint) -> u64) -> Option<f64> {
         let (_, servers) = self.0.iter().find(|(at, _)| *at == size)?;
-        Some(mean(servers, figure))
+        Some(mean(servers, metric))
     }
 
     fn memory(&self, size: u64) -> Quantity {
@@ -85,12 +85,12 @@ impl Cluster {
 }
 
 pub async fn measure(run: &mut Run) -> Result<Vec<Section>> {
-    let folders = ["cells", "strings", "integers", "etcd"].map(|name| run.folder(name));
-    let [cells, strings, integers, etcd] = folders;
-    let start = async |folder: PathBuf, store| {
-        anyhow::Ok(Cluster::Ours(RaftOnce::start(folder).await?, store))
+    let directories = ["cells", "strings", "integers", "etcd"].map(|name| run.directory(name));
+    let [cells, strings, integers, etcd] = directories;
+    let start = async |directory: PathBuf, store| {
+        anyhow::Ok(Cluster::Ours(RaftOnce::start(directory).await?, store))
     };
-    // One at a time, because a port that was found free is not reserved.
+    // One at a time, because a free port is not reserved.
     let cells = start(cells, Store::Cells).await?;
     let strings = start(strings, Store::StringMap).await?;
     let integers = start(integers, Store::IntegerMap).await?;
@@ -122,7 +122,7 @@ pub async fn measure(run: &mut Run) -> Result<Vec<Section>> {
         title: "Memory and disk".into(),
         text: format!(
             "{} clients in another process fill a new cluster of each kind, with the keys `slot-0`, \
-             `slot-1` and so on, cells named likewise, or ascending `u64` keys. Each figure is the \
+             `slot-1` and so on, cells named likewise, or ascending `u64` keys. Each metric is the \
              mean of the three servers, {} s after the last write. Memory is the resident set, \
              which includes the touched pages of etcd's memory-mapped database.\n\n\
              State is the allocated size of the data directory, as `du` counts it, **without the \
@@ -185,7 +185,7 @@ fn table(ours: &[(&str, &Series); 3], etcd: &Series) -> Table {
                 continue;
             }
             let bytes =
-                |figure: fn(&Footprint) -> u64| Quantity::bytes(series.mean(size, figure)).shown();
+                |metric: fn(&Footprint) -> u64| Quantity::bytes(series.mean(size, metric)).shown();
             let (memory, state) = (series.memory(size), series.state_per_key(size));
             table.rows.push(vec![
                 format::count(size as usize),

@@ -30,9 +30,9 @@ pub async fn measure(run: &mut Run) -> Result<Vec<Section>> {
     let Some(program) = run.available.once.clone() else {
         return Ok(Vec::new());
     };
-    let mut once = OnceServe::start(&program, &run.folder("once"))?;
+    let mut once = OnceServe::start(&program, &run.directory("once"))?;
     let etcd = match run.available.etcd.clone() {
-        Some(program) => Some(Etcd::start(&program, run.folder("etcd")).await?),
+        Some(program) => Some(Etcd::start(&program, run.directory("etcd")).await?),
         None => None,
     };
     let mut targets = vec![Target::Once];

@@ -40,20 +40,20 @@ impl turns::Target for Target {
 }
 
 pub async fn measure(run: &mut Run) -> Result<Vec<Section>> {
-    let mut rust = RaftOnce::start(run.folder("reservations")).await?;
+    let mut rust = RaftOnce::start(run.directory("reservations")).await?;
     let mut targets = Vec::from([Client::Observer, Client::Leader].map(Target::Rust));
     let (mut once, mut etcd, mut redis) = (None, None, None);
     if let Some(program) = run.available.once.clone() {
-        once = Some(OnceServe::start(&program, &run.folder("once"))?);
+        once = Some(OnceServe::start(&program, &run.directory("once"))?);
         targets.push(Target::Http);
     }
     let ours = targets.clone();
     if let Some(program) = run.available.etcd.clone() {
-        etcd = Some(Etcd::start(&program, run.folder("etcd")).await?);
+        etcd = Some(Etcd::start(&program, run.directory("etcd")).await?);
         targets.push(Target::Etcd);
     }
     if let Some(program) = run.available.redis.clone() {
-        redis = Some(Redis::start(&program, run.folder("redis")).await?);
+        redis = Some(Redis::start(&program, run.directory("redis")).await?);
         targets.push(Target::Redis);
     }
     let cycle = async |target, load| match target {

@@ -1,4 +1,4 @@
-//! What a network takes that nobody uses: memory and CPU, empty and with decided cells.
+//! The memory and CPU use of an idle cluster, empty and with decided cells.
 
 use std::time::Duration;
 
@@ -21,41 +21,41 @@ struct Systems {
     redis: Option<Redis>,
     #[cfg(feature = "mosaik")]
     mosaik: Option<Mosaik>,
-    /// What could not be started or filled, and why.
+    /// The errors of systems that could not be started or filled.
     errors: Vec<String>,
 }
 
-/// A system at rest.
+/// The resource usage of an idle system.
 #[derive(Debug, Clone)]
-struct Rest {
+struct Usage {
     system: &'static str,
     processes: usize,
-    /// What it holds in the end, and how many.
+    /// Whether it holds cells or keys, and how many.
     kind: &'static str,
     held: u64,
-    /// Of one process, on average.
+    /// The mean per process, in bytes.
     memory: f64,
-    /// Of all processes together, in cores.
+    /// The sum over all processes, in cores.
     cpu: f64,
 }
 
 impl Systems {
     async fn start(run: &mut Run) -> Result<Self> {
-        let ours = RaftOnce::start(run.folder("raft-once")).await?;
+        let ours = RaftOnce::start(run.directory("raft-once")).await?;
         let etcd = match run.available.etcd.clone() {
-            Some(program) => Some(Etcd::start(&program, run.folder("etcd")).await?),
+            Some(program) => Some(Etcd::start(&program, run.directory("etcd")).await?),
             None => None,
         };
         let redis = match run.available.redis.clone() {
-            Some(program) => Some(Redis::start(&program, run.folder("redis")).await?),
+            Some(program) => Some(Redis::start(&program, run.directory("redis")).await?),
             None => None,
         };
         let mut errors = Vec::new();
-        // Its failures are its own: they must not take the figures of others with them.
+        // A failure of mosaik must not discard the results of the other systems.
         #[cfg(feature = "mosaik")]
         let mosaik = if run.available.mosaik {
-            let mosaik = Mosaik::start(&run.folder("mosaik")).await;
-            let note = |error: &_| errors.push(format!("mosaik at rest: {error:#}"));
+            let mosaik = Mosaik::start(&run.directory("mosaik")).await;
+            let note = |error: &_| errors.push(format!("idle mosaik: {error:#}"));
             mosaik.inspect_err(note).ok()
         } else {
             None
@@ -70,7 +70,7 @@ impl Systems {
         })
     }
 
-    /// Each system, the kind of what it holds, and its processes.
+    /// Returns each system with what it holds and its process IDs.
     fn processes(&self) -> Vec<(&'static str, &'static str, Vec<u32>)> {
         let mut all = vec![(OURS, CELLS, self.ours.ids())];
         all.extend(self.etcd.iter().map(|etcd| (ETCD, KEYS, etcd.ids())));
@@ -84,8 +84,8 @@ impl Systems {
         all
     }
 
-    /// All of them at the same time: each is idle, and is charged for its own CPU only.
-    async fn at_rest(&self, run: &Run, full: bool) -> Result<Vec<Rest>> {
+    /// Measures all systems concurrently, which is fair because each is charged only its own CPU.
+    async fn idle_usage(&self, run: &Run, full: bool) -> Result<Vec<Usage>> {
         tokio::time::sleep(run.plan.settle).await;
         let processes = self.processes();
         let before: Vec<Duration> = processes
@@ -100,7 +100,7 @@ impl Systems {
                 .iter()
                 .map(|id| proc::resident(*id))
                 .sum::<Result<_>>()?;
-            all.push(Rest {
+            all.push(Usage {
                 system,
                 processes: ids.len(),
                 kind,
@@ -112,7 +112,7 @@ impl Systems {
         Ok(all)
     }
 
-    /// Decided cells; in etcd and Redis, keys.
+    /// Fills each system with cells or keys.
     async fn fill(&mut self, run: &mut Run) -> Result<()> {
         let (count, clients) = (run.plan.stored, run.plan.clients);
         self.ours
@@ -129,7 +129,7 @@ impl Systems {
             && let Err(error) = fill_mosaik(run, mosaik).await
         {
             self.mosaik = None;
-            self.errors.push(format!("mosaik at rest: {error:#}"));
+            self.errors.push(format!("idle mosaik: {error:#}"));
         }
         Ok(())
     }
@@ -140,16 +140,16 @@ async fn fill_mosaik(run: &mut Run, mosaik: &mut Mosaik) -> Result<()> {
     let count = run.plan.mosaik_cells;
     let load = run.all(count, count);
     mosaik.open(load).await?;
-    mosaik.follow(load.first, count).await?;
+    mosaik.open_on_followers(load.first, count).await?;
     mosaik.write(true, load).await?;
-    mosaik.known(load.first, count).await
+    mosaik.wait_for_values(load.first, count).await
 }
 
 pub async fn measure(run: &mut Run) -> Result<Vec<Section>> {
     let mut systems = Systems::start(run).await?;
-    let empty = systems.at_rest(run, false).await?;
+    let empty = systems.idle_usage(run, false).await?;
     systems.fill(run).await?;
-    let full = systems.at_rest(run, true).await?;
+    let full = systems.idle_usage(run, true).await?;
     systems.ours.stop().await;
     Ok(vec![section(run, &empty, &full, systems.errors)])
 }
@@ -164,16 +164,16 @@ fn held(run: &Run, system: &str) -> u64 {
     }
 }
 
-fn section(run: &Run, empty: &[Rest], full: &[Rest], errors: Vec<String>) -> Section {
+fn section(run: &Run, empty: &[Usage], full: &[Usage], errors: Vec<String>) -> Section {
     let mut table = Table::new(&[
         "System",
         "Processes",
-        "Memory of one, empty",
+        "Memory per process, empty",
         "Decided",
-        "Memory of one, with them",
-        "Of each",
-        "CPU of all, empty",
-        "CPU of all, with them",
+        "Memory per process, filled",
+        "Per key",
+        "Total CPU, empty",
+        "Total CPU, filled",
     ]);
     for (empty, full) in empty.iter().zip(full) {
         table.rows.push(vec![
@@ -189,7 +189,7 @@ fn section(run: &Run, empty: &[Rest], full: &[Rest], errors: Vec<String>) -> Sec
     }
     let (settle, watch) = (run.plan.settle.as_secs(), run.plan.watch.as_secs());
     Section {
-        title: "At rest".into(),
+        title: "An idle cluster".into(),
         text: format!(
             "Memory is the mean resident set of a server. CPU is the share of one core that \
                all servers use over {watch} s, starting {settle} s after the last write, with a \

@@ -1,5 +1,4 @@
-//! Very many decided cells: what they cost at rest, what a restart among them takes, and whether
-//! the next claim is still as fast.
+//! The effect of many decided cells on idle cost, restart time and claim latency.
 
 use std::time::{Duration, Instant};
 
@@ -14,20 +13,20 @@ use crate::run::Run;
 use crate::samples::Samples;
 use crate::systems::raft_once::{Client, RaftOnce};
 
-/// What the network is like before and after the cells are decided.
-struct Seen {
-    /// Of a voter, on average, in bytes.
+/// The metrics that are taken before and after the cells are decided.
+struct Metrics {
+    /// The mean per voter, in bytes.
     memory: f64,
-    /// Of a voter, on average, in cores.
+    /// The mean per voter, in cores.
     cpu: f64,
-    /// Packets of all nodes together, in a second.
+    /// The packets per second of all nodes.
     packets: f64,
     /// Claims in the leader, by one client and by many.
     singly: Samples,
     together: Samples,
 }
 
-async fn look(run: &mut Run, ours: &mut RaftOnce) -> Result<Seen> {
+async fn read_metrics(run: &mut Run, ours: &mut RaftOnce) -> Result<Metrics> {
     let (mut singly, mut together) = (Samples::default(), Samples::default());
     let all = run.plan.clients;
     for _ in 0..run.plan.rounds {
@@ -43,7 +42,7 @@ async fn look(run: &mut Run, ours: &mut RaftOnce) -> Result<Seen> {
     tokio::time::sleep(run.plan.watch).await;
     let (seconds, nodes) = (run.plan.watch.as_secs_f64(), ids.len() as f64);
     let memory = ids.iter().map(|id| proc::resident(*id));
-    Ok(Seen {
+    Ok(Metrics {
         memory: memory.sum::<Result<u64>>()? as f64 / nodes,
         cpu: (used()? - before).as_secs_f64() / nodes / seconds,
         packets: (proc::packets()? - packets) as f64 / seconds,
@@ -52,30 +51,30 @@ async fn look(run: &mut Run, ours: &mut RaftOnce) -> Result<Seen> {
     })
 }
 
-/// A voter is killed and started again: until it is open, and until it has answered this request.
-pub async fn restart(ours: &mut RaftOnce, knows: &str) -> Result<(Duration, Duration)> {
+/// Kills and restarts a voter. Returns the times until it has started and has served `read`.
+pub async fn restart(ours: &mut RaftOnce, read: &str) -> Result<(Duration, Duration)> {
     let name = VOTERS[0];
     ours.kill(name)?;
     let began = Instant::now();
-    ours.start_again(name).await?;
+    ours.respawn(name).await?;
     let open = began.elapsed();
-    ours.voter(name)?.ask(knows).await?;
+    ours.voter(name)?.request(read).await?;
     Ok((open, began.elapsed()))
 }
 
 pub async fn measure(run: &mut Run) -> Result<Vec<Section>> {
     let count = run.plan.many_cells;
-    let mut ours = RaftOnce::start(run.folder("raft-once")).await?;
-    let few = look(run, &mut ours).await?;
+    let mut ours = RaftOnce::start(run.directory("raft-once")).await?;
+    let few = read_metrics(run, &mut ours).await?;
     let first = run.numbers(count);
     let began = Instant::now();
     ours.fill("fill", first, count, run.plan.clients).await?;
     let filled = began.elapsed();
-    let many = look(run, &mut ours).await?;
+    let many = read_metrics(run, &mut ours).await?;
     let (open, serving) = restart(&mut ours, &format!("knows {}", first + count - 1)).await?;
     ours.stop().await;
 
-    let mut table = Table::new(&["", "Before", "With them", "Of each cell"]);
+    let mut table = Table::new(&["", "Before", "After", "Per cell"]);
     let mut row = |what: &str, few: String, many: String, each: String| {
         table.rows.push(vec![what.into(), few, many, each]);
     };
@@ -101,25 +100,25 @@ pub async fn measure(run: &mut Run) -> Result<Vec<Section>> {
         format::bytes((many.memory - few.memory).max(0.0) / count as f64),
     );
     row(
-        "CPU of a voter at rest",
+        "CPU of an idle voter",
         format::percent(few.cpu),
         format::percent(many.cpu),
         none(),
     );
     row(
-        "Packets of all nodes at rest, in a second",
+        "Packets per second of the idle cluster",
         format!("{:.1}", few.packets),
         format!("{:.1}", many.packets),
         none(),
     );
     row(
-        "A voter killed and started: until it is open",
+        "Restart after SIGKILL, until started",
         none(),
         format::duration(open),
         none(),
     );
     row(
-        "A voter killed and started: until it has answered for a cell",
+        "Restart after SIGKILL, until the first read",
         none(),
         format::duration(serving),
         none(),

@@ -1,5 +1,5 @@
-//! What the systems are asked. Each workload starts systems of its own, on empty disks, and may
-//! fail without the others.
+//! The workloads. Each starts its own systems with empty data directories, and can fail without
+//! affecting the others.
 
 pub mod burst;
 pub mod claims;

@@ -39,9 +39,9 @@ impl turns::Target for Target {
 }
 
 async fn measure(run: &mut Run, hosts: [Host; 3]) -> Result<Results<Target>> {
-    let mut ours = RaftOnce::start_on(hosts.clone(), run.folder("raft-once")).await?;
+    let mut ours = RaftOnce::start_on(hosts.clone(), run.directory("raft-once")).await?;
     let etcd = match run.available.etcd.clone() {
-        Some(program) => Some(Etcd::start_on(hosts, &program, run.folder("etcd")).await?),
+        Some(program) => Some(Etcd::start_on(hosts, &program, run.directory("etcd")).await?),
         None => None,
     };
     let mut targets = vec![Target::Remote, Target::Etcd, Target::Embedded];
@@ -90,7 +90,7 @@ pub async fn in_a_zone(run: &mut Run) -> Result<Vec<Section>> {
         eprint!("needs a network namespace: ");
         return Ok(Vec::new());
     }
-    let zone = Zone::start(&run.folder("zone"), ZONE_ROUND_TRIP, ZONE_FSYNC)?;
+    let zone = Zone::start(&run.directory("zone"), ZONE_ROUND_TRIP, ZONE_FSYNC)?;
     let round_trip = zone.round_trip()?;
     let results = measure(run, zone.hosts.clone()).await?;
     let rows = [(1, Metric::Median), (64, Metric::Rate), (256, Metric::Rate)];

@@ -1,4 +1,4 @@
-//! Cells that are opened: one, and many at once. In mosaik this takes seconds.
+//! The time to open one cell, and many concurrently.
 
 use anyhow::{Result, ensure};
 
@@ -12,32 +12,32 @@ use crate::systems::mosaik::Mosaik;
 use crate::systems::raft_once::{Client, RaftOnce};
 use crate::systems::{MOSAIK, OURS};
 
-/// What is measured of a node.
+/// The measurements on one node.
 #[derive(Default)]
-struct Found {
-    /// One cell: opened, and online.
+struct Results {
+    /// The time until one cell is online.
     opened: Samples,
-    /// Many cells at once: until all of them are online.
+    /// The time until all of many concurrently opened cells are online.
     all_opened: Samples,
     /// A first write of a cell that is open everywhere.
     written: Samples,
 }
 
 pub async fn measure(run: &mut Run) -> Result<Vec<Section>> {
-    let mut ours = RaftOnce::start(run.folder("raft-once")).await?;
-    let (mut voter, mut observer) = (Found::default(), Found::default());
+    let mut ours = RaftOnce::start(run.directory("raft-once")).await?;
+    let (mut voter, mut observer) = (Results::default(), Results::default());
     let mut errors = Vec::new();
     #[cfg(feature = "mosaik")]
-    let (mut leader, mut other) = (Found::default(), Found::default());
+    let (mut leader, mut other) = (Results::default(), Results::default());
     for round in 0..run.plan.rounds {
-        of_ours(run, &mut ours, Client::OtherVoter, &mut voter).await?;
-        of_ours(run, &mut ours, Client::Observer, &mut observer).await?;
+        measure_ours(run, &mut ours, Client::OtherVoter, &mut voter).await?;
+        measure_ours(run, &mut ours, Client::Observer, &mut observer).await?;
         #[cfg(not(feature = "mosaik"))]
         let _ = round;
         #[cfg(feature = "mosaik")]
         if run.available.mosaik && round < run.plan.mosaik_rounds {
-            // Its failures are its own: they must not take the figures of others with them.
-            if let Err(error) = of_mosaik(run, &mut leader, &mut other).await {
+            // A failure of mosaik must not discard the results of raft-once.
+            if let Err(error) = measure_mosaik(run, &mut leader, &mut other).await {
                 let count = run.plan.mosaik_rounds;
                 let round = round + 1;
                 errors.push(format!("mosaik, round {round} of {count}: {error:#}"));
@@ -45,51 +45,56 @@ pub async fn measure(run: &mut Run) -> Result<Vec<Section>> {
         }
     }
     ours.stop().await;
-    let mut found = vec![
-        (OURS, "in a voter", &voter, run.plan.opened_at_once),
-        (OURS, "in an observer", &observer, run.plan.opened_at_once),
+    let mut results = vec![
+        (OURS, "in a voter", &voter, run.plan.opened_concurrently),
+        (
+            OURS,
+            "in an observer",
+            &observer,
+            run.plan.opened_concurrently,
+        ),
     ];
     #[cfg(feature = "mosaik")]
     if run.available.mosaik {
-        found.push((
+        results.push((
             MOSAIK,
             "in the node that opened it first",
             &leader,
             run.plan.mosaik_cells,
         ));
-        found.push((MOSAIK, "in another node", &other, run.plan.mosaik_cells));
+        results.push((MOSAIK, "in another node", &other, run.plan.mosaik_cells));
     }
-    Ok(vec![section(&found, errors)])
+    Ok(vec![section(&results, errors)])
 }
 
-async fn of_ours(
+async fn measure_ours(
     run: &mut Run,
     ours: &mut RaftOnce,
     client: Client,
-    found: &mut Found,
+    results: &mut Results,
 ) -> Result<()> {
     let load = run.all(run.plan.opened_singly, 1);
-    found.opened.add(ours.open(client, load).await?);
-    let count = run.plan.opened_at_once;
+    results.opened.add(ours.open(client, load).await?);
+    let count = run.plan.opened_concurrently;
     let load = run.all(count, count);
-    found
+    results
         .all_opened
         .add(whole(ours.open(client, load).await?, count)?);
     Ok(())
 }
 
-/// Nodes of its own in each round: its cells, once open, take memory and CPU all the time.
+/// Starts new nodes in each round, because open mosaik cells use memory and CPU permanently.
 #[cfg(feature = "mosaik")]
-async fn of_mosaik(run: &mut Run, leader: &mut Found, other: &mut Found) -> Result<()> {
-    let mut mosaik = Mosaik::start(&run.folder("mosaik")).await?;
+async fn measure_mosaik(run: &mut Run, leader: &mut Results, other: &mut Results) -> Result<()> {
+    let mut mosaik = Mosaik::start(&run.directory("mosaik")).await?;
     leader.opened.add(mosaik.open(run.all(1, 1)).await?);
     let count = run.plan.mosaik_cells;
     let load = run.all(count, count);
     let opened = mosaik.open(load).await?;
     leader.all_opened.add(whole(opened, count)?);
-    mosaik.follow(load.first, count).await?;
+    mosaik.open_on_followers(load.first, count).await?;
     let half = count.div_ceil(2);
-    for (at_leader, found, first, count) in [
+    for (at_leader, results, first, count) in [
         (true, leader, load.first, half),
         (false, other, load.first + half, count - half),
     ] {
@@ -102,12 +107,12 @@ async fn of_mosaik(run: &mut Run, leader: &mut Found, other: &mut Found) -> Resu
                 ..load
             },
         );
-        found.written.add(written.await?);
+        results.written.add(written.await?);
     }
     Ok(())
 }
 
-/// The time of all together, as one sample.
+/// Returns the total duration as one sample.
 fn whole(samples: Samples, count: u64) -> Result<Samples> {
     ensure!(
         samples.count() as u64 == count,
@@ -117,7 +122,7 @@ fn whole(samples: Samples, count: u64) -> Result<Samples> {
     Ok(Samples::one(samples.elapsed()))
 }
 
-fn section(found: &[(&'static str, &str, &Found, u64)], errors: Vec<String>) -> Section {
+fn section(results: &[(&'static str, &str, &Results, u64)], errors: Vec<String>) -> Section {
     let mut table = Table::new(&[
         "System",
         "Where",
@@ -126,7 +131,7 @@ fn section(found: &[(&'static str, &str, &Found, u64)], errors: Vec<String>) -> 
         "p99, or the longest",
         "Counted",
     ]);
-    type Pick = fn(&Found) -> &Samples;
+    type Pick = fn(&Results) -> &Samples;
     let picks: [(&str, Pick); 3] = [
         ("one cell opened, until it is online", |f| &f.opened),
         ("cells opened together, until all are online", |f| {
@@ -135,14 +140,14 @@ fn section(found: &[(&'static str, &str, &Found, u64)], errors: Vec<String>) -> 
         ("the first write of a cell that is open", |f| &f.written),
     ];
     for (what, pick) in picks {
-        for &(system, place, found, at_once) in found {
-            let samples = pick(found);
+        for &(system, location, results, concurrent) in results {
+            let samples = pick(results);
             if samples.is_empty() {
                 continue;
             }
             let many = what.starts_with("cells");
             let what = if many {
-                format!("{at_once} {what}")
+                format!("{concurrent} {what}")
             } else {
                 what.into()
             };
@@ -153,7 +158,7 @@ fn section(found: &[(&'static str, &str, &Found, u64)], errors: Vec<String>) -> 
             };
             table.rows.push(vec![
                 system.into(),
-                place.into(),
+                location.into(),
                 what,
                 shown(samples.median()),
                 shown(tail),

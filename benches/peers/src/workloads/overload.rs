@@ -1,6 +1,6 @@
 //! Calls that arrive at a fixed rate above the servers' capacity, from callers that give up.
 //!
-//! The load is open: a call starts when it is due, however many are unanswered. The servers share
+//! The load is open: a call starts when it is due, however many are pending. The servers share
 //! one core with busy loops, because the other cores could not generate ten times the capacity of
 //! an idle one.
 
@@ -25,7 +25,7 @@ use crate::systems::etcd::Etcd;
 use crate::systems::raft_once::RaftOnce;
 use crate::systems::{ETCD, OURS};
 
-const PATIENCE: Duration = Duration::from_secs(2);
+const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 const FACTORS: [u32; 2] = [2, 10];
 
 /// The capacity is the best rate of these numbers of clients that each wait for their response.
@@ -54,7 +54,7 @@ pub async fn measure(run: &mut Run) -> Result<Vec<Section>> {
         (Store::Cells, "claim"),
         (Store::Exclusive, "get_or_init_exclusive"),
     ] {
-        let cluster = RaftOnce::start(run.folder("overload")).await?;
+        let cluster = RaftOnce::start(run.directory("overload")).await?;
         let writer = store.open(cluster.observer());
         let claim: Call = Arc::new(move |number| {
             let writer = writer.clone();
@@ -66,7 +66,7 @@ pub async fn measure(run: &mut Run) -> Result<Vec<Section>> {
         cluster.stop().await;
     }
     if let Some(program) = run.available.etcd.clone() {
-        let etcd = Etcd::start(&program, run.folder("etcd")).await?;
+        let etcd = Etcd::start(&program, run.directory("etcd")).await?;
         let rows = overload(run, ETCD, &etcd.ids(), etcd.claimer().await?).await?;
         table.rows.extend(rows);
     }
@@ -82,7 +82,7 @@ pub async fn measure(run: &mut Run) -> Result<Vec<Section>> {
              Memory is the peak resident size; the client's includes what earlier rows left to \
              its allocator.",
             format::duration(run.plan.overload),
-            format::duration(PATIENCE),
+            format::duration(CALL_TIMEOUT),
             busy::LOOPS,
         ),
         tables: vec![table],
@@ -97,7 +97,7 @@ async fn overload(
     servers: &[u32],
     call: Call,
 ) -> Result<Vec<Vec<String>>> {
-    let busy = BusyLoops::start(&run.folder("busy"))?;
+    let busy = BusyLoops::start(&run.directory("busy"))?;
     let _confinement = Confinement::new(&[servers, &busy.ids()].concat())?;
     let mut closed_loop = async |clients| {
         let (call, within) = (call.clone(), 3 * run.plan.within);
@@ -147,7 +147,7 @@ async fn offer(
     while started_at.elapsed() < duration {
         let due = (started_at.elapsed().as_secs_f64() * per_second) as u64;
         for number in first + offered..first + due {
-            let (call, successes) = (timeout(PATIENCE, call(number)), successes.clone());
+            let (call, successes) = (timeout(CALL_TIMEOUT, call(number)), successes.clone());
             calls.spawn(async move {
                 successes.fetch_add(matches!(call.await, Ok(Ok(()))).into(), Relaxed);
             });

@@ -1,4 +1,4 @@
-//! A read of a decided cell, beside tokio's cell of one process.
+//! A read of a decided cell, beside tokio's `OnceCell`.
 
 use std::hint::black_box;
 use std::sync::Arc;
@@ -18,26 +18,26 @@ pub async fn measure(run: &mut Run) -> Result<Vec<Section>> {
     ours.write(42).await?;
     let tokios = Arc::new(OnceCell::new_with(Some(42_u64)));
     let reads = run.plan.reads;
-    let mut found = [
+    let mut results = [
         ("`Arc<tokio::sync::OnceCell>::get`", Vec::new()),
         ("`Once::get_ref`", Vec::new()),
         ("`Once::read`, a clone", Vec::new()),
     ];
     for _ in 0..run.plan.rounds.max(3) {
-        found[0]
+        results[0]
             .1
             .push(mean_nanos(reads, || black_box(&tokios).get().copied()));
-        found[1]
+        results[1]
             .1
             .push(mean_nanos(reads, || black_box(&ours).get_ref().copied()));
-        found[2]
+        results[2]
             .1
             .push(mean_nanos(reads, || black_box(&ours).read()));
     }
     network.shutdown().await;
     let mut table = Table::new(&["Read", "Median of rounds", "Least", "To tokio's"]);
     let mut medians = Vec::new();
-    for (what, rounds) in &mut found {
+    for (what, rounds) in &mut results {
         rounds.sort_by(f64::total_cmp);
         let median = rounds[rounds.len() / 2];
         medians.push(median);

@@ -1,4 +1,4 @@
-//! A map with very many slots: how fast they are decided, what they cost, and what a restart takes.
+//! The throughput, memory, disk space and restart time of a map with many slots.
 
 use std::path::Path;
 use std::time::Instant;
@@ -13,16 +13,16 @@ use crate::report::section::{Section, Table};
 use crate::run::Run;
 use crate::systems::raft_once::RaftOnce;
 
-/// Of a voter, on average, in bytes.
+/// Returns the mean resident size of the voters, in bytes.
 fn memory(ours: &RaftOnce) -> Result<f64> {
     let all = ours.ids().into_iter().map(proc::resident);
     Ok(all.sum::<Result<u64>>()? as f64 / VOTERS.len() as f64)
 }
 
-/// What the files of a folder take on the disk, in bytes.
-fn on_disk(folder: &Path) -> Result<u64> {
+/// Returns the total length of the files under a directory.
+fn on_disk(directory: &Path) -> Result<u64> {
     let mut bytes = 0;
-    for entry in std::fs::read_dir(folder)? {
+    for entry in std::fs::read_dir(directory)? {
         let entry = entry?;
         bytes += if entry.file_type()?.is_dir() {
             on_disk(&entry.path())?
@@ -35,15 +35,15 @@ fn on_disk(folder: &Path) -> Result<u64> {
 
 pub async fn measure(run: &mut Run) -> Result<Vec<Section>> {
     let (count, clients) = (run.plan.many_slots, run.plan.clients);
-    let folder = run.folder("raft-once");
-    let mut ours = RaftOnce::start(folder.clone()).await?;
+    let directory = run.directory("raft-once");
+    let mut ours = RaftOnce::start(directory.clone()).await?;
     let empty = memory(&ours)?;
     let began = Instant::now();
     ours.fill("fill-slots", 0, count, clients).await?;
     let filled = began.elapsed();
     tokio::time::sleep(run.plan.settle).await;
     let full = memory(&ours)?;
-    let disk = on_disk(&folder.join(VOTERS[0]))?;
+    let disk = on_disk(&directory.join(VOTERS[0]))?;
     let (_, serving) = restart(&mut ours, &format!("knows-slot {}", count - 1)).await?;
     ours.stop().await;
 
@@ -55,13 +55,13 @@ pub async fn measure(run: &mut Run) -> Result<Vec<Section>> {
             format::rate(count as f64 / filled.as_secs_f64()),
         ),
         row("Memory of a voter, empty", format::bytes(empty)),
-        row("Memory of a voter, with them", format::bytes(full)),
+        row("Memory of a voter, filled", format::bytes(full)),
         row(
-            "Disk of a voter, of each slot",
+            "Disk of a voter, per slot",
             format::bytes(disk as f64 / count as f64),
         ),
         row(
-            "A voter killed and started: until it has answered for a slot",
+            "Restart after SIGKILL, until the first read",
             format::duration(serving),
         ),
     ];

@@ -26,9 +26,9 @@ const WARM_UP_INTERVALS: usize = 5;
 /// The plain map only provides the baseline latency, which includes its snapshots by then.
 const PLAIN_INTERVALS_MAX: u32 = 2;
 
-type Figure = fn(&Footprint) -> u64;
+type Metric = fn(&Footprint) -> u64;
 
-const FIGURES: [(&str, Figure); 3] = [
+const METRICS: [(&str, Metric); 3] = [
     ("State", |voter| voter.state_bytes),
     ("Log", |voter| voter.log_bytes),
     ("Memory", |voter| voter.resident_bytes),
@@ -60,7 +60,7 @@ pub async fn measure(run: &mut Run) -> Result<Vec<Section>> {
 
 /// Runs the load on a new cluster.
 async fn load(run: &mut Run, plan: Steady, store: Store) -> Result<Vec<Interval>> {
-    let mut cluster = RaftOnce::start(run.folder("steady")).await?;
+    let mut cluster = RaftOnce::start(run.directory("steady")).await?;
     let warm_up = run.warm_up(1);
     cluster.claim_in(store, Client::Observer, warm_up).await?;
     let per_interval = u64::from(plan.claims_per_second) * plan.interval.as_secs();
@@ -96,7 +96,7 @@ impl Schedule {
             tokio::time::sleep_until((self.start + self.plan.interval * number).into()).await;
             let before = std::mem::replace(&mut used, proc::total_cpu_time(&ids)?);
             let voters = cluster.footprints().context("a voter has stopped")?;
-            let sizes = FIGURES.map(|(name, figure)| format!("{name} {}", each(&voters, figure)));
+            let sizes = METRICS.map(|(name, metric)| format!("{name} {}", each(&voters, metric)));
             eprintln!("{number}, {store}, in MiB: {}", sizes.join("; "));
             intervals.push(Interval {
                 voters,
@@ -148,16 +148,16 @@ fn p99(intervals: &[Interval]) -> Quantity {
     Quantity::duration(samples(intervals).p99())
 }
 
-/// Returns one figure of each voter, in MiB.
-fn each(voters: &[Footprint], figure: Figure) -> String {
-    let mib = |voter| format!("{:.1}", figure(voter) as f64 / 1024.0 / 1024.0);
+/// Returns one metric of each voter, in MiB.
+fn each(voters: &[Footprint], metric: Metric) -> String {
+    let mib = |voter| format!("{:.1}", metric(voter) as f64 / 1024.0 / 1024.0);
     voters.iter().map(mib).collect::<Vec<_>>().join(" / ")
 }
 
 fn summary(expiring: &[Interval], plain: &[Interval]) -> Table {
     let mut table = Table::new(&["", "Expiring map", "Plain map", "Ratio"]);
-    let mut row = |what: &str, figure: &dyn Fn(&[Interval]) -> Quantity| {
-        let (expiring, plain) = (figure(expiring), figure(plain));
+    let mut row = |what: &str, metric: &dyn Fn(&[Interval]) -> Quantity| {
+        let (expiring, plain) = (metric(expiring), metric(plain));
         let ratio = expiring.ratio_to(&plain);
         table
             .rows
@@ -173,10 +173,10 @@ fn summary(expiring: &[Interval], plain: &[Interval]) -> Table {
     if expiring.len() <= WARM_UP_INTERVALS {
         return table;
     }
-    for (name, figure) in FIGURES {
+    for (name, metric) in METRICS {
         let peak = |intervals: &[Interval]| {
             let voters = intervals.iter().flat_map(|interval| &interval.voters);
-            Quantity::bytes(voters.map(figure).max().map(|bytes| bytes as f64))
+            Quantity::bytes(voters.map(metric).max().map(|bytes| bytes as f64))
         };
         let growth = |all: &[Interval]| {
             let (early, late) = all.split_at(WARM_UP_INTERVALS);
@@ -214,7 +214,7 @@ fn by_interval(map: &str, intervals: &[Interval], baseline: Option<&[Interval]>)
     for (index, interval) in intervals.iter().enumerate() {
         let own = p99(&intervals[index..=index]);
         let mut row = vec![(index + 1).to_string()];
-        row.extend(FIGURES.map(|(_, figure)| each(&interval.voters, figure)));
+        row.extend(METRICS.map(|(_, metric)| each(&interval.voters, metric)));
         row.extend([
             format::percent(interval.cores),
             format::count(interval.failed),

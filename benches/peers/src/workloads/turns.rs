@@ -116,7 +116,7 @@ impl<T: Target> Results<T> {
         }
     }
 
-    /// Returns all figures for one client count, with each rate relative to that of `baseline`.
+    /// Returns all metrics for one client count, with each rate relative to that of `baseline`.
     pub fn table(&self, clients: u64, baseline: T) -> Table {
         let mut table = Table::new(&[
             &count_of(clients),

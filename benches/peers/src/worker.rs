@@ -1,11 +1,11 @@
-//! The other end of a [`Driven`](crate::child::Driven) process: it answers one request a line.
+//! The child's side of a [`Worker`](crate::child::Worker): one line per request and per response.
 
 use std::io::{BufRead, Write};
 
 use anyhow::Result;
 use tokio::sync::mpsc;
 
-/// The requests, in order. When the parent has gone, this process ends.
+/// Returns the requests in order. This process exits when its parent is gone.
 pub fn requests() -> mpsc::UnboundedReceiver<String> {
     let (sender, receiver) = mpsc::unbounded_channel();
     std::thread::spawn(move || {
@@ -14,17 +14,17 @@ pub fn requests() -> mpsc::UnboundedReceiver<String> {
                 break;
             }
         }
-        // At once, whatever is under way: nobody is left to want it.
+        // Without a parent, work in progress has no use.
         std::process::exit(0);
     });
     receiver
 }
 
-/// One line, whatever is in it. Without anybody to read it there is nothing left to live for.
-pub fn say(answer: &Result<String>) {
-    let line = match answer {
-        Ok(answer) if answer.is_empty() => "ok".to_string(),
-        Ok(answer) => format!("ok {answer}"),
+/// Writes a response as one line, or exits if the parent is gone.
+pub fn respond(response: &Result<String>) {
+    let line = match response {
+        Ok(response) if response.is_empty() => "ok".to_string(),
+        Ok(response) => format!("ok {response}"),
         Err(error) => format!("failed {error:#}"),
     };
     let line = line.replace('\n', " ");
