@@ -31,6 +31,7 @@ use tracing::Level;
 
 use args::{CommonArgs, KoncliArgs, KoncliCommand, OnceArgs, OnceCommand, ResourceArgs};
 use error::{CliError, ExitResult, USAGE};
+use process::stop_signals::StopSignals;
 use store::TaskStore;
 
 /// When the program is invoked under this name, it emulates koncli's command line.
@@ -121,7 +122,10 @@ fn dispatch(once: &OnceArgs) -> ExitResult {
     let default_level = matches!(once.command, OnceCommand::Serve(_)).then_some(Level::WARN);
     log::init(common, default_level);
     match &once.command {
-        OnceCommand::Serve(args) => block_on(true, commands::serve::serve(args, common)),
+        OnceCommand::Serve(args) => {
+            let signals = StopSignals::catch()?;
+            block_on(true, commands::serve::serve(args, common, signals))
+        }
         OnceCommand::Ticket(args) => commands::tickets::ticket(args, common),
         OnceCommand::Secret(args) => commands::credentials::new_secret(args),
         OnceCommand::Page(args) => commands::api_port::page(args, common),

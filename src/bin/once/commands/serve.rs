@@ -1,17 +1,15 @@
 //! `once serve`: runs a voter with its job worker and HTTP ports, and shuts it down gracefully.
 
-use std::io;
 use std::pin::pin;
 use std::time::Duration;
 
 use futures::FutureExt;
-use futures::future::{FusedFuture, select_all};
+use futures::future::FusedFuture;
 use nix::sys::signal::Signal;
 use nix::unistd::{User, geteuid};
 use raft_once::job::Jobs;
 use raft_once::{JobRules, Limits, Network, NetworkBuilder, NetworkError};
 use sd_notify::NotifyState;
-use tokio::signal::unix::{self, SignalKind};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
@@ -27,8 +25,9 @@ use crate::files::trusted_dir;
 use crate::http::Api;
 use crate::local::{create_state_dir, own_voter, state_dir};
 use crate::output::console;
-use crate::process::child::{is_ignored, proc_status_mask, reset_signal_handler};
+use crate::process::child::{proc_status_mask, reset_signal_handler};
 use crate::process::open_files::FileBudget;
+use crate::process::stop_signals::StopSignals;
 
 /// Bounds the shutdown, which a hung disk would otherwise block forever.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(20);
@@ -53,9 +52,12 @@ fn local_voter_name(args: &ServeArgs) -> Result<&str, CliError> {
     )))
 }
 
-pub(crate) async fn serve(args: &ServeArgs, common: &CommonArgs) -> ExitResult {
-    // Install the handlers first, so that a signal during startup also causes a graceful shutdown.
-    let mut signals = StopSignals::new()?;
+/// Runs the voter until it stops. One of `signals` shuts it down gracefully, even during startup.
+pub(crate) async fn serve(
+    args: &ServeArgs,
+    common: &CommonArgs,
+    mut signals: StopSignals,
+) -> ExitResult {
     // If our parent ignores SIGCHLD, the kernel would discard the exit status of job commands.
     reset_signal_handler(Signal::SIGCHLD);
     let name = local_voter_name(args)?;
@@ -189,8 +191,8 @@ async fn drain(
     stop: &CancellationToken,
 ) {
     signals.next().await;
-    // Ignore further SIGHUPs: both the kernel and the shell may send one for a closed terminal.
-    signals.0.truncate(2);
+    // Both the kernel and the shell may send a SIGHUP for a closed terminal.
+    signals.ignore_hangups();
     stop.cancel();
     if args.jobs.is_some() {
         let text = "shutting down: starting no new jobs, and waiting for the running ones";
@@ -201,25 +203,6 @@ async fn drain(
             console::note(common.json, "stopping the jobs that are still running");
         }
         () = signals.next() => {}
-    }
-}
-
-/// Listeners for SIGTERM, SIGINT and, unless it is ignored, SIGHUP, in that order.
-struct StopSignals(Vec<unix::Signal>);
-
-impl StopSignals {
-    fn new() -> io::Result<Self> {
-        let mut kinds = vec![SignalKind::terminate(), SignalKind::interrupt()];
-        // Under `nohup`, the voter must outlive the terminal.
-        if !is_ignored(Signal::SIGHUP) {
-            kinds.push(SignalKind::hangup());
-        }
-        let signals = kinds.into_iter().map(unix::signal);
-        Ok(Self(signals.collect::<Result<_, _>>()?))
-    }
-
-    async fn next(&mut self) {
-        select_all(self.0.iter_mut().map(|signal| Box::pin(signal.recv()))).await;
     }
 }
 

@@ -98,6 +98,22 @@ struct ReceivedSignal {
     is_for_group: bool,
 }
 
+/// Runs `install` while `signals` are blocked. signal-hook, which tokio uses too, installs a handler
+/// before it records what the handler does, and drops a signal that arrives in between.
+///
+/// No other thread may exist yet, because the kernel would deliver the signal to that thread instead
+/// of keeping it pending.
+pub(super) fn install_handlers<T>(
+    signals: &[Signal],
+    install: impl FnOnce() -> io::Result<T>,
+) -> io::Result<T> {
+    let blocked: SigSet = signals.iter().copied().collect();
+    let previous_mask = blocked.thread_swap_mask(SigmaskHow::SIG_BLOCK)?;
+    let installed = install();
+    previous_mask.thread_set_mask()?;
+    installed
+}
+
 /// A queue of caught signals. Once it is created, they no longer terminate this process.
 pub(crate) struct Signals {
     rx: mpsc::Receiver<ReceivedSignal>,
@@ -117,16 +133,14 @@ impl Signals {
             .filter(|signal| !is_ignored(**signal));
         let caught: Vec<Signal> = caught.copied().collect();
         let numbers = caught.iter().map(|signal| *signal as i32);
-        // signal-hook installs a handler before it records what the handler does, and drops a signal
-        // that arrives in between. No other thread exists yet, so a blocked signal stays pending.
-        let blocked: SigSet = caught.iter().copied().collect();
-        let previous_mask = blocked.thread_swap_mask(SigmaskHow::SIG_BLOCK)?;
-        let mut signals = SignalsInfo::<WithOrigin>::new(numbers)?;
         let is_terminating = Arc::<AtomicBool>::default();
-        for signal in caught.into_iter().filter(|signal| is_termination(*signal)) {
-            signal_hook::flag::register(signal as i32, is_terminating.clone())?;
-        }
-        previous_mask.thread_set_mask()?;
+        let mut signals = install_handlers(&caught, || {
+            let signals = SignalsInfo::<WithOrigin>::new(numbers)?;
+            for signal in caught.iter().filter(|signal| is_termination(**signal)) {
+                signal_hook::flag::register(*signal as i32, is_terminating.clone())?;
+            }
+            Ok(signals)
+        })?;
         let (tx, rx) = mpsc::channel(SIGNALS_MAX);
         // The thread is detached and exits with the process.
         std::thread::Builder::new().spawn(move || {

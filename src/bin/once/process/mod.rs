@@ -1,4 +1,4 @@
-//! The child process of `once run` and `once lock`, and the limits of this process.
+//! The child process of `once run` and `once lock`, and the signals and limits of this process.
 
 pub(crate) mod child;
 mod descendants;
@@ -6,3 +6,4 @@ pub(crate) mod open_files;
 pub(crate) mod program;
 mod signal_origin;
 pub(crate) mod startup;
+pub(crate) mod stop_signals;

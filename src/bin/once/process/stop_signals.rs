@@ -1,0 +1,39 @@
+//! The signals that shut a voter down gracefully.
+
+use std::io;
+
+use futures::future::select_all;
+use nix::sys::signal::Signal;
+use tokio::runtime::Builder;
+use tokio::signal::unix::{self, SignalKind};
+
+use super::child::{install_handlers, is_ignored};
+
+/// Listeners for SIGTERM, SIGINT and, unless it is ignored, SIGHUP, in that order.
+pub(crate) struct StopSignals(Vec<unix::Signal>);
+
+impl StopSignals {
+    /// Starts catching the signals. Call it before the runtime starts its threads: see
+    /// [`install_handlers`].
+    pub(crate) fn catch() -> io::Result<Self> {
+        let mut caught = vec![Signal::SIGTERM, Signal::SIGINT];
+        // Under `nohup`, the voter must outlive the terminal.
+        if !is_ignored(Signal::SIGHUP) {
+            caught.push(Signal::SIGHUP);
+        }
+        // tokio creates listeners only within a runtime, so this one stands in without starting a
+        // thread. Signals are global to the process, and the next runtime delivers them.
+        let runtime = Builder::new_current_thread().enable_io().build()?;
+        let _context = runtime.enter();
+        let listen = |signal: &Signal| unix::signal(SignalKind::from_raw(*signal as i32));
+        install_handlers(&caught, || caught.iter().map(listen).collect()).map(Self)
+    }
+
+    pub(crate) async fn next(&mut self) {
+        select_all(self.0.iter_mut().map(|signal| Box::pin(signal.recv()))).await;
+    }
+
+    pub(crate) fn ignore_hangups(&mut self) {
+        self.0.truncate(2);
+    }
+}
