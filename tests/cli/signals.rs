@@ -4,6 +4,7 @@ use nix::sys::signal::Signal;
 
 use super::voter::Voter;
 use crate::support::once::{Lab, ended, signal};
+use crate::support::ports::free_addr;
 use crate::support::wait::until;
 
 const ENDLESS: &str = "until_go";
@@ -148,6 +149,12 @@ int sigaction(int number, const struct sigaction *action, struct sigaction *prev
     lab.script("LD_PRELOAD=$PWD/early.so once run a -- touch out")
         .expect(143);
     assert!(!lab.path("out").exists());
+    // A voter that lost the signal would keep running.
+    let voters = format!("--voters a={}", free_addr());
+    lab.script(&format!(
+        "export LD_PRELOAD=$PWD/early.so; exec once serve {voters}"
+    ))
+    .expect(0);
 }
 
 /// Somebody reads the store, so the claim cannot be written yet.
