@@ -1,6 +1,6 @@
-//! Parses and validates the path and query parameters of the cell and lease endpoints.
+//! Parses and validates the path and query parameters of `/api`. The Kubernetes API has its own
+//! rules, in `kube/options.rs`.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use axum::extract::rejection::PathRejection;
@@ -8,7 +8,6 @@ use hyper::Uri;
 use raft_once::internal::job::duration;
 use url::form_urlencoded;
 
-use super::query::EMPTY_NAMESPACE;
 use super::response::ApiError;
 
 /// The maximum length of a map name or a client ID, in characters.
@@ -20,18 +19,29 @@ const KEY_LENGTH_MAX: usize = 255;
 /// The maximum long-poll duration, in seconds. Many proxies time out after a minute.
 const WAIT_S_MAX: u64 = 50;
 
-/// Query parameters by name.
-pub(super) struct Parameters(BTreeMap<String, String>);
+/// Query parameters, in the order of the request.
+pub(super) struct Parameters(Vec<(String, String)>);
 
 impl Parameters {
     /// Parses the query string, rejecting parameters that are not in `allowed`.
     pub(super) fn parse(uri: &Uri, allowed: &[&str]) -> Result<Self, ApiError> {
-        let mut params = BTreeMap::new();
+        Self::parse_checked(uri, allowed, |_, _| Ok(()))
+    }
+
+    /// Works like [`parse`](Self::parse), but also passes each name and value to `check`, even a
+    /// value that a later one replaces.
+    pub(super) fn parse_checked(
+        uri: &Uri,
+        allowed: &[&str],
+        check: impl Fn(&str, &str) -> Result<(), ApiError>,
+    ) -> Result<Self, ApiError> {
+        let mut params = Vec::new();
         for (name, value) in form_urlencoded::parse(uri.query().unwrap_or("").as_bytes()) {
             if !allowed.contains(&&*name) {
                 return Err(ApiError::bad_request(&name, "no such parameter"));
             }
-            params.insert(name.into_owned(), value.into_owned());
+            check(&name, &value)?;
+            params.push((name.into_owned(), value.into_owned()));
         }
         Ok(Self(params))
     }
@@ -40,9 +50,7 @@ impl Parameters {
     /// last value, as the endpoints of earlier releases must continue to do.
     pub(super) fn parse_unique(uri: &Uri, allowed: &[&str]) -> Result<Self, ApiError> {
         let params = Self::parse(uri, allowed)?;
-        let pairs = form_urlencoded::parse(uri.query().unwrap_or("").as_bytes());
-        let is_repeated = |name: &&&str| pairs.filter(|(given, _)| given == **name).count() > 1;
-        match allowed.iter().find(is_repeated) {
+        match allowed.iter().find(|name| params.values(name).count() > 1) {
             Some(name) => Err(ApiError::bad_request(
                 name,
                 format!("{name} must be given only once"),
@@ -51,15 +59,19 @@ impl Parameters {
         }
     }
 
+    fn values(&self, name: &str) -> impl Iterator<Item = &str> {
+        let named = self.0.iter().filter(move |(given, _)| given == name);
+        named.map(|(_, value)| value.as_str())
+    }
+
     pub(super) fn get(&self, name: &str) -> Option<&str> {
-        self.0.get(name).map(String::as_str)
+        self.values(name).last()
     }
 
     pub(super) fn namespace(&self) -> Result<Option<&str>, ApiError> {
-        match self.get("namespace") {
-            Some("") => Err(ApiError::bad_request("namespace", EMPTY_NAMESPACE)),
-            namespace => Ok(namespace),
-        }
+        let namespace = self.get("namespace");
+        namespace.map_or(Ok(()), check_namespace)?;
+        Ok(namespace)
     }
 
     pub(super) fn flag(&self, name: &str) -> Result<bool, ApiError> {
@@ -95,6 +107,16 @@ impl Parameters {
 
 pub(super) fn check_name(field: &str, name: &str) -> Result<(), ApiError> {
     check_text(field, name, NAME_LENGTH_MAX)
+}
+
+pub(super) fn check_namespace(namespace: &str) -> Result<(), ApiError> {
+    if namespace.is_empty() {
+        return Err(ApiError::bad_request(
+            "namespace",
+            "the namespace must not be empty",
+        ));
+    }
+    Ok(())
 }
 
 pub(super) fn check_key(key: &str) -> Result<(), ApiError> {

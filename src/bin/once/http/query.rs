@@ -1,16 +1,14 @@
-//! Parses the query string of the job, task and listing endpoints.
+//! The namespace and the page that a request for jobs, tasks or a listing selects.
 
 use hyper::Uri;
-use url::form_urlencoded;
 use utoipa::IntoParams;
 
+use super::parameters::{Parameters, check_namespace};
 use super::response::ApiError;
 
 /// The default and maximum page size.
 const DEFAULT_LIMIT: usize = 100;
 const LIMIT_MAX: usize = 1_000;
-
-pub(super) const EMPTY_NAMESPACE: &str = "the namespace must not be empty";
 
 /// The maximum length of a page cursor, in characters.
 const CURSOR_LENGTH_MAX: usize = 200;
@@ -37,40 +35,29 @@ pub(super) struct Query {
 impl Query {
     /// Parses the query of a request for a single item.
     pub(super) fn for_item(uri: &Uri) -> Result<Self, ApiError> {
-        Self::parse(uri, None)
+        Self::parse(uri, &["namespace"], "")
     }
 
     /// Parses the query of a listing whose cursor is in the parameter `cursor_param`.
     pub(super) fn for_list(uri: &Uri, cursor_param: &str) -> Result<Self, ApiError> {
-        Self::parse(uri, Some(cursor_param))
+        Self::parse(uri, &["namespace", "limit", cursor_param], cursor_param)
     }
 
-    fn parse(uri: &Uri, cursor_param: Option<&str>) -> Result<Self, ApiError> {
-        let mut query = Self {
-            namespace: None,
-            cursor: String::new(),
-            limit: DEFAULT_LIMIT,
-        };
-        let invalid = |name: &str, message| Err(ApiError::bad_request(name, message));
-        for (name, value) in form_urlencoded::parse(uri.query().unwrap_or("").as_bytes()) {
-            let length = value.chars().count();
-            match &*name {
-                "namespace" if length > 0 => {
-                    query.namespace = Some(value.into_owned());
-                }
-                "namespace" => return invalid(&name, EMPTY_NAMESPACE),
-                name if Some(name) == cursor_param && length > CURSOR_LENGTH_MAX => {
-                    return invalid(name, "the value exceeds 200 characters");
-                }
-                name if Some(name) == cursor_param => query.cursor = value.into_owned(),
-                "limit" if cursor_param.is_some() => match value.parse() {
-                    Ok(limit @ 1..=LIMIT_MAX) => query.limit = limit,
-                    _ => return invalid(&name, "limit must be an integer from 1 to 1000"),
-                },
-                name => return invalid(name, "no such parameter"),
-            }
-        }
-        Ok(query)
+    fn parse(uri: &Uri, allowed: &[&str], cursor_param: &str) -> Result<Self, ApiError> {
+        let params = Parameters::parse_checked(uri, allowed, |name, value| match name {
+            "namespace" => check_namespace(value),
+            "limit" => parse_limit(value).map(drop),
+            _ if value.chars().count() <= CURSOR_LENGTH_MAX => Ok(()),
+            _ => Err(ApiError::bad_request(
+                name,
+                "the value exceeds 200 characters",
+            )),
+        })?;
+        Ok(Self {
+            namespace: params.get("namespace").map(Into::into),
+            cursor: params.get(cursor_param).unwrap_or_default().into(),
+            limit: params.get("limit").map_or(Ok(DEFAULT_LIMIT), parse_limit)?,
+        })
     }
 
     /// Parses the cursor as a number. It must fit in an `i64`, the type that generated clients use.
@@ -85,4 +72,12 @@ impl Query {
             .map(Some)
             .ok_or_else(|| ApiError::bad_request(cursor_param, message))
     }
+}
+
+fn parse_limit(text: &str) -> Result<usize, ApiError> {
+    let limit = text
+        .parse()
+        .ok()
+        .filter(|limit| (1..=LIMIT_MAX).contains(limit));
+    limit.ok_or_else(|| ApiError::bad_request("limit", "limit must be an integer from 1 to 1000"))
 }
