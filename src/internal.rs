@@ -4,6 +4,9 @@
 //! The command's SQLite backend runs the same state machine as a cluster, and its HTTP API reads a
 //! voter's state directly. Each module here mirrors the private module of the same name.
 
+pub use crate::once::raw::{RawSlot, RawValue};
+pub use crate::once::remote::{RemoteReservation, RemoteReserve};
+
 pub mod client {
     pub use crate::engine::client::RequestError;
 }
@@ -16,95 +19,6 @@ pub mod codec {
     pub use crate::codec::{
         MalformedError, VALUE_BYTES_CAP, decode_value, encode_value, is_self_describing,
     };
-}
-
-pub mod expiring {
-    use std::convert::Infallible;
-    use std::sync::Arc;
-    use std::time::Duration;
-
-    use crate::engine::client::RequestError;
-    use crate::engine::protocol::AsOf;
-    use crate::engine::state_machine::{Record, SlotKey, WatchKey};
-    use crate::id::{GroupId, StoreId};
-    use crate::node::Network;
-    use crate::once::expiring::ExpiringSlots;
-    use crate::once::{ClaimError, OnceConfig, Pending, SlotMap, SlotWriter};
-    use crate::subscription::Subscription;
-
-    /// One key of an expiring map, with encoded values and client-chosen proposal IDs.
-    pub struct RawEntry {
-        map: Arc<Subscription>,
-        store_id: StoreId,
-        type_name: &'static str,
-        slot: SlotKey,
-    }
-
-    impl RawEntry {
-        pub fn new(
-            network: &Network,
-            store_id: StoreId,
-            type_name: &'static str,
-            slot: SlotKey,
-        ) -> Self {
-            let group = GroupId::of_expiring_map(&store_id, type_name);
-            Self {
-                map: Arc::new(Subscription::new(network, WatchKey::for_group(group))),
-                store_id,
-                type_name,
-                slot,
-            }
-        }
-
-        /// Returns whether the cluster's feature level permits expiring maps.
-        pub async fn is_supported(&self) -> Result<bool, RequestError> {
-            self.reader().is_supported(self.map.deadline()).await
-        }
-
-        /// Reads the entry linearizably.
-        pub async fn read(&self) -> Result<Option<Arc<Record>>, RequestError> {
-            self.reader().read(self.slot.clone(), AsOf::Now).await
-        }
-
-        /// Waits until the key has an entry that is no older than the last read.
-        pub async fn wait(&self) -> Result<Arc<Record>, RequestError> {
-            let subscription = Subscription::new(self.map.network(), self.key());
-            self.reader().wait(&subscription).await
-        }
-
-        /// Proposes `encoded` and returns the winning record. `nonce` replaces the random part of
-        /// the proposal's ID.
-        pub async fn claim(
-            &self,
-            encoded: Vec<u8>,
-            nonce: Option<[u8; 16]>,
-            ttl: Duration,
-        ) -> Result<Arc<Record>, ClaimError<()>> {
-            let mut proposal = self.map.proposal(encoded);
-            proposal.id.random = nonce.unwrap_or(proposal.id.random);
-            // A bound `Pending` sends its proposal instead of encoding its value.
-            let mut pending = Pending::from(());
-            let Ok(_) = pending.bind_to(&self.key(), |()| Ok::<_, Infallible>(proposal));
-            let store_id = self.store_id.clone();
-            let map = SlotMap::open(self.map.network(), store_id, self.type_name, Some(ttl));
-            let config = OnceConfig::new();
-            let writer = SlotWriter {
-                subscription: &self.map,
-                slot: self.slot.clone(),
-                config: &config,
-                map: Some(&map),
-            };
-            Ok(writer.submit(pending).await?.record)
-        }
-
-        pub fn key(&self) -> WatchKey {
-            WatchKey::new(self.map.group(), self.slot.clone())
-        }
-
-        fn reader(&self) -> ExpiringSlots {
-            ExpiringSlots::new(self.map.clone(), Duration::ZERO)
-        }
-    }
 }
 
 /// Values of `#[non_exhaustive]` types, which the command's unit tests cannot construct.
@@ -179,10 +93,6 @@ pub mod protocol {
     pub use crate::engine::protocol::{
         AsOf, ObservedTask, Process, RequestBody, Response, StateQuery, TasksQuery, TasksResponse,
     };
-}
-
-pub mod reservation {
-    pub use crate::once::remote::{RemoteReservation, RemoteReserve};
 }
 
 pub mod server {

@@ -22,6 +22,9 @@ mod handle;
 pub(crate) mod init;
 #[cfg(all(feature = "cli", unix))]
 #[allow(missing_docs)]
+pub(crate) mod raw;
+#[cfg(all(feature = "cli", unix))]
+#[allow(missing_docs)]
 pub(crate) mod remote;
 mod reservation;
 pub(crate) mod reserve;

@@ -3,6 +3,7 @@
 //! A request or response body is the raw value. All metadata is in headers.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::Router;
 use axum::body::Body;
@@ -12,13 +13,8 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use hyper::header::{CONTENT_TYPE, HeaderName, X_CONTENT_TYPE_OPTIONS};
 use hyper::{StatusCode, Uri};
-use raft_once::internal::id::ProposalId;
-use raft_once::internal::protocol::{AsOf, Response as VoterResponse, StateQuery};
-use raft_once::internal::reservation::RemoteReservation;
-use raft_once::internal::state_machine::{CellName, Op, Proposal, Record, SlotKey, WatchKey};
-use raft_once::internal::subscription::Subscription;
-use raft_once::{GroupId, MapKey, Network, Permission, StoreId, Version};
-use tokio::time::Instant;
+use raft_once::internal::{RawSlot, RawValue, RemoteReservation};
+use raft_once::{MapKey, Permission, StoreId};
 use utoipa::{IntoParams, IntoResponses, ToSchema};
 
 use super::api::{Api, ApiResult};
@@ -39,207 +35,152 @@ pub(super) fn routes() -> Router<Arc<Api>> {
         .route("/api/maps/{name}/{key}", get(read_key).put(write_key))
 }
 
-/// The cell or map key that a request path addresses.
-pub(super) struct NamedSlot {
-    pub(super) key: WatchKey,
-    /// The name under which operators see a cell. `None` for a map key.
-    name: Option<CellName>,
+/// Opens the cell that a request path addresses.
+pub(super) fn open_cell(
+    api: &Api,
+    path: Result<Path<String>, PathRejection>,
+) -> Result<RawSlot, ApiError> {
+    // Like `once cell`, this accepts any name.
+    let Path(name) = path?;
+    Ok(RawSlot::cell(&api.network, name.into(), CELL_TYPE))
 }
 
-impl NamedSlot {
-    pub(super) fn from_cell_path(
-        path: Result<Path<String>, PathRejection>,
-    ) -> Result<Self, ApiError> {
-        // Like `once cell`, this accepts any name.
-        let Path(name) = path?;
-        let id = StoreId::from(name);
-        Ok(Self {
-            key: WatchKey::for_group(GroupId::of_once(&id, CELL_TYPE)),
-            name: CellName::new(id, CELL_TYPE),
-        })
-    }
-
-    pub(super) fn from_key_path(
-        path: Result<Path<(String, String)>, PathRejection>,
-    ) -> Result<Self, ApiError> {
-        let (store_id, slot) = parse_key_path(path)?;
-        let map = GroupId::of_map(store_id, MAP_TYPE);
-        Ok(Self {
-            key: WatchKey::new(map, slot),
-            name: None,
-        })
-    }
-
-    async fn query(&self, network: &Network, as_of: AsOf) -> Result<Option<Arc<Record>>, ApiError> {
-        let deadline = Instant::now() + network.write_timeout();
-        let query = StateQuery::Key(self.key.clone());
-        match network.client().read(as_of, query, deadline).await {
-            Ok(VoterResponse::Key(state)) => Ok(state.record),
-            _ => Err(offline_error()),
-        }
-    }
-
-    /// Reads this voter's local copy. A value is final, but `None` may be stale.
-    async fn read_local(&self, network: &Network) -> Result<Option<Arc<Record>>, ApiError> {
-        self.query(network, AsOf::AtLeast(Version::ZERO)).await
-    }
-
-    async fn read(
-        &self,
-        api: &Api,
-        permissions: &Permissions,
-        permit: &RequestPermit,
-        uri: &Uri,
-    ) -> ApiResult {
-        permissions.check(Permission::Read, self.key.group)?;
-        let params = Parameters::parse(uri, &["wait"])?;
-        let wait = params.wait()?;
-        let network = &api.network;
-        let mut record = self.read_local(network).await?;
-        if record.is_none() {
-            permit.requeue(Class::Read).await?;
-            record = self.query(network, AsOf::Now).await?;
-        }
-        if let (None, Some(wait)) = (&record, wait) {
-            let subscription = Subscription::new(network, self.key.clone());
-            let decided = subscription.unless_down(subscription.view().wait_for_record());
-            let result = permit.long_poll(wait, decided).await?;
-            record = result.transpose().map_err(|_| offline_error())?.cloned();
-            if record.is_none() {
-                // The quorum may have been lost during the wait, and only a quorum can confirm that
-                // the cell is empty.
-                record = self.query(network, AsOf::Now).await?;
-            }
-        }
-        let message =
-            "the value has not been written yet: write it with PUT, or wait for it with ?wait=30s";
-        let record = record.ok_or_else(|| ApiError::new(StatusCode::NOT_FOUND, message))?;
-        Ok(value_response(&record))
-    }
-
-    async fn write(
-        &self,
-        api: &Api,
-        permissions: &Permissions,
-        permit: &RequestPermit,
-        uri: &Uri,
-        body: Body,
-    ) -> ApiResult {
-        permissions.check(Permission::Run, self.key.group)?;
-        let params = Parameters::parse(uri, &["id"])?;
-        let id = params.name("id")?;
-        let network = &api.network;
-        let encoded = read_encoded_value(body).await?;
-        let write = async {
-            match self.read_local(network).await? {
-                Some(record) => Ok(record),
-                None => self.propose(network, &encoded, id).await,
-            }
-        };
-        let record = end_reservation_with(api, permit, self.key.clone(), id, write).await?;
-        Ok(write_response(&record, &encoded, id))
-    }
-
-    async fn propose(
-        &self,
-        network: &Network,
-        encoded: &[u8],
-        id: Option<&str>,
-    ) -> Result<Arc<Record>, ApiError> {
-        let random_id = || network.proposal_id(encoded);
-        let id_from_client =
-            |text| ProposalId::new(proposal_nonce(text), network.node_id(), [0; 16], encoded);
-        let op = Op::Set {
-            slot: self.key.slot.clone(),
-            proposal: Proposal {
-                id: id.map_or_else(random_id, id_from_client),
-                value: encoded.into(),
-                proposed_at_ms: network.clock().now_ms(),
-            },
-            name: self.name.clone().map(Box::new),
-        };
-        let deadline = Instant::now() + network.write_timeout();
-        let proposed = network.client().propose(self.key.group, op, deadline);
-        match proposed.await {
-            Ok(VoterResponse::Committed { reply, .. }) => reply.record.ok_or_else(offline_error),
-            _ => Err(offline_error()),
-        }
-    }
+/// Opens the map key that a request path addresses.
+pub(super) fn open_key(
+    api: &Api,
+    path: Result<Path<(String, String)>, PathRejection>,
+) -> Result<RawSlot, ApiError> {
+    let (store_id, key) = parse_key_path(path)?;
+    Ok(RawSlot::map_key(&api.network, store_id, MAP_TYPE, key))
 }
 
-/// Returns the map and the key that a request path names.
+async fn read(
+    slot: &RawSlot,
+    permissions: &Permissions,
+    permit: &RequestPermit,
+    uri: &Uri,
+) -> ApiResult {
+    permissions.check_slot(Permission::Read, slot)?;
+    let wait = Parameters::parse(uri, &["wait"])?.wait()?;
+    let mut value = slot.read_stale().await.map_err(|_| offline_error())?;
+    if value.is_none() {
+        permit.requeue(Class::Read).await?;
+        value = read_or_wait(slot, permit, wait).await?;
+    }
+    let message =
+        "the value has not been written yet: write it with PUT, or wait for it with ?wait=30s";
+    let value = value.ok_or_else(|| ApiError::new(StatusCode::NOT_FOUND, message))?;
+    Ok(value_response(&value))
+}
+
+/// Reads the slot linearizably. If it is empty, waits for up to `wait` until it is written.
+pub(super) async fn read_or_wait(
+    slot: &RawSlot,
+    permit: &RequestPermit,
+    wait: Option<Duration>,
+) -> Result<Option<RawValue>, ApiError> {
+    let result = match (slot.read().await, wait) {
+        (Ok(None), Some(wait)) => match permit.long_poll(wait, slot.wait()).await? {
+            Some(written) => written.map(Some),
+            // The quorum may have been lost during the wait, and only a quorum can confirm that the
+            // slot is empty.
+            None => slot.read().await,
+        },
+        (result, _) => result,
+    };
+    result.map_err(|_| offline_error())
+}
+
+async fn write(
+    slot: &RawSlot,
+    permissions: &Permissions,
+    permit: &RequestPermit,
+    uri: &Uri,
+    body: Body,
+) -> ApiResult {
+    permissions.check_slot(Permission::Run, slot)?;
+    let params = Parameters::parse(uri, &["id"])?;
+    claim(slot, permit, params.name("id")?, body).await
+}
+
+/// Proposes the body and responds with the winning value. Afterward, ends the reservation that the
+/// client with this ID may have.
+pub(super) async fn claim(
+    slot: &RawSlot,
+    permit: &RequestPermit,
+    id: Option<&str>,
+    body: Body,
+) -> ApiResult {
+    let encoded = read_encoded_value(body).await?;
+    let reservation = id.map(|id| RemoteReservation::new(slot, id));
+    // Only a holder's write stays ahead of new work, because its own work would be repeated if it
+    // were shed.
+    if let Some(reservation) = &reservation
+        && !reservation.seems_held().await
+    {
+        permit.requeue(Class::Write).await?;
+    }
+    check_supported(slot).await?;
+    let winner = slot
+        .claim(&encoded, id)
+        .await
+        .map_err(|_| offline_error())?;
+    if let Some(reservation) = reservation {
+        reservation.finish(winner.version());
+    }
+    let is_won = match id {
+        Some(id) => winner.is_claimed_by(id),
+        None => winner.encoded() == encoded,
+    };
+    let headers = [(WON, if is_won { "true" } else { "false" })];
+    Ok((headers, value_response(&winner)).into_response())
+}
+
+/// Fails if the cluster's feature level is too low. The status is not 5xx, which clients retry.
+pub(super) async fn check_supported(slot: &RawSlot) -> Result<(), ApiError> {
+    if slot.is_supported().await.map_err(|_| offline_error())? {
+        return Ok(());
+    }
+    let message = "expiring maps need feature level 3: upgrade all voters, then run `once upgrade \
+                   --finalize`";
+    Err(ApiError::new(StatusCode::CONFLICT, message))
+}
+
+/// Returns the map and the encoded key that a request path names.
 pub(super) fn parse_key_path(
     path: Result<Path<(String, String)>, PathRejection>,
-) -> Result<(StoreId, SlotKey), ApiError> {
+) -> Result<(StoreId, Vec<u8>), ApiError> {
     let Path((name, key)) = path?;
     check_name("name", &name)?;
     check_key(&key)?;
-    let mut slot = SlotKey::new();
-    key.encode(&mut slot);
-    Ok((StoreId::from(name), slot))
+    let mut encoded = Vec::new();
+    key.encode(&mut encoded);
+    Ok((StoreId::from(name), encoded))
 }
 
 /// Reads the body of a write, and encodes it as it is stored.
-pub(super) async fn read_encoded_value(body: Body) -> Result<Vec<u8>, ApiError> {
+async fn read_encoded_value(body: Body) -> Result<Vec<u8>, ApiError> {
     let too_large = || ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, cell_value::TOO_LARGE);
     let value = body::read(body, BYTES_MAX).await.ok_or_else(too_large)?;
     cell_value::check(&value).map_err(|message| ApiError::bad_request("", message))?;
     Ok(cell_value::encode(&value))
 }
 
-/// Derives the random part of a proposal ID from a client-chosen ID, so that a retry at any voter
-/// is the same proposal.
-pub(super) fn proposal_nonce(client_id: &str) -> [u8; 16] {
-    let hash = blake3::derive_key("raft-once proposal of a program v1", client_id.as_bytes());
-    *hash.first_chunk().expect("a BLAKE3 hash has 32 bytes")
-}
-
-/// Runs a write, and then ends the reservation that the client with this ID may have. Only a
-/// holder's write stays ahead of new work, because its own work would be repeated if it were shed.
-pub(super) async fn end_reservation_with(
-    api: &Api,
-    permit: &RequestPermit,
-    key: WatchKey,
-    id: Option<&str>,
-    write: impl Future<Output = Result<Arc<Record>, ApiError>>,
-) -> Result<Arc<Record>, ApiError> {
-    let Some(client_id) = id else {
-        return write.await;
-    };
-    let reservation = RemoteReservation::new(&api.network, key, client_id);
-    if !reservation.seems_held().await {
-        permit.requeue(Class::Write).await?;
-    }
-    let record = write.await?;
-    reservation.finish(record.version);
-    Ok(record)
-}
-
-pub(super) fn offline_error() -> ApiError {
+fn offline_error() -> ApiError {
     ApiError::offline(
         "no majority of the voters responded: retry, or try another voter; a value that you sent \
          may still win",
     )
 }
 
-/// Builds the response to a write of `encoded` with the client ID `id`, where `record` has won.
-pub(super) fn write_response(record: &Record, encoded: &[u8], id: Option<&str>) -> Response {
-    let is_won = match id {
-        Some(id) => record.proposal.id.random == proposal_nonce(id),
-        None => *record.proposal.value == *encoded,
-    };
-    let headers = [(WON, if is_won { "true" } else { "false" })];
-    (headers, value_response(record)).into_response()
-}
-
 /// Builds a response whose body is the raw value.
-pub(super) fn value_response(record: &Record) -> Response {
-    let value = cell_value::decode(&record.proposal.value);
+pub(super) fn value_response(decided: &RawValue) -> Response {
+    let value = cell_value::decode(decided.encoded());
     let content_type = match std::str::from_utf8(&value) {
         Ok(_) => "text/plain; charset=utf-8",
         Err(_) => "application/octet-stream",
     };
-    let version = record.version.to_string();
+    let version = decided.version().to_string();
     let headers = [
         (CONTENT_TYPE, content_type),
         (X_CONTENT_TYPE_OPTIONS, "nosniff"),
@@ -319,9 +260,7 @@ pub(super) async fn read_cell(
     path: Result<Path<String>, PathRejection>,
     uri: Uri,
 ) -> ApiResult {
-    NamedSlot::from_cell_path(path)?
-        .read(&api, &permissions, &permit, &uri)
-        .await
+    read(&open_cell(&api, path)?, &permissions, &permit, &uri).await
 }
 
 /// Write a cell unless it already has a value. Responds with the winning value.
@@ -356,9 +295,7 @@ pub(super) async fn write_cell(
     uri: Uri,
     body: Body,
 ) -> ApiResult {
-    NamedSlot::from_cell_path(path)?
-        .write(&api, &permissions, &permit, &uri, body)
-        .await
+    write(&open_cell(&api, path)?, &permissions, &permit, &uri, body).await
 }
 
 /// Read a key of a map.
@@ -384,9 +321,7 @@ pub(super) async fn read_key(
     path: Result<Path<(String, String)>, PathRejection>,
     uri: Uri,
 ) -> ApiResult {
-    NamedSlot::from_key_path(path)?
-        .read(&api, &permissions, &permit, &uri)
-        .await
+    read(&open_key(&api, path)?, &permissions, &permit, &uri).await
 }
 
 /// Write a key of a map unless it already has a value. Responds with the winning value.
@@ -421,7 +356,5 @@ pub(super) async fn write_key(
     uri: Uri,
     body: Body,
 ) -> ApiResult {
-    NamedSlot::from_key_path(path)?
-        .write(&api, &permissions, &permit, &uri, body)
-        .await
+    write(&open_key(&api, path)?, &permissions, &permit, &uri, body).await
 }

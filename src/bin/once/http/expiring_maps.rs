@@ -2,7 +2,7 @@
 //!
 //! They have their own routes, so that a request without a TTL cannot write a permanent value.
 //! Unlike a cell, an entry is never served from this voter's copy alone, because it may have been
-//! replaced, and a retry would then be told that it holds a key that another client has won.
+//! replaced, and the response to a retry would then grant a key that another client has won.
 
 use std::sync::Arc;
 
@@ -12,12 +12,12 @@ use axum::extract::rejection::PathRejection;
 use axum::extract::{Extension, Path, State};
 use axum::routing::get;
 use hyper::{StatusCode, Uri};
-use raft_once::internal::expiring::RawEntry;
-use raft_once::{GroupId, Permission};
+use raft_once::Permission;
+use raft_once::internal::RawSlot;
 use utoipa::IntoResponses;
 
 use super::api::{Api, ApiResult};
-use super::cells::{self, KeyPath, TooLong, ValueBytes, offline_error};
+use super::cells::{self, KeyPath, TooLong, ValueBytes};
 use super::parameters::Parameters;
 use super::permissions::Permissions;
 use super::permits::RequestPermit;
@@ -29,26 +29,13 @@ pub(super) fn routes() -> Router<Arc<Api>> {
     Router::new().route("/api/expiring-maps/{name}/{key}", methods)
 }
 
-/// Opens the entry that a request path addresses, if the client has the `required` permission.
-pub(super) fn open(
+/// Opens the entry that a request path addresses.
+pub(super) fn open_entry(
     api: &Api,
-    permissions: &Permissions,
-    required: Permission,
     path: Result<Path<(String, String)>, PathRejection>,
-) -> Result<RawEntry, ApiError> {
-    let (store_id, slot) = cells::parse_key_path(path)?;
-    permissions.check(required, GroupId::of_expiring_map(&store_id, MAP_TYPE))?;
-    Ok(RawEntry::new(&api.network, store_id, MAP_TYPE, slot))
-}
-
-/// Fails if the cluster's feature level is too low. The status is not 5xx, which clients retry.
-pub(super) async fn check_supported(entry: &RawEntry) -> Result<(), ApiError> {
-    if entry.is_supported().await.map_err(|_| offline_error())? {
-        return Ok(());
-    }
-    let message = "expiring maps need feature level 3: upgrade all voters, then run `once upgrade \
-                   --finalize`";
-    Err(ApiError::new(StatusCode::CONFLICT, message))
+) -> Result<RawSlot, ApiError> {
+    let (store_id, key) = cells::parse_key_path(path)?;
+    Ok(RawSlot::expiring_key(&api.network, store_id, MAP_TYPE, key))
 }
 
 /// The key has not been written, or its entry has expired.
@@ -86,23 +73,15 @@ pub(super) async fn read_entry(
     path: Result<Path<(String, String)>, PathRejection>,
     uri: Uri,
 ) -> ApiResult {
-    let entry = open(&api, &permissions, Permission::Read, path)?;
+    let entry = open_entry(&api, path)?;
+    permissions.check_slot(Permission::Read, &entry)?;
     let wait = Parameters::parse_unique(&uri, &["wait"])?.wait()?;
-    check_supported(&entry).await?;
-    let mut record = entry.read().await.map_err(|_| offline_error())?;
-    if let (None, Some(wait)) = (&record, wait) {
-        let result = match permit.long_poll(wait, entry.wait()).await? {
-            Some(written) => written.map(Some),
-            // The quorum may have been lost during the wait, and only a quorum can confirm that the
-            // key is vacant.
-            None => entry.read().await,
-        };
-        record = result.map_err(|_| offline_error())?;
-    }
+    cells::check_supported(&entry).await?;
+    let value = cells::read_or_wait(&entry, &permit, wait).await?;
     let message = "the value has not been written yet, or has expired: write it with PUT, or wait \
                    for it with ?wait=30s";
-    let record = record.ok_or_else(|| ApiError::new(StatusCode::NOT_FOUND, message))?;
-    Ok(cells::value_response(&record))
+    let value = value.ok_or_else(|| ApiError::new(StatusCode::NOT_FOUND, message))?;
+    Ok(cells::value_response(&value))
 }
 
 /// Write a key of an expiring map unless it has a value. Responds with the winning value.
@@ -141,18 +120,11 @@ pub(super) async fn write_entry(
     uri: Uri,
     body: Body,
 ) -> ApiResult {
-    let entry = open(&api, &permissions, Permission::Run, path)?;
+    let entry = open_entry(&api, path)?;
+    permissions.check_slot(Permission::Run, &entry)?;
     let params = Parameters::parse_unique(&uri, &["ttl", "id"])?;
     let message = "ttl is required: pass how long the value lasts, as in ?ttl=24h";
     let ttl = params.duration("ttl")?;
     let ttl = ttl.ok_or_else(|| ApiError::bad_request("ttl", message))?;
-    let id = params.name("id")?;
-    let encoded = cells::read_encoded_value(body).await?;
-    let write = async {
-        check_supported(&entry).await?;
-        let claimed = entry.claim(encoded.clone(), id.map(cells::proposal_nonce), ttl);
-        claimed.await.map_err(|_| offline_error())
-    };
-    let record = cells::end_reservation_with(&api, &permit, entry.key(), id, write).await?;
-    Ok(cells::write_response(&record, &encoded, id))
+    cells::claim(&entry.ttl(ttl), &permit, params.name("id")?, body).await
 }

@@ -1,7 +1,7 @@
 //! Authorization: the API token permits everything, and a ticket permits what its scope allows.
 
 use hyper::StatusCode;
-use raft_once::internal::id::GroupKind;
+use raft_once::internal::RawSlot;
 use raft_once::{Denied, GroupId, Permission, Ticket, TicketScope};
 
 use super::response::ApiError;
@@ -23,17 +23,27 @@ impl Permissions {
         self.0.as_ref().map(TicketScope::ticket_name)
     }
 
-    /// Fails unless the client has the `required` permission on `group`.
+    /// Fails unless the client has the `required` permission on the namespace of `group`.
     pub(super) fn check(&self, required: Permission, group: GroupId) -> Result<(), ApiError> {
+        let remedy = "select it with ?namespace=, or use a ticket without --namespace";
+        self.check_group(required, group, remedy)
+    }
+
+    /// Fails unless the client has the `required` permission on the cell or map of `slot`.
+    pub(super) fn check_slot(&self, required: Permission, slot: &RawSlot) -> Result<(), ApiError> {
+        let remedy = "cells and maps need a ticket without --namespace";
+        self.check_group(required, slot.group_id(), remedy)
+    }
+
+    fn check_group(
+        &self,
+        required: Permission,
+        group: GroupId,
+        remedy: &str,
+    ) -> Result<(), ApiError> {
         let Some(scope) = &self.0 else { return Ok(()) };
         match (scope.allows(required, group), scope.only_namespace()) {
             (Err(Denied::Namespace), Some(ticket_namespace)) => {
-                let remedy = match group.kind() {
-                    GroupKind::Cell | GroupKind::Map | GroupKind::ExpiringMap => {
-                        "cells and maps need a ticket without --namespace"
-                    }
-                    _ => "select it with ?namespace=, or use a ticket without --namespace",
-                };
                 let message =
                     format!("the ticket is for another namespace, {ticket_namespace:?}: {remedy}");
                 Err(ApiError::new(StatusCode::FORBIDDEN, message))

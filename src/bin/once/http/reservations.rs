@@ -11,16 +11,17 @@ use axum::response::IntoResponse;
 use axum::routing::post;
 use hyper::{StatusCode, Uri};
 use raft_once::Permission;
-use raft_once::internal::reservation::{RemoteReservation, RemoteReserve};
-use raft_once::internal::state_machine::WatchKey;
+use raft_once::internal::{RawSlot, RemoteReservation, RemoteReserve};
 use raft_once::lease::LeaseError;
 use serde::Serialize;
 use tokio::time::Instant;
 use utoipa::{IntoParams, IntoResponses, ToSchema};
 
 use super::api::{Api, ApiResult};
-use super::cells::{CellPath, KeyPath, NamedSlot, ValueBytes, value_response};
-use super::expiring_maps;
+use super::cells::{
+    CellPath, KeyPath, ValueBytes, check_supported, open_cell, open_key, value_response,
+};
+use super::expiring_maps::open_entry;
 use super::parameters::Parameters;
 use super::permissions::Permissions;
 use super::permits::{Class, RequestPermit};
@@ -39,17 +40,24 @@ pub(super) fn routes() -> Router<Arc<Api>> {
         .route(&format!("{ENTRY}/release"), post(release_entry))
 }
 
-/// Responds with the value, or reserves the key for the client. The caller has authorized it.
-async fn reserve(api: &Api, permit: &RequestPermit, key: WatchKey, uri: &Uri) -> ApiResult {
+/// Responds with the value, or reserves the key for the client.
+async fn reserve(
+    slot: &RawSlot,
+    permissions: &Permissions,
+    permit: &RequestPermit,
+    uri: &Uri,
+) -> ApiResult {
+    permissions.check_slot(Permission::Run, slot)?;
+    check_supported(slot).await?;
     let params = Parameters::parse_unique(uri, &["id", "wait", "hold"])?;
-    let reservation = open(api, key, &params)?;
+    let reservation = open(slot, &params)?;
     let deadline = Instant::now() + params.wait()?.unwrap_or_default();
     let hold = params.duration("hold")?.unwrap_or(DEFAULT_HOLD);
     if !RemoteReservation::HOLDS.contains(&hold) {
         return Err(ApiError::bad_request("hold", "hold must be from 1s to 1h"));
     }
-    if let Some(record) = reservation.read_stale().await.map_err(LeaseError::from)? {
-        return Ok(value_response(&record));
+    if let Some(value) = slot.read_stale().await.map_err(LeaseError::from)? {
+        return Ok(value_response(&value));
     }
     let is_renewal = reservation.seems_held().await;
     let class = if is_renewal {
@@ -62,7 +70,7 @@ async fn reserve(api: &Api, permit: &RequestPermit, key: WatchKey, uri: &Uri) ->
         // This is outside the long poll, whose timeout could otherwise interrupt an acquisition and
         // report a conflict to the client that holds the key.
         let token = match reservation.try_reserve(hold).await.map_err(to_error)? {
-            RemoteReserve::Decided(record) => return Ok(value_response(&record)),
+            RemoteReserve::Decided(value) => return Ok(value_response(&value)),
             RemoteReserve::Granted(granted) => {
                 let token = granted.as_u64();
                 let view = ReservationView { token };
@@ -77,29 +85,25 @@ async fn reserve(api: &Api, permit: &RequestPermit, key: WatchKey, uri: &Uri) ->
             return Err(ApiError::new(StatusCode::CONFLICT, message));
         }
         let waiting = permit.long_poll(remaining, reservation.wait(token));
-        if let Some(record) = waiting.await?.flatten() {
-            return Ok(value_response(&record));
+        if let Some(value) = waiting.await?.flatten() {
+            return Ok(value_response(&value));
         }
     }
 }
 
-/// Ends the client's reservation, if it has one. The caller has authorized it.
-async fn release(api: &Api, key: WatchKey, uri: &Uri) -> ApiResult {
+/// Ends the client's reservation, if it has one.
+async fn release(slot: &RawSlot, permissions: &Permissions, uri: &Uri) -> ApiResult {
+    permissions.check_slot(Permission::Run, slot)?;
     let params = Parameters::parse_unique(uri, &["id"])?;
-    open(api, key, &params)?.release().await?;
+    open(slot, &params)?.release().await?;
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 
-fn open(api: &Api, key: WatchKey, params: &Parameters) -> Result<RemoteReservation, ApiError> {
+fn open<'a>(slot: &'a RawSlot, params: &'a Parameters) -> Result<RemoteReservation<'a>, ApiError> {
     let message = "id is required: pass ?id= with a new random value for each attempt";
     let id = params.name("id")?;
     let id = id.ok_or_else(|| ApiError::bad_request("id", message))?;
-    Ok(RemoteReservation::new(&api.network, key, id))
-}
-
-fn writable(permissions: &Permissions, slot: NamedSlot) -> Result<WatchKey, ApiError> {
-    permissions.check(Permission::Run, slot.key.group)?;
-    Ok(slot.key)
+    Ok(RemoteReservation::new(slot, id))
 }
 
 fn to_error(error: LeaseError) -> ApiError {
@@ -184,8 +188,7 @@ pub(super) async fn reserve_cell(
     path: Result<Path<String>, PathRejection>,
     uri: Uri,
 ) -> ApiResult {
-    let key = writable(&permissions, NamedSlot::from_cell_path(path)?)?;
-    reserve(&api, &permit, key, &uri).await
+    reserve(&open_cell(&api, path)?, &permissions, &permit, &uri).await
 }
 
 /// Get the value of a map's key, or reserve the key so that you alone compute it.
@@ -209,8 +212,7 @@ pub(super) async fn reserve_key(
     path: Result<Path<(String, String)>, PathRejection>,
     uri: Uri,
 ) -> ApiResult {
-    let key = writable(&permissions, NamedSlot::from_key_path(path)?)?;
-    reserve(&api, &permit, key, &uri).await
+    reserve(&open_key(&api, path)?, &permissions, &permit, &uri).await
 }
 
 /// Get the value of an expiring map's key, or reserve the key so that you alone compute it.
@@ -234,9 +236,7 @@ pub(super) async fn reserve_entry(
     path: Result<Path<(String, String)>, PathRejection>,
     uri: Uri,
 ) -> ApiResult {
-    let entry = expiring_maps::open(&api, &permissions, Permission::Run, path)?;
-    expiring_maps::check_supported(&entry).await?;
-    reserve(&api, &permit, entry.key(), &uri).await
+    reserve(&open_entry(&api, path)?, &permissions, &permit, &uri).await
 }
 
 /// Give up your reservation of a cell. Another caller can reserve it immediately.
@@ -253,8 +253,7 @@ pub(super) async fn release_cell(
     path: Result<Path<String>, PathRejection>,
     uri: Uri,
 ) -> ApiResult {
-    let key = writable(&permissions, NamedSlot::from_cell_path(path)?)?;
-    release(&api, key, &uri).await
+    release(&open_cell(&api, path)?, &permissions, &uri).await
 }
 
 /// Give up your reservation of a map's key. Another caller can reserve it immediately.
@@ -271,8 +270,7 @@ pub(super) async fn release_key(
     path: Result<Path<(String, String)>, PathRejection>,
     uri: Uri,
 ) -> ApiResult {
-    let key = writable(&permissions, NamedSlot::from_key_path(path)?)?;
-    release(&api, key, &uri).await
+    release(&open_key(&api, path)?, &permissions, &uri).await
 }
 
 /// Give up your reservation of an expiring map's key. Another caller can reserve it immediately.
@@ -289,6 +287,5 @@ pub(super) async fn release_entry(
     path: Result<Path<(String, String)>, PathRejection>,
     uri: Uri,
 ) -> ApiResult {
-    let entry = expiring_maps::open(&api, &permissions, Permission::Run, path)?;
-    release(&api, entry.key(), &uri).await
+    release(&open_entry(&api, path)?, &permissions, &uri).await
 }

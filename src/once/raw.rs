@@ -1,0 +1,233 @@
+//! A slot for clients that run no node: its values are already encoded, and a client may choose the
+//! ID of its proposal.
+//!
+//! A handle lives for one request. Unlike a typed handle, it therefore sends the requests for a
+//! permanent slot directly, and subscribes to the slot only to wait for it.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::expiring::ExpiringSlots;
+use super::{OnceConfig, Pending, SlotMap, SlotWriter};
+use crate::engine::client::{CommitResponse, FromResponse, RequestError};
+use crate::engine::protocol::{AsOf, KeyState, StateQuery};
+use crate::engine::state_machine::{CellName, Op, Proposal, Record, SlotKey, WatchKey};
+use crate::id::{GroupId, ProposalId, StoreId, Version};
+use crate::node::Network;
+use crate::subscription::Subscription;
+
+/// A cell, a key of a map, or a key of an expiring map.
+pub struct RawSlot {
+    pub(super) network: Network,
+    pub(super) key: WatchKey,
+    kind: Kind,
+}
+
+enum Kind {
+    /// Has the name under which operators see a cell, and none for a key of a map.
+    Permanent(Option<CellName>),
+    Expiring(Arc<SlotMap>),
+}
+
+/// The decision of a slot.
+pub struct RawValue(Arc<Record>);
+
+impl RawValue {
+    pub fn encoded(&self) -> &[u8] {
+        &self.0.proposal.value
+    }
+
+    pub fn version(&self) -> Version {
+        self.0.version
+    }
+
+    /// Returns whether the winning claim had this client-chosen ID.
+    pub fn is_claimed_by(&self, client_id: &str) -> bool {
+        self.0.proposal.id.random == nonce_of(client_id)
+    }
+}
+
+/// Derives the random part of a proposal ID from a client-chosen ID, so that a retry at any voter
+/// is the same proposal.
+fn nonce_of(client_id: &str) -> [u8; 16] {
+    let hash = blake3::derive_key("raft-once proposal of a program v1", client_id.as_bytes());
+    *hash.first_chunk().expect("a BLAKE3 hash has 32 bytes")
+}
+
+impl RawSlot {
+    pub fn cell(network: &Network, store_id: StoreId, type_name: &str) -> Self {
+        Self {
+            network: network.clone(),
+            key: WatchKey::for_group(GroupId::of_once(&store_id, type_name)),
+            kind: Kind::Permanent(CellName::new(store_id, type_name)),
+        }
+    }
+
+    /// Opens the slot of a map at the encoded `key`.
+    pub fn map_key(network: &Network, store_id: StoreId, type_name: &str, key: SlotKey) -> Self {
+        Self {
+            network: network.clone(),
+            key: WatchKey::new(GroupId::of_map(store_id, type_name), key),
+            kind: Kind::Permanent(None),
+        }
+    }
+
+    /// Opens the slot of an expiring map at the encoded `key`. Set its [`ttl`](Self::ttl) before
+    /// claiming it.
+    pub fn expiring_key(
+        network: &Network,
+        store_id: StoreId,
+        type_name: &str,
+        key: SlotKey,
+    ) -> Self {
+        let map = SlotMap::open(network, store_id, type_name, Some(Duration::ZERO));
+        Self {
+            network: network.clone(),
+            key: WatchKey::new(map.subscription.group(), key),
+            kind: Kind::Expiring(map),
+        }
+    }
+
+    /// Sets how long the value of a winning claim lasts. A permanent slot ignores it.
+    #[must_use]
+    pub fn ttl(mut self, ttl: Duration) -> Self {
+        if let Kind::Expiring(map) = &mut self.kind {
+            *map = SlotMap::open(
+                &self.network,
+                map.store_id.clone(),
+                &map.type_name,
+                Some(ttl),
+            );
+        }
+        self
+    }
+
+    pub fn group_id(&self) -> GroupId {
+        self.key.group
+    }
+
+    /// Returns whether the cluster's feature level permits this kind of slot.
+    pub async fn is_supported(&self) -> Result<bool, RequestError> {
+        match self.expiring() {
+            Some(expiring) => expiring.is_supported(self.deadline()).await,
+            None => Ok(true),
+        }
+    }
+
+    /// Reads the slot linearizably.
+    pub async fn read(&self) -> Result<Option<RawValue>, RequestError> {
+        self.read_as_of(AsOf::Now).await
+    }
+
+    /// Reads this voter's copy, which needs no quorum unless an entry is overdue. Only the value of
+    /// a permanent slot is final; any other result may be stale.
+    pub async fn read_stale(&self) -> Result<Option<RawValue>, RequestError> {
+        self.read_as_of(AsOf::AtLeast(Version::ZERO)).await
+    }
+
+    pub(super) async fn read_as_of(&self, as_of: AsOf) -> Result<Option<RawValue>, RequestError> {
+        let record = match self.expiring() {
+            Some(expiring) => expiring.read(self.key.slot.clone(), as_of).await?,
+            None => {
+                let query = StateQuery::Key(self.key.clone());
+                let read = self.network.client().read(as_of, query, self.deadline());
+                KeyState::from_response(read.await?)?.record
+            }
+        };
+        Ok(record.map(RawValue))
+    }
+
+    /// Waits until the slot has a value that is no older than the last read. Cancel safe.
+    pub async fn wait(&self) -> Result<RawValue, RequestError> {
+        let slot = Subscription::new(&self.network, self.key.clone());
+        let record = match self.expiring() {
+            Some(expiring) => expiring.wait(&slot).await?,
+            None => slot
+                .unless_down(slot.view().wait_for_record())
+                .await?
+                .clone(),
+        };
+        Ok(RawValue(record))
+    }
+
+    /// Proposes `encoded` and returns the winning value. After an error, the proposal may still
+    /// win, which a retry with the same `client_id` reveals.
+    pub async fn claim(
+        &self,
+        encoded: &[u8],
+        client_id: Option<&str>,
+    ) -> Result<RawValue, RequestError> {
+        let nonce = client_id.map(nonce_of);
+        match &self.kind {
+            Kind::Permanent(name) => self.claim_permanent(name, encoded, nonce).await,
+            // Boxed, so that the claim of a permanent slot does not carry the larger future.
+            Kind::Expiring(map) => Box::pin(self.claim_expiring(map, encoded, nonce)).await,
+        }
+    }
+
+    async fn claim_permanent(
+        &self,
+        name: &Option<CellName>,
+        encoded: &[u8],
+        nonce: Option<[u8; 16]>,
+    ) -> Result<RawValue, RequestError> {
+        if let Some(value) = self.read_stale().await? {
+            return Ok(value);
+        }
+        let network = &self.network;
+        let id = match nonce {
+            Some(nonce) => ProposalId::new(nonce, network.node_id(), [0; 16], encoded),
+            None => network.proposal_id(encoded),
+        };
+        let op = Op::Set {
+            slot: self.key.slot.clone(),
+            proposal: Proposal {
+                id,
+                value: encoded.into(),
+                proposed_at_ms: network.clock().now_ms(),
+            },
+            name: name.clone().map(Box::new),
+        };
+        let proposed = network
+            .client()
+            .propose(self.key.group, op, self.deadline());
+        let CommitResponse { reply, .. } = CommitResponse::from_response(proposed.await?)?;
+        reply.record.map(RawValue).ok_or(RequestError::Offline)
+    }
+
+    async fn claim_expiring(
+        &self,
+        map: &Arc<SlotMap>,
+        encoded: &[u8],
+        nonce: Option<[u8; 16]>,
+    ) -> Result<RawValue, RequestError> {
+        let mut proposal = map.subscription.proposal(encoded.into());
+        proposal.id.random = nonce.unwrap_or(proposal.id.random);
+        // A bound `Pending` sends its proposal instead of encoding its value.
+        let mut pending = Pending::from(());
+        let Ok(_) = pending.bind_to(&self.key, |()| Ok::<_, Infallible>(proposal));
+        let config = OnceConfig::new();
+        let writer = SlotWriter {
+            subscription: &map.subscription,
+            slot: self.key.slot.clone(),
+            config: &config,
+            map: Some(map),
+        };
+        let outcome = writer.submit(pending).await;
+        Ok(RawValue(outcome.map_err(|_| RequestError::Offline)?.record))
+    }
+
+    fn expiring(&self) -> Option<&ExpiringSlots> {
+        match &self.kind {
+            Kind::Permanent(_) => None,
+            Kind::Expiring(map) => map.expiring.as_ref(),
+        }
+    }
+
+    fn deadline(&self) -> Instant {
+        Instant::now() + self.network.write_timeout()
+    }
+}
