@@ -10,12 +10,12 @@ use super::error::invalid;
 use super::status::{State, Status};
 use super::{ClaimId, HistoryEntry, Outcome, Policy, TaskError, Tasks};
 use crate::backoff::Backoff;
-use crate::engine::client::{FromResponse, RequestError};
+use crate::engine::client::FromResponse;
 use crate::engine::protocol::{ObservedTask, Response, TasksQuery, TasksResponse};
 use crate::engine::server::{HEARTBEAT_INTERVAL_MS, LIVENESS_TIMEOUT_MS};
 use crate::engine::state_machine::task::{
-    self, REASON_BYTES_MAX, TaskCommand, TaskRefusal, TaskReply, TaskSpec, TaskStep, check_actor,
-    check_name, check_outcome,
+    self, REASON_BYTES_MAX, TaskCommand, TaskMetadata, TaskRefusal, TaskReply, TaskSpec, TaskStep,
+    check_actor, check_name, check_outcome,
 };
 use crate::id::Version;
 use crate::subscription::NameWatcher;
@@ -24,7 +24,7 @@ use crate::subscription::NameWatcher;
 const CONFLICT_RETRIES_MAX: u32 = 64;
 
 /// The error of a task backend: a [`TaskError`], or a failure that only this backend has.
-pub trait TaskServiceError: From<TaskError> + From<RequestError> {
+pub trait TaskServiceError: From<TaskError> {
     /// Returns the [`TaskError`], unless the failure is specific to the backend.
     fn as_task_error(&self) -> Option<&TaskError>;
 }
@@ -242,8 +242,7 @@ impl<B: TaskService> TaskClient<B> {
             if let Ok(Response::Tasks(TasksResponse::RetryAfter { wait_ms })) = response {
                 return Ok(TaskClaim::RetryAfter(Duration::from_millis(wait_ms)));
             }
-            let reply = match response.and_then(|response| Ok(TaskReply::from_response(response)?))
-            {
+            let reply = match response.and_then(Self::reply_of) {
                 Err(error) if error.as_task_error() == Some(&TaskError::Offline) => {
                     return Err(TaskError::InDoubt(claim).into());
                 }
@@ -284,8 +283,44 @@ impl<B: TaskService> TaskClient<B> {
         }
     }
 
-    pub async fn create(&self, step: TaskStep) -> Result<Status, B::Error> {
+    /// Releases a claim whose action never started. Returns whether the task is claimable again. A
+    /// cluster that can still roll back to an old release records `outcome` instead.
+    #[cfg(feature = "cli")]
+    pub async fn release(&self, claim: ClaimId, outcome: Outcome) -> Result<bool, B::Error> {
+        let step = TaskStep::Release(outcome.truncated(REASON_BYTES_MAX));
+        let reply = self.commit(claim, Version::ZERO, step).await?;
+        let last_attempt = reply.task.and_then(|row| row.base.attempt);
+        let end = last_attempt
+            .filter(|last| last.claim == claim)
+            .and_then(|attempt| attempt.end);
+        Ok(!end.is_some_and(|end| matches!(end.result, task::AttemptResult::Ended(_))))
+    }
+
+    /// Returns the status that [`create`](Self::create) would give the task, without its versions,
+    /// time and metadata.
+    #[cfg(feature = "cli")]
+    pub fn draft(&self) -> Status {
+        let task = task::BaseTask {
+            generation: Version::ZERO,
+            changed: Version::ZERO,
+            spec: self.spec,
+            origin: task::TaskOrigin {
+                id: ClaimId::default(),
+                by: self.backend.caller().into(),
+                at_ms: 0,
+            },
+            attempt: None,
+        };
+        self.status_after_commit(task.into())
+    }
+
+    pub async fn create(&self, metadata: TaskMetadata) -> Result<Status, B::Error> {
         self.check()?;
+        let step = if metadata == TaskMetadata::default() {
+            TaskStep::Create(self.spec)
+        } else {
+            TaskStep::CreateWith(self.spec, metadata)
+        };
         let reply = self.commit_with_retry(step).await?;
         match (reply.refusal, reply.task) {
             (None, Some(task)) => Ok(self.status_after_commit(task)),
@@ -294,6 +329,30 @@ impl<B: TaskService> TaskClient<B> {
             }
             (Some(TaskRefusal::Superseded), _) => Err(TaskError::Missing.into()),
             _ => Err(TaskError::Full.into()),
+        }
+    }
+
+    /// Gives the task the TTL, labels and annotations of `desired`. Returns `None` if it has changed
+    /// since `current` was read. In a cluster, a new TTL needs feature level 3.
+    #[cfg(feature = "cli")]
+    pub async fn update(
+        &self,
+        current: &Status,
+        desired: &Status,
+    ) -> Result<Option<Status>, B::Error> {
+        let metadata = desired.metadata.clone();
+        metadata.check().map_err(invalid)?;
+        let step = if desired.ttl == current.ttl {
+            TaskStep::SetMetadata(metadata)
+        } else {
+            TaskStep::Update(desired.ttl.map(|ttl| ttl.as_millis() as u64), metadata)
+        };
+        let id = self.backend.new_claim_id();
+        let reply = self.commit(id, current.version, step).await?;
+        match (reply.refusal, reply.task) {
+            (None, Some(task)) => Ok(Some(self.status_after_commit(task))),
+            (Some(TaskRefusal::Changed), _) => Ok(None),
+            _ => Err(TaskError::Missing.into()),
         }
     }
 
@@ -319,6 +378,14 @@ impl<B: TaskService> TaskClient<B> {
         }
         self.commit_with_retry(TaskStep::Delete).await?;
         Ok(true)
+    }
+
+    /// Deletes the task unless it has changed since `version`. Returns whether it was deleted.
+    #[cfg(feature = "cli")]
+    pub async fn delete_if_unchanged(&self, version: Version) -> Result<bool, B::Error> {
+        let id = self.backend.new_claim_id();
+        let reply = self.commit(id, version, TaskStep::Delete).await?;
+        Ok(reply.refusal.is_none())
     }
 
     /// Records the outcome of an abandoned task. `is_claim_orphaned` asserts that no process holds
@@ -378,7 +445,7 @@ impl<B: TaskService> TaskClient<B> {
 
     /// Commits a step to which the leader never responds with `RetryAfter`. `read_version` is the
     /// version at which the caller read the task.
-    pub async fn commit(
+    pub(super) async fn commit(
         &self,
         id: ClaimId,
         read_version: Version,
@@ -389,7 +456,11 @@ impl<B: TaskService> TaskClient<B> {
             .backend
             .commit(self.command(id, read_version, step))
             .await?;
-        Ok(TaskReply::from_response(response)?)
+        Self::reply_of(response)
+    }
+
+    fn reply_of(response: Response) -> Result<TaskReply, B::Error> {
+        Ok(TaskReply::from_response(response).map_err(TaskError::from)?)
     }
 
     /// Commits a step against the task's current version, retrying on conflicts.
@@ -410,7 +481,7 @@ impl<B: TaskService> TaskClient<B> {
     }
 
     /// Returns the status of a task that was just changed, and therefore has no missed heartbeats.
-    pub fn status_after_commit(&self, task: task::TaskRow) -> Status {
+    fn status_after_commit(&self, task: task::TaskRow) -> Status {
         self.status_of(&ObservedTask::from_row(task))
     }
 }

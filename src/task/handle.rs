@@ -12,7 +12,7 @@ use super::run::{PendingReset, RunOptions, run, single_attempt};
 use super::status::Status;
 use super::{ClaimId, Outcome, Policy, TaskError, Tasks};
 use crate::engine::client::Priority;
-use crate::engine::state_machine::task::{TaskSpec, TaskStep};
+use crate::engine::state_machine::task::{TaskMetadata, TaskSpec};
 
 /// A handle to a named task.
 ///
@@ -307,7 +307,7 @@ impl Task {
     /// the namespace is full, and [`TaskError::Missing`] if the task was concurrently deleted or
     /// reset.
     pub async fn create(&self) -> Result<Status, TaskError> {
-        self.client.create(TaskStep::Create(self.client.spec)).await
+        self.client.create(TaskMetadata::default()).await
     }
 
     /// Returns the task's status, or `None` if it does not exist. The read is linearizable: it

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::io::{self, IsTerminal};
 
-use raft_once::internal::state_machine::task::{TaskSpec, TaskStep};
+use raft_once::internal::state_machine::task::{TaskMetadata, TaskSpec};
 use raft_once::internal::task::client::{TaskClaim, TaskClient};
 use raft_once::task::{HistoryAction, HistoryEntry, State, Status, TaskChange, TaskError};
 use serde_json::json;
@@ -204,7 +204,7 @@ pub(crate) async fn create(
     spec.check().map_err(CliError::usage)?;
     task_names::warn_if_prefixed(store, &args.name, common.json).await;
     let task = TaskClient::new(store, args.name.clone(), spec);
-    let created = task.create(TaskStep::Create(spec));
+    let created = task.create(TaskMetadata::default());
     let status = store.change(&args.name, created).await?;
     print_action(common, &status, "created")
 }

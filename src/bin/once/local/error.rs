@@ -1,6 +1,5 @@
 //! The error of task operations that may run against SQLite.
 
-use raft_once::internal::client::RequestError;
 use raft_once::internal::task::TaskServiceError;
 use raft_once::task::TaskError;
 
@@ -27,12 +26,6 @@ impl TaskServiceError for TaskStoreError {
 impl From<TaskError> for TaskStoreError {
     fn from(error: TaskError) -> Self {
         Self::Task(error)
-    }
-}
-
-impl From<RequestError> for TaskStoreError {
-    fn from(error: RequestError) -> Self {
-        Self::Task(error.into())
     }
 }
 

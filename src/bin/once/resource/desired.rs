@@ -12,9 +12,7 @@ use raft_once::task::{Status, TaskError};
 use super::kube_fields::KubeFields;
 use crate::error::{CliError, FAILED};
 use crate::output::console;
-use crate::task_steps::{
-    TTL_NEEDS_UPGRADE, can_change_ttl, create, expiry_warning, ttl_of, update,
-};
+use crate::task_steps::{TTL_NEEDS_UPGRADE, can_change_ttl, expiry_warning, ttl_of};
 
 pub(crate) struct DesiredTask {
     pub(crate) namespace: String,
@@ -97,14 +95,14 @@ impl DesiredTask {
             let status = task.status().await?;
             let applied = self.compare(status.as_ref())?;
             match status {
-                None => match create(&task, self.spec, self.metadata.clone()).await {
+                None => match task.create(self.metadata.clone()).await {
                     Ok(_) => return Ok(applied),
                     Err(error) if matches!(error.as_task_error(), Some(TaskError::Exists(_))) => {}
                     Err(error) => return Err(error.into()),
                 },
                 Some(status) if applied != AppliedTask::Unchanged => {
                     let desired = self.merged_status(&status);
-                    if update(&task, &status, &desired).await?.is_some() {
+                    if task.update(&status, &desired).await?.is_some() {
                         return Ok(applied);
                     }
                 }

@@ -25,7 +25,7 @@ use crate::local::{ClaimHolder, LocalTasks, TaskStoreError, own_voter, state_dir
 use crate::nesting;
 use crate::output::console;
 use crate::resource::desired::{AppliedTask, DesiredTask};
-use crate::task_steps::{new_claim_id, release};
+use crate::task_steps::new_claim_id;
 use cluster::{Cluster, RETRY_BACKOFF, join, leave};
 use outbox::{SAVE_DELAY, deliver_or_save, deliver_saved};
 
@@ -309,7 +309,7 @@ impl TaskStore {
         };
         let task = self.task(name);
         if let Ok(Ok(is_claimable)) =
-            timeout(release_timeout, release(&task, claim, outcome.clone())).await
+            timeout(release_timeout, task.release(claim, outcome.clone())).await
         {
             return Ok(is_claimable);
         }

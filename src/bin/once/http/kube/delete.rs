@@ -20,7 +20,6 @@ use super::table::ResponseFormat;
 use super::{
     GROUP, KubeApi, RESOURCE, UserApi, WRITE_ATTEMPTS_MAX, ok, read_task, tasks, with_warnings,
 };
-use crate::task_steps;
 
 /// How many tasks of a collection are deleted concurrently, which lets them share an fsync.
 const CONCURRENT_DELETIONS: usize = 32;
@@ -113,7 +112,7 @@ impl<'a> Deletion<'a> {
                 break;
             }
             let is_deleted = self.request.is_dry_run || {
-                let deleted = task_steps::delete_if_unchanged(&task, status.version).await;
+                let deleted = task.delete_if_unchanged(status.version).await;
                 deleted.map_err(|error| KubeError::from_task_error(error, &name))?
             };
             if is_deleted {

@@ -1,13 +1,11 @@
 //! Converts between tasks and Kubernetes objects.
 
 use std::collections::BTreeMap;
-use std::time::SystemTime;
 
 use raft_once::Version;
 use raft_once::internal::job::duration;
-use raft_once::internal::protocol::ObservedTask;
-use raft_once::internal::state_machine::task::{BaseTask, TaskOrigin, TaskSpec};
-use raft_once::task::{ClaimId, State, Status};
+use raft_once::internal::state_machine::task::TaskSpec;
+use raft_once::task::{State, Status};
 use serde_json::{Value, json};
 
 use super::error::KubeError;
@@ -112,24 +110,6 @@ fn health_conditions(status: &Status) -> Vec<Value> {
     };
     let kinds = [("Reconciling", is_reconciling), ("Stalled", is_stalled)];
     kinds.map(condition).into()
-}
-
-/// Returns the status that a task would have if `creator` created it now.
-pub(super) fn draft_status(name: &str, spec: TaskSpec, creator: &str) -> Status {
-    let task = BaseTask {
-        generation: Version::ZERO,
-        changed: Version::ZERO,
-        spec,
-        origin: TaskOrigin {
-            id: ClaimId::default(),
-            by: creator.into(),
-            at_ms: 0,
-        },
-        attempt: None,
-    };
-    let mut status = Status::new(name.into(), &ObservedTask::from_row(task.into()));
-    status.created_at = SystemTime::now();
-    status
 }
 
 /// Derives a task's UID. It differs for each generation, as if the task had been deleted and

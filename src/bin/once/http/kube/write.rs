@@ -16,7 +16,7 @@ use rand::seq::IndexedRandom;
 use serde_json::{Value, json};
 
 use super::error::KubeError;
-use super::object::{RequestObject, draft_status, object, uid};
+use super::object::{RequestObject, object, uid};
 use super::options::{QueryOptions, Validation};
 use super::ownership::{FieldValues, Ownership, fields_of};
 use super::patch::{KubePatch, apply_operations, parse_object};
@@ -243,8 +243,13 @@ impl<'a> TaskWrite<'a> {
             let namespaces = self.api.namespaces()?;
             namespaces.admit(self.namespace, &name).await?;
         }
-        let spec = request.spec()?;
-        let draft = draft_status(&name, spec, &self.api.identity);
+        let task = TaskClient::new(
+            tasks(self.api, self.namespace),
+            name.clone(),
+            request.spec()?,
+        );
+        let mut draft = task.draft();
+        draft.created_at = SystemTime::now();
         let desired = self.desired_status(draft, &FieldValues::new(), &mut request, ownership)?;
         request.add_creation_warnings();
         let created = if self.options.is_dry_run {
@@ -255,8 +260,7 @@ impl<'a> TaskWrite<'a> {
             json_patch::merge(&mut object["metadata"], &json!({ "resourceVersion": null }));
             object
         } else {
-            let task = TaskClient::new(tasks(self.api, self.namespace), name.clone(), spec);
-            match task_steps::create(&task, spec, desired.metadata).await {
+            match task.create(desired.metadata).await {
                 Ok(created) => object(self.namespace, &created),
                 Err(TaskError::Exists(_)) => return Ok(None),
                 Err(error) => return Err(KubeError::from_task_error(error, &name)),
@@ -295,7 +299,7 @@ impl<'a> TaskWrite<'a> {
         if desired != current && !self.options.is_dry_run {
             let tasks = tasks(self.api, self.namespace);
             let task = TaskClient::new(tasks, name.clone(), TaskSpec::default());
-            match task_steps::update(&task, &current, &desired).await {
+            match task.update(&current, &desired).await {
                 Ok(Some(updated)) => desired.version = updated.version,
                 Ok(None) | Err(TaskError::Missing) => return Ok(None),
                 Err(error) => return Err(to_kube_error(error)),

@@ -10,7 +10,6 @@ use raft_once::internal::transport::sim::SimNet;
 use super::super::tasks;
 use super::*;
 use crate::http::Api;
-use crate::task_steps::{create, update};
 
 async fn api() -> KubeApi {
     let voter = Network::builder("test")
@@ -91,11 +90,11 @@ async fn label_removed_while_disconnected_appears_as_deletion() {
     };
     let spec = TaskSpec::default();
     let task = TaskClient::new(tasks.clone(), "a".into(), spec);
-    let created = create(&task, spec, labels).await.unwrap();
+    let created = task.create(labels).await.unwrap();
     let version = created.version;
     let mut unlabeled = created.clone();
     unlabeled.metadata = TaskMetadata::default();
-    let changed = update(&task, &created, &unlabeled).await;
+    let changed = task.update(&created, &unlabeled).await;
     assert!(changed.unwrap().is_some());
     let query = |selector: &str| format!("{selector}&resourceVersion={version}");
     let mut events = watch(&api, &query("labelSelector=app=web")).await;
