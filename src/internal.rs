@@ -6,6 +6,7 @@
 
 pub use crate::once::raw::{RawSlot, RawValue};
 pub use crate::once::remote::{RemoteReservation, RemoteReserve};
+pub use crate::task::voter_tasks::{TasksDelta, VoterTasks};
 
 pub mod client {
     pub use crate::engine::client::RequestError;

@@ -7,9 +7,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, Weak};
 use std::time::UNIX_EPOCH;
 
-use raft_once::internal::protocol::ObservedTask;
-use raft_once::internal::state_machine::Rows;
-use raft_once::internal::state_machine::task::listing::{self, NamespaceDelta};
+use raft_once::internal::TasksDelta;
 use raft_once::task::{Policy, State, Status};
 use raft_once::{GroupId, Version};
 
@@ -77,39 +75,6 @@ pub(super) enum LeaderCheck {
     Liveness,
 }
 
-/// Reads the changes since the cached versions. It does not borrow the cache, so it can move into a
-/// snapshot read.
-pub(super) struct DeltaReader {
-    reads_all: bool,
-    versions: BTreeMap<GroupId, Version>,
-}
-
-impl DeltaReader {
-    pub(super) fn is_idle(&self) -> bool {
-        !self.reads_all && self.versions.is_empty()
-    }
-
-    pub(super) fn read<R: Rows>(
-        mut self,
-        rows: &R,
-    ) -> Result<Vec<(GroupId, NamespaceDelta)>, R::Error> {
-        if self.reads_all {
-            let cached = std::mem::take(&mut self.versions);
-            for (group, version) in listing::namespaces(rows)? {
-                let cached_version = cached.get(&group).copied().unwrap_or_default();
-                if version > cached_version {
-                    self.versions.insert(group, cached_version);
-                }
-            }
-        }
-        let mut deltas = Vec::new();
-        for (group, after) in self.versions {
-            deltas.extend(listing::delta(rows, group, after)?.map(|delta| (group, delta)));
-        }
-        Ok(deltas)
-    }
-}
-
 impl TaskCache {
     pub(super) fn new(caches_all: bool) -> Self {
         Self {
@@ -146,23 +111,25 @@ impl TaskCache {
                 .any(|namespace| !namespace.is_loaded)
     }
 
-    pub(super) fn reader(&self) -> DeltaReader {
-        let versions = self.namespaces.iter();
-        DeltaReader {
-            reads_all: self.caches_all,
-            versions: versions
-                .map(|(group, namespace)| (*group, namespace.version))
-                .collect(),
-        }
+    pub(super) fn caches_all(&self) -> bool {
+        self.caches_all
+    }
+
+    /// Returns the version up to which each namespace is cached.
+    pub(super) fn versions(&self) -> BTreeMap<GroupId, Version> {
+        let namespaces = self.namespaces.iter();
+        namespaces
+            .map(|(group, namespace)| (*group, namespace.version))
+            .collect()
     }
 
     /// Applies the deltas of one snapshot, and returns the changes in log order.
-    pub(super) fn apply(&mut self, deltas: Vec<(GroupId, NamespaceDelta)>) -> Vec<CacheChange> {
+    pub(super) fn apply(&mut self, deltas: Vec<TasksDelta>) -> Vec<CacheChange> {
         let previous = self.version;
         let mut changes = Vec::new();
-        for (group, delta) in deltas {
+        for delta in deltas {
             self.version = self.version.max(delta.version);
-            changes.extend(self.apply_delta(group, delta, previous));
+            changes.extend(self.apply_delta(delta, previous));
         }
         self.is_loaded = true;
         for namespace in self.namespaces.values_mut() {
@@ -173,20 +140,15 @@ impl TaskCache {
         changes
     }
 
-    fn apply_delta(
-        &mut self,
-        group: GroupId,
-        delta: NamespaceDelta,
-        previous: Version,
-    ) -> Vec<CacheChange> {
+    fn apply_delta(&mut self, delta: TasksDelta, previous: Version) -> Vec<CacheChange> {
+        let group = delta.group;
         let namespace = self.namespaces.entry(group).or_default();
         let is_first_read = !(namespace.is_loaded || (self.caches_all && self.is_loaded));
         namespace.version = delta.version;
         let mut removed = Vec::new();
         let mut changes = Vec::new();
-        for (name, row) in delta.changed {
-            let mut status = Status::new(name.clone(), &ObservedTask::from_row(row));
-            let mut before = namespace.tasks.remove(&name);
+        for mut status in delta.changed {
+            let mut before = namespace.tasks.remove(&status.name);
             if let Some(old) = before.take_if(|old| old.generation != status.generation) {
                 removed.push(CacheChange::removal(
                     group,
@@ -202,7 +164,7 @@ impl TaskCache {
                 status.state = State::Abandoned;
             }
             let status = Arc::new(status);
-            namespace.tasks.insert(name, status.clone());
+            namespace.tasks.insert(status.name.clone(), status.clone());
             changes.push(CacheChange::update(group, before, status));
         }
         if let Some(remaining) = &delta.remaining {

@@ -9,10 +9,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::stream::{TryStreamExt, iter};
-use raft_once::internal::protocol::{RequestBody, Response, TasksQuery, TasksResponse};
-use raft_once::internal::server::{Server, local_tasks};
-use raft_once::internal::state_machine::task::listing;
-use raft_once::task::{Status, TaskError};
+use raft_once::internal::VoterTasks;
+use raft_once::task::TaskError;
 use raft_once::{GroupId, Network, Version};
 use tokio::sync::{Mutex, broadcast, watch};
 use tokio::time::{Instant, sleep, timeout};
@@ -39,7 +37,7 @@ const RETRY_BACKOFF: Duration = Duration::from_millis(100);
 
 pub(super) struct TaskFeed {
     network: Network,
-    server: Arc<Server>,
+    tasks: VoterTasks,
     state: Mutex<FeedState>,
 }
 
@@ -80,13 +78,12 @@ impl TaskFeed {
     /// behind an API server, a client's list and its watch may reach different voters, and each
     /// must know the recent deletions.
     pub(super) fn new(network: &Network, caches_all: bool) -> Self {
-        let server = network.client().local_server();
-        let server = server.expect("only voters serve HTTP").clone();
-        let mut changed_rx = local_tasks::subscribe_changes(&server);
+        let tasks = VoterTasks::new(network).expect("only voters serve HTTP");
+        let mut changed_rx = tasks.subscribe();
         changed_rx.mark_changed();
         Self {
             network: network.clone(),
-            server,
+            tasks,
             state: Mutex::new(FeedState {
                 cache: TaskCache::new(caches_all),
                 batch_tx: broadcast::Sender::new(BATCHES_MAX),
@@ -113,7 +110,7 @@ impl TaskFeed {
     ) -> Result<Version, KubeError> {
         let retry = async {
             loop {
-                match local_tasks::catch_up(&self.server).await {
+                match self.tasks.catch_up().await {
                     Some(version) => return version,
                     None => sleep(RETRY_BACKOFF).await,
                 }
@@ -131,8 +128,7 @@ impl TaskFeed {
 
     /// Returns the namespaces that have ever had a task, with their versions.
     pub(super) async fn namespaces(&self) -> Result<Vec<(GroupId, Version)>, KubeError> {
-        let namespaces = local_tasks::read_snapshot(&self.server, listing::namespaces).await;
-        namespaces.ok_or_else(storage_failed)
+        self.tasks.namespaces().await.ok_or_else(storage_failed)
     }
 
     /// Subscribes to one namespace, or to all.
@@ -168,7 +164,7 @@ impl TaskFeed {
     }
 
     async fn run_refresh(&self) {
-        let mut changed_rx = local_tasks::subscribe_changes(&self.server);
+        let mut changed_rx = self.tasks.subscribe();
         loop {
             let started_at = Instant::now();
             // After a storage failure the voter stops.
@@ -186,12 +182,12 @@ impl TaskFeed {
     /// Cancel safe: the state changes only after the last await.
     async fn refresh(&self, state: &mut FeedState) -> Option<()> {
         let mut changed_rx = state.changed_rx.clone();
-        let reader = state.cache.reader();
-        if !changed_rx.has_changed().ok()? || reader.is_idle() {
+        let (versions, caches_all) = (state.cache.versions(), state.cache.caches_all());
+        if !changed_rx.has_changed().ok()? || (versions.is_empty() && !caches_all) {
             return Some(());
         }
         changed_rx.mark_unchanged();
-        let deltas = local_tasks::read_snapshot(&self.server, move |rows| reader.read(rows));
+        let deltas = self.tasks.deltas(versions, caches_all);
         let changes = state.cache.apply(deltas.await?);
         state.changed_rx = changed_rx;
         state.publish(changes);
@@ -214,21 +210,9 @@ impl TaskFeed {
 
     /// Reads a task at the leader, which removes it if it has expired.
     async fn check(&self, group: GroupId, name: String) -> Result<(), TaskError> {
-        let query = TasksQuery::Get { task: name.clone() };
-        let deadline = Instant::now() + self.network.write_timeout();
-        let client = self.network.client();
-        let response = client
-            .request(RequestBody::Tasks { group, query }, deadline)
-            .await?;
-        if let Response::Tasks(TasksResponse::Task {
-            observed: Some(observed),
-            ..
-        }) = response
-        {
+        if let Some(status) = self.tasks.status(group, name).await? {
             let mut state = self.state.lock().await;
-            let change = state
-                .cache
-                .set_liveness(group, &Status::new(name, &observed));
+            let change = state.cache.set_liveness(group, &status);
             state.publish(change.into_iter().collect());
         }
         Ok(())
@@ -239,8 +223,7 @@ impl TaskFeed {
         loop {
             sleep(STALENESS_CHECK_INTERVAL).await;
             let has_watches = self.state.lock().await.batch_tx.receiver_count() > 0;
-            let is_stale =
-                has_watches && !self.server.has_caught_up(STALENESS_CHECK_INTERVAL).await;
+            let is_stale = has_watches && !self.tasks.has_caught_up(STALENESS_CHECK_INTERVAL).await;
             if is_stale && was_stale {
                 // Dropping the old sender closes every subscription.
                 self.state.lock().await.batch_tx = broadcast::Sender::new(BATCHES_MAX);
