@@ -5,7 +5,7 @@
 //! text values, because another type would address another cell and allow a second winner. A Rust
 //! program reads them as `Once<Vec<u8>>` with the type name of `String`.
 
-use raft_once::internal::codec::{VALUE_BYTES_CAP, decode_value, encode_value};
+use raft_once::internal::{VALUE_BYTES_CAP, decode_value, encode_value};
 use serde::{Deserialize, Deserializer, Serialize};
 
 /// The `type_name` of the cell and map types. They are hard-coded so that a compiler change cannot

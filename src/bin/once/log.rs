@@ -2,7 +2,7 @@
 
 use std::io::{self, Write, stderr};
 
-use raft_once::internal::server::{AUDIT_TARGET, LEADER_CHANGES_TARGET};
+use raft_once::internal::{AUDIT_TARGET, LEADER_CHANGES_TARGET};
 use tracing::Level;
 use tracing_subscriber::filter::Targets;
 use tracing_subscriber::layer::SubscriberExt;

@@ -3,7 +3,7 @@
 //! It must not wait for a task or lock that an outer `once` holds, which would deadlock. It also
 //! must not silently fall back from the outer cluster to local state.
 
-use raft_once::internal::job::OUTER_CLUSTER;
+use raft_once::internal::OUTER_CLUSTER;
 
 use crate::output::console;
 

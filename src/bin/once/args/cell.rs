@@ -4,7 +4,7 @@ use std::ffi::OsString;
 use std::time::Duration;
 
 use clap::Args;
-use raft_once::internal::job::duration::parse as duration;
+use raft_once::internal::duration::parse as duration;
 
 /// Write a value once, or read it.
 ///

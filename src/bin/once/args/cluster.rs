@@ -8,7 +8,7 @@ use std::time::Duration;
 use clap::builder::BoolishValueParser;
 use clap::{Args, Subcommand};
 use raft_once::Permission;
-use raft_once::internal::job::duration::parse as duration;
+use raft_once::internal::duration::parse as duration;
 use url::Url;
 
 /// The voters of a cluster, and its secret.

@@ -13,8 +13,8 @@ use std::time::Duration;
 
 use clap::builder::{OsStringValueParser, TypedValueParser};
 use clap::{ArgAction, Args, Parser, Subcommand};
-use raft_once::internal::job::duration::parse as duration;
-use raft_once::internal::transport::RelayUrl;
+use raft_once::internal::RelayUrl;
+use raft_once::internal::duration::parse as duration;
 
 use cell::CellArgs;
 use cluster::{

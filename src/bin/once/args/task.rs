@@ -6,8 +6,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
-use raft_once::internal::job::duration::parse as duration;
-use raft_once::internal::state_machine::task::REASON_BYTES_MAX;
+use raft_once::internal::REASON_BYTES_MAX;
+use raft_once::internal::duration::parse as duration;
 use raft_once::task::{ClaimId, Failure, Outcome, Policy};
 
 use super::tick::{self, Every};

@@ -3,8 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-use raft_once::internal::job::explain::display_name;
-use raft_once::internal::job::view::JobView;
+use raft_once::internal::{JobView, display_name};
 use raft_once::job::{self, Applied, Execution, JobId, JobsError, Status};
 use serde_json::Value;
 
@@ -377,7 +376,7 @@ fn print_history(common: &CommonArgs, executions: &[Execution]) -> ExitResult {
     let rows = executions.iter().map(|execution| {
         let duration = execution
             .duration
-            .map(raft_once::internal::job::duration::format);
+            .map(raft_once::internal::duration::format);
         [
             execution.slot.to_string(),
             execution.state.as_str().into(),

@@ -9,8 +9,7 @@ use std::time::Duration;
 
 use nix::sys::signal::Signal;
 use raft_once::Version;
-use raft_once::internal::lease::LeaseQueue;
-use raft_once::internal::state_machine::lease::{check_holder, check_lease_name};
+use raft_once::internal::{LeaseQueue, check_holder, check_lease_name};
 use raft_once::lease::{Lease, LeaseError, Leases, Queue};
 use raft_once::task::{Failure, Outcome};
 use serde_json::json;

@@ -12,10 +12,7 @@ use std::io;
 use std::time::{Duration, UNIX_EPOCH};
 
 use nix::sys::signal::Signal;
-use raft_once::internal::job::duration;
-use raft_once::internal::protocol::Process;
-use raft_once::internal::state_machine::task::{AttemptRow, TaskSpec};
-use raft_once::internal::task::client::TaskClaim;
+use raft_once::internal::{AttemptRow, Process, TaskClaim, TaskSpec, duration};
 use raft_once::task::{ClaimId, Failure, Outcome, Policy, State, Status};
 use serde_json::json;
 use tokio::time::{Instant, sleep};

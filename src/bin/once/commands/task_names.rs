@@ -8,7 +8,7 @@
 use std::cmp::Reverse;
 use std::time::Duration;
 
-use raft_once::internal::state_machine::task::check_name;
+use raft_once::internal::check_name;
 use tokio::time::{sleep, timeout};
 
 use crate::error::{CliError, UNAVAILABLE};

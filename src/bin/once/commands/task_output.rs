@@ -2,7 +2,7 @@
 
 use std::time::{Duration, SystemTime};
 
-use raft_once::internal::job::duration;
+use raft_once::internal::duration;
 use raft_once::task::Status;
 
 use super::task_names::PREFIX;

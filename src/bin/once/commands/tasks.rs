@@ -3,8 +3,7 @@
 use std::collections::BTreeMap;
 use std::io::{self, IsTerminal};
 
-use raft_once::internal::state_machine::task::{TaskMetadata, TaskSpec};
-use raft_once::internal::task::client::{TaskClaim, TaskClient};
+use raft_once::internal::{TaskClaim, TaskClient, TaskMetadata, TaskSpec};
 use raft_once::task::{HistoryAction, HistoryEntry, State, Status, TaskChange, TaskError};
 use serde_json::json;
 use tokio::time::timeout;

@@ -7,7 +7,7 @@ use std::path::Path;
 
 use nix::fcntl::OFlag;
 use nix::unistd::geteuid;
-use raft_once::internal::storage::permissions;
+use raft_once::internal::permissions;
 
 use crate::error::{CliError, FAILED};
 

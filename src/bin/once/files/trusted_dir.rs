@@ -7,7 +7,7 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::Path;
 
 use nix::unistd::{User, geteuid};
-use raft_once::internal::storage::permissions;
+use raft_once::internal::permissions;
 
 use crate::error::CliError;
 

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::sync::Mutex;
 use std::time::Duration;
 
-use raft_once::internal::sync::lock;
+use raft_once::internal::lock;
 use serde_json::Value;
 use tokio::time::{Instant, sleep, timeout};
 

@@ -8,7 +8,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use raft_once::Secret;
-use raft_once::internal::job::crypto;
+use raft_once::internal::crypto;
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, KeyUsagePurpose,
     PKCS_ED25519,

@@ -6,8 +6,7 @@
 
 use std::sync::{Arc, Mutex};
 
-use raft_once::internal::job::crypto;
-use raft_once::internal::sync::lock;
+use raft_once::internal::{crypto, lock};
 use rustls::client::danger::HandshakeSignatureValid;
 use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls13_signature_with_raw_key};
 use rustls::pki_types::{CertificateDer, UnixTime};

@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use hyper::header::{HeaderMap, HeaderName};
-use raft_once::internal::state_machine::task::ACTOR_BYTES_MAX;
+use raft_once::internal::ACTOR_BYTES_MAX;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use serde_json::Value;

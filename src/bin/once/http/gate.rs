@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use raft_once::internal::sync::lock;
+use raft_once::internal::lock;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 

@@ -14,7 +14,7 @@ use axum::response::Response;
 use axum::routing::get;
 use hyper::StatusCode;
 use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle};
-use raft_once::internal::server::QUORUM_TIMEOUT;
+use raft_once::internal::QUORUM_TIMEOUT;
 use raft_once::{Network, NetworkStatus};
 use tokio::runtime::Builder;
 use tokio::sync::oneshot;

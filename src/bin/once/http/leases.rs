@@ -9,7 +9,7 @@ use axum::extract::rejection::PathRejection;
 use axum::extract::{Extension, Path, State};
 use axum::routing::{get, post};
 use hyper::{StatusCode, Uri};
-use raft_once::internal::state_machine::lease::{check_holder, check_lease_name};
+use raft_once::internal::{check_holder, check_lease_name};
 use raft_once::lease::{Holder, LeaseError, Leases, RemoteHolder, RemoteLease};
 use raft_once::{Permission, Version};
 use serde::Serialize;

@@ -8,7 +8,7 @@ use axum::extract::{MatchedPath, Request, State};
 use axum::middleware::Next;
 use axum::response::Response;
 use metrics::{Counter, Gauge, Label, counter, describe_counter, describe_gauge, gauge};
-use raft_once::internal::sync::lock;
+use raft_once::internal::lock;
 
 const REQUESTS: &str = "raft_once_http_requests_total";
 const REFUSALS: &str = "raft_once_http_refusals_total";

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use axum::extract::rejection::PathRejection;
 use hyper::Uri;
-use raft_once::internal::job::duration;
+use raft_once::internal::duration;
 use url::form_urlencoded;
 
 use super::response::ApiError;

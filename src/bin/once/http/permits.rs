@@ -16,7 +16,7 @@ use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use hyper::{Method, StatusCode, Uri};
 use raft_once::Network;
-use raft_once::internal::sync::lock;
+use raft_once::internal::lock;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep_until, timeout};
 

@@ -24,7 +24,7 @@ use std::sync::{Arc, Mutex};
 use std::task::{Poll, ready};
 
 use futures::task::AtomicWaker;
-use raft_once::internal::sync::lock;
+use raft_once::internal::lock;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep_until, timeout_at};
 

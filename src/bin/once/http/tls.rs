@@ -8,8 +8,7 @@
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 
-use raft_once::internal::job::crypto;
-use raft_once::internal::sync::lock;
+use raft_once::internal::{crypto, lock};
 use rustls::ServerConfig;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::danger::ClientCertVerifier;

@@ -12,7 +12,7 @@ use std::io::{self, ErrorKind, Read, Write};
 use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::path::PathBuf;
 
-use raft_once::internal::protocol::Process;
+use raft_once::internal::Process;
 use raft_once::task::ClaimId;
 
 use super::state_dir::StateDir;

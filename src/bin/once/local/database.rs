@@ -10,9 +10,7 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use raft_once::internal::codec::MalformedError;
-use raft_once::internal::state_machine::{KeyRange, Rows, RowsMut};
-use raft_once::internal::storage::{StorageError, is_corruption};
+use raft_once::internal::{KeyRange, MalformedError, Rows, RowsMut, StorageError, is_corruption};
 use rusqlite::{Connection, ErrorCode, OpenFlags, OptionalExtension};
 use tokio_util::sync::CancellationToken;
 

@@ -1,6 +1,6 @@
 //! The error of task operations that may run against SQLite.
 
-use raft_once::internal::task::TaskServiceError;
+use raft_once::internal::TaskServiceError;
 use raft_once::task::TaskError;
 
 use crate::error::CliError;

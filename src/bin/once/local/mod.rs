@@ -25,10 +25,9 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
 use futures::FutureExt;
-use raft_once::internal::protocol::{Response, TasksQuery, TasksResponse};
-use raft_once::internal::state_machine::task::{self, TaskCommand};
-use raft_once::internal::sync::lock;
-use raft_once::internal::task::TaskService;
+use raft_once::internal::{
+    LocalState, Response, TaskCommand, TaskService, TasksQuery, TasksResponse, lock,
+};
 use raft_once::task::{ClaimId, TaskError};
 use raft_once::{GroupId, NodeId, Version};
 use tokio::task::spawn_blocking;
@@ -40,7 +39,7 @@ use database::{Database, Table};
 pub(super) use error::TaskStoreError;
 use state_dir::StateDir;
 pub(super) use state_dir::{create_private_dir, create_state_dir, state_dir};
-use tasks::Transaction;
+use tasks::{Transaction, TransactionLocks};
 
 use crate::error::{CliError, IN_DOUBT};
 use crate::resource::desired::{AppliedTask, DesiredTask};
@@ -117,14 +116,15 @@ impl LocalTasks {
         table: Table<'a>,
         holder: Option<ClaimHolder>,
     ) -> Transaction<'a> {
+        let locks = TransactionLocks {
+            dir,
+            holder,
+            changed: Default::default(),
+        };
         Transaction {
             group: self.group,
             identity: &self.identity,
-            dir,
-            table,
-            holder,
-            locks: Default::default(),
-            start_version: Default::default(),
+            state: LocalState::new(table, locks),
         }
     }
 
@@ -157,7 +157,7 @@ impl LocalTasks {
         let result = Database::open_to_write(&dir, &self.stop)?.write(&self.stop, |table| {
             let transaction = self.transaction(&dir, table, Some(self.holder));
             let result = change(&transaction);
-            locks = transaction.locks.take();
+            locks = transaction.state.locks.changed.take();
             result
         });
         match &result {
@@ -199,28 +199,22 @@ impl LocalTasks {
         let desired = desired.collect::<Result<Vec<_>, CliError>>()?;
         self.write(|transaction| {
             let applied = desired.iter().map(|(tasks, task)| {
-                let dir = transaction.dir;
-                let table = transaction.table;
-                let transaction = tasks.transaction(dir, table, transaction.holder);
-                let applied = task.apply(&transaction).now_or_never();
+                let LocalState { rows, locks, .. } = &transaction.state;
+                let in_namespace = tasks.transaction(locks.dir, *rows, locks.holder);
+                let applied = task.apply(&in_namespace).now_or_never();
                 applied.unwrap_or(Err(TaskError::Busy.into()))
             });
             applied.collect()
         })
     }
 
-    fn running_claim(transaction: &Transaction, name: &str) -> Result<Option<ClaimId>, CliError> {
-        let task = task::get(&transaction.table, transaction.group, name);
-        let task = task.map_err(|error| transaction.table.to_cli_error(error))?;
-        Ok(task.and_then(|task| task.running_claim()))
-    }
-
     /// Returns whether a task is claimed but no process holds its lock, which is always true of a
     /// script's claim.
     pub(super) fn is_unheld(&self, name: &str) -> Result<bool, CliError> {
         let is_unheld = self.read(|transaction| {
-            let running = Self::running_claim(transaction, name)?;
-            Ok(running.is_some_and(|claim| !claim_locks::is_held(transaction.dir, claim)))
+            let running = transaction.running_claim(name)?;
+            let dir = transaction.state.locks.dir;
+            Ok(running.is_some_and(|claim| !claim_locks::is_held(dir, claim)))
         });
         Ok(is_unheld?.unwrap_or(false))
     }
@@ -228,7 +222,7 @@ impl LocalTasks {
     /// Blocks until the executor of a running task exits. Returns immediately if there is no
     /// process to wait for.
     pub(super) fn wait_for_executor_blocking(&self, name: &str) -> Result<(), CliError> {
-        let running = self.read(|transaction| Self::running_claim(transaction, name))?;
+        let running = self.read(|transaction| transaction.running_claim(name))?;
         if let Some((claim, dir)) = running.flatten().zip(StateDir::find(&self.state_dir)?) {
             claim_locks::wait_for_release_blocking(&dir, claim);
         }
@@ -285,8 +279,7 @@ fn resolve_now<T>(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use raft_once::internal::state_machine::task::{AttemptRow, TaskSpec};
-    use raft_once::internal::task::client::{TaskClaim, TaskClient};
+    use raft_once::internal::{AttemptRow, TaskClaim, TaskClient, TaskSpec};
     use raft_once::task::{Outcome, Policy, State};
 
     fn open(dir: &Path) -> LocalTasks {

@@ -347,7 +347,7 @@ mod tests {
                 let (files, order) = (&files, &order);
                 scope.spawn(move || {
                     let held = files.lock_blocking(|| {}).unwrap();
-                    raft_once::internal::sync::lock(order).push(number);
+                    raft_once::internal::lock(order).push(number);
                     held.release();
                 });
                 while files.queue().unwrap().len() < number + 2 {

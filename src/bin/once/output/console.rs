@@ -8,7 +8,7 @@ use std::os::fd::AsFd;
 use std::time::{Duration, SystemTime};
 
 use jiff::Timestamp;
-use raft_once::internal::storage::permissions;
+use raft_once::internal::permissions;
 use raft_once::task::State;
 use serde::Serialize;
 

@@ -5,7 +5,7 @@
 
 use std::fmt;
 
-use raft_once::internal::codec::{decode_value, is_self_describing};
+use raft_once::internal::{decode_value, is_self_describing};
 use serde::de::{Deserialize, Deserializer, MapAccess, SeqAccess, Visitor};
 use serde_json::{Map, Value};
 
@@ -64,7 +64,7 @@ impl<'de> Visitor<'de> for AnyJsonVisitor {
             };
             // Bound the key, because each level of maps nested in keys doubles the number of
             // escapes.
-            if key.len() > raft_once::internal::codec::VALUE_BYTES_CAP {
+            if key.len() > raft_once::internal::VALUE_BYTES_CAP {
                 return Err(serde::de::Error::custom("a map key is too long to show"));
             }
             object.insert(key, value);

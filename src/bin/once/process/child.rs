@@ -22,7 +22,7 @@ use nix::sys::signal::{
     SigHandler, SigSet, SigmaskHow, Signal, kill, raise, signal as set_handler,
 };
 use nix::unistd::{Pid, getpgid, getpgrp};
-use raft_once::internal::job::OUTER_CLUSTER;
+use raft_once::internal::OUTER_CLUSTER;
 use raft_once::task::{Failure, Outcome};
 use rustix::io::Errno;
 use rustix::process::{WaitOptions, wait};

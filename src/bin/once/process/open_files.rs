@@ -6,7 +6,7 @@
 use std::fs;
 
 use nix::sys::resource::{Resource, getrlimit, rlim_t, setrlimit};
-use raft_once::internal::job::BEFORE_SPAWN;
+use raft_once::internal::BEFORE_SPAWN;
 
 /// The soft limits to try. The first covers all shares. macOS may refuse more than the second,
 /// although its hard limit is infinite.

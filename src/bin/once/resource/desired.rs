@@ -4,9 +4,7 @@ use std::fmt;
 use std::time::SystemTime;
 
 use raft_once::Network;
-use raft_once::internal::state_machine::task::{TaskMetadata, TaskSpec};
-use raft_once::internal::task::client::TaskClient;
-use raft_once::internal::task::{TaskService, TaskServiceError};
+use raft_once::internal::{TaskClient, TaskMetadata, TaskService, TaskServiceError, TaskSpec};
 use raft_once::task::{Status, TaskError};
 
 use super::kube_fields::KubeFields;

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use raft_once::internal::state_machine::task::TaskMetadata;
+use raft_once::internal::TaskMetadata;
 use serde::{Deserialize, Serialize};
 
 pub(crate) const ANNOTATION: &str = "konductor.io/server-fields";

@@ -4,8 +4,7 @@ use std::fmt;
 use std::iter::repeat_n;
 use std::path::{Path, PathBuf};
 
-use raft_once::internal::job::json::without_rust_types;
-use raft_once::internal::state_machine::task::TASKS_MAX;
+use raft_once::internal::{TASKS_MAX, without_rust_types};
 use serde::Deserialize;
 use serde_json::Value;
 

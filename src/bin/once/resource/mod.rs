@@ -7,9 +7,7 @@ pub(crate) mod manifest;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use raft_once::internal::job::duration;
-use raft_once::internal::protocol::Process;
-use raft_once::internal::state_machine::task::{self, TaskSpec, check_name};
+use raft_once::internal::{Process, TaskMetadata, TaskSpec, check_name, duration};
 use raft_once::task::{Failure, Outcome, Policy, Status};
 use serde::de::{Error as _, IgnoredAny};
 use serde::{Deserialize, Deserializer, Serialize};
@@ -87,8 +85,8 @@ impl Metadata {
     }
 
     /// Returns the metadata that is stored with the task.
-    pub(super) fn to_task_metadata(&self) -> task::TaskMetadata {
-        task::TaskMetadata {
+    pub(super) fn to_task_metadata(&self) -> TaskMetadata {
+        TaskMetadata {
             labels: self.labels.clone(),
             annotations: kube_fields::user_annotations(&self.annotations),
         }

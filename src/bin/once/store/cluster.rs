@@ -5,8 +5,7 @@ use std::convert::Infallible;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use raft_once::internal::node;
-use raft_once::internal::task::client::{TaskClaim, TaskClient};
+use raft_once::internal::{TaskClaim, TaskClient, join_briefly};
 use raft_once::task::{ClaimId, TaskError, Tasks};
 use raft_once::{Network, Ticket};
 use tokio::time::{Instant, sleep, timeout};
@@ -41,7 +40,7 @@ const CLOSE_ACK_TIMEOUT: Duration = Duration::from_millis(50);
 pub(crate) async fn join(ticket: Ticket, common: &CommonArgs) -> Result<Network, CliError> {
     let join_timeout = common.answer_within;
     let permit = DialPermit::acquire(join_timeout).await;
-    let network = node::join::briefly(&ticket, join_timeout, common.relay.clone()).await?;
+    let network = join_briefly(&ticket, join_timeout, common.relay.clone()).await?;
     // If the voters are slow to accept or reject the ticket, continue: the first request waits for
     // them.
     let response = timeout(SLOW_NOTICE_DELAY, network.wait_for_admission()).await;

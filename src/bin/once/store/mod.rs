@@ -7,11 +7,10 @@ use std::time::Duration;
 use futures::stream::iter;
 use futures::{FutureExt, StreamExt, TryStreamExt};
 use raft_once::Ticket;
-use raft_once::internal::protocol::{Process, Response, TasksQuery, TasksResponse};
-use raft_once::internal::server::HEARTBEAT_INTERVAL_MS;
-use raft_once::internal::state_machine::task::{AttemptRow, TaskCommand, TaskSpec};
-use raft_once::internal::task::client::{TaskClaim, TaskClient};
-use raft_once::internal::task::{TaskService, history, page_at};
+use raft_once::internal::{
+    AttemptRow, HEARTBEAT_INTERVAL_MS, Process, Response, TaskClaim, TaskClient, TaskCommand,
+    TaskService, TaskSpec, TasksQuery, TasksResponse, history, page_at,
+};
 use raft_once::job::{Jobs, JobsError};
 use raft_once::task::{ClaimId, HistoryEntry, Outcome, State, Status, TaskError, Tasks};
 use tokio::sync::oneshot;

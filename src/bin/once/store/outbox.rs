@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use nix::unistd::geteuid;
 use raft_once::Network;
-use raft_once::internal::storage::permissions;
+use raft_once::internal::permissions;
 use raft_once::task::{ClaimId, Failure, Outcome, Status, TaskError, Tasks};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, timeout};

@@ -5,8 +5,7 @@ use axum::extract::Path;
 use axum::response::Response;
 use futures::stream::{StreamExt, TryStreamExt, iter};
 use hyper::HeaderMap;
-use raft_once::internal::state_machine::task::TaskSpec;
-use raft_once::internal::task::client::TaskClient;
+use raft_once::internal::{TaskClient, TaskSpec};
 use raft_once::task::{State, Status};
 use serde_json::json;
 

@@ -3,8 +3,7 @@
 use std::collections::BTreeMap;
 
 use raft_once::Version;
-use raft_once::internal::job::duration;
-use raft_once::internal::state_machine::task::TaskSpec;
+use raft_once::internal::{TaskSpec, duration};
 use raft_once::task::{State, Status};
 use serde_json::{Value, json};
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
-use raft_once::internal::sync::lock;
+use raft_once::internal::lock;
 
 use super::error::KubeError;
 

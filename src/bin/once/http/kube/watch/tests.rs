@@ -3,9 +3,8 @@ use futures::StreamExt;
 use futures::stream::BoxStream;
 use hyper::Request;
 use raft_once::Network;
-use raft_once::internal::state_machine::task::{TaskMetadata, TaskSpec};
-use raft_once::internal::task::client::TaskClient;
-use raft_once::internal::transport::sim::SimNet;
+use raft_once::internal::fixtures::SimNet;
+use raft_once::internal::{TaskClient, TaskMetadata, TaskSpec};
 
 use super::super::tasks;
 use super::*;
