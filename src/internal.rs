@@ -46,6 +46,7 @@ pub use crate::lease::queue::LeaseQueue;
 pub use crate::node::join::briefly as join_briefly;
 
 // Utilities.
+pub use crate::backoff::Backoff;
 pub use crate::job::json::without_rust_types;
 pub use crate::sync::lock;
 

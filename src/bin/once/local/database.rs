@@ -10,7 +10,9 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use raft_once::internal::{KeyRange, MalformedError, Rows, RowsMut, StorageError, is_corruption};
+use raft_once::internal::{
+    Backoff, KeyRange, MalformedError, Rows, RowsMut, StorageError, is_corruption,
+};
 use rusqlite::{Connection, ErrorCode, OpenFlags, OptionalExtension};
 use tokio_util::sync::CancellationToken;
 
@@ -45,8 +47,10 @@ const BUSY_TIMEOUT: Duration = Duration::from_millis(250);
 /// stay empty.
 const INIT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The initial and maximum delay of the exponential backoff between lock attempts.
-const LOCK_BACKOFF: (Duration, Duration) = (Duration::from_micros(200), Duration::from_millis(10));
+/// How often an empty file is checked for its schema.
+const SCHEMA_POLL_INTERVAL: Duration = Duration::from_millis(10);
+
+const LOCK_BACKOFF: Backoff = Backoff::new(Duration::from_micros(200), Duration::from_millis(10));
 
 pub(super) struct Database {
     connection: Connection,
@@ -175,7 +179,7 @@ impl Database {
                 // For example, copying to a full disk leaves an empty file.
                 return Err(data_loss_error(&self.path, "it is empty"));
             }
-            std::thread::sleep(LOCK_BACKOFF.1);
+            std::thread::sleep(SCHEMA_POLL_INTERVAL);
         }
         Ok(())
     }
@@ -283,7 +287,7 @@ impl Database {
         mut work: impl FnMut() -> rusqlite::Result<T>,
     ) -> Result<T, CliError> {
         let started_at = Instant::now();
-        let mut backoff = LOCK_BACKOFF.0;
+        let mut backoff = LOCK_BACKOFF;
         loop {
             let error = match work() {
                 Ok(output) => return Ok(output),
@@ -306,8 +310,7 @@ impl Database {
                 );
                 return Err(CliError::new(UNAVAILABLE, message));
             }
-            std::thread::sleep(backoff);
-            backoff = (2 * backoff).min(LOCK_BACKOFF.1);
+            std::thread::sleep(backoff.next_delay());
         }
     }
 }
