@@ -146,8 +146,7 @@ impl GroupId {
     pub(crate) const NETWORK: Self = Self::from_bytes([0; 32]);
 
     /// Returns the ID of the cell `store_id` with the value type `type_name`.
-    #[doc(hidden)]
-    pub fn of_once(store_id: impl AsRef<[u8]>, type_name: &str) -> Self {
+    pub(crate) fn of_once(store_id: impl AsRef<[u8]>, type_name: &str) -> Self {
         static ROOT: LazyLock<UniqueId> = LazyLock::new(|| "mosaik_collections_once".into());
         Self(ROOT.derive(store_id).derive(type_name))
     }
@@ -156,8 +155,7 @@ impl GroupId {
     ///
     /// Its tag lets a voter validate proposals for a group that it has never seen. A cell's ID ends
     /// with the same bytes with probability 2^-64.
-    #[doc(hidden)]
-    pub fn of_map(store_id: impl AsRef<[u8]>, type_name: &str) -> Self {
+    pub(crate) fn of_map(store_id: impl AsRef<[u8]>, type_name: &str) -> Self {
         let derived = UniqueId::from("raft_once_map")
             .derive(store_id)
             .derive(type_name);
@@ -166,8 +164,7 @@ impl GroupId {
 
     /// Returns the ID of the expiring map `store_id`. Releases without such maps cannot derive it,
     /// so they never cache one of its values as permanent.
-    #[doc(hidden)]
-    pub fn of_expiring_map(store_id: impl AsRef<[u8]>, type_name: &str) -> Self {
+    pub(crate) fn of_expiring_map(store_id: impl AsRef<[u8]>, type_name: &str) -> Self {
         let derived = UniqueId::from("raft_once_expiring_map")
             .derive(store_id)
             .derive(type_name);
@@ -205,8 +202,7 @@ impl GroupId {
         Self::from_bytes(bytes)
     }
 
-    #[doc(hidden)]
-    pub fn kind(&self) -> GroupKind {
+    pub(crate) fn kind(&self) -> GroupKind {
         let bytes = self.as_bytes();
         if bytes.ends_with(&MAP_TAG) {
             GroupKind::Map

@@ -360,7 +360,6 @@ mod node;
 mod once;
 #[cfg(test)]
 mod simulation;
-#[cfg_attr(feature = "cli", allow(missing_docs))]
 mod subscription;
 #[cfg_attr(feature = "cli", allow(missing_docs))]
 mod sync;

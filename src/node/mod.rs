@@ -530,8 +530,7 @@ impl Network {
     }
 
     /// Generates the ID of a new proposal of `value`.
-    #[doc(hidden)]
-    pub fn proposal_id(&self, value: &[u8]) -> ProposalId {
+    pub(crate) fn proposal_id(&self, value: &[u8]) -> ProposalId {
         let links = &self.node.links;
         ProposalId::new(links.random(), links.local_id(), self.node.boot_id, value)
     }

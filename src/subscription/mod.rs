@@ -25,14 +25,14 @@ pub(crate) use stream::impl_stream;
 pub(crate) use watcher::KeyWatcher;
 
 /// A handle's subscription to one watch key. It keeps the key's view and the node alive.
-pub struct Subscription {
+pub(crate) struct Subscription {
     // Field order matters: the guard must be dropped before the node can shut down.
     guard: ViewGuard,
     network: Network,
 }
 
 impl Subscription {
-    pub fn new(network: &Network, key: WatchKey) -> Self {
+    pub(crate) fn new(network: &Network, key: WatchKey) -> Self {
         Self::named(network, key, None)
     }
 
@@ -52,7 +52,7 @@ impl Subscription {
         self.view().key.group
     }
 
-    pub fn view(&self) -> &Arc<View> {
+    pub(crate) fn view(&self) -> &Arc<View> {
         self.guard.view()
     }
 
@@ -184,7 +184,10 @@ impl Subscription {
 
     /// Runs `work`, but fails if the node shuts down first or its ticket does not permit watching
     /// the key.
-    pub async fn unless_down<O>(&self, work: impl Future<Output = O>) -> Result<O, RequestError> {
+    pub(crate) async fn unless_down<O>(
+        &self,
+        work: impl Future<Output = O>,
+    ) -> Result<O, RequestError> {
         if let Some(denied) = self.view().denied {
             return Err(RequestError::Denied(denied));
         }

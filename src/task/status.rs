@@ -68,8 +68,7 @@ pub struct Status {
 }
 
 impl Status {
-    #[doc(hidden)]
-    pub fn new(name: String, observed: &ObservedTask) -> Self {
+    pub(crate) fn new(name: String, observed: &ObservedTask) -> Self {
         let task = &observed.task;
         let heartbeat_age = Duration::from_millis(observed.heartbeat_age_ms);
         let attempt = task.attempt.as_ref();

@@ -57,8 +57,7 @@ impl Policy {
     }
 
     /// Returns the backoff between failed attempt number `attempt` and the next.
-    #[doc(hidden)]
-    pub fn backoff_ms(&self, attempt: u32) -> u64 {
+    pub(crate) fn backoff_ms(&self, attempt: u32) -> u64 {
         match self {
             Self::AtMostOnce => 0,
             Self::AtLeastOnce {
@@ -107,8 +106,7 @@ impl Outcome {
     }
 
     /// Truncates a failure reason to `bytes_max`.
-    #[doc(hidden)]
-    pub fn truncated(self, bytes_max: usize) -> Self {
+    pub(crate) fn truncated(self, bytes_max: usize) -> Self {
         const ELLIPSIS: &str = " [..]";
         match self {
             Self::Failed(Failure::Error(reason)) if reason.len() > bytes_max => {
