@@ -401,7 +401,7 @@ impl Runner<'_> {
                     false,
                 ));
             }
-            // This error already says where the outcome is saved.
+            // This error already states where the outcome is saved.
             Err(error) if self.store.is_cluster() && error.code == IN_DOUBT => {
                 return Err(error);
             }

@@ -2,7 +2,7 @@
 //!
 //! A slow client keeps its body in the voter's memory for up to a minute. Bodies are charged for the
 //! bytes that have arrived, not for their announced length, so that holding the budget takes real
-//! traffic. Small bodies are free, so that large ones cannot crowd them out.
+//! traffic. Small bodies are free, so that large ones cannot starve them.
 
 use std::sync::Arc;
 

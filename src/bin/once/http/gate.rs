@@ -129,7 +129,7 @@ impl Drop for Pass {
             && let Some((_, admitted)) = state.queue.pop_first()
         {
             state.in_progress += 1;
-            // If the request has just left, its pass frees the room again.
+            // If the request has just left, dropping its pass undoes this.
             let _ = admitted.send(());
         }
         if state.queue.is_empty() {

@@ -41,7 +41,7 @@ pub(super) struct Timeouts {
     pub(super) request: Duration,
     /// Between requests. With zero, each connection serves one request.
     pub(super) idle: Duration,
-    /// How long a client may stay in one phase before it can be evicted to make room for another.
+    /// How long a client may stay in one phase before it can be evicted to free its slot.
     pub(super) grace: Duration,
 }
 

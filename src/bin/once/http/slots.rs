@@ -1,7 +1,7 @@
 //! The connections of a port: at most a fixed number, each with a deadline for its current phase.
 //!
 //! While all slots are taken, new connections wait in the kernel's backlog, where they cost no file
-//! descriptor, and the port makes room for them:
+//! descriptor, and the port frees slots for them:
 //!
 //! 1. Each response closes its connection, which no client notices as an error.
 //! 2. The connection that has been idle the longest is evicted.
@@ -52,7 +52,8 @@ struct State {
     last_id: u64,
     idle: Candidates,
     transferring: Candidates,
-    silent: Candidates,
+    /// Connections whose clients have sent nothing yet.
+    unused: Candidates,
     /// The connection that is being evicted. It is spared if it changes its phase first.
     victim: Option<u64>,
     /// Since when connections have been waiting for a slot.
@@ -64,7 +65,7 @@ impl State {
         match phase {
             Phase::Idle | Phase::Lingering => Some(&mut self.idle),
             Phase::Head | Phase::Body | Phase::Response => Some(&mut self.transferring),
-            Phase::New => Some(&mut self.silent),
+            Phase::New => Some(&mut self.unused),
             Phase::Handling | Phase::Streaming => None,
         }
     }
@@ -90,7 +91,7 @@ impl Slots {
                 if state.occupied < self.max {
                     return self.occupy(&mut state);
                 }
-                self.make_room(&mut state)
+                self.start_eviction(&mut state)
             };
             let _ = timeout_at(next_check, self.changed.notified()).await;
         }
@@ -106,7 +107,7 @@ impl Slots {
         state.last_id += 1;
         self.metrics.connections.increment(1);
         let (id, now, waker) = (state.last_id, Instant::now(), Arc::<AtomicWaker>::default());
-        state.silent.insert((now, id), waker.clone());
+        state.unused.insert((now, id), waker.clone());
         Arc::new(Slot {
             slots: self.clone(),
             id,
@@ -115,8 +116,8 @@ impl Slots {
         })
     }
 
-    /// Starts to evict a connection whose grace period has passed. Returns when to try again.
-    fn make_room(&self, state: &mut State) -> Instant {
+    /// Starts to evict a connection whose grace period has passed. Returns when to retry.
+    fn start_eviction(&self, state: &mut State) -> Instant {
         let (now, grace) = (Instant::now(), self.timeouts.grace);
         let short_grace = grace / SHORT_GRACE_DIVISOR;
         let backlog_age = now - *state.backlog_since.get_or_insert(now);
@@ -124,19 +125,19 @@ impl Slots {
         if state.victim.is_some() {
             return next_check;
         }
-        let (slow_grace, silent_grace) = (grace, 5 * grace);
+        let (slow_grace, unused_grace) = (grace, 5 * grace);
         let shrink_if =
             |is_standing: bool, period| period / if is_standing { SHORT_GRACE_DIVISOR } else { 1 };
         // While slow clients take most slots, evicting those drains the backlog fast enough.
-        let is_silent_flood =
-            backlog_age >= silent_grace && state.silent.len() > state.transferring.len();
+        let is_unused_flood =
+            backlog_age >= unused_grace && state.unused.len() > state.transferring.len();
         for (candidates, period) in [
             (&state.idle, short_grace),
             (
                 &state.transferring,
                 shrink_if(backlog_age >= slow_grace, slow_grace),
             ),
-            (&state.silent, shrink_if(is_silent_flood, silent_grace)),
+            (&state.unused, shrink_if(is_unused_flood, unused_grace)),
         ] {
             let Some((&(since, id), waker)) = candidates.first_key_value() else {
                 continue;
@@ -296,7 +297,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn eviction_takes_idle_then_slow_then_silent_connections_and_no_others() {
+    async fn eviction_takes_idle_then_slow_then_unused_connections_and_no_others() {
         let slots = slots(4);
         let mut connections = Vec::new();
         for phase in [Phase::Handling, Phase::New, Phase::Body, Phase::Idle] {

@@ -30,7 +30,7 @@ pub(crate) struct Descendants {
     is_stopping: AtomicBool,
 }
 
-/// The start time tells a process from a later one with the same ID.
+/// The start time distinguishes a process from a later one with the same ID.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Process {
     pid: Pid,

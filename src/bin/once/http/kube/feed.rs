@@ -203,7 +203,7 @@ impl TaskFeed {
             let checks = due.try_for_each_concurrent(CONCURRENT_CHECKS, |(group, name)| {
                 self.check(group, name)
             });
-            // Without a leader, the next round tries again.
+            // Without a leader, the next round retries.
             let _ = checks.await;
         }
     }

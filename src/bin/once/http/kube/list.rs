@@ -127,7 +127,7 @@ impl ListPage {
     ) -> Result<Self, KubeError> {
         let namespaces = api.namespaces()?;
         api.feed.catch_up(None).await?;
-        // Most namespaces never have a task, and the voter's own state tells which ones do.
+        // Most namespaces never have a task, and the voter's own state shows which ones do.
         let group_versions: BTreeMap<_, _> = api.feed.namespaces().await?.into_iter().collect();
         let mut names = namespaces.list().await?;
         // No namespace has a slash in its name.

@@ -155,7 +155,7 @@ async fn authenticate(
         .as_ref()
         .and_then(|aggregator| aggregator.failure());
     if let Some(reason) = failure.filter(|_| !request.headers().contains_key(AUTHORIZATION)) {
-        // This connection was not asked for a certificate, so it will never be recognized.
+        // No certificate was requested on this connection, so it will never be recognized.
         return ([(CONNECTION, "close")], KubeError::not_ready(&reason)).into_response();
     }
     match auth::check_token(request.headers(), token) {
