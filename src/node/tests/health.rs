@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
-use super::machines::{SimCluster, raft};
+use super::machines::{SimCluster, addr_of, raft};
 use super::slow::{set_transfer_ms_per_mb, write_80_mb};
 use super::tuned::TunedCluster;
 use crate::node::{MembersError, Network, NetworkStatus, VoterHealth};
@@ -167,6 +167,13 @@ async fn probe_without_a_leader_fails_but_shows_the_cause() {
     }
     let cell = Once::<u64>::writer(&observer, "cell");
     assert!(cell.write(1).await.is_err());
+    // Heartbeats need no fsync, so the leader still serves reads.
+    let status = NetworkStatus::probe(&observer).await.unwrap();
+    assert_eq!(faulty(&status), "abc");
+
+    for (from, to) in [('a', 'b'), ('a', 'c'), ('b', 'c')] {
+        cluster.net.cut(addr_of(from), addr_of(to));
+    }
     assert_eq!(
         NetworkStatus::probe(&observer).await,
         Err(MembersError::Offline)
