@@ -8,7 +8,7 @@ use tokio::time::Instant;
 
 use super::plan::VoterClocks;
 use super::world::World;
-use crate::engine::server::ATTEMPT_TIMEOUT;
+use crate::engine::server::STEP_TIMEOUT;
 
 const DAY_MS: i64 = 24 * 3_600_000;
 
@@ -18,7 +18,7 @@ const SKEWS_MS_MAX: [i64; 4] = [2_000, 20_000, 120_000, 2 * DAY_MS];
 
 /// How long all clocks are correct before another one goes wrong. It exceeds one comparison of the
 /// clocks, which could otherwise read two wrong ones.
-const HANDOVER_DELAY: Duration = ATTEMPT_TIMEOUT.saturating_add(Duration::from_millis(10));
+const HANDOVER_DELAY: Duration = STEP_TIMEOUT.saturating_add(Duration::from_millis(10));
 
 impl World {
     /// Makes a clock jump, as far as the plan permits.

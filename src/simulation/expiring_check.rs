@@ -10,14 +10,14 @@ use super::expiring::{ExpiringHandle, TTLS_MS};
 use super::plan::VoterClocks;
 use super::world::{RECOVERY_TIMEOUT, World};
 use crate::Network;
-use crate::engine::server::{ATTEMPT_TIMEOUT, BackupPiece};
+use crate::engine::server::{BackupPiece, STEP_TIMEOUT};
 use crate::engine::state_machine::expiring::TOMBSTONE_MS;
 use crate::id::GroupId;
 use crate::testing::expiring::ClockAssumptions;
 
 /// How much longer than its TTL an entry may last with correct clocks. The leader's bounds on the
 /// time are each off by up to one request for another voter's clock, plus rounding.
-const SLACK_MS: u64 = 2 * ATTEMPT_TIMEOUT.as_millis() as u64 + 10;
+const SLACK_MS: u64 = 2 * STEP_TIMEOUT.as_millis() as u64 + 10;
 
 /// The rows that an empty map keeps: its version, and the last claim of any purged key.
 const EMPTY_MAP_ROWS: usize = 2;

@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use crate::engine::peer::{Links, is_responsive};
 use crate::engine::protocol::RequestBody;
-use crate::engine::server::ATTEMPT_TIMEOUT;
+use crate::engine::server::STEP_TIMEOUT;
 use crate::id::NodeId;
 use crate::sync::lock;
 
@@ -52,14 +52,14 @@ impl Hedging {
     /// Waits until a request that went to `voter` at `sent_at` should be hedged.
     pub(super) async fn wait(&self, voter: NodeId, body: &RequestBody, sent_at: Instant) {
         if voter == self.links.local_id() {
-            return sleep(ATTEMPT_TIMEOUT).await;
+            return sleep(STEP_TIMEOUT).await;
         }
         let mut waiting_since = sent_at;
         loop {
             let ping_at = waiting_since + PING_DELAY + body.transfer_time();
             sleep_until(ping_at).await;
             if self.has_responded_since(voter, waiting_since).await {
-                sleep_until(ping_at + ATTEMPT_TIMEOUT).await;
+                sleep_until(ping_at + STEP_TIMEOUT).await;
             }
             // Commands are served in order, so this one's turn will come while others complete.
             match (body, *lock(&self.last_commit)) {
@@ -85,7 +85,7 @@ impl Hedging {
         }
         let (tx, rx) = watch::channel(None);
         let (sent_at, result) = (Instant::now(), rx.clone());
-        pings.retain(|_, ping| sent_at - ping.sent_at < ATTEMPT_TIMEOUT);
+        pings.retain(|_, ping| sent_at - ping.sent_at < STEP_TIMEOUT);
         pings.insert(voter, Ping { sent_at, result });
         drop(pings);
         let links = self.links.clone();

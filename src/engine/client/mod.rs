@@ -65,7 +65,7 @@ use crate::engine::protocol::{
 };
 use crate::engine::raft::StreamKind;
 use crate::engine::server::{
-    ATTEMPT_TIMEOUT, BackupPages, RequestQueue, Server, authorize_key, authorize_request,
+    BackupPages, RequestQueue, STEP_TIMEOUT, Server, authorize_key, authorize_request,
 };
 use crate::engine::state_machine::{CellName, Command, Op, WatchKey, level};
 use crate::engine::storage::StorageError;
@@ -583,7 +583,7 @@ impl Client {
         if let Some(scope) = self.links.access().scope() {
             scope.allows_everywhere(Permission::Admin)?;
         }
-        if timeout(ATTEMPT_TIMEOUT, wait_until_network_confirmed(&self.links))
+        if timeout(STEP_TIMEOUT, wait_until_network_confirmed(&self.links))
             .await
             .is_err()
         {
@@ -605,7 +605,7 @@ impl Client {
                 let sent = stream.send(StreamKind::Backup.encode()).await;
                 sent.ok().map(|()| stream)
             };
-            if let Ok(Some(stream)) = timeout(ATTEMPT_TIMEOUT, open).await {
+            if let Ok(Some(stream)) = timeout(STEP_TIMEOUT, open).await {
                 return Ok(Some((voter, stream)));
             }
         }

@@ -80,7 +80,7 @@ use crate::metrics::NodeMetrics;
 /// How long a healthy voter may take for a step that needs no quorum. It is the delay before a
 /// request is hedged, and bounds short waits such as a clock reading. A client's attempt stays open
 /// for longer: see `FIRST_ATTEMPT_TIMEOUT`.
-pub(crate) const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(1_000);
+pub(crate) const STEP_TIMEOUT: Duration = Duration::from_millis(1_000);
 
 /// The deadline of the requests that a node makes on its own behalf and that need a quorum. It
 /// allows for several slow round trips and fsyncs; a change of leader ends them earlier.
@@ -375,7 +375,7 @@ impl Server {
             if let Ok(Some(())) = timeout(QUORUM_TIMEOUT, self.read_barrier()).await {
                 return;
             }
-            sleep(ATTEMPT_TIMEOUT).await;
+            sleep(STEP_TIMEOUT).await;
         }
     }
 

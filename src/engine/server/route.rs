@@ -22,7 +22,7 @@ use super::leader::jobs::JobLeader;
 use super::leader::leases::LeaseLeader;
 use super::leader::tasks::TaskLeader;
 use super::leader::{Leader, LeaderError, expiry, members};
-use super::{ATTEMPT_TIMEOUT, RunningVoter, Server, backpressure, tickets};
+use super::{RunningVoter, STEP_TIMEOUT, Server, backpressure, tickets};
 use crate::engine::protocol::{HOPS_MAX, Request, RequestBody, Response};
 use crate::engine::raft::Payload;
 use crate::engine::state_machine::{Command, Op, expiring};
@@ -178,7 +178,7 @@ impl<'a> Route<'a> {
         }
         if self.leader.is_none() {
             // Wait for an election, or the client would retry in a tight loop until it finishes.
-            sleep_until(request.deadline.min(Instant::now() + ATTEMPT_TIMEOUT)).await;
+            sleep_until(request.deadline.min(Instant::now() + STEP_TIMEOUT)).await;
         }
         response
     }

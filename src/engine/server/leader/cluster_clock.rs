@@ -15,7 +15,7 @@ use super::time_bounds::{ClockReading, QuorumReadings};
 use crate::clock::Clock;
 use crate::engine::protocol::{Request, RequestBody, Response};
 use crate::engine::server::request_queue::RequestQueue;
-use crate::engine::server::{ATTEMPT_TIMEOUT, Server};
+use crate::engine::server::{STEP_TIMEOUT, Server};
 use crate::engine::state_machine::expiring::TimeBounds;
 use crate::id::NodeId;
 use crate::sync::lock;
@@ -28,7 +28,7 @@ const SYNC_INTERVAL: Duration = Duration::from_secs(10);
 const SYNC_BACKOFF: Duration = Duration::from_millis(200);
 
 /// The clock skew above which the local clock is ignored and a warning is logged, in milliseconds.
-/// It exceeds the error of a comparison, which is at most half of `ATTEMPT_TIMEOUT`.
+/// It exceeds the error of a comparison, which is at most half of `STEP_TIMEOUT`.
 pub(crate) const SKEW_TOLERANCE_MS: u64 = 1_000;
 
 /// The jump of the local clock above which the time is unknown, in milliseconds. A leader of an
@@ -241,15 +241,15 @@ async fn sync_clock(server: &Server) -> Option<i64> {
 /// algorithm). Also returns the reading itself.
 async fn measure_offset(server: &Server, voter: NodeId) -> Option<(i64, ClockReading)> {
     let requests: &Arc<RequestQueue> = &server.requests;
-    let request = Request::new(RequestBody::Clock, 0, Instant::now() + ATTEMPT_TIMEOUT);
+    let request = Request::new(RequestBody::Clock, 0, Instant::now() + STEP_TIMEOUT);
     let sent_ms = server.clock.now_ms();
     let sent_at = Instant::now();
-    let response = timeout(ATTEMPT_TIMEOUT, requests.send(voter, &request, None)).await;
+    let response = timeout(STEP_TIMEOUT, requests.send(voter, &request, None)).await;
     let received_at = Instant::now();
     let round_trip = received_at - sent_at;
     // `timeout` still returns a response that arrived while this process was stopped. The whole
     // pause would count as latency, and prolong every TTL until the next comparison.
-    if round_trip > ATTEMPT_TIMEOUT {
+    if round_trip > STEP_TIMEOUT {
         return None;
     }
     let one_way_ms = round_trip.as_millis() as u64 / 2;
@@ -382,7 +382,7 @@ mod tests {
         let voters = TunedCluster::voters("abc").await;
         voters.set_delay(Duration::from_millis(20));
         let other = voters.server('b').local_id;
-        for (pause, is_used) in [(ATTEMPT_TIMEOUT / 2, true), (30 * ATTEMPT_TIMEOUT, false)] {
+        for (pause, is_used) in [(STEP_TIMEOUT / 2, true), (30 * STEP_TIMEOUT, false)] {
             let mut measuring = Box::pin(measure_offset(voters.server('a'), other));
             assert!(futures::poll!(&mut measuring).is_pending());
             sleep(pause).await;

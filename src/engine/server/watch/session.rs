@@ -15,7 +15,7 @@ use super::registry::Feed;
 use crate::codec::AtMost;
 use crate::engine::protocol::{FRAME_KEYS_MAX, KeyUpdate, WatchUpdate};
 use crate::engine::server::leader_contact::LeaderContact;
-use crate::engine::server::{ATTEMPT_TIMEOUT, QUORUM_TIMEOUT, Server, reads};
+use crate::engine::server::{QUORUM_TIMEOUT, STEP_TIMEOUT, Server, reads};
 use crate::engine::state_machine::WatchKey;
 use crate::engine::storage::{StateReader, StorageError};
 
@@ -152,7 +152,7 @@ impl WatchSession {
                 let to_prefetch = keys.clone();
                 let is_up_to_date = async move {
                     let index = timeout(QUORUM_TIMEOUT, server.read_index()).await.ok()??;
-                    let applied = timeout(ATTEMPT_TIMEOUT, server.wait_until_applied(index)).await;
+                    let applied = timeout(STEP_TIMEOUT, server.wait_until_applied(index)).await;
                     server.disk_reads.prefetch_keys(to_prefetch).await;
                     Some(matches!(applied, Ok(Some(()))))
                 };

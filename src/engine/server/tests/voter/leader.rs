@@ -41,7 +41,7 @@ async fn write_is_redirected_under_backpressure() {
     let [leader] = Voter::network(&new_net()).await;
     let write = async |key, bytes| {
         let body = RequestBody::Commit(set(slot_key(key), bytes).encode());
-        timeout(ATTEMPT_TIMEOUT / 10, leader.request(body)).await
+        timeout(STEP_TIMEOUT / 10, leader.request(body)).await
     };
     leader.disk.hold_syncs();
     // The first write reaches the disk, and the others queue behind it.

@@ -16,7 +16,7 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::super::{ATTEMPT_TIMEOUT, LeaderContact, Server};
+use super::super::{LeaderContact, STEP_TIMEOUT, Server};
 use crate::clock::Clock;
 use crate::engine::peer::{
     self, Access, Contact, FrameStream, Handler, Identity, Links, Member, MembershipPosition, Peer,

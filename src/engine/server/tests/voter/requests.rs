@@ -40,7 +40,7 @@ async fn wait_for_response(request: JoinHandle<Response>) -> Response {
 /// Returns the IDs of all requests that arrive while no response is sent.
 async fn receive_ids(stream: &mut FrameStream) -> Vec<u64> {
     let mut ids = Vec::new();
-    while let Ok(frame) = timeout(ATTEMPT_TIMEOUT, stream.recv()).await {
+    while let Ok(frame) = timeout(STEP_TIMEOUT, stream.recv()).await {
         let NumberedFrames(requests) = NumberedFrames::decode(&frame.unwrap().unwrap()).unwrap();
         ids.extend(requests.iter().map(|(id, _)| *id));
     }
@@ -57,10 +57,7 @@ async fn respond(stream: &mut FrameStream, id: u64) {
 async fn large_write_has_time_for_three_slow_links_and_uses_up_one_hop() {
     let (voter, leader) = Voter::with_fake_leader(&new_net(), LEVEL).await;
     let command = set(slot_key(1), 500_000).encode();
-    leader.respond_after(
-        ATTEMPT_TIMEOUT + 3 * transfer_time(command.len()),
-        committed(),
-    );
+    leader.respond_after(STEP_TIMEOUT + 3 * transfer_time(command.len()), committed());
     let direct = voter.request(RequestBody::Commit(command.clone()));
     assert_eq!(direct.await, committed());
     let forwarded = voter
@@ -84,7 +81,7 @@ async fn send_frame(from: &Voter, count: u8, timeout: Duration) -> Vec<Response>
 async fn commands_of_a_frame_that_cannot_commit_all_end_at_its_deadline() {
     let voters @ [_, follower, _] = &Voter::network(&new_net()).await;
     voters.iter().for_each(|voter| voter.disk.hold_syncs());
-    let (start, deadline) = (Instant::now(), ATTEMPT_TIMEOUT / 10);
+    let (start, deadline) = (Instant::now(), STEP_TIMEOUT / 10);
     let responses = send_frame(follower, 9, deadline).await;
     assert_eq!(responses, vec![Response::Indeterminate; 9]);
     assert!((deadline..2 * deadline).contains(&start.elapsed()));
@@ -95,8 +92,8 @@ async fn caller_that_never_takes_its_response_does_not_hold_back_the_next_frame(
     let [_leader, follower, _third] = Voter::network(&new_net()).await;
     let mut unpolled = Box::pin(send_frame(&follower, 9, TEST_TIMEOUT));
     assert!((&mut unpolled).now_or_never().is_none());
-    tokio::time::sleep(ATTEMPT_TIMEOUT).await;
-    let next = timeout(ATTEMPT_TIMEOUT, send_frame(&follower, 1, TEST_TIMEOUT)).await;
+    tokio::time::sleep(STEP_TIMEOUT).await;
+    let next = timeout(STEP_TIMEOUT, send_frame(&follower, 1, TEST_TIMEOUT)).await;
     assert!(
         matches!(next.as_deref(), Ok([Response::Committed { .. }])),
         "{next:?}"
@@ -133,7 +130,7 @@ async fn leaderless_voter_forwards_to_each_voter_except_sender() {
 async fn leaderless_voter_waits_for_election_before_redirecting() {
     let voter = Voter::start(&new_net(), 'a', "abc").await;
     assert!(
-        timeout(ATTEMPT_TIMEOUT / 2, voter.request(RequestBody::ReadIndex))
+        timeout(STEP_TIMEOUT / 2, voter.request(RequestBody::ReadIndex))
             .await
             .is_err()
     );
@@ -242,10 +239,10 @@ async fn batched_write_ends_when_the_leader_is_deposed() {
     let links = observer(&net, TicketScope::run(), LEVEL).await;
     leader.disk.hold_syncs();
     let write = write_from(links, slot_key(1));
-    sleep(ATTEMPT_TIMEOUT).await;
+    sleep(STEP_TIMEOUT).await;
     assert!(!write.is_finished());
     let contact = &leader.server.leader_contact;
     contact.send_replace(LeaderContact::default());
-    let response = timeout(ATTEMPT_TIMEOUT, write).await;
+    let response = timeout(STEP_TIMEOUT, write).await;
     assert_eq!(response.unwrap().unwrap(), Response::Indeterminate);
 }
