@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::net::TcpListener;
+use std::os::unix::fs::symlink;
 use std::path::Path;
 use std::process::{Child, Stdio};
 
@@ -11,20 +12,22 @@ use crate::support::once::Lab;
 use crate::support::ports::free_addr;
 use crate::support::wait::until;
 
-const PAGES: [&str; 10] = [
+const PAGES: [&str; 12] = [
     "README.md",
     "docs/deploy.md",
     "docs/http.md",
     "docs/jobs.md",
     "docs/kubectl.md",
     "docs/library.md",
+    "docs/migrating.md",
     "docs/monitoring.md",
     "docs/once.md",
     "docs/operations.md",
+    "docs/quick-start.md",
     "docs/upgrading.md",
 ];
 
-/// What readers bring themselves. Each of them adds its name to the file `ran`.
+/// The programs that a reader supplies. Each appends its name to the file `ran`.
 const PROGRAMS: [&str; 6] = [
     "archiver",
     "load",
@@ -38,29 +41,29 @@ fn text(page: &str) -> String {
     fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join(page)).expect("a page")
 }
 
-/// The first block of code that contains `part`. It is fenced, or indented.
-#[track_caller]
-fn block(page: &str, part: &str) -> String {
-    let (text, mut blocks) = (text(page), Vec::new());
-    for (at, piece) in text.split("```").enumerate() {
-        if at % 2 == 1 {
-            blocks.push(piece.split_once('\n').expect("a language").1);
-        } else {
-            blocks.extend(piece.split("\n\n").filter(|some| some.starts_with("    ")));
-        }
-    }
-    let found = blocks.into_iter().find(|block| block.contains(part));
-    let found = found.unwrap_or_else(|| panic!("no block of {page} contains {part:?}"));
-    found.replace("\\\n", "")
+/// Returns the page's code blocks, with continued lines joined.
+fn blocks(page: &str) -> Vec<String> {
+    let text = text(page).replace("\\\n", "");
+    let fenced = text.split("```").skip(1).step_by(2);
+    let code = |block: &str| block.split_once('\n').expect("a language").1.into();
+    fenced.map(code).collect()
 }
 
-/// A reader's shell. Other tests run beside it, so its voters get other ports than the pages name.
+/// Returns the first code block that contains `part`.
+#[track_caller]
+fn block(page: &str, part: &str) -> String {
+    let found = blocks(page).into_iter().find(|block| block.contains(part));
+    found.unwrap_or_else(|| panic!("no block of {page} contains {part:?}"))
+}
+
+/// A reader's shell. Tests run concurrently, so its voters get other ports than the pages name.
 struct Shell {
     lab: Lab,
-    /// What the pages print, and what stands for it here.
-    swaps: Vec<(String, String)>,
+    /// Each text of the pages, with its substitute.
+    substitutions: Vec<(String, String)>,
     voters: Vec<Child>,
-    alone: String,
+    /// The voter list of a plain `once serve`.
+    single_voter: String,
 }
 
 impl Drop for Shell {
@@ -78,49 +81,49 @@ impl Shell {
         for name in PROGRAMS {
             lab.stub(name, &format!("#!/bin/sh\necho {name} >> ran\n"));
         }
-        let mut swaps: Vec<_> = (1..=3)
-            .map(|host| (format!("10.0.0.{host}:7400"), free_addr()))
-            .collect();
-        // Below the ports that the system hands out, so that nobody takes it meanwhile.
+        let hosts = (1..=3).map(|host| format!("10.0.0.{host}:7400"));
+        let ports = [7400, 7410, 7420].map(|port| format!("127.0.0.1:{port}"));
+        let addrs = hosts.chain(ports);
+        let mut substitutions: Vec<_> = addrs.map(|addr| (addr, free_addr())).collect();
+        // It is below the ephemeral range, so no other socket takes it meanwhile.
         let http = until("a port is free", || {
             Some(free_addr()).filter(|addr| TcpListener::bind(addr).is_ok())
         });
         let fixed = [
             ("127.0.0.1:7402", http.as_str()),
             ("127.0.0.1:7401", "127.0.0.1:0"),
-            ("~/.local/state/once", "state"),
             ("/etc/once", "etc"),
             ("/usr/local/bin/koncli", "koncli"),
             ("https://example.com", &format!("http://{http}")),
+            ("https://hooks.slack.com", &format!("http://{http}")),
         ];
-        swaps.extend(fixed.map(|(printed, here)| (printed.into(), here.into())));
-        let (voters, alone) = (Vec::new(), format!("a={}", free_addr()));
+        substitutions.extend(fixed.map(|(printed, here)| (printed.into(), here.into())));
         Self {
             lab,
-            swaps,
-            voters,
-            alone,
+            substitutions,
+            voters: Vec::new(),
+            single_voter: format!("a={}", free_addr()),
         }
     }
 
-    fn here(&self, code: &str) -> String {
+    fn localize(&self, code: &str) -> String {
         let swap = |code: String, (printed, here): &(String, String)| code.replace(printed, here);
-        self.swaps.iter().fold(code.into(), swap)
+        self.substitutions.iter().fold(code.into(), swap)
     }
 
     #[track_caller]
     fn run(&self, code: &str) -> String {
-        let (alone, code) = (&self.alone, self.here(code));
-        let script = format!("set -e; export ONCE_VOTERS={alone} HOME=$PWD\n{code}");
+        let (voters, code) = (&self.single_voter, self.localize(code));
+        let script = format!("set -e; export ONCE_VOTERS={voters} HOME=$PWD\n{code}");
         self.lab.script(&script).expect(0)
     }
 
-    /// Starts a line with `once serve`, which goes on until the shell ends.
+    /// Starts a line with `once serve`, which runs until the shell is dropped.
     fn serve(&mut self, line: &str) {
-        let line = self.here(line.split('&').next().expect("a line"));
+        let line = self.localize(line.split('&').next().expect("a line"));
         let mut command = self.lab.command(env!("CARGO_BIN_EXE_once"));
         command.args(line.split_whitespace().skip(1));
-        command.env("ONCE_VOTERS", &self.alone);
+        command.env("ONCE_VOTERS", &self.single_voter);
         let voter = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn();
         self.voters.push(voter.expect("once starts"));
     }
@@ -130,9 +133,9 @@ impl Shell {
     fn serve_and_run(&mut self, code: &str) -> String {
         let (first, rest) = code.split_once('\n').expect("two lines");
         self.serve(first);
-        let ask = format!("ONCE_VOTERS={} once jobs list", self.alone);
-        until("the voter answers", || {
-            (self.lab.script(&ask).code == Some(0)).then_some(())
+        let query = format!("ONCE_VOTERS={} once jobs list", self.single_voter);
+        until("the voter responds", || {
+            (self.lab.script(&query).code == Some(0)).then_some(())
         });
         self.run(rest)
     }
@@ -156,11 +159,26 @@ fn recipes_run_each_program_once() {
     assert_eq!(shell.lab.lines("ran").join(" "), ran);
     assert_eq!(seeds.first(), seeds.last());
 
-    std::os::unix::fs::symlink("bin/publish", shell.lab.path("deploy.sh")).unwrap();
+    symlink("bin/publish", shell.lab.path("deploy.sh")).unwrap();
     once("once lock deploy");
-    once("ln -s");
-    once("koncli once check");
+    shell.run(&block("docs/migrating.md", "ln -s"));
+    shell.run(&block("docs/migrating.md", "koncli once check"));
     assert_eq!(shell.lab.lines("ran").join(" "), format!("{ran} publish"));
+}
+
+#[apply(test_case!)]
+fn quick_start_survives_a_killed_voter() {
+    let shell = Shell::new();
+    // The status exits with 1 while a voter is down. The trap stops the voters after a failure.
+    let code = blocks("docs/quick-start.md").concat();
+    let code = code.replace("once status", "once status || true");
+    let output = shell.run(&format!("trap 'kill $a $b $c' EXIT\n{code}trap - EXIT"));
+    let count = |text| output.lines().filter(|line| *line == text).count();
+    assert_eq!((count("hello"), count("still here")), (1, 1), "{output}");
+    for task in ["first", "second"] {
+        let is_listed = |line: &str| line.starts_with(task) && line.contains("succeeded");
+        assert!(output.lines().any(is_listed), "{output}");
+    }
 }
 
 #[apply(test_case!)]
@@ -184,23 +202,52 @@ fn three_voters_start_and_run_a_task() {
 fn first_cell_is_written_by_curl() {
     let mut shell = Shell::new();
     let code = block("docs/http.md", "once serve --http");
-    let (commands, printed) = code.rsplit_once('\n').expect("a result");
-    assert_eq!(shell.serve_and_run(commands), printed.trim());
-    assert_eq!(shell.run(commands.lines().last().unwrap()), printed.trim());
+    assert_eq!(shell.serve_and_run(&code), "web-1");
+    let rival = code.lines().last().unwrap().replace("web-1", "web-2");
+    assert_eq!(shell.run(&rival), "web-1");
+}
+
+#[apply(test_case!)]
+#[requires(CURL, OPENSSL)]
+fn http_recipes_decide_each_value_once() {
+    let mut shell = Shell::new();
+    let recipe = |part| block("docs/http.md", part);
+    shell.serve_and_run(&recipe("once serve --http"));
+
+    let seed = recipe("api/cells/seed") + "printf %s $seed";
+    let first = shell.run(&seed);
+    assert_eq!((first.len(), &first), (64, &shell.run(&seed)));
+    assert_eq!(shell.run("once --ticket-file ticket cell seed"), first);
+    assert_eq!(shell.run(&recipe("owners/report")), "web-1");
+
+    // The first delivery fails, its retry succeeds, and a duplicate gets the stored result.
+    let handler = "#!/bin/sh\necho handled >> ran\n[ $(wc -l < ran) -gt 1 ] && echo receipt\n";
+    shell.lab.stub("handler", handler);
+    symlink("bin/handler", shell.lab.path("handle-event")).unwrap();
+    let delivery = recipe("handle-event");
+    shell.lab.script(&shell.localize(&delivery)).expect(1);
+    assert_eq!(shell.run(&delivery), "receipt\n");
+    assert_eq!(shell.run(&delivery), "receipt\n");
+
+    symlink("bin/publish", shell.lab.path("deploy.sh")).unwrap();
+    shell.run(&recipe("lock deploy"));
+    assert_eq!(shell.lab.lines("ran"), ["handled", "handled", "publish"]);
 }
 
 #[apply(test_case!)]
 #[requires(CURL)]
 fn first_job_is_applied_by_the_command_and_by_curl() {
     let mut shell = Shell::new();
-    let report = shell.here(&block("docs/jobs.md", "daily-report"));
+    let report = shell.localize(&block("docs/jobs.md", "daily-report"));
     fs::write(shell.lab.path("report.json"), report).unwrap();
     let code = block("docs/jobs.md", "once jobs apply -f report.json");
     let code = code.replacen(" &", " --http 127.0.0.1:7402 --allow-local-calls &", 1);
     assert_eq!(shell.serve_and_run(&code), "job report created\n");
-    let answers = shell.run(&block("docs/jobs.md", "http.token"));
-    assert!(answers.contains("Daily report"), "{answers}");
-    assert!(!answers.contains(r#"{"error""#), "{answers}");
+    let responses = shell.run(&block("docs/jobs.md", "> header"));
+    assert!(responses.contains("Daily report"), "{responses}");
+    assert!(!responses.contains(r#"{"error""#), "{responses}");
+    shell.run(&block("docs/jobs.md", "once jobs on-failure"));
+    shell.run(&block("docs/jobs.md", "once jobs stop"));
 }
 
 #[apply(test_case!)]
@@ -212,7 +259,7 @@ fn kubectl_lists_the_task_of_one_voter() {
 
 /// This also covers the commands that need several machines, or a lost disk.
 #[apply(test_case!)]
-fn each_option_on_the_pages_is_known_to_its_verb() {
+fn each_option_on_the_pages_is_known_to_its_subcommand() {
     let (lab, mut helps, mut checked) = (Lab::new(), BTreeMap::new(), 0);
     let is_word = |word: &&str| word.chars().all(|letter| letter.is_ascii_lowercase());
     for page in PAGES {
@@ -220,14 +267,16 @@ fn each_option_on_the_pages_is_known_to_its_verb() {
         let pieces = text.split(['\n', '`', '|', '&', '(', ')', '#', ';']);
         for (_, line) in pieces.filter_map(|piece| piece.split_once("once ")) {
             let words = line.split_whitespace().take_while(|word| *word != "--");
-            let verb: Vec<_> = words.clone().take_while(is_word).collect();
+            let subcommand: Vec<_> = words.clone().take_while(is_word).collect();
             for option in words.filter(|word| word.starts_with("--")) {
-                // With `once --ticket-file FILE VERB`, the verb may be any.
-                let Some(first) = verb.first() else { continue };
+                // With `once --ticket-file FILE ...`, the subcommand is unknown.
+                let Some(first) = subcommand.first() else {
+                    continue;
+                };
                 let depth = 1 + usize::from(["jobs", "members"].contains(first));
-                let verb = verb[..depth.min(verb.len())].join(" ");
-                let ask = |verb: &String| lab.once(&format!("{verb} --help")).out;
-                let help = helps.entry(verb).or_insert_with_key(ask);
+                let subcommand = subcommand[..depth.min(subcommand.len())].join(" ");
+                let read_help = |subcommand: &String| lab.once(&format!("{subcommand} --help")).out;
+                let help = helps.entry(subcommand).or_insert_with_key(read_help);
                 let name = option.split('=').next().unwrap();
                 assert!(help.contains(name), "{page}: once {line}");
                 checked += 1;

@@ -132,7 +132,12 @@ fn options_of_help(help: &str) -> BTreeSet<[String; 3]> {
 }
 
 fn options_of_page(heading: &str) -> BTreeSet<[String; 3]> {
-    let option = |row: &Vec<String>| [0, 1, 2].map(|at| code(&row[at]));
+    // A table has this column only if one of its options has a variable.
+    let has_variables = section(PAGE, heading).contains("| Default | Environment |");
+    let option = |row: &Vec<String>| {
+        let variable = if has_variables { &row[2] } else { "" };
+        [&*row[0], &*row[1], variable].map(code)
+    };
     rows(PAGE, heading).iter().map(option).collect()
 }
 
@@ -151,7 +156,7 @@ fn every_subcommand_is_listed_with_its_options() {
         }
         let heading = format!("`once{path}`");
         let usage = between(&help, "Usage: ", "\n").next().expect("a usage");
-        let is_shown = section(PAGE, &heading).contains(&format!("\n{usage}\n"));
+        let is_shown = section(PAGE, &heading).contains(&format!("\n`{usage}`\n"));
         assert!(is_shown, "{heading} lacks its usage: {usage}");
         let own = &options_of_help(&help) - &global;
         assert_same(&heading, &options_of_page(&heading), &own);
@@ -185,6 +190,7 @@ fn every_environment_variable_is_listed() {
     // Those of options are compared with the help.
     let mut listed: Names = between(&source, "env = \"", "\"").map(Into::into).collect();
     listed.extend(first_column(PAGE, "Environment variables"));
+    listed.extend(first_column(PAGE, "`Network::from_env`"));
     assert_same("environment variables", &listed, &real);
 }
 
@@ -380,8 +386,12 @@ fn every_endpoint_and_field_of_the_api_is_listed() {
             ));
         }
     }
+    let intro = section(PAGE, "HTTP endpoints").replace('\n', " ");
+    let common = between(&intro, "every endpoint can respond with ", ".").next();
+    let common = common.expect("common statuses").replace(" and ", ", ");
     let endpoint = |row: &Vec<String>| {
-        let statuses = row[2].split(", ").map(Into::into).collect();
+        let statuses = row[2].split(", ").chain(common.split(", "));
+        let statuses = statuses.map(Into::into).collect();
         (code(&row[0]), codes(&row[1]), statuses)
     };
     let listed = rows(PAGE, "HTTP endpoints").iter().map(endpoint).collect();
